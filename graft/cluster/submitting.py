@@ -80,7 +80,7 @@ class ClusterSubmitter:
         self._items: deque[_Item] = deque()
         self._wake = trio.Event()
         self._runs = self._has_ended = False
-        self._asked: set[_Batch] = set()
+        self._asked: list[_Batch] = []
         self._requests: dict[_Item, tuple[float, float, Callable[[Exception], None]]] = {}
         """Those who wait: until when, how long that is, and who is told."""
         self._is_busy = trio.Event()
@@ -220,7 +220,7 @@ class ClusterSubmitter:
             self._is_calm = len(items) == 1
             seconds = min(ANSWER_SECONDS * 2 ** max(item.unanswered for item in items), LONGEST_ANSWER_SECONDS)
             batch = _Batch(items, leader, sum(len(item.data) for item in items), trio.current_time() + seconds)
-            self._asked.add(batch)
+            self._asked.append(batch)
             self._is_busy.set()
             body = _encode([item.data for item in items])
             batch.number = self._rpc.ask(leader, KIND, body, partial(self._take_answer, batch))
@@ -259,7 +259,8 @@ class ClusterSubmitter:
                 await self._is_busy.wait()
             await trio.sleep(SILENCE_SECONDS)
             now = trio.current_time()
-            for batch in [batch for batch in self._asked if batch.give_up_at <= now]:
+            late = [batch for batch in self._asked if batch.give_up_at <= now]
+            for batch in reversed(late):  # each goes back to the head of the line
                 self._rpc.give_up(batch.number)
             for give_up_at, seconds, refuse in self._requests.values():
                 if give_up_at <= now:

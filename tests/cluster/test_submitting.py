@@ -13,7 +13,7 @@ import trio.testing
 from graft.api.starts import Start
 from graft.cluster.submitting import ClusterSubmitter
 from graft.engine import Applied
-from graft.engine.commands import Command, DrainMember, PauseRun
+from graft.engine.commands import Command, DrainMember, PauseRun, decode_command
 from graft.engine_driver.embedded import open_embedded
 from graft.errors import NoQuorum, Rejected, RunConflict
 from graft.transport.rpc import PeerRpc
@@ -176,6 +176,33 @@ class Slow:
         for message in messages:
             assert isinstance(message, RpcRequest)
             self.came.append((trio.current_time(), len(message.body)))
+
+
+class Deaf:
+    """A leader that does not answer; the runs that its requests were about."""
+
+    def __init__(self) -> None:
+        self.runs: list[int] = []
+
+    def send(self, *messages: object) -> None:
+        for message in messages:
+            assert isinstance(message, RpcRequest)
+            self.runs += [cast(PauseRun, decode_command(each)).run for each in msgspec.msgpack.decode(message.body)]
+
+
+async def test_what_was_not_answered_is_asked_again_in_its_order(autojump_clock: object) -> None:
+    """The order followed from where the requests lay in memory, so one seed had two simulations."""
+    deaf, host = Deaf(), Host(Driver(leads=False, leader="b", reason=""))
+    host.leads = False
+    submitter = ClusterSubmitter(cast(Any, host), PeerRpc("a", 1, deaf))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(submitter.run)
+        for run in range(10):
+            await trio.sleep(0.01)
+            submitter.submit(PauseRun(run, "", now=0, wall=0))
+        await trio.sleep(3)
+        nursery.cancel_scope.cancel()
+    assert deaf.runs == 2 * list(range(10))
 
 
 async def test_a_leader_that_is_slow_is_not_buried(autojump_clock: object) -> None:

@@ -30,6 +30,9 @@ FOREIGN = ("graft/transport/proto/", "dsl/graft_dsl/templates/", "docs/_build/")
 MAY_SLEEP = ("tests/bench/", "tests/chaos/", "tests/support/waiting.py")
 WORDS = {".py", ".md", ".toml", ".yaml", ".yml", ".sh", ".tla", ".proto", ".service"}
 
+# What a simulation never runs: sockets, and the processes of steps.
+NOT_SIMULATED = ("graft/transport/", "graft/worker/guardian.py", "graft/worker/isolation.py")
+
 # Documents and places that only some of the people who work here have.
 OUTSIDE = re.compile(r"\bARCHITECTURE\b|\bissue #?\d+|\bshared/|\b[A-Z]{3,}\.md\b|\bR\d{1,2}\b")
 
@@ -154,6 +157,21 @@ def forgotten_fs(tree: Tree) -> Breaches:
     return found
 
 
+def address_sets(tree: Tree) -> Breaches:
+    """Sets of objects that are hashed by their address: their order differs from run to run, whatever the seed."""
+    by_address = {each.name for _, each in tree.classes() if _is_hashed_by_address(each)}
+    found = {}
+    for name, module in tree.modules.items():
+        if not name.startswith(tree.packages) or name.startswith(NOT_SIMULATED):
+            continue
+        classes = by_address - {ast.unparse(each.targets[0]) for each in module.body if isinstance(each, ast.Assign)}
+        for each in ast.walk(module):
+            if isinstance(each, ast.Subscript) and ast.unparse(each.value) in ("set", "frozenset"):
+                for held in classes.intersection(re.findall(r"\w+", ast.unparse(each.slice))):
+                    found[f"{Path(name).name}:{held}"] = f"{name}:{each.lineno}"
+    return found
+
+
 def outside_words(tree: Tree) -> Breaches:
     """Files that speak of documents or places outside of the repository: a reader cannot follow them there."""
     found = {}
@@ -196,6 +214,11 @@ def functions(module: ast.Module) -> Iterator[tuple[str, Function]]:
             todo.append((inner, each))
 
 
+def _is_hashed_by_address(each: ast.ClassDef) -> bool:
+    head = [ast.unparse(part) for part in (*each.decorator_list, *each.bases, *each.keywords)]
+    return not head or any("eq=False" in part for part in head)
+
+
 def _acts(method: Function) -> bool:
     if isinstance(method, ast.AsyncFunctionDef):
         return True
@@ -225,5 +248,6 @@ RULES = {
     "long_functions": Rule(f"a function has under {MAX_FUNCTION_LINES} lines", long_functions),
     "sleeps": Rule("a sleep decides no test: they wait by tests/support/waiting.py", sleeps),
     "forgotten_fs": Rule("no part of an f-string lacks its `f`", forgotten_fs),
+    "address_sets": Rule("no set is ordered by addresses, so that a seed has one simulation", address_sets),
     "outside_words": Rule("nothing refers to documents or places outside of the repository", outside_words),
 }

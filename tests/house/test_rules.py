@@ -40,6 +40,10 @@ PLANTED = {
         "one.py": "def f(a, b): return f'{a} and ' '{b}'\n",
         "two.py": "def f(a): return f'{a} and ' f'{a}', '{a}'.format(a=a)\n",
     },
+    "address_sets": {
+        "one.py": "class Plain: ...\n@define(eq=False)\nclass Lone: ...\na: set[Plain]\nb = set[tuple[Lone, int]]()\n",
+        "two.py": "@frozen\nclass Value: ...\nc: set[Value]\nd: dict[Plain, None]\n",
+    },
     "outside_words": {"one.py": "# as ARCHITECTURE says\n", "two.py": "# see DESIGN.md\n", "three.py": "# README.md\n"},
 }
 FOUND = {
@@ -50,6 +54,7 @@ FOUND = {
     "long_functions": ["one.py:C.long"],
     "sleeps": ["{top}/one.py"],
     "forgotten_fs": ["one.py:{b}"],
+    "address_sets": ["one.py:Lone", "one.py:Plain"],
     "outside_words": ["{top}/one.py", "{top}/two.py"],
 }
 
