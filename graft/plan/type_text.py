@@ -16,8 +16,6 @@ from typing import Any, NoReturn
 from graft.plan.quantities import number_problem
 from graft.plan.type_trees import MAX_TYPE_DEPTH, PLAIN, Type, kind, optional
 
-MAX_TYPE_TEXT = 4096
-
 _TOKEN = re.compile(
     r"""\s*(?: (?P<name>[A-Za-z_][\w-]*) | (?P<string>"(?:[^"\\\n]|\\.)*"|'[^'\n]*')
         | (?P<number>-?\d[\d.eE+-]*) | (?P<mark>[][:,?|]) | (?P<end>\Z) )""",
@@ -50,9 +48,17 @@ def parse_type(value: Any) -> Type:
     return _from_value(value, 0)
 
 
-def _from_value(value: Any, depth: int) -> Type:
+def _check_depth(depth: int) -> None:
     if depth > MAX_TYPE_DEPTH:
         raise ValueError("the type is nested too deep")
+
+
+def _short(text: str) -> str:
+    return text if len(text) <= 60 else text[:59] + "…"
+
+
+def _from_value(value: Any, depth: int) -> Type:
+    _check_depth(depth)
     if isinstance(value, str):
         return _Reader(value, depth).whole()
     if isinstance(value, dict):
@@ -72,11 +78,12 @@ def _named(name: str, value: Any, depth: int) -> Type:
 
 
 class _Reader:
-    """Recursive descent over one text, of bounded length and depth."""
+    """Recursive descent over one text, of bounded depth.
+
+    Its length has no bound: flows in Python and members hand on a type as text, which may be longer than the author's.
+    """
 
     def __init__(self, text: str, depth: int) -> None:
-        if len(text) > MAX_TYPE_TEXT:
-            raise ValueError(f"the type is longer than {MAX_TYPE_TEXT} characters")
         self.text = text
         self.depth = depth
         self.at = 0
@@ -94,24 +101,23 @@ class _Reader:
         return left
 
     def fail(self, message: str) -> NoReturn:
-        shown = self.text if len(self.text) <= 60 else self.text[:59] + "…"
+        shown = _short(self.text)
         raise ValueError(message if f"`{shown}`" in message else f"in the type `{shown}`: {message}")
 
     def expect(self, mark: str) -> None:
         if self.token != mark:
-            self.fail(f"expected `{mark}`, got {f'`{self.token}`' if self.token else 'the end'}")
+            self.fail(f"expected `{mark}`, got {f'`{_short(self.token)}`' if self.token else 'the end'}")
         self.advance()
 
     def whole(self) -> Type:
         type_ = self.type()
         if self.kind != "end":
-            self.fail(f"unexpected `{self.token}`")
+            self.fail(f"unexpected `{_short(self.token)}`")
         return type_
 
     def type(self) -> Type:
         self.depth += 1
-        if self.depth > MAX_TYPE_DEPTH:
-            raise ValueError("the type is nested too deep")
+        _check_depth(self.depth)
         if self.kind != "name":
             self.fail("expected the name of a type" if self.token else "the type ends too early")
         type_ = self.named(self.advance())
@@ -129,7 +135,7 @@ class _Reader:
         if name == "enum":
             return ("enum", self.values())
         if name not in PLAIN:
-            self.fail(f"unknown type `{name}`{_suggestion(name)}")
+            self.fail(f"unknown type `{_short(name)}`{_suggestion(name)}")
         if self.token == "[":
             self.fail(f"`{name}` takes no `[…]`")
         return name
@@ -138,6 +144,7 @@ class _Reader:
         if self.token != "[":
             if name == "optional":
                 self.fail("`optional` needs a type: `optional[string]`")
+            _check_depth(self.depth + 1)  # as for `list[any]`, which is its text
             return (name, "any")
         self.advance()
         inner = self.type()
@@ -152,7 +159,7 @@ class _Reader:
                 self.fail("expected the name of a field")
             name = self.scalar() if self.kind == "string" else self.advance()
             if name in found:
-                self.fail(f"two fields `{name}`")
+                self.fail(f"two fields `{_short(name)}`")
             self.expect(":")
             found[name] = self.type()
             if self.token != "]":
@@ -185,7 +192,7 @@ class _Reader:
         if type(value) in (int, float) and (problem := number_problem("a number", value)):
             self.fail(problem)
         if isinstance(value, dict) or value in (float("inf"), float("-inf")):
-            self.fail(f"expected a text, a number, true, false or null, got `{token}`")
+            self.fail(f"expected a text, a number, true, false or null, got `{_short(token)}`")
         return value
 
 

@@ -43,6 +43,7 @@ PLAIN: dict[str, str] = SCALARS | {"record": "a table of named fields of which n
 """Every type that is only a name, with what it means."""
 
 MAX_TYPE_DEPTH = 32
+MAX_LISTED = 20  # values of an enum that a message names
 MAX_PROBLEMS = 20
 
 _TEXTS = frozenset({"string", "date", "datetime"})
@@ -193,6 +194,8 @@ def assignable(source: Type, target: Type) -> bool:
         return source == "none" or assignable(required(source), target[1])
     if source_head == "optional":
         return False
+    if source_head == target_head == "enum":
+        return len(_distinct([*target[1], *source[1]])) == len(_distinct(target[1]))
     if source_head == "enum":
         return all(not problems(target, value) for value in source[1])
     if source_head == target_head == "list":
@@ -261,7 +264,7 @@ def _problems(type_: Type, value: Any, path: str, depth: int) -> Iterator[str]:
             yield from _field_problems(() if isinstance(type_, str) else type_[1], value, path, depth)
         case "enum":
             if not any(type(each) is type(value) and each == value for each in type_[1]):
-                yield f"{where}expected one of {', '.join(map(_shown, type_[1]))}, got {_shown(value)}"
+                yield f"{where}expected one of {_listed(type_[1])}, got {_shown(value)}"
         case "list" | "table" | "record":
             yield f"{where}expected {head(type_)}, got {kind(value)}"
         case _:
@@ -287,6 +290,11 @@ def _field_path(path: str, name: str) -> str:
 def _shown(value: Any) -> str:
     text = json.dumps(value, ensure_ascii=False) if kind(value) in ("bool", "none") else repr(value)
     return text if len(text) <= 60 else text[:59] + "…"
+
+
+def _listed(values: tuple[Any, ...]) -> str:
+    more = f" and {len(values) - MAX_LISTED} more" if len(values) > MAX_LISTED else ""
+    return ", ".join(map(_shown, values[:MAX_LISTED])) + more
 
 
 def _scalar_problem(type_: str, value: Any) -> str | None:

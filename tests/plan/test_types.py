@@ -142,12 +142,22 @@ def test_types_are_written_so(value: Any, type_: Type) -> None:
         ([], 'a list of something is written with one element: `["int"]`'),
         ({"a": {"b": "strin"}}, "`a`: `b`: unknown type `strin`; did you mean `string`?"),
         ("list[" * 100 + "int" + "]" * 100, "the type is nested too deep"),
-        ("x" * 5000, "the type is longer than 4096 characters"),
+        ("list[" * 31 + "list" + "]" * 31, "the type is nested too deep"),  # its text would be
+        ("int " + "x" * 5000, f"in the type `int {'x' * 55}…`: unexpected `{'x' * 59}…`"),
     ],
 )
 def test_a_wrong_type_is_reported(value: Any, message: str) -> None:
     with pytest.raises(ValueError, match=f"^{re.escape(message)}$"):
         parse_type(value)
+
+
+def test_an_enum_may_have_very_many_values() -> None:
+    """Such as all time zones. Comparing two of them takes no longer than reading them."""
+    zones = tuple(f"zone {number}" for number in range(100_000))
+    assert parse_type(render_type(("enum", zones))) == ("enum", zones)
+    assert assignable(("enum", zones[1:]), ("enum", zones))
+    assert not assignable(("enum", zones), ("enum", zones[:-1]))
+    assert problems(("enum", zones), "Mars")[0].endswith("'zone 19' and 99980 more, got 'Mars'")
 
 
 ROW = parse_type({"total": "int", "lines": [{"sku": "string"}], "note": "string?", "more": "any"})

@@ -78,5 +78,5 @@ def _placeholder(type_text: str) -> str:
     """What stands for the value of a field: `INT`, or the values that it may have."""
     try:
         return quote(metavar(parse_type(type_text)))
-    except ValueError:  # of a newer member, or very long
+    except ValueError:  # of a newer member
         return "VALUE"
