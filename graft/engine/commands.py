@@ -20,7 +20,7 @@ from graft.ids import KeyParts
 from graft.plan import DeclaredPool, ErrorRecord, codec
 
 VERSION: Final = 1
-RULES: Final = 6
+RULES: Final = 7
 """The newest rules of replay that this program knows. A registration brings those of its program into force, so that a
 log from before gives the state that it always gave. 2: the time between two generations is a pause of the run. 3: steps
 start by priority and in turn (`graft.engine.fair_queue`), and no longer as they came; what a scope failed with is what
@@ -30,10 +30,11 @@ that has added another one of its node leaves it the concurrency key. 6: `catch`
 a step that waits for a person does not run out of its `total_timeout`, and a later round of a loop keeps its
 `queue_timeout`; a limit that begins while the run is paused has its own time after the pause, not that of the pause as
 well; the answer of a gateway leaves it open whether the request had its effect; an error that the engine notices names
-its step (`graft.engine.own_errors`)."""
+its step (`graft.engine.own_errors`). 7: a wide map makes its items in batches (`graft.engine.items`); the error of a
+`queue_timeout` says what the step waited for."""
 
 FAIR_RULES: Final = 3
-_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: RULES}  # by the version of the cluster
+_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: RULES}  # by the version of the cluster
 
 
 def rules_of(version: int) -> int:
@@ -437,7 +438,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     ForgetResults,
     UpgradeRun,
 )
-CLUSTER_VERSION: Final = 7
+CLUSTER_VERSION: Final = 8
 """The newest cluster version that this program understands (`graft.raft.versions`)."""
 
 SINCE: Final[dict[type[Command], int]] = {

@@ -166,6 +166,9 @@ class Engine:
             refused = section()
             scopes.run_agenda(s)
             steps.dispatch(s)
+            while s.agenda:
+                scopes.run_agenda(s)
+                steps.dispatch(s)
         except (MemoryError, RecursionError):
             raise
         except Exception as error:

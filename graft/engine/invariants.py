@@ -13,12 +13,13 @@ from typing import Final
 from graft.engine.commands import FAIR_RULES
 from graft.engine.concurrency import limit_of
 from graft.engine.graph import StepPlace
+from graft.engine.items import ends_batch
 from graft.engine.keys import Owner, run_owner
 from graft.engine.ledger import TOTAL
 from graft.engine.placement import choose, pick
 from graft.engine.pool_ledger import wait_ms
 from graft.engine.pools import has_room
-from graft.engine.records import NONE, UNDO, Step
+from graft.engine.records import NONE, UNDO, Scope, Step
 from graft.engine.state import NOBODY, State
 from graft.ids import StepKey
 from graft.statuses import BETWEEN_ROUNDS, FINAL, SIGNAL
@@ -196,7 +197,14 @@ def maps_keep_their_slots(s: State) -> None:
             to_do = scope.total - scope.made if scope.todo is None else len(scope.todo)
             if scope.status == "running":
                 assert scope.remaining == scope.open + to_do, f"{scope} remaining"
-                assert not to_do or (scope.slots and scope.open == scope.slots), f"{scope} does not fill its slots"
+                is_full = scope.open == scope.slots if scope.slots else _waits_for_batch(s, scope)
+                assert not to_do or is_full, f"{scope} does not fill its slots"
+
+
+def _waits_for_batch(s: State, scope: Scope) -> bool:
+    """Whether the last item that a map has made is still to start, and will let it go on then."""
+    last = s.step_in(scope, scope.made - 1)
+    return last is not None and ends_batch(s, last) and last.status not in FINAL and not last.member
 
 
 def loops_have_one_round_at_a_time(s: State) -> None:

@@ -9,7 +9,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from graft.engine import answers, concurrency, doubt, failures, fairness, growing, loops, own_errors, steps, undoing
+from graft.engine import (
+    answers,
+    concurrency,
+    doubt,
+    failures,
+    fairness,
+    growing,
+    items,
+    loops,
+    own_errors,
+    steps,
+    undoing,
+)
 from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
 from graft.engine.graph import AFTER, CATCH
@@ -101,10 +113,12 @@ def timeout_of(s: State, scope: Scope) -> int | None:
 
 
 def _fill(s: State, scope: Scope) -> None:
-    """Begin the steps of a scope that no decision opened: it undoes another one, or checks whether a step happened."""
+    """Begin the steps of a scope that no decision opened: it undoes another one, or checks whether a step happened.
+    Or make the next items of a map."""
     if scope.status != "running":
         return  # cancelled by something earlier on the agenda
     if scope.kind == "map":
+        s.edit(scope)
         fill_map(s, scope)
         close_if_done(s, scope)
     else:
@@ -158,7 +172,7 @@ def fill_map(s: State, scope: Scope) -> None:
             if not scope.todo:
                 return
             ordinal, scope.todo = scope.todo[0], scope.todo[1:]
-        elif scope.made < scope.total:
+        elif scope.made < scope.total and not items.is_held_back(s, scope):
             ordinal = scope.made
             scope.made += 1
         else:

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from graft.engine import fairness, machines, own_errors, pools, shared, waiting
+from graft.engine import fairness, items, machines, own_errors, pools, shared, waiting
 from graft.engine.additions import added_by, excess
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.effects import CancelAttempt, Decide, StartAttempt
@@ -45,7 +45,7 @@ from graft.statuses import (
 # What the agenda of a state holds: (what, step) or (what, (step, decision)).
 ENDED: Final = "ended"  # a step
 OPEN: Final = "open"  # a step's scope, as a decision says
-FILL: Final = "fill"  # a scope that was opened
+FILL: Final = "fill"  # a scope that was opened, or a map that may go on
 UNDO: Final = "undo"  # take up a step of an undo scope
 ASK: Final = "ask"  # whether an uncertain step had its effect
 SHARE: Final = "share"  # begin when it has its concurrency key
@@ -233,15 +233,20 @@ def _take_position(s: State, step: Step) -> None:
 
 
 def dispatch(s: State) -> None:
-    """Give free slots to who is next; strand steps that no live member could run."""
+    """Give free slots to who is next; strand steps that no live member could run.
+
+    It stops when a start has put something on the agenda: those who are next may be made by that.
+    """
     if s.ledger.machines.kept:
         _start_where_kept(s)
+        if s.agenda:
+            return
     if s.queue.only is not None and _start_only(s, *s.queue.only[:2]):
         return
     s.queue.spread()
     if _start_of_one_run(s):
         return
-    while not s.queue.is_empty():
+    while not (s.agenda or s.queue.is_empty()):
         lines, tight = _open_lines(s)
         if not lines:
             break
@@ -276,7 +281,7 @@ def _start_only(s: State, line: QueueLine, key: StepKey) -> bool:
 
 def _start_of_one_run(s: State) -> bool:
     """Start steps while nobody competes with them. Returns whether nothing is left that could start."""
-    while (found := s.queue.next_of_one_run()) is not None:
+    while not s.agenda and (found := s.queue.next_of_one_run()) is not None:
         line, key = found
         choice = s.placement.choice(line.place, s.members, s.meta.config)
         if not choice.able:
@@ -372,6 +377,8 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
     pools.take(s, line.uses, key)
     s.attempts[member][key] = None
     s.effects.append(StartAttempt(key, step.token, step.attempt, member, step.incarnation))
+    if items.ends_batch(s, step):
+        s.agenda.append((FILL, s.scope_of(step)))
 
 
 def _release(s: State, step: Step) -> None:

@@ -6,7 +6,7 @@ could run the step. `Step.due` holds its end, as it does for a backoff: a step n
 
 from __future__ import annotations
 
-from graft.engine import own_errors
+from graft.engine import own_errors, pools
 from graft.engine.records import Step
 from graft.engine.state import State
 from graft.plan import ErrorRecord
@@ -27,5 +27,15 @@ def too_long(s: State, step: Step) -> ErrorRecord:
     assert node.queue_timeout_ms is not None, f"{step} may wait as long as it takes"
     what = f"attempt {step.attempt + 1} of {node.name}" if step.attempt or step.lost else node.name
     within = render_duration(node.queue_timeout_ms)
-    title = f"{what} never began: no member could take it within {within}"
+    title = f"{what} never began: {_lack(s, step)} within {within}"
     return own_errors.of_step(s, step, "timeout", title)
+
+
+def _lack(s: State, step: Step) -> str:
+    if s.meta.rules >= 7 and step.status == "queued":
+        if step.shares and not step.has_share:
+            return "its concurrency key did not become free"
+        for name, count in s.line_of(step).uses:
+            if not pools.has_room(s, name, count):
+                return f"pool `{name.rpartition('/')[2]}` had no room for it"
+    return "no member could take it"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from graft.engine.commands import PauseRun, RegisterPlan, needed_version
-from graft.plan import Catch, Retry, decode, encode
+from graft.plan import Catch, Concurrency, DeclaredPool, Retry, decode, encode
 from tests.support.engines import Driven, ForEach, flow, task
 
 NEVER = "b never began: no member could take it within 5s"
@@ -33,6 +33,21 @@ def test_a_step_that_waits_too_long_times_out_and_says_that_it_never_began() -> 
     assert driven.ended == {"r": "failed"}
     assert run.error is not None
     assert (run.error.type, run.error.title) == ("timeout", NEVER)
+
+
+@pytest.mark.parametrize(
+    ("options", "lack"),
+    [
+        ({"uses": (("db", 1),)}, "pool `db` had no room for it"),
+        ({"concurrency": Concurrency(limit=1)}, "its concurrency key did not become free"),
+    ],
+)
+def test_it_says_what_the_step_waited_for(driven: Driven, options: dict[str, object], lack: str) -> None:
+    plan = flow(task("a", queue_timeout_ms=5000, **options), resources=(DeclaredPool("db", 1),))
+    driven.start(plan, "first")
+    driven.start(plan, "second")
+    driven.timers(5000)
+    assert driven.told[2, 0, 0][1] == f"timeout: a never began: {lack} within 5s"
 
 
 def test_a_slot_in_time_ends_the_wait_for_good() -> None:

@@ -7,7 +7,7 @@ from collections import Counter
 
 from attrs import Factory, frozen
 
-from graft.engine import Engine
+from graft.engine import Engine, items
 from graft.engine.commands import decode_command
 from graft.sim.engine.driven import load, load_and_apply, store
 from graft.sim.engine.rules import FlatFlow
@@ -15,9 +15,11 @@ from graft.sim.engine.trial import Trial
 from graft.sim.engine.troubles import answer_all, calm_down, start_run, strike
 from graft.sim.engine.world import EngineWorld, key_of
 from graft.sim.entropy import stream
+from graft.sim.replacing import replacing
 
 MAX_COMMANDS = 6000
 ROUNDS = 60
+BATCHES = (1, 2, 3, items.BATCH)  # the maps here have four items at most
 
 
 @frozen
@@ -35,8 +37,9 @@ def play(trial: Trial) -> TrialResult:
     world = EngineWorld(trial)
     rule = text = ""
     try:
-        _play(world)
-        check_replay(world)
+        with replacing([(items, "BATCH", stream(trial.seed, "batch").choice(BATCHES))]):
+            _play(world)
+            check_replay(world)
     except Exception as error:
         rule, text = _name(error), traceback.format_exc()
     return TrialResult(trial, rule, text, len(world.log), world.fired)

@@ -23,7 +23,7 @@ from types import FrameType
 from typing import Any, Final
 
 from graft.sim.full.calling import in_step
-from graft.sim.full.replacing import replacing
+from graft.sim.replacing import replacing
 
 BARRED: Final[Mapping[str, tuple[tuple[Any, tuple[str, ...]], ...]]] = {
     "reads the real clock": (

@@ -34,10 +34,10 @@ from graft.sim.entropy import SplitMix
 from graft.sim.flow.cluster import MICRO, FlowCluster
 from graft.sim.full.calling import in_step
 from graft.sim.full.process import process_of
-from graft.sim.full.replacing import replacing
 from graft.sim.full.threads import SimulatedThreads
 from graft.sim.full.watching import ShownCore
 from graft.sim.heap import Heap
+from graft.sim.replacing import replacing
 
 Task = trio.lowlevel.Task
 

@@ -43,10 +43,10 @@ from graft.sim.flow.process import ELECTION_SECONDS
 from graft.sim.full.calling import call_function
 from graft.sim.full.fences import FenceBroken
 from graft.sim.full.files import ProcessFiles
-from graft.sim.full.replacing import replacing
 from graft.sim.full.threads import SimulatedThreads, SlowDisk
 from graft.sim.full.watching import CoreWatch, is_first, watch_of
 from graft.sim.invariants import SharedLedger
+from graft.sim.replacing import replacing
 from graft.storage import MemorySnapshots
 from graft.transport.rpc_messages import RpcMessage
 from graft.worker import Assignment, Outcome, WorkerSettings, open_worker

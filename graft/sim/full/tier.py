@@ -17,13 +17,13 @@ from graft.sim.flow.seams import FlowMember
 from graft.sim.full.fences import fences
 from graft.sim.full.loop import HeapEvents, LeapingClock, Stalled, TaskShuffler, controlled
 from graft.sim.full.process import ClusterSettings, ProcessSurroundings, TrioProcess
-from graft.sim.full.replacing import replacing
 from graft.sim.full.strikes import STRIKES
 from graft.sim.full.threads import SimulatedThreads
 from graft.sim.full.watcher import replacements, watch_run
 from graft.sim.full.watching import ledger_of
 from graft.sim.heap import Heap
 from graft.sim.invariants import SharedLedger
+from graft.sim.replacing import replacing
 from graft.sim.store import SimulatedStore
 
 LOADS: Final = (50_000, 300_000, 1_000_000)  # µs between two requests of clients, on average

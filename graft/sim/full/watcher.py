@@ -17,7 +17,7 @@ from graft.client import link
 from graft.client.client import Client
 from graft.engine_driver.services import Workflows
 from graft.errors import GraftError, UnknownRun, Unreachable
-from graft.sim.full.replacing import Replacement
+from graft.sim.replacing import Replacement
 from graft.statuses import FINAL
 from graft.transport.methods import METHODS
 from graft.transport.statuses import decode_error, encode_error

@@ -1,0 +1,61 @@
+"""A wide map makes its items in batches, and nobody who runs it can tell."""
+
+from __future__ import annotations
+
+import pytest
+
+from graft.engine import items
+from graft.plan import Concurrency, Plan
+from tests.support.engines import Driven, ForEach, flow, task
+
+EACH = ForEach(("var", "params.items"))
+
+
+@pytest.fixture(autouse=True)
+def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(items, "BATCH", 3)
+
+
+def mapping(plan: Plan, slots: int, **offer: object) -> Driven:
+    """The map of the plan has ten items."""
+    driven = Driven(slots=(("*", slots),))
+    driven.register(**offer)  # type: ignore[arg-type]
+    driven.start(plan)
+    driven.items(driven.decides[0], 10)
+    return driven
+
+
+def made(driven: Driven) -> int:
+    return driven.engine.state.scopes[1, 1].made
+
+
+@pytest.mark.parametrize(("slots", "count"), [(1, 3), (2, 3), (3, 6), (7, 9), (20, 10)])
+def test_no_slot_stays_empty_and_no_more_is_made_than_a_batch_beyond_them(slots: int, count: int) -> None:
+    driven = mapping(flow(task("a", for_each=EACH)), slots)
+    assert made(driven) == count
+    for ordinal in range(10):
+        assert len(driven.attempts) == min(slots, 10 - ordinal)
+        driven.settle((1, 1, ordinal))
+        driven.reload()
+    assert driven.ended == {"r": "succeeded"}
+
+
+def test_a_map_keeps_its_priority_between_two_batches() -> None:
+    driven = mapping(flow(task("a", for_each=EACH, priority=("const", 5)), task("b", runs_on=(("gpu", "*"),))), 1)
+    driven.register("gpu", (("*", 8),), labels=(("gpu", "a100"),))
+    assert sorted(driven.attempts) == [(1, 1, ordinal) for ordinal in range(9)]
+
+
+def test_the_map_goes_on_when_the_last_item_of_a_batch_is_cancelled() -> None:
+    driven = mapping(flow(task("a", for_each=ForEach(EACH.items, tolerate=1))), 1)
+    driven.cancel(1, 1, 2)
+    assert made(driven) == 6
+
+
+@pytest.mark.parametrize("options", [{"queue_timeout_ms": 5000}, {"concurrency": Concurrency(limit=1)}], ids=str)
+def test_items_that_do_more_than_stand_in_line_are_made_at_once(options: dict[str, object]) -> None:
+    assert made(mapping(flow(task("a", for_each=EACH, **options)), 1)) == 10
+
+
+def test_an_older_log_makes_all_items_at_once() -> None:
+    assert made(mapping(flow(task("a", for_each=EACH)), 1, rules=6)) == 10
