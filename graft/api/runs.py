@@ -34,6 +34,10 @@ def work_ms(since: int, until: int, status: str, idle: Idle) -> int:
     return active_ms(since, until, idle)
 
 
+WIDE_MAP: Final = 1000
+"""A map with more items is wide: they have no names, and of those that simply succeeded only the number is shown."""
+
+
 def condition(status: str, paused: str, waiting: str | None) -> str:
     """What a run is called wherever it is shown: its status; why nothing new starts; or that it waits for a person."""
     if status in FINAL:
@@ -64,6 +68,7 @@ class StepView:
     due_at: int | None = None  # when a timer wakes it
     item: str = ""  # of a map: what it is for, in a few words
     rounds: int | None = None  # of a loop: those that have ended
+    left_out: int = 0  # of a wide map in a brief view: items that succeeded, and are not among its children
 
 
 @frozen

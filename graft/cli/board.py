@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field, frozen
 
-from graft.api.runs import Idle, work_ms
+from graft.api.runs import WIDE_MAP, Idle, work_ms
 from graft.cli import looks
 from graft.cli.looks import Piece
 from graft.cli.outline import level_of
@@ -79,6 +79,12 @@ def _begins(line: Line) -> bool:
     return line.started_at is None or line.ended_at is not None or line.parent is None
 
 
+def _is_one_of_many(line: Line) -> bool:
+    """Whether it is a round of a loop, or an item of a wide map with no steps in it."""
+    above = line.parent
+    return above is not None and (above.layer == "loop" or ((above.total or 0) > WIDE_MAP and not line.is_scope))
+
+
 def _sleeps(node: Node | None, reason: str) -> bool:
     """Whether a waiting step is woken by a timer: a `sleep`, or one with `queue_timeout` that nobody can run."""
     if node is None:
@@ -127,6 +133,8 @@ class Board:
             line.total, line.due_at, line.member = step.map_total, step.due_at, step.member
             if step.rounds is not None:  # the first ones of very many are not in the view
                 line.counts["succeeded"] += step.rounds - sum(each.status in FINAL for each in step.children)
+            line.counts["succeeded"] += step.left_out
+            self.counts["succeeded"] += step.left_out
             reason = step.reason or (looks.error_title(step.error) if step.error is not None else "")
             if view.is_interrupted and step.status in ("running", "cancelling") and not step.children:
                 line.started_at, reason = None, INTERRUPTED
@@ -152,12 +160,12 @@ class Board:
                 self._open(line)
             line.ended_at, line.due_at = event.at if status in FINAL else None, None
             self._move(line, status, event.reason)
-            if status == "succeeded" and line.parent is not None and line.parent.layer == "loop":
+            if status == "succeeded" and _is_one_of_many(line):
                 self._forget(line)
         return line
 
     def _forget(self, line: Line) -> None:
-        """Of a round that went well only the count stays: a loop may have very many."""
+        """Of a round or an item that went well only the count stays: there may be very many."""
         assert line.parent is not None, "the run is no round"
         line.parent.children.pop(line.path, None)
         waiting = [line]
@@ -215,8 +223,11 @@ class Board:
 
     def name_of(self, path: str) -> str:
         """The path of a step; for an item of a map, with its name."""
-        line = self._lines.get(path)
-        return path if line is None else path + line.label.removeprefix(path_label(path))
+        line, item = self._lines.get(path), _ITEM.fullmatch(path)
+        if line is not None:
+            return path + line.label.removeprefix(path_label(path))
+        above = None if item is None else self._lines.get(item[1])
+        return path if above is None else path + _item_label(path, above).removeprefix(path_label(path))
 
     def _open(self, line: Line) -> None:
         """Show what a group or a sub-flow will do, once it has begun."""

@@ -221,7 +221,7 @@ async def follow(
     with shown:
         is_over = run.status in FINAL and not also_ended
         interrupted = False if is_over else await follower.run(after, interrupts)
-    final = await engine.get(run.run_id)
+    final = await engine.get(run.run_id, brief=True)
     from graft.cli.records import exit_code
 
     return final, exits.INTERRUPTED if interrupted else exit_code(final)
@@ -259,7 +259,7 @@ class _Follower:
         async def lines(lines: list[LogLine]) -> None:
             for path in {line.path for line in lines}:  # a quick step may have printed before it is told of
                 with suppress(GraftError):
-                    await self._name_items(self._board.line(path))
+                    await self._name_items(self._board.line(path.rpartition("[")[0]))
             self._show(lambda screen: screen.lines(lines))
 
         def group(path: str, lines: list[LogLine], left_out: int) -> None:
@@ -383,7 +383,7 @@ class _Follower:
     async def _why_queued(self) -> str:
         """The reason of the run, if it has not begun, or of the first queued step. "" if none is queued any more, which
         the events may not tell yet."""
-        view = await self._engine.get(self._run_id)
+        view = await self._engine.get(self._run_id, brief=True)
         if view.status == "queued" and view.waiting is not None:
             self._over.cancel()  # only a person can help
         if view.status == "queued":
@@ -398,5 +398,5 @@ class _Follower:
 
     async def _really_waits(self) -> bool:
         """Ask the state: the events may be behind it."""
-        view = await self._engine.get(self._run_id)
+        view = await self._engine.get(self._run_id, brief=True)
         return view.status not in FINAL and Board.of(view).is_idle(timers_count=self._wait)

@@ -70,8 +70,8 @@ class ReadableRuns:
     async def cached(self, node: str = "") -> Sequence[CachedView]:
         return self._history.cached(node)
 
-    async def get(self, run_id: str, around: str = "") -> RunView:
-        return self._history.run_view(run_id, around)
+    async def get(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
+        return self._history.run_view(run_id, around, brief=brief)
 
     async def events(self, run_id: str, after: int = 0) -> Iterable[EventView]:
         return self._history.events(run_id, after)

@@ -42,18 +42,20 @@ async def find_id(source: RunSource, name: str) -> str:
     return complete_id(name, [each.run_id for each in newest])
 
 
-async def find_target(source: RunSource, run: str, step: str | None = None) -> tuple[RunView, str | None]:
+async def find_target(
+    source: RunSource, run: str, step: str | None = None, *, brief: bool = False
+) -> tuple[RunView, str | None]:
     """The run, and the name of the step: from `RUN STEP`, or `RUN/STEP` in one word. Raises like `find_run`.
 
     With a step, the run may have only the steps around it.
     """
     if step is None and "/" in run:
         run, _, step = run.partition("/")  # the id of a run has none
-    return await find_run(source, run, step or ""), step
+    return await find_run(source, run, step or "", brief=brief), step
 
 
-async def find_run(source: RunSource, name: str, around: str = "") -> RunView:
-    """The run that `name` names; `around` as in `RunSource.get`.
+async def find_run(source: RunSource, name: str, around: str = "", *, brief: bool = False) -> RunView:
+    """The run that `name` names; `around` and `brief` as in `RunSource.get`.
 
     Raises UnknownRun, and UsageError for a prefix of several ids.
     """
@@ -61,10 +63,10 @@ async def find_run(source: RunSource, name: str, around: str = "") -> RunView:
 
     if name and name not in LAST:
         try:
-            return await source.get(name, around)
+            return await source.get(name, around, brief=brief)
         except UnknownRun:
             pass
-    return await source.get(await find_id(source, name), around)
+    return await source.get(await find_id(source, name), around, brief=brief)
 
 
 # Running a command's body

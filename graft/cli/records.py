@@ -46,7 +46,7 @@ LEFT_OUT: Final = frozenset(
         "steps",
         "counts",
     }  # of a run: each step has an object of its own
-    | {"children", "has_out"}  # of a step
+    | {"children", "has_out", "left_out"}  # of a step
     | {"unknown"}  # of a member: `live` is null then
 )
 HIDDEN: Final = "***"

@@ -93,8 +93,8 @@ class RemoteEngine:
         self._tell()
         return found
 
-    async def get(self, run_id: str, around: str = "") -> RunView:
-        found = await self._client.get(run_id, around=around, stale=self._stale)
+    async def get(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
+        found = await self._client.get(run_id, around=around, brief=brief, stale=self._stale)
         self._tell()
         return found
 

@@ -83,8 +83,9 @@ class RunSource(Protocol):
         """Cached results, the newest first: of `FLOW/NODE`, of all that is in a flow or a group, or all."""
         ...
 
-    async def get(self, run_id: str, around: str = "") -> RunView:
-        """`around`: the path of a step that is wanted alone. Steps that do not surround it may be left out."""
+    async def get(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
+        """`around`: the path of a step that is wanted alone. Steps that do not surround it may be left out.
+        `brief`: so may the items of a wide map that simply succeeded."""
         ...
 
     async def events(self, run_id: str, after: int = 0) -> Iterable[EventView]:

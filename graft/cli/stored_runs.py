@@ -58,9 +58,9 @@ class StoredRuns(ReadableRuns):
         stopped = self._stopped_at()
         return mark_interrupted(await super().summary(run_id), stopped)
 
-    async def get(self, run_id: str, around: str = "") -> RunView:
+    async def get(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
         stopped = self._stopped_at()  # asked first: who releases the directory later has recorded all
-        return mark_interrupted(await super().get(run_id, around), stopped)
+        return mark_interrupted(await super().get(run_id, around, brief=brief), stopped)
 
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
         """Only the process that runs the steps knows it."""

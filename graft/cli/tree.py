@@ -30,13 +30,13 @@ def tree_rows(root: Line, *, everything: bool = False) -> Iterator[Row]:
             waiting.pop()
             continue
         yield row
-        if row.line is not None and row.line.children:
+        if row.line is not None and any(row.line.counts.values()):
             waiting.append(_below(row.line, row.depth + 1, everything))
 
 
 def _below(scope: Line, depth: int, everything: bool) -> Iterator[Row]:
     lines = list(scope.children.values())
-    if everything or scope.layer is None or (scope.is_map and len(lines) <= SMALL_MAP):
+    if everything or scope.layer is None or (scope.is_map and sum(scope.counts.values()) <= SMALL_MAP):
         yield from (Row(depth, line) for line in lines)
         if (earlier := sum(scope.counts.values()) - len(lines)) > 0:
             yield Row(depth, None, (("succeeded", earlier),))
@@ -44,6 +44,7 @@ def _below(scope: Line, depth: int, everything: bool) -> Iterator[Row]:
     worth = [line for line in lines if line.status in BAD or line.status in ACTIVE][:MAX_ITEMS]
     yield from (Row(depth, line) for line in worth)
     hidden = Counter(line.status for line in lines)
+    hidden["succeeded"] = scope.counts["succeeded"]  # not all of them have lines
     hidden.subtract(Counter(line.status for line in worth))
     if not scope.is_map:
         del hidden["succeeded"], hidden["skipped"]  # the label counts the rounds

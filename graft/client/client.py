@@ -180,14 +180,15 @@ class Client:
 
     # Reading
 
-    async def get(self, run_id: str, *, around: str = "", stale: bool = False) -> RunView:
+    async def get(self, run_id: str, *, around: str = "", brief: bool = False, stale: bool = False) -> RunView:
         """A run with all its steps, or only with what surrounds the step with the path `around`.
 
-        `stale`: as the member that answers knows it, which may be old.
+        `brief`: of a map with more than 1,000 items, those that simply succeeded are only counted
+        (`StepView.left_out`). `stale`: as the member that answers knows it, which may be old.
 
         Raises UnknownRun.
         """
-        request = pb.GetRequest(run_id=run_id, read=self._call.read_as(stale), around=around)
+        request = pb.GetRequest(run_id=run_id, read=self._call.read_as(stale), around=around, brief=brief)
         return unpack(RunView, await self._call("Workflows", "Get", request))
 
     async def summary(self, run_id: str, *, stale: bool = False) -> RunSummary:

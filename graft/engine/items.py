@@ -1,4 +1,4 @@
-"""When the items of a map become steps.
+"""When the items of a map become steps, and how many of them simply succeeded.
 
 A map without `max_parallel` makes them in batches: the next one when the last item of the one before has left the
 queue. So one command costs a batch at most, however wide the map is, and no slot stays empty for it.
@@ -30,3 +30,13 @@ def ends_batch(s: State, step: Step) -> bool:
         return False
     scope = s.scope_of(step)
     return scope.kind == "map" and not scope.slots and step.ordinal + 1 == scope.made < scope.total
+
+
+def count(s: State, scope: Scope, step: Step, change: int) -> None:
+    """A step has ended in its scope (1), or is taken out of it (-1).
+
+    The count lets a reader of a wide map stop when it has found all other items.
+    """
+    if scope.kind == "map" and step.is_plain and s.meta.rules >= 7:
+        s.edit(scope)
+        scope.plain = max(0, scope.plain + change)

@@ -258,6 +258,7 @@ class Scope(Record):
     added: int = 0  # digest of the plan that the step which opened it has added; its result is kept as the params
     source: int = 0  # the scope with the added plan that its block is of; 0: it is of one of the run
     plan: int = 0  # which one: see `Run.plan_at`
+    plain: int = 0  # of a map: items that are plain (`Step.is_plain`); fewer, if it began before they were counted
 
     def key(self) -> bytes:
         return _scope_key(self.run, self.no)
@@ -316,6 +317,11 @@ class Step(Record):
 
     def key(self) -> bytes:
         return _step_key(self.run, self.scope, self.ordinal)
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether it has succeeded, and there is nothing in it to look at."""
+        return self.status == "succeeded" and self.child == NONE and not self.earlier
 
     @property
     def is_timed(self) -> bool:

@@ -7,7 +7,7 @@ that may run only once does not run again by itself: when its turn comes it is i
 
 from __future__ import annotations
 
-from graft.engine import admission, fairness, loops, scopes, shared, steps, undoing
+from graft.engine import admission, fairness, items, loops, scopes, shared, steps, undoing
 from graft.engine.commands import RetryRun
 from graft.engine.concurrency import limit_of
 from graft.engine.keys import run_owner
@@ -194,6 +194,7 @@ def put_back(s: State, step: Step, plan: Again, *, is_undone: bool = False) -> b
     """
     is_undone = is_undone or step.ordinal in plan.undone.get(step.scope, ())
     s.edit(step)
+    items.count(s, s.scope_of(step), step, -1)
     child = s.scopes.get((step.run, step.child))
     kept = [] if child is None else [put_back(s, each, plan, is_undone=is_undone) for each in plan.steps_in(child)]
     if not any(kept):

@@ -192,6 +192,7 @@ def _child_ended(s: State, step: Step) -> None:
         close_if_done(s, scope)
         return
     scope.remaining -= 1
+    items.count(s, scope, step, 1)
     if scope.status == "cancelling":
         failures.keep_late(s, scope, step)
     elif scope.kind == "map":

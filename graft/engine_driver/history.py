@@ -126,7 +126,7 @@ class Readable:
         """Newest first."""
         return [run.id for run in self._view.runs()]
 
-    def run_view(self, run_id: str, around: str = "") -> RunView:
+    def run_view(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
         """A run whole, or only what surrounds the step `around`, if there is one with that path: see `run_views`."""
         run = self._run(run_id)
         key = self._paths.find(run.no, around) if around else None
@@ -136,7 +136,7 @@ class Readable:
                 return unknown(step)
             return self._waits.of_step(step, in_line=(step.run, step.scope, step.ordinal) == key)
 
-        view = run_view(self._view, self._values, self._paths, run, why_queued, around=key)
+        view = run_view(self._view, self._values, self._paths, run, why_queued, around=key, brief=brief)
         if run.hooks:
             view = evolve(view, hooks=tuple(map(self._summary, self._view.hooks_of(run, MAX_HOOKS))))
         if run.status != "queued" or run.paused or self._waits is None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
@@ -10,6 +10,7 @@ import msgspec
 from attrs import asdict
 
 from graft.api.runs import (
+    WIDE_MAP,
     AddedNodes,
     EventView,
     MapView,
@@ -31,7 +32,6 @@ from graft.plan.kept_files import is_file
 from graft.plan.moving import as_written
 from graft.statuses import FINAL, NEVER_BEGAN, NOTHING_TO_UNDO, STORE_FULL
 
-MAX_NAMES: Final = 1000
 MAX_NAME: Final = 40  # characters
 MAX_ROUNDS: Final = 1000  # of a loop: the last ones are read
 
@@ -59,7 +59,7 @@ def _plainly(value: Any) -> str:
 def map_view(values: Values, run: Run, scope: Scope) -> MapView:
     """Of the scope of a map. Items of a run with secret params have no names: they may be made of those."""
     is_secret = any(param.secret for param in values.plan(run.no).plan.root.params)
-    if is_secret or scope.total > MAX_NAMES or (items := values.items(run.no, scope.no)).names is not None:
+    if is_secret or scope.total > WIDE_MAP or (items := values.items(run.no, scope.no)).names is not None:
         return MapView(scope.total)
     return MapView(scope.total, tuple(item_name(items.item(i)) for i in range(scope.total)))
 
@@ -120,15 +120,18 @@ def run_view(
     why_queued: WhyQueued = unknown,
     *,
     around: StepKey | None = None,
+    brief: bool = False,
 ) -> RunView:
     """Read a run whole, but of a loop only the last rounds. Costs O(its steps). `why_queued` says what a queued step
     waits for.
 
     `around`: read only what is in this step, the scopes that it is in, and the nodes beside these; of a map or a loop
     that it is in only its own item or round.
+
+    `brief`: of a wide map only count the items that simply succeeded. Where all did, none is read.
     """
     plan = as_written(view.plan_of(run).plan)
-    reader = _Reader(view, values, paths, run, why_queued)
+    reader = _Reader(view, values, paths, run, why_queued, is_brief=brief)
     if around is None:
         reader.read_all()
     else:
@@ -156,9 +159,12 @@ def run_view(
 class _Reader:
     """Builds the tree from records of a run, each read once."""
 
-    def __init__(self, view: StateView, values: Values, paths: Paths, run: Run, why_queued: WhyQueued) -> None:
+    def __init__(
+        self, view: StateView, values: Values, paths: Paths, run: Run, why_queued: WhyQueued, *, is_brief: bool
+    ) -> None:
         self._view, self._values, self._paths, self._run = view, values, paths, run
-        self._why_queued = why_queued
+        self._why_queued, self._is_brief = why_queued, is_brief
+        self._left_out: dict[int, int] = {}  # by scope
         self.scopes: dict[int, Scope] = {}
         self._steps: dict[int, dict[int, Step]] = {}
         self.counts: dict[str, int] = {}
@@ -167,7 +173,8 @@ class _Reader:
 
     def read_all(self) -> None:
         plan = self._values.plan(self._run.no).plan
-        if any(node.repeat is not None for block in plan.blocks for node in (*block.nodes, *block.finals)):
+        nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
+        if self._is_brief or any(node.repeat is not None for node in nodes):
             self.live = self._view.live_steps(self._run.no)
             self._read_down(0)
             return
@@ -202,10 +209,30 @@ class _Reader:
 
     def _read_scope(self, no: int) -> Iterable[Step]:
         scope = self.scopes[no] = self._values.scope(self._run.no, no)
-        steps = self._view.steps_in(self._run.no, no)  # the last ones first
+        steps = (each for each in self._view.steps_in(self._run.no, no) if not each.earlier)  # the last ones first
+        if self._is_brief and scope.kind == "map" and scope.of == NONE and scope.total > WIDE_MAP:
+            steps = self._not_plain(scope, steps)
         most = MAX_ROUNDS if scope.kind == "loop" else None
         self._steps[no] = {step.ordinal: step for step in islice(steps, most)}
         return self._steps[no].values()
+
+    def _not_plain(self, scope: Scope, steps: Iterable[Step]) -> Generator[Step]:
+        """The steps of a map but those that simply succeeded. It reads until it has as many as the scope counts."""
+        others, plain = scope.total - scope.remaining + scope.open - scope.plain, 0
+        for step in steps:
+            if step.ordinal == UNDO:
+                yield step
+            elif not others:
+                plain = scope.plain
+                break
+            elif step.is_plain:
+                plain += 1
+            elif step.ordinal < scope.made:  # another process may have made more since
+                others -= 1
+                yield step
+        self._left_out[scope.no] = plain
+        if plain:
+            self._count("succeeded", plain)
 
     def added(self) -> Iterator[AddedNodes]:
         """What steps have added, for the scopes that were read."""
@@ -264,6 +291,7 @@ class _Reader:
             due_at=self._due_at(step),
             item=item,
             rounds=child.made - child.open if child is not None and child.kind == "loop" else None,
+            left_out=self._left_out.get(step.child, 0),
         )
 
     def _due_at(self, step: Step) -> int | None:
@@ -279,8 +307,8 @@ class _Reader:
             return self._why_queued(step)
         return plain_reason(step.reason)
 
-    def _count(self, status: str) -> None:
-        self.counts[status] = self.counts.get(status, 0) + 1
+    def _count(self, status: str, number: int = 1) -> None:
+        self.counts[status] = self.counts.get(status, 0) + number
 
 
 def waiting_for(run: Run, steps: Iterable[Step], paths: Paths) -> str | None:

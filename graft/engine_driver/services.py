@@ -181,7 +181,8 @@ class Workflows:
         return self._runs
 
     async def get(self, request: pb.GetRequest, _caller: Any) -> Message:
-        return pack((await self._ready(request.read)).run_view(request.run_id, request.around))
+        runs = await self._ready(request.read)
+        return pack(runs.run_view(request.run_id, request.around, brief=request.brief))
 
     async def summary(self, request: pb.GetRequest, _caller: Any) -> Message:
         return pack((await self._ready(request.read)).summary(request.run_id))

@@ -1,5 +1,5 @@
-"""Whole processes: what `graft --help`, a small run, and a look at one run among very many take of the processor and of
-memory; how fast a large store opens."""
+"""Whole processes: what `graft --help`, a small run, and a look at one run or item among very many take of the
+processor and of memory; how fast a large store opens."""
 
 from __future__ import annotations
 
@@ -15,11 +15,14 @@ from pathlib import Path
 import trio
 
 from graft.engine_driver.embedded import open_embedded
+from tests.bench.bench_engine import MODULE
 from tests.bench.bench_finding import fill, two_runs
+from tests.bench.bench_steps import fan_flow
 from tests.bench.floor import row
 
 HELLO = Path("examples/hello/flow.toml").absolute()
-FINISHED, REPEATS = 100_000, 7
+FINISHED, ITEMS, REPEATS = 100_000, 100_000, 7
+HEAD = """import os, sys; os.execvp("sh", ["sh", "-c", '"$@" | head', "sh", *sys.argv[1:]])"""
 
 
 def process(*arguments: str, cwd: str) -> tuple[float, float]:
@@ -52,6 +55,22 @@ def look(few: Path, many: Path) -> None:
         measure(f"graft {' '.join(words)}, among {FINISHED} runs", "1.2 times", beside, *words, "--data", str(many))
 
 
+def look_into_map(directory: Path) -> None:
+    """Run a very wide map, and look at it, beside the same for one of 100 items."""
+    (directory / "benchsteps.py").write_text(MODULE)
+    for width in (100, ITEMS):
+        (directory / "flow.toml").write_text(f'graft = 1\nname = "bench"\n{fan_flow(width)}')
+        seconds, peak = process("-m", "graft", "run", "flow.toml", "--data", str(width), cwd=str(directory))
+    row(f"graft run, a map of {ITEMS}", f"{seconds:.1f} s {peak:.0f} MiB", aim="250 MiB")
+    few, many = str(directory / "100"), str(directory / str(ITEMS))
+    for words in (("show", "last"), ("explain", "last", "each[57]")):
+        beside = ("-m", "graft", *words, "--data", few)
+        measure(f"graft {' '.join(words)}, in that map", "1.2 times", beside, *words, "--data", many)
+    head = ("-c", HEAD, sys.executable, "-m", "graft", "events", "last", "--data")
+    seconds, floor = (min(process(*head, data, cwd=".")[0] for _ in range(REPEATS)) for data in (many, few))
+    row("graft events | head, in that map", f"{seconds:.3f} s", f"{floor:.3f} s", seconds / floor, "1.2 times")
+
+
 async def open_once(path: Path) -> float:
     began = time.perf_counter()
     async with open_embedded(path):
@@ -61,6 +80,8 @@ async def open_once(path: Path) -> float:
 def main() -> None:
     measure("graft --help", "3 times", ("-c", "pass"), "--help")
     measure("graft run examples/hello/flow.toml", "2.5 times, 80 MiB", ("-c", "import trio"), "run", str(HELLO))
+    with tempfile.TemporaryDirectory() as directory:
+        look_into_map(Path(directory))
     with tempfile.TemporaryDirectory() as directory:
         few, many = Path(directory) / "few", Path(directory) / "many"
         for path, count in ((few, 100), (many, FINISHED)):

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from graft.api.runs import StepProgress
+from graft.api.runs import WIDE_MAP, MapView, StepProgress
 from graft.cli.board import Board, Row, label_of, row_pieces
 from graft.cli.plain import PlainLines
 from graft.cli.tree import tree_lines
@@ -99,6 +99,21 @@ def test_a_loop_counts_its_rounds_and_keeps_only_those_that_go_on(is_group: bool
     history.seq = 200
     board.apply(history.event("poll[50]", "running"))
     assert not board.is_idle(timers_count=False)
+
+
+def test_a_wide_map_keeps_only_the_items_that_did_not_simply_succeed() -> None:
+    board, history = board_after(("pick", "running")), History()
+    board.set_items(board.line("pick"), MapView(WIDE_MAP + 1))
+    for item in range(WIDE_MAP):
+        board.apply(history.event(f"pick[{item}]", "failed" if item == 7 else "succeeded"))
+    assert list(board.line("pick").children) == ["pick[7]"]
+    assert label_of(board.line("pick")) == "pick 999/1001, 1 failed"
+
+
+def test_an_item_has_its_name_before_anything_is_told_of_it() -> None:
+    board = board_after(("pick", "running"))
+    board.set_items(board.line("pick"), MapView(2, ("north", "south")))
+    assert board.name_of("pick[1]") == "pick[1] south"
 
 
 def test_a_second_attempt_is_counted() -> None:

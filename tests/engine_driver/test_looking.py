@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
+import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.api.runs import StepView
 from graft.api.starts import Start
+from graft.cli.commands.show import screen
+from graft.engine.records import Step
+from graft.engine_driver import run_views
 from graft.engine_driver.embedded import open_embedded
 from graft.engine_driver.history import Readable, open_history
 from graft.engine_driver.state_view import StateView
@@ -91,6 +96,59 @@ async def test_one_step_looks_as_it_does_among_all(tmp_path: Path) -> None:
             compare(history, run_id)
         assert history.live_runs() == []
         assert {run.status for run in history.runs()} <= FINAL
+
+
+WIDE = """
+graft = 1
+name = "wide"
+
+[nodes.each]
+for_each = "${ range(40) }"
+tolerate = %d
+skip_on = [99]
+run = 'case $N in %s esac'
+env = { N = "${ item }" }
+undo = { run = "true" }
+"""
+
+
+@pytest.mark.parametrize(
+    ("tolerate", "cases", "most_read"),
+    [
+        (0, "", 1),
+        (1, "35) exit 1;; 37) exit 99;;", 6),
+        (0, "20) exit 1;;", 200),
+        (1, "3) exit 1;; 30) sleep 300;;", 200),
+    ],
+    ids=["all succeed", "some near its end do not", "it is undone", "it goes on"],
+)
+async def test_a_brief_look_at_a_wide_map_shows_the_same(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tolerate: int, cases: str, most_read: int
+) -> None:
+    monkeypatch.setattr(run_views, "WIDE_MAP", 20)
+    read: list[Step] = []
+
+    def steps_in(view: StateView, run: int, scope: int, real: Any = StateView.steps_in) -> Iterator[Step]:
+        for step in real(view, run, scope):
+            read.extend([step] if scope else [])
+            yield step
+
+    def is_at_rest() -> bool:
+        view = graft.run_view(run_id)
+        return view.status in FINAL or ("sleep" in cases and view.steps[0].map_done == 39)
+
+    async with open_embedded(tmp_path / ".graft") as graft:
+        run_id = await graft.start_run(Start(compile_text(WIDE % (tolerate, cases)).plan, {}, base=tmp_path))
+        await until(is_at_rest)
+        whole = graft.run_view(run_id)
+        monkeypatch.setattr(StateView, "steps_in", steps_in)
+        brief = graft.run_view(run_id, brief=True)
+    assert len(read) <= most_read
+    assert brief.steps[0].left_out == len(whole.steps[0].children) - len(brief.steps[0].children)
+    assert brief.counts == whole.counts
+    assert list(screen(brief, 0, everything=False, unicode=True)) == list(
+        screen(whole, 0, everything=False, unicode=True)
+    )
 
 
 KEYS = st.binary(min_size=1, max_size=2)

@@ -59,7 +59,7 @@ def command(
     """
 
     async def body(source: RunSource) -> Detail | tuple[RunView, Sequence[StepProgress]]:
-        view, named = await find_target(source, run or "last", step)
+        view, named = await find_target(source, run or "last", step, brief=not (everything or as_json))
         news = await source.progress(view.run_id) if may_tell_progress(view) else ()
         return (view, news) if named is None else await detail_of(source, view, find_step(view, named), news)
 

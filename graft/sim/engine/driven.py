@@ -444,6 +444,17 @@ def check_stored(engine: Engine, stored: dict[tuple[str, bytes], bytes]) -> None
     assert sum(rows) & MASK == engine.state_hash(), "the state hash is not that of the records"
     check_history(stored)
     check_shared(stored)
+    check_plain(stored, is_exact=state.meta.rules >= 7)
+
+
+def check_plain(stored: dict[tuple[str, bytes], bytes], *, is_exact: bool) -> None:
+    """A map knows how many of its items simply succeeded."""
+    records: list[Any] = [decode_record(at[0], value) for at, value in stored.items() if at[0] in ("scopes", "steps")]
+    runs = {int.from_bytes(key, "big") for table, key in stored if table == "runs"}  # others are being swept
+    plain = Counter((each.run, each.scope) for each in records if each.table == "steps" and each.is_plain)
+    for scope in records:
+        if scope.table == "scopes" and scope.kind == "map" and scope.run in runs:
+            assert scope.plain == plain[scope.run, scope.no] * is_exact, f"{scope} has miscounted its items"
 
 
 def check_history(stored: dict[tuple[str, bytes], bytes]) -> None:

@@ -286,14 +286,16 @@ class StartReply(_message.Message):
     def __init__(self, run_id: _Optional[str] = ..., error: _Optional[bytes] = ...) -> None: ...
 
 class GetRequest(_message.Message):
-    __slots__ = ("run_id", "read", "around")
+    __slots__ = ("run_id", "read", "around", "brief")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     AROUND_FIELD_NUMBER: _ClassVar[int]
+    BRIEF_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     read: Read
     around: str
-    def __init__(self, run_id: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ..., around: _Optional[str] = ...) -> None: ...
+    brief: bool
+    def __init__(self, run_id: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ..., around: _Optional[str] = ..., brief: _Optional[bool] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("limit", "read", "prefix", "before", "name", "hooks", "where", "search", "below", "live")
