@@ -18,10 +18,12 @@ from google.protobuf.message import DecodeError
 
 from fuzz.flows import edited, flow_of
 from fuzz.programs import program_of
+from graft.api.plans import received_plan
 from graft.api.wire import RECORDS, pack, unpack
 from graft.cli.python_flows import inspection
 from graft.config.syntax import BadSyntax, parse
 from graft.engine.commands import decode_command, encode_command
+from graft.engine.graph import plan_graph
 from graft.errors import AbsentValue, ExpressionError, InvalidFlow, PlanError, UsageError
 from graft.expressions import Budget, compile_tree, free_vars, render
 from graft.plan import decode, encode
@@ -31,6 +33,7 @@ from graft.plan.types import assignable, parse_type, problems, render_type
 from graft.storage.frames import SALT_BYTES, find_frame, is_whole, read_frame
 from graft.transport import wire
 from graft.transport.proto import records_pb2
+from graft.worker.inputs import trees_of
 from graft_dsl import compile_documents, compile_file, compile_text, format_text, render_graph, to_toml
 from graft_dsl import render as render_diagnostics
 from graft_dsl.diagnostics import Diagnostic
@@ -76,15 +79,17 @@ def template(data: bytes) -> None:
 
 
 def plan(data: bytes) -> None:
-    """A stored plan is refused, or it is one: with one canonical form, and trees that compile or are refused."""
+    """A plan is refused, or it is one: with one canonical form, a graph, and trees that compile or are refused."""
     try:
-        found = decode(data)
+        found = received_plan(data)
     except PlanError:
         return
     canonical = encode(found)
     assert encode(decode(canonical)) == canonical
+    plan_graph(found, "")
     for node in (node for block in found.blocks for node in (*block.nodes, *block.finals)):
-        for tree in (node.when, node.for_each and node.for_each.items, getattr(node.action, "value", None)):
+        problems(node.returns or "any", VALUES)
+        for tree in (node.when, node.for_each and node.for_each.items, *trees_of(node)):
             if tree is not None:
                 _evaluate(tree)
 

@@ -81,7 +81,9 @@ class Codec:
             inner = self._shape(arguments[0])
             return Shape(f"repeated {inner.proto}", _each(inner.pack), _each(inner.unpack) or tuple)
         if origin in (dict, Mapping) and arguments[0] is str and arguments[1] in SCALARS:
-            return Shape(f"map<string, {SCALARS[arguments[1]]}>", None, dict)
+            return Shape(
+                f"map<string, {SCALARS[arguments[1]]}>", None, lambda found: dict(sorted(found.items()))
+            )  # protobuf has no order
         if type(None) in arguments and len(arguments) == 2:
             inner = self._shape(next(each for each in arguments if each is not type(None)))
             return Shape(f"optional {inner.proto}", inner.pack, inner.unpack, is_optional=True)

@@ -25,6 +25,7 @@ from google.protobuf.message import Message
 from graft.api.acts import ACTS, ARGUMENTS
 from graft.api.finding import RunQuery
 from graft.api.membership import Membership
+from graft.api.plans import received_plan
 from graft.api.starting import (
     checked_base,
     checked_given,
@@ -44,7 +45,6 @@ from graft.engine_driver.runs import Runs
 from graft.errors import GraftError, Rejected, UsageError
 from graft.ids import short_hash
 from graft.plan import Plan, plan_hash
-from graft.plan.references import checked_plan
 from graft.plan.retention import RunRetention
 from graft.statuses import FINAL
 from graft.transport.methods import handlers_of, may_call
@@ -151,7 +151,7 @@ class Workflows:
             return known
         if not request.plan:
             raise Rejected(f"this member has no plan {short_hash(request.plan_hash)}", reason="unknown_plan")
-        plan = checked_plan(request.plan)
+        plan = received_plan(request.plan)
         hash = plan_hash(plan)
         if request.plan_hash and request.plan_hash != hash:
             raise UsageError(
@@ -265,7 +265,7 @@ class Workflows:
         return pb.SchedulesReply(schedules=map(pack, runs.schedules(runs.wall_time())))
 
     async def set_schedules(self, request: pb.SetSchedulesRequest, _caller: Any) -> pb.ScheduleReply:
-        plan = checked_plan(request.plan)
+        plan = received_plan(request.plan)
         found = checked_schedules(plan, request.schedules)
         base, retention = checked_base(request.base), _retention_in(request)
         await self._bundles.secure(base)
@@ -294,7 +294,7 @@ class Workflows:
         if "data" in given:
             given["data"] = read_json(given["data"], "the data")
         if "plan" in given:
-            given["plan"] = checked_plan(given["plan"])
+            given["plan"] = received_plan(given["plan"])
         if "base" in given:
             await self._bundles.secure(checked_base(given["base"]))
         if ACTS[request.act].asks_roles:

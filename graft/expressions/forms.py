@@ -16,8 +16,6 @@ from graft.expressions.trees import COMPARE, Tree
 
 def _const(compiler: Compiler, tree: Tree) -> Run:
     _, value = tree
-    if not (value is None or isinstance(value, (str, int, float))):
-        raise ValueError(f"{type(value).__name__} is not a literal")
     if isinstance(value, (int, float)):
         operators.number(value)
     return lambda meter: value

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import keyword
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from graft.errors import ExpressionError
@@ -66,34 +66,46 @@ def children(tree: Tree) -> Iterator[Tree]:
 
 
 def _children(tree: Tree) -> Iterator[Tree]:
-    match tree[0]:
-        case "const" | "var" | "local":
+    match tree:
+        case ("const", None | str() | int() | float()) | ("var" | "local", str()):
             pass
-        case "attr" | "fmt":
-            yield tree[1]
-        case "unary":
-            yield tree[2]
-        case "binary":
-            yield from (tree[2], tree[3])
-        case "index" | "slice" | "if" | "and" | "or" | "list" | "format":
-            yield from (each for each in tree[1:] if each is not None)
-        case "compare":
-            yield tree[1]
-            yield from (operand for _, operand in tree[2])
-        case "dict":
-            for key, value in tree[1:]:
-                yield key
-                yield value
-        case "listcomp" | "dictcomp":
+        case ("attr" | "fmt", inner, str()) | ("unary", "-" | "+" | "not", inner):
+            yield inner
+        case ("binary", op, left, right) if op in BINARY:
+            yield from (left, right)
+        case ("list" | "format" | "and" | "or", *parts):
+            yield from parts
+        case ("index", _, _) | ("if", _, _, _):
+            yield from tree[1:]
+        case ("slice", inner, start, stop):
+            yield from (inner, *(each for each in (start, stop) if each is not None))
+        case ("compare", first, rest):
+            yield first
+            yield from _operands(rest)
+        case ("dict", *pairs):
+            for key, value in pairs:
+                yield from (key, value)
+        case ("listcomp", _, generators) | ("dictcomp", _, _, generators):
             yield from tree[1:-1]
-            for _, items, conditions in tree[-1]:
-                yield items
-                yield from conditions
-        case "call":
-            yield from tree[2]
-            yield from (value for _, value in tree[3])
-        case form:
-            raise KeyError(form)
+            for names, items, conditions in generators:
+                _check_names(names)
+                yield from (items, *conditions)
+        case ("call", str(), arguments, keywords):
+            yield from arguments
+            yield from _operands(keywords)
+        case _:
+            raise ValueError(tree)
+
+
+def _operands(pairs: Any) -> Iterator[Tree]:
+    """The trees of pairs of a word and a tree: of a comparison, or the keywords of a call."""
+    _check_names(word for word, _ in pairs)
+    return (tree for _, tree in pairs)
+
+
+def _check_names(names: Iterable[Any]) -> None:
+    if not all(isinstance(name, str) for name in names):
+        raise ValueError(names)
 
 
 def walk(tree: Tree) -> Iterator[Tree]:
@@ -103,8 +115,8 @@ def walk(tree: Tree) -> Iterator[Tree]:
         each, depth = stack.pop()
         if depth > MAX_DEPTH:
             raise ExpressionError(f"the expression is nested deeper than {MAX_DEPTH} levels")
+        stack += [(child, depth + 1) for child in children(each)]  # first: what is malformed is not handed out
         yield each
-        stack += [(child, depth + 1) for child in children(each)]
 
 
 def free_vars(tree: Tree) -> frozenset[str]:

@@ -241,7 +241,7 @@ def _block(document: dict[str, Any]) -> Block:
         params=tuple(_make(Param, each) for each in document["params"]),
         secrets=tuple(_make(DeclaredSecret, each) for each in document["secrets"]),
         resources=tuple(_make(DeclaredPool, each) for each in document.get("resources", ())),
-        concurrency=_concurrency(document),
+        concurrency=_optional(Concurrency, document.get("concurrency")),
         state=tuple(_make(StateField, each) for each in document.get("state", ())),
     )
     names = {node.name for node in (*made.nodes, *made.finals)}
@@ -253,24 +253,20 @@ def _block(document: dict[str, Any]) -> Block:
 def _node(document: dict[str, Any]) -> Node:
     action = document["action"]
     inside = {"fields": tuple(_make(Param, each) for each in action["fields"])} if "fields" in action else {}
-    for_each, retry, repeat = document["for_each"], document["retry"], document.get("repeat")
-    cache = document.get("cache")
     made: Node = _make(
         Node,
         document,
         action=_make(ACTIONS[action["kind"]], action, **inside),
-        for_each=for_each and _make(ForEach, for_each),
-        retry=retry and _make(Retry, retry),
-        repeat=repeat and _make(Repeat, repeat),
+        for_each=_optional(ForEach, document["for_each"]),
+        retry=_optional(Retry, document["retry"]),
+        repeat=_optional(Repeat, document.get("repeat")),
         catch=tuple(_make(Catch, each) for each in document["catch"]),
         **{name: _node(document[name]) for name in INNER if name in document},
-        concurrency=_concurrency(document),
-        cache=cache and _make(Cache, cache),
+        concurrency=_optional(Concurrency, document.get("concurrency")),
+        cache=_optional(Cache, document.get("cache")),
     )
     return made
 
 
-def _concurrency(document: dict[str, Any]) -> Concurrency | None:
-    """That of a node or of a block."""
-    found = document.get("concurrency")
-    return found and _make(Concurrency, found)
+def _optional(record: Any, document: dict[str, Any] | None) -> Any:
+    return None if document is None else _make(record, document)

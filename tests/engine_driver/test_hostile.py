@@ -11,7 +11,7 @@ import pytest
 
 from graft.engine_driver.embedded import open_embedded
 from graft.engine_driver.services import Workflows
-from graft.errors import GraftError, InvalidParams, UnknownRun, UsageError
+from graft.errors import GraftError, InvalidParams, PlanError, UnknownRun, UsageError
 from graft.plan import encode
 from graft.transport.calls import anybody
 from graft.transport.proto import graft_pb2 as pb
@@ -43,6 +43,12 @@ def start(**fields: Any) -> pb.StartRequest:
     return pb.StartRequest(**({"plan": plan, "base": "/tmp"} | fields))
 
 
+def changed(right: bytes, wrong: bytes) -> dict[str, Any]:
+    plan = start().plan
+    assert right in plan
+    return {"plan": plan.replace(right, wrong, 1)}
+
+
 BAD_STARTS: dict[str, tuple[dict[str, Any], type[GraftError]]] = {
     "params that are cut off": ({"params": b"{"}, InvalidParams),
     "params that are no text": ({"params": b'{"x":"\xff"}'}, InvalidParams),
@@ -59,6 +65,11 @@ BAD_STARTS: dict[str, tuple[dict[str, Any], type[GraftError]]] = {
     "a node that is not there": ({"excluded": ["nobody"]}, UsageError),
     "a plan that is none": ({"plan": b"\xff\0"}, GraftError),
     "a plan as deep as the sea": ({"plan": b'{"format":1,"plan":' + DEEP + b"}"}, GraftError),
+    "a variable that has no name": (changed(b'["var","item"]', b'["var",["item"]]'), PlanError),
+    "a type that is none": (changed(b'"returns":null', b'"returns":[[]]'), PlanError),
+    "a default that is cut off": (changed(b'"default":"1"', b'"default":"["'), PlanError),
+    "a number in the place of a record": (changed(b'"for_each":null', b'"for_each":0'), PlanError),
+    "a timeout beyond all time": (changed(b'"timeout_ms":null', b'"timeout_ms":18446744073709551615'), PlanError),
     "nothing": ({"plan": b""}, GraftError),
 }
 

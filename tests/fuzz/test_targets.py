@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from random import Random
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fuzz.seeds import SEEDS
+from fuzz.__main__ import figures
+from fuzz.mutators import MUTATORS, mutated
+from fuzz.seeds import SEEDS, flows
 from fuzz.targets import TARGETS
+from graft.api.plans import received_plan
+from graft.errors import InvalidFlow
 from graft.expressions import render
 from graft.plan import encode
+from graft_dsl import compile_text
 from tests.support.plan_strategies import plans, types
 from tests.support.trees import trees
 
@@ -36,6 +44,20 @@ def test_seeds_and_damaged_seeds(name: str, data: st.DataObject) -> None:
     TARGETS[name](seed[:at] + data.draw(st.binary(max_size=3)) + seed[at + data.draw(st.integers(0, 9)) :])
 
 
+@pytest.mark.parametrize("name", MUTATORS)
+def test_seeds_with_other_values(name: str) -> None:
+    dice, seeds = Random(0), list(SEEDS[name]())
+    changed = {mutated(name, dice.choice(seeds), dice) for _ in range(300)} - {None, *seeds}
+    assert len(changed) > 30
+    for data in filter(None, changed):
+        TARGETS[name](data)
+
+
+def test_the_figures_of_a_log() -> None:
+    log = "#2\tINITED cov: 5 ft: 6\n#9\tNEW    cov: 1200 ft: 9\n#40\tNEW    cov: 1200 ft: 10\n"
+    assert figures(log + "stat::number_of_executed_units: 5000\n") == "5,000 | 1,200 | 9"
+
+
 @settings(max_examples=40)
 @given(trees())
 def test_expressions_and_templates(tree: object) -> None:
@@ -59,3 +81,11 @@ def test_types(type_: object) -> None:
     from graft.plan.types import render_type
 
     TARGETS["type_text"](render_type(type_).encode())
+
+
+def test_no_plan_that_was_compiled_is_refused() -> None:
+    for data in SEEDS["plan"]():
+        received_plan(data)
+    for text in flows():
+        with suppress(InvalidFlow):
+            received_plan(encode(compile_text(text).plan))
