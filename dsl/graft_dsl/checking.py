@@ -21,7 +21,7 @@ from graft.plan.quantities import render_duration
 from graft.plan.signature import SignatureResolver
 from graft.plan.types import assignable, element_type, head, optional, render_type
 from graft_dsl.caching import check_cache
-from graft_dsl.commands import LINES
+from graft_dsl.commands import LINES, is_check
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
 from graft_dsl.effects import check_effects
 from graft_dsl.expression_types import Typing
@@ -29,6 +29,7 @@ from graft_dsl.keys import keys_of
 from graft_dsl.kinds import KINDS
 from graft_dsl.linking import reader
 from graft_dsl.node_kind import KindChecks
+from graft_dsl.probes import inherit
 from graft_dsl.reach import mark
 from graft_dsl.repeating import check_each_key, check_until
 from graft_dsl.scheduling import check_schedules
@@ -97,6 +98,8 @@ class _Checker:
         """An `undo` or a `check`: what it reads is there as if it needed its node."""
         attached.needs, attached.index = [node.name], node.index + 1
         self.node(block, attached)
+        if is_check(attached):
+            inherit(self.flow, node, attached)
 
     def retry(self, node: NodeDecl, retry: dict[str, Any]) -> None:
         first, longest = retry.get("initial"), retry.get("max")

@@ -71,12 +71,12 @@ def check_command(checks: KindChecks, block: BlockDecl, node: NodeDecl) -> Any:
     check_artifacts(checks, node)
     if isinstance(keys.get("cwd"), Expr):
         typing.texts(block, node, [keys["cwd"]], "`cwd`")
-    if "output" not in keys and "returns" in keys and _is_json(keys["returns"]):
+    if "output" not in keys and "returns" in keys and is_json(keys["returns"]):
         keys["output"] = "json"
     return check_output(checks, block, node, "text")
 
 
-def _is_json(returns: Any) -> bool:
+def is_json(returns: Any) -> bool:
     """Whether a command that prints a value of this type prints JSON. A date it prints as it is, texts line by line."""
     plain = required(returns)
     return head(plain) in JSON_TYPES and plain != LINES

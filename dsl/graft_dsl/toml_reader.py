@@ -488,9 +488,9 @@ class _FlowReader:
                 into[key] = _merged(shape, into[key], value) if key in into else value
 
     def takes_default(self, node: NodeDecl, key: str) -> bool:
-        """An `undo` has few keys; a step that runs once is tried again only as it says itself."""
+        """An `undo` has few keys; a step that runs once is tried again only as it, or its `check`, says itself."""
         if node.of is not None:
-            return is_inner_key(node.kind, key)
+            return is_inner_key(node.kind, key) and (node.name, key) != ("check", "skip_on")
         effect = node.keys.get("effect", self.defaults[node.kind].get("effect"))
         return key != "retry" or effect != "once"
 

@@ -68,6 +68,7 @@ class Assigner:
             base=_directory(run.base, flow.directory),
             idempotency_key=subject if is_check or is_own else self._keys.of_undo(run, path),
             undoes_key=subject if scope.of != NONE else "",
+            is_check=is_check,
             programs=self._decider.programs(state.plan_in(scope)),
             max_result_bytes=self._max_result_bytes,
             hidden=lookup.hidden(),

@@ -151,6 +151,8 @@ class Attempts:
             outcome = _failed_instead(outcome, version)
         if outcome.adds is not None:
             outcome = self._assigner.with_plan(assignment, outcome)
+        if assignment.is_check and outcome.value == b"null" and getattr(assignment.node.action, "output", "") == "none":
+            outcome = evolve(outcome, value=None)  # it happened; `null` would say that the check cannot tell
         status = "lost" if is_lost else outcome.status
         self._instruments.add(SETTLED, 1, status)
         size = len(outcome.value or b"") + len(outcome.state or b"") + len(outcome.adds or b"")

@@ -7,12 +7,15 @@ from typing import Any, Final
 
 import msgspec
 
+from graft.engine.doubt import CANNOT_TELL
 from graft.plan import ErrorRecord
 
 MAX_VALUE: Final = 80  # characters
 MAX_REASON: Final = 200
 _AGAIN: Final = re.compile(r"^(a step failed: )(?:a step failed: )+")
 _TWICE: Final = re.compile(r"\bpython\.(\w+): \1\b")
+_UNUSABLE: Final = re.compile(rf"^{CANNOT_TELL}: (?:output_schema|too_large): ")
+UNUSABLE: Final = "its check says that it happened, but the result cannot be used: "
 
 
 def brief_value(value: Any) -> str:
@@ -28,6 +31,6 @@ def reason_of(error: ErrorRecord) -> str:
 def plain_reason(reason: str) -> str:
     """A reason as a person reads it. The log keeps what every scope said of the one below, and what every name said of
     the error: `a step failed: a step failed: python.KeyError: KeyError: 7` is `a step failed: python.KeyError: 7`. And
-    it knows no singular."""
-    said = _TWICE.sub(r"python.\1", _AGAIN.sub(r"\1", reason)) if ": " in reason else reason
+    it knows no singular, and no check that could tell and gave a wrong result."""
+    said = _TWICE.sub(r"python.\1", _AGAIN.sub(r"\1", _UNUSABLE.sub(UNUSABLE, reason))) if ": " in reason else reason
     return said.replace("after 1 attempts", "after 1 attempt").replace("and 1 wait for it", "and 1 waits for it")

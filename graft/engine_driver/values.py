@@ -16,7 +16,7 @@ import attrs
 import msgspec
 
 from graft.engine import Engine
-from graft.engine.graph import BlockGraph, PlanGraph
+from graft.engine.graph import BlockGraph, PlanGraph, Role
 from graft.engine.records import NONE, Run, Scope, Step
 from graft.engine_driver import secret_params
 from graft.engine_driver.paths import Paths
@@ -93,9 +93,9 @@ class Values:
         record = self.scope(run, scope)
         graph = self.graph(record)
         if record.of != NONE and ordinal != NONE:
-            return Lookup(self, run, record.of, graph.origin(record.kind, ordinal), key, is_attached=True)
+            return Lookup(self, run, record.of, graph.origin(record.kind, ordinal), key, role="undo")
         if graph.role == "check":
-            return Lookup(self, run, record.parent_scope, record.parent_ordinal, key, is_attached=True)
+            return Lookup(self, run, record.parent_scope, record.parent_ordinal, key, role="check")
         return Lookup(self, run, scope, ordinal, key)
 
     def scope(self, run: int, no: int) -> Scope:
@@ -261,17 +261,18 @@ def _error_table(error: ErrorRecord) -> dict[str, Any]:
 class Lookup:
     """`lookup(name)` for the expressions of one step (ordinal NONE: of the scope itself).
 
-    `is_attached`: for those of its undo or its check, which read what the step itself came to.
+    `role`: its undo and its check read what the step itself came to. But a check has the `env` of its step, so in a
+    loop it reads the result of the round before, as that does.
     """
 
-    __slots__ = ("_is_attached", "_key", "_ordinal", "_run", "_scope", "_values")
+    __slots__ = ("_key", "_ordinal", "_role", "_run", "_scope", "_values")
 
     def __init__(
-        self, values: Values, run: int, scope: int, ordinal: int = NONE, key: str = "", *, is_attached: bool = False
+        self, values: Values, run: int, scope: int, ordinal: int = NONE, key: str = "", *, role: Role = "body"
     ) -> None:
         self._values = values
         self._run, self._scope, self._ordinal = run, scope, ordinal
-        self._key, self._is_attached = key, is_attached
+        self._key, self._role = key, role
 
     def __call__(self, name: str) -> Any:
         head, _, attribute = name.partition(".")
@@ -356,8 +357,10 @@ class Lookup:
     def _node(self, name: str, attribute: str) -> Any:
         if attribute == "key":
             return self._key
-        if self._is_attached and name == self._own_name():
-            return self._attribute(self._scope, self._ordinal, attribute)
+        if self._role != "body" and name == self._own_name():
+            is_round = self._values.scope(self._run, self._scope).kind == "loop"
+            if not (is_round and self._role == "check" and attribute == "out"):
+                return self._attribute(self._scope, self._ordinal, attribute)
         for scope, within in self._parents():
             block = self._block(scope)
             if scope.kind == "loop" and attribute == "out" and block.nodes[scope.node].name == name:

@@ -46,6 +46,7 @@ class Assignment:
     max_result_bytes: int
     hidden: frozenset[str] = frozenset()  # values of secret params: hidden like secrets
     undoes_key: str = ""  # the idempotency key of the step that it undoes
+    is_check: bool = False  # it tells whether a step in doubt happened
     state: tuple[StateField, ...] = ()  # what it may give something for
     recall: Recall | None = None  # of a node with `cache`
 

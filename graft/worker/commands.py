@@ -90,6 +90,9 @@ async def _run_prepared(attempt: RunningAttempt, action: RunAction | ExecAction,
         status = await _run(attempt, command, take)
     finally:
         slots.release()
+    if status == 1 and attempt.assignment.is_check and (complaint := tails["err"].text()):
+        # A shell that breaks ends with 1, too, and so do most programs. Unlike `test` and `grep`, they say why.
+        raise StepFailure("exit.1", f"the command wrote to standard error: {complaint.splitlines()[-1]}", complaint)
     if status in action.skip_on:
         raise StepSkipped(f"exit.{status}", f"the command exited with {status}", is_ours=True)
     if status != 0:

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Callable
 import trio
 
 from graft.ids import StepKey
+from graft.plan.actions import Action, PythonAction
 from graft.targets import Skip
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
@@ -189,7 +190,8 @@ class Worker:
                 await attempt.files.keep_artifacts()
         if type(value) is Encoded:
             return Outcome("succeeded", attempt.clean_result(value.data), state=attempt.state, adds=attempt.adds)
-        data = encode_result(value, a.node.returns, a.max_result_bytes)
+        returns = None if a.is_check and _is_answer(action, value) else a.node.returns
+        data = encode_result(value, returns, a.max_result_bytes)
         return Outcome("succeeded", attempt.clean_result(data), state=attempt.state, adds=attempt.adds)
 
     def _failed(self, attempt: RunningAttempt, error: BaseException) -> Outcome:
@@ -203,6 +205,17 @@ class Worker:
         if attempt.scope.cancel_called:
             return attempt.stopped(failure)
         return attempt.failed(failure)
+
+
+def _is_answer(action: Action, value: object) -> bool:
+    """Whether a check gave no result, but says that its step did not happen (False) or that it cannot tell (None).
+
+    Raises StepFailure for a `false` of a command or a request: its success says that the step happened, and the engine
+    would run the step again.
+    """
+    if value is False and not isinstance(action, PythonAction):
+        raise StepFailure("output_schema", "it is `false`, which may also mean that it did not", is_ours=True)
+    return value is False or value is None
 
 
 def is_cancelled() -> bool:

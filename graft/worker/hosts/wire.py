@@ -144,6 +144,7 @@ def start_frame(number: int, node: int, names: tuple[str, ...], a: Assignment, b
         a.max_result_bytes,
         list(a.hidden),
         a.undoes_key,
+        a.is_check,
         a.state,
     )
 
@@ -165,7 +166,7 @@ class SentValues:
 
 def read_start(message: list[Any], node: Node, programs: ProgramCache, recall: Recall | None = None) -> Assignment:
     _, _, _, _, run_id, key, token, attempt, path, values, absent, secrets, base, *rest = message
-    idempotency_key, max_bytes, hidden, undoes_key, state = rest
+    idempotency_key, max_bytes, hidden, undoes_key, is_check, state = rest
     return Assignment(
         run_id=run_id,
         key=(key[0], key[1], key[2]),
@@ -181,6 +182,7 @@ def read_start(message: list[Any], node: Node, programs: ProgramCache, recall: R
         max_result_bytes=max_bytes,
         hidden=frozenset(hidden),
         undoes_key=undoes_key,
+        is_check=is_check,
         state=tuple(StateField(**{**each, "type": frozen_value(each["type"])}) for each in state),
         recall=recall,
     )

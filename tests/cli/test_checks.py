@@ -1,0 +1,168 @@
+"""The `check` of a step that may run only once: what it gets from its step, and how its answer is read."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.commands import Graft
+
+PAY = """
+[nodes.pay]
+run = 'echo "${ORDER:-}" >> payments; kill -9 $$'
+effect = "once"
+retry = { on = ["exit.75"], max_lost = 1 }
+"""
+RESULT = '\n[outputs]\npay = "${ pay.out }"\n'
+RECORD = 'returns = { n = "int" }\n'
+
+
+def payments(directory: str = ".") -> list[str]:
+    return Path(directory, "payments").read_text().splitlines()
+
+
+def result(graft: Graft, flow: str = "flow.toml") -> Any:
+    ended = graft("run", flow, "--id", "r", "--json")
+    assert ended.code == 0, ended.out + ended.err
+    return json.loads(ended.out.splitlines()[-1])["outputs"]["pay"]
+
+
+def test_a_check_has_the_variables_and_the_directory_of_its_step(graft: Graft, write: Any) -> None:
+    Path("books").mkdir()
+    write(
+        "flow.toml",
+        f"""
+        [defaults.exec]
+        env = {{ ORDER = "default", A = "default" }}
+        {PAY}
+        cwd = "books"
+        env = {{ ORDER = "${{ run.id }}", B = "step" }}
+        check = {{ exec = ["sh", "-uc", 'grep -q "$ORDER" payments && echo $ORDER $A $B'], env = {{ B = "own" }} }}
+        {RESULT}
+        """,
+    )
+    assert result(graft) == "r default own"
+    assert payments("books") == ["r"]
+
+
+def test_the_directory_of_the_check_wins(graft: Graft, write: Any) -> None:
+    Path("books").mkdir()
+    write("flow.toml", PAY + "cwd = 'books'\ncheck = { run = 'ls books', cwd = '.' }" + RESULT)
+    assert result(graft) == "payments"
+
+
+def test_a_check_in_a_loop_has_the_variables_of_its_round(graft: Graft, write: Any) -> None:
+    step = """
+        env = { ORDER = "${ default(pay.out, '') }x" }
+        repeat = { until = "index == 1", max = 2 }
+        check = { run = 'grep -x "$ORDER" payments' }
+    """
+    write("flow.toml", PAY + step + RESULT)
+    assert result(graft) == "xx"
+    assert payments() == ["x", "xx"]
+
+
+def test_a_check_in_python_has_the_same_from_its_step(graft: Graft, write: Any) -> None:
+    write(
+        "paying.py",
+        """
+        from graft import flow, shell
+
+        @flow
+        def paying():
+            check = {"run": 'echo "[$N]"'}
+            return {"pay": shell("pay", "kill -9 $$", env={"N": "7"}, returns=list[int], effect="once", check=check)}
+        """,
+    )
+    assert result(graft, "paying.py") == [7]
+
+
+@pytest.mark.parametrize(
+    "check",
+    [
+        'grep -q "$UNSET" payments',
+        'echo "$UNSET" | grep -q x',
+        'test -n "$(cat $UNSET)"',
+        "cd nowhere; true",
+        "grep -q x < nowhere",
+        ". ./nowhere",
+        "no-such-program | grep -q x",
+    ],
+)
+def test_a_check_that_breaks_cannot_tell(graft: Graft, write: Any, check: str) -> None:
+    write("flow.toml", PAY + f"check = {{ run = '{check}' }}")
+    ended = graft("run", "flow.toml", "--id", "r")
+    assert (ended.code, len(payments())) == (7, 1)
+    assert "its check cannot tell" in ended.err
+
+
+def test_a_default_does_not_say_how_a_check_answers(graft: Graft, write: Any) -> None:
+    write("flow.toml", "[defaults.run]\nskip_on = [2]" + PAY + "check = { run = 'exit 2' }")
+    assert (graft("run", "flow.toml").code, len(payments())) == (7, 1)
+
+
+@pytest.mark.parametrize("check", ["run = 'echo no; exit 1'", "run = 'echo no >&2; exit 3', skip_on = [3]"])
+def test_a_check_may_say_why_it_did_not_happen(graft: Graft, write: Any, check: str) -> None:
+    write("flow.toml", PAY + f"check = {{ {check} }}")
+    assert (graft("run", "flow.toml").code, len(payments())) == (3, 2)
+
+
+@pytest.mark.parametrize(
+    ("keys", "printed", "value"),
+    [
+        (RECORD, '{"n": 2}', {"n": 2}),
+        ('output = "json"\n', '{"n": 2}', {"n": 2}),
+        ('output = "lines"\n', "a", ["a"]),
+        ('output = "none"\n', "a", None),
+    ],
+)
+def test_the_output_of_a_check_is_read_like_that_of_its_step(
+    graft: Graft, write: Any, keys: str, printed: str, value: Any
+) -> None:
+    Path("answer").write_text(printed)
+    write("flow.toml", PAY + keys + "check = { run = 'cat answer' }" + RESULT)
+    assert result(graft) == value
+
+
+@pytest.mark.parametrize(
+    ("keys", "check", "said"),
+    [
+        (RECORD, """{ run = '''echo '{"n": "x"}' ''' }""", "does not fit `returns`"),
+        (RECORD, """{ run = '''echo '{"n": "x"}' ''', output = "json" }""", "does not fit `returns`"),
+        (RECORD, "{ run = 'true' }", "is empty, not JSON"),
+        (RECORD, '"books:was_paid"', "does not fit `returns`"),
+        ('returns = "bool"\n', "{ run = 'echo false' }", "`false`"),
+    ],
+)
+def test_what_happened_with_a_wrong_result_waits_for_the_right_one(
+    graft: Graft, write: Any, keys: str, check: str, said: str
+) -> None:
+    write("books.py", "def was_paid():\n    return True\n")
+    write("flow.toml", PAY + keys + f"check = {check}" + RESULT)
+    ended = graft("run", "flow.toml", "--id", "r")
+    assert ended.code == 7
+    assert "its check says that it happened, but the result cannot be used: " in ended.err
+    assert said in ended.err
+    assert graft("resolve", "r/pay", "--did", "--result", '{"n": 2}' if keys == RECORD else "false").code == 0
+    assert len(payments()) == 1
+
+
+@pytest.mark.parametrize(("printed", "code"), [("[7]", 0), ('["x"]', 7)])
+def test_a_command_that_checks_a_function_gives_what_that_returns(
+    graft: Graft, write: Any, printed: str, code: int
+) -> None:
+    Path("answer").write_text(printed)
+    write("slow.py", "import trio\nasync def pay() -> list[int]:\n    await trio.sleep(300)\n")
+    step = "[nodes.pay]\npython = 'slow:pay'\ntimeout = '10ms'\neffect = 'once'\ncheck = { run = 'cat answer' }"
+    write("flow.toml", step + '\n[outputs]\nfirst = "${ pay.out[0] + 1 }"')
+    assert graft("run", "flow.toml").code == code
+
+
+def test_an_output_of_a_check_that_never_fits_is_refused(graft: Graft, write: Any) -> None:
+    write("flow.toml", PAY + "output = 'lines'\ncheck = { run = 'true', output = 'text' }")
+    ended = graft("check", "flow.toml")
+    assert ended.code == 2
+    assert "GR305" in ended.out + ended.err
