@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from graft.plan.actions import TASK_KINDS
-from graft.plan.error_types import doubt_of
+from graft.plan.error_types import doubt_of, matches
 from graft_dsl.declarations import FlowDecl, NodeDecl
 from graft_dsl.suggest import quoted
 
@@ -29,6 +29,23 @@ def check_effects(flow: FlowDecl, node: NodeDecl) -> None:
         report.error("GR214", "a step without an effect has nothing to undo", (*node.at, "undo"))
     if effect == "once" and node.kind in TASK_KINDS and isinstance(node.written.get("retry"), dict):
         _check_retry(flow, node, node.keys.get("retry", {}))
+
+
+def is_undone_after_timeout(node: NodeDecl) -> bool:
+    """Whether one attempt that runs out of time is enough for the undo of a step to run without its result.
+
+    Any step may also be cancelled. To warn of that would be to warn of every undo that reads a result.
+    """
+    retry = node.keys.get("retry")
+    if node.kind not in TASK_KINDS or node.keys.get("effect") == "once":
+        return False  # a scope undoes itself; after doubt a check or a person gives the result
+    for error in node.keys.keys() & {"timeout", "heartbeat"}:
+        if retry is None or (retry.get("attempts") == 1 and retry.get("then") != "pause"):
+            return True
+        is_meant = any(matches(each, error) for each in retry.get("on", ["*"]))
+        if not is_meant or any(matches(each, error) for each in retry.get("never", ())):
+            return True
+    return False
 
 
 def _check_retry(flow: FlowDecl, node: NodeDecl, retry: dict[str, Any]) -> None:

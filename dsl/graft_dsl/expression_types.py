@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from graft.expressions.trees import Tree, free_vars, walk
 from graft.plan.kept_files import FILE, as_handed
@@ -28,6 +28,7 @@ from graft.plan.types import (
 )
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
 from graft_dsl.diagnostics import MAX_SUGGESTIONS, NoteAt
+from graft_dsl.effects import is_undone_after_timeout
 from graft_dsl.expressions import ExpressionScope, Problem, check, facts
 from graft_dsl.linking import FIELDS, counted, item_names, reader, reads_last_round, ref_span
 from graft_dsl.reach import Presence
@@ -207,6 +208,7 @@ class Typing:
             self.problem(block, node, expr, problem, what)
         if block is not None and node is not None and not checked.problems:
             self.void_defaults(block, node, expr, {name: each for name, each in types.items() if name not in absent})
+            self.missing_result(node, expr, scope)
         return checked.type
 
     def tested(self, block: BlockDecl | None, node: NodeDecl | None, key: str) -> frozenset[Tree]:
@@ -262,7 +264,7 @@ class Typing:
                 continue
             name, _, what = tree[2][0][1].partition(".")
             source, waiting = reader(block, node, name)
-            if what == "out" and source is not None and source is not waiting and source.partial:
+            if what == "out" and source is not None and source not in (waiting, node.of) and source.partial:
                 self.flow.report.warning(
                     "GR212",
                     f"this `default()` never takes effect: without a result of {quoted(name)}, "
@@ -271,6 +273,22 @@ class Typing:
                     span=expr.parsed.span(tree),
                     suggestion=f'`join = "all_done"` on {quoted(waiting.name)} starts it whatever happened',
                 )
+
+    def missing_result(self, node: NodeDecl, expr: Expr, scope: ExpressionScope) -> None:
+        """Warn of an undo that cannot start without the result of its step, where a timeout leaves it without one."""
+        step = node.of
+        if step is None or node.name != "undo" or not is_undone_after_timeout(step):
+            return
+        without = evolve(scope, maybe_absent={*scope.maybe_absent, f"{step.name}.out"})
+        for problem in check(expr.parsed, without, None).problems[:1]:
+            self.flow.report.warning(
+                "GR219",
+                f"this undo cannot start when {quoted(step.name)} runs out of time: there is no result then",
+                expr.at,
+                span=(problem.start, problem.end),
+                suggestion="find what to undo by `$GRAFT_UNDOES_KEY` or `ctx.undoes_key`, and make the result "
+                "optional: `default(…)`, or in Python a parameter with a default",
+            )
 
     def problem(self, block: BlockDecl | None, node: NodeDecl | None, expr: Expr, problem: Problem, what: str) -> None:
         """Report a problem of an expression, with what only the flow around it knows."""

@@ -411,4 +411,24 @@ CODES: tuple[Code, ...] = (
         stdin = '${ order.out }'
         """,
     ),
+    code(
+        "GR219",
+        "an undo that needs a result which may be absent",
+        """
+        A step that runs out of time may have had its effect, so it is undone. It has no result then. An undo
+        that needs the result cannot start, and the run waits for a person. (A warning.)
+        """,
+        """
+        [nodes.hold]
+        run = './hold'
+        timeout = '10s'
+        undo = { run = './release', stdin = '${ hold.out }' }
+        """,
+        """
+        [nodes.hold]
+        run = './hold'
+        timeout = '10s'
+        undo = { run = './release "$GRAFT_UNDOES_KEY"' }
+        """,
+    ),
 )

@@ -13,6 +13,7 @@ import os
 import re
 import typing
 from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from pathlib import Path, PurePath
 from typing import Any, Final
@@ -25,7 +26,7 @@ from graft.expressions import Tree, render
 from graft.expressions.trees import is_plain
 from graft.plan.quantities import render_duration
 from graft.plan.signature import Signature
-from graft.plan.types import render_type
+from graft.plan.types import problems, render_type
 from graft_dsl.keys import MODIFIERS, PARAM, TOP
 from graft_dsl.kinds import KINDS
 from graft_dsl.names import flow_name
@@ -339,7 +340,11 @@ class _Writer:
         if isinstance(given, AttachedCall):
             table: dict[str, Any] = {"python": self.target(given.function, at)}
             function = given.function.function if isinstance(given.function, Task) else given.function
-            own, rest = self.arguments(given, self.inspection.signature_of(function), at)
+            signature = self.inspection.signature_of(function)
+            own, rest = self.arguments(given, signature, at)
+            for name, type_, _ in signature.params if given.is_spare else ():
+                if name in own and own[name][0] is given.args[0]:
+                    own[name] = (_or_default(given.args[0], function, name, type_), own[name][1])
             values = {name: self.value(TemplateText(), value, (*at, "with", name)) for name, (value, _) in own.items()}
             table |= {"with": values} if values else {}
             return table | self.keys({key.rstrip("_"): value for key, value in rest.items()}, at)
@@ -477,6 +482,21 @@ class _Writer:
         for each in reversed(way):
             tree = ("attr", tree, each.name) if is_plain(each.name) else ("index", tree, ("const", each.name))
         return tree
+
+
+def _or_default(result: Reference, function: Any, name: str, type_: Any) -> Reference:
+    """The result of a step for the parameter `name` of its undo. A step that was cut off has none: the parameter gets
+    its default then, or None, if its type takes that."""
+    param = inspect.signature(function).parameters.get(name)
+    default = inspect.Parameter.empty if param is None else param.default
+    if type_ is None and default is inspect.Parameter.empty:
+        return result
+    for each in (default, None):
+        with suppress(Misuse):  # no default, or one that no expression gives
+            tree = tree_of(each)
+            if type_ is None or not problems(type_, each):
+                return Reference(("call", "default", (result._tree, tree), ()))
+    return result
 
 
 def _annotated(hint: Any) -> tuple[Any, list[ParamKeys]]:

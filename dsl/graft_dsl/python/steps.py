@@ -75,6 +75,7 @@ class Planned(Reference, Generic[R]):
 
     def undo(self, function: Callable[..., Any] | dict[str, Any], /, *args: Any, **kwargs: Any) -> Self:
         """Call this when the scope fails. Without other arguments it gets the result of the step, if it takes any.
+        A step that was cut off has none: an optional parameter gets its default then.
 
         A table is a step as in a flow file: `{"run": "rm -r out"}`.
         """

@@ -257,11 +257,12 @@ class PretendedSteps:
         self.observer.did(attempt)
 
     def _reaches_world(self, attempt: PretendedAttempt) -> bool:
-        """Whether the effect takes place: the model of the step may decline it."""
-        if not self.world.model_of(attempt.name):
-            return True
+        """Whether the effect takes place: its inputs may be wrong, and the model of the step may decline it."""
         try:
-            self.world.handle(self._effect(attempt))
+            if self.world.model_of(attempt.name):
+                self.world.handle(self._effect(attempt))
+            else:
+                self._inputs(attempt)
         except ExpressionError:
             return False  # it fails with that when it ends
         except Declined as declined:

@@ -1,0 +1,104 @@
+"""An undo also runs for a step that has no result."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.commands import Graft
+
+SEATS = """
+from dataclasses import dataclass
+from pathlib import Path
+import trio
+from graft import flow, shell, task
+
+@dataclass
+class Seat:
+    row: int
+
+@task(timeout="{timeout}")
+async def hold() -> {returns}:
+    await trio.sleep({seconds})
+    return "seat-1"
+
+def release(ctx, {parameter}) -> None:
+    Path("released").write_text(repr(seat))
+
+@flow
+def seats():
+    shell("pay", "false").after(hold().undo(release))
+"""
+HOLD = """
+[nodes.hold]
+run = "hold"
+undo = { run = "release", env = { SEAT = "${ %s }" } }
+"""
+
+
+@pytest.mark.parametrize(
+    ("parameter", "returns", "given"),
+    [
+        ("seat: str | None = None", "str", None),
+        ("seat: str | None", "str", None),
+        ("seat=None", "str", None),
+        ("seat: str = 'none'", "str", "none"),
+        ("seat: Seat | None = None", "Seat", None),
+        ("seat: dict = {}", "Seat", {}),
+        ("seat: list[int] = []", "list[int]", []),
+    ],
+)
+def test_an_optional_parameter_needs_no_result(
+    graft: Graft, write: Any, parameter: str, returns: str, given: Any
+) -> None:
+    write("seats.py", SEATS.format(parameter=parameter, returns=returns, timeout="10ms", seconds=300))
+    ended = graft("run", "seats.py")
+    assert "warning" not in ended.err
+    assert "undone: hold" in ended.err
+    assert Path("released").read_text() == repr(given)
+
+
+def test_an_optional_parameter_gets_a_result_that_is_there(graft: Graft, write: Any) -> None:
+    write("seats.py", SEATS.format(parameter="seat: str | None = None", returns="str", timeout="5m", seconds=0))
+    graft("run", "seats.py")
+    assert Path("released").read_text() == "'seat-1'"
+
+
+def test_a_parameter_that_needs_the_result_is_warned_of(graft: Graft, write: Any) -> None:
+    write("seats.py", SEATS.format(parameter="seat: str", returns="str", timeout="1s", seconds=0))
+    ended = graft("check", "seats.py")
+    assert (ended.code, "GR219" in ended.out + ended.err) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("read", "keys", "is_warned"),
+    [
+        ("hold.out", "timeout = '1s'", True),
+        ("hold.out", "heartbeat = '1s'", True),
+        ("hold.out", "timeout = '1s'\nretry = { on = ['exit.75'] }", True),
+        ("hold.out", "", False),
+        ("hold.out", "timeout = '1s'\nretry = {}", False),
+        ("hold.out", "timeout = '1s'\neffect = 'once'", False),
+        ("hold.key", "timeout = '1s'", False),
+        ("default(hold.out, '')", "timeout = '1s'", False),
+        ("default(hold.out, '')", "timeout = '1s'\non_failure = 'continue'", False),
+    ],
+)
+def test_a_warning_comes_where_one_timeout_leaves_the_undo_without_its_input(
+    graft: Graft, write: Any, read: str, keys: str, is_warned: bool
+) -> None:
+    write("flow.toml", HOLD % read + keys)
+    ended = graft("check", "flow.toml")
+    said = ended.out + ended.err
+    assert (ended.code, "warning" in said, "GR219" in said) == (0, is_warned, is_warned), said
+
+
+def test_a_simulated_undo_that_cannot_start_has_no_effect(graft: Graft, write: Any) -> None:
+    write("flow.toml", HOLD % "hold.out")
+    case = """[tests.late]\nmock.hold = { errors = ["timeout"] }\nstatus = "failed"\n"""
+    Path("flow.flowtest.toml").write_text(case)
+    ended = graft("test")
+    assert "hold.undo" in ended.out + ended.err
+    assert "`hold.undo` has its effect" not in ended.out + ended.err
