@@ -202,7 +202,7 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
         again = (f"graft retry {run}{flags}", "try again what failed; what succeeded is kept")
         if undone_steps(view.steps):
             again = (f"graft retry {run}{flags}", "run again what failed or was undone; the rest is kept")
-        elif perhaps_undone(list(reopened(view, None)))[1]:
+        elif perhaps_undone(view, list(reopened(view, None)))[1]:
             again = (f"graft retry {run} --plan{flags}", "what a retry would keep, and what may have been undone since")
         return [
             *logs,

@@ -95,6 +95,15 @@ def undone_steps(steps: tuple[StepView, ...]) -> list[str]:
     return [path for path in (undone_path(each.path) for each in found) if path is not None]
 
 
+def half_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> dict[str, str]:
+    """Steps that a retry keeps although their undo had begun, by the path of that undo: it was cancelled."""
+    again = {path for scope in scopes for path in scope.again}
+    succeeded = {each.path for each in every_step(view.steps) if each.status == "succeeded"}
+    begun = (each.path for each in every_step(view.steps) if each.status == "cancelled" and each.attempt)
+    found = {undo: path for undo in begun if (path := undone_path(undo)) is not None}
+    return {undo: path for undo, path in found.items() if path in succeeded - again}
+
+
 def runs_once(view: RunView, scopes: Sequence[ReopenedScope]) -> Iterator[str]:
     """The paths of steps that a retry would run again, may run only once, and have begun before."""
     nodes, done = run_nodes(view), set(undone_steps(view.steps))
@@ -151,11 +160,12 @@ def handlers(scope: ReopenedScope) -> Iterator[tuple[str, str]]:
             yield step.path, why[node.name]
 
 
-def perhaps_undone(scopes: Sequence[ReopenedScope]) -> tuple[dict[str, str], list[str]]:
+def perhaps_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> tuple[dict[str, str], list[str]]:
     """What ran after the steps that a retry keeps (path and reason), and the paths of steps that it may have undone."""
     ran = {path: why for scope in scopes for path, why in handlers(scope)}
     kept = [step for scope in scopes for step in scope.kept if step.status == "succeeded" and step.kind not in HARMLESS]
-    if not ran or not kept:
-        return ran, []
     near = {path.rpartition("/")[0] for path in ran}  # their scopes
-    return ran, [step.path for step in kept if step.path.rpartition("/")[0] in near] or [step.path for step in kept]
+    paths = [step.path for step in kept] if ran else []
+    paths = [path for path in paths if path.rpartition("/")[0] in near] or paths
+    half = half_undone(view, scopes)
+    return ran | dict.fromkeys(half, "cancelled"), list(dict.fromkeys([*half.values(), *paths]))

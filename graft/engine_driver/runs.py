@@ -35,6 +35,7 @@ from graft.engine.commands import (
 from graft.engine.engine import request_digest
 from graft.engine.graph import plan_graph
 from graft.engine.records import NONE, Run, Step
+from graft.engine.state import State
 from graft.engine.steps import AGAIN
 from graft.engine_driver.answering import AnswerReader, WaitAnswer
 from graft.engine_driver.attribution import attributed
@@ -54,6 +55,7 @@ from graft.engine_driver.site import Offer
 from graft.engine_driver.waits import Waits
 from graft.errors import RunConflict, UnknownRun, UsageError, too_old
 from graft.plan import Plan, plan_hash
+from graft.plan.undo_blocks import undone_path
 from graft.statuses import FINAL, INTERRUPTED, PERSON, STORE_FULL
 
 LOOK_SECONDS: Final = 0.25  # how often a wait looks whether the run waits for a person
@@ -205,14 +207,28 @@ class Runs(Readable):
     # What a person does. `by`: who it is, as the server knows it; with the reason it is part of the run's history.
 
     async def cancel(self, run_id: str, path: str | None = None, reason: str = "", *, by: str = "") -> None:
-        """Ask a run, or one step of it, to end; its `finally` runs. Raises RunConflict when it has ended."""
+        """Ask a run, or one step of it, to end; its `finally` runs. Raises RunConflict when it has ended, and for
+        an undo that has not given up."""
         run, host = self._run(run_id), self._host
+        if path is not None and undone_path(path) is not None:
+            self._check_undo_gave_up(run, path)
         key = self._key(run, path)
         why = f"cancelled {attributed(by, reason)}"
         command = CancelRun(run.no, key[1], key[2], why, run.generation, **host.stamp())
         refused = (await host.submitter.request(command)).refused
         ends = ("cancelling", "cancelled")
         self._raise_if(refused, run, path is None and run.status not in ends and self.status(run_id) in ends)
+
+    def _check_undo_gave_up(self, run: Run, path: str) -> None:
+        """Raises RunConflict for an undo that goes on, or is still to run. Stopped half way, it would leave a step that
+        counts as done and is not."""
+        key = self._paths.place(run.no, path)
+        step = None if key is None else self._values.step(*key)
+        if key is not None and (step is None or not (step.status in FINAL or State.is_parked(step))):
+            raise RunConflict(
+                f"run {run.id}: {path} is an undo: it can be cancelled only after it gave up",
+                hint="let it end; if its command hangs, end that process",
+            )
 
     async def retry(self, run_id: str, path: str | None = None, reason: str = "", *, by: str = "") -> None:
         """Open the next generation of a final run, or give its parked steps a new budget."""
@@ -413,7 +429,9 @@ class Runs(Readable):
             return (run.no, NONE, NONE)
         key = self._paths.find(run.no, path)
         if key is None:
-            raise UnknownRun(f"run {run.id} has no step {path}", hint=f"see `graft show {run.id}`")
+            is_known = self._paths.place(run.no, path) is not None
+            what = f"step {path} of run {run.id} has not begun" if is_known else f"run {run.id} has no step {path}"
+            raise UnknownRun(what, hint=f"see `graft show {run.id}`")
         return key
 
     @staticmethod

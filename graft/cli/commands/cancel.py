@@ -32,6 +32,8 @@ def command(run: str, step_name: str | None, reason: str, as_json: bool, locatio
 
     RUN is an id, the beginning of one, or `last`; STEP is a path, `pick[1]/pack`. `RUN/STEP` is the same in one word.
 
+    An undo can be cancelled only after it gave up. Its step then counts as not undone.
+
     Exit code 0 if it was cancelled.
     """
     from graft.cli.holding import with_engine

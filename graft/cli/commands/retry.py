@@ -183,12 +183,12 @@ def intention(view: RunView, path: str | None) -> list[str]:
     asked = sorted(runs_once(view, scopes))
     if asked:
         lines.append(f"  may run only once, so you are asked first (`graft resolve`): {listed(asked)}")
-    return lines + _handlers_warning(scopes) + _file_changed(view)
+    return lines + _handlers_warning(view, scopes) + _file_changed(view)
 
 
-def _handlers_warning(scopes: list[ReopenedScope]) -> list[str]:
-    """Warn that a `finally`, or what handled a failure, has run: it may have undone what a kept step did."""
-    ran, undone = perhaps_undone(scopes)
+def _handlers_warning(view: RunView, scopes: list[ReopenedScope]) -> list[str]:
+    """Warn that a `finally`, a handler or a cancelled undo has run: it may have undone what a kept step did."""
+    ran, undone = perhaps_undone(view, scopes)
     if not undone:
         return []
     return [

@@ -1,0 +1,55 @@
+"""An undo that is stopped half way leaves a step of which nobody knows whether it stands."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from tests.support.background import background_server
+from tests.support.commands import Graft
+from tests.support.waiting import until_sync
+
+FLOW = """
+[nodes.net]
+run = "true"
+undo = { run = "true" }
+[nodes.book]
+needs = ["net"]
+run = "touch booked"
+undo = { run = "%s" }
+[nodes.pay]
+needs = ["book"]
+run = "test -e money"
+"""
+
+
+def test_an_undo_that_runs_or_is_to_run_cannot_be_cancelled(graft: Graft, write: Any, tmp_path: Path) -> None:
+    here = f"[defaults.run]\ncwd = '{Path.cwd()}'"  # a server works in a copy
+    write("flow.toml", here + FLOW % "rm booked; touch undoing; until [ -e money ]; do sleep 0.02; done")
+    with background_server(tmp_path / "server") as address:
+        at = ("--server", address)
+        graft("run", "flow.toml", "--id", "r", "--detach", *at)
+        until_sync(Path("undoing").exists)
+        for undo in ("book.undo", "net.undo"):
+            refused = graft("cancel", f"r/{undo}", *at)
+            assert refused.err.startswith(f"error: run r: {undo} is an undo: it can be cancelled only after it gave up")
+        Path("money").touch()
+        until_sync(lambda: "failed" in graft("runs", *at).out)
+        assert graft("retry", "r", *at).code == 0
+    assert Path("booked").exists()
+
+
+def test_a_retry_warns_of_a_step_whose_undo_gave_up_and_was_cancelled(graft: Graft, write: Any) -> None:
+    write("flow.toml", (FLOW % "rm booked; false").replace('undo = { run = "true" }', ""))
+    assert graft("run", "flow.toml", "--id", "r").code == 3
+    assert graft("cancel", "r/book.undo").code == 0
+    graft("resume", "r")
+    plan = graft("retry", "r", "--plan").err
+    assert "has run in between: book.undo (cancelled)\n" in plan
+    assert plan.endswith("at one of:\n      --from book\n")
+
+
+def test_a_step_that_is_listed_and_has_not_begun_is_not_unknown(graft: Graft, write: Any) -> None:
+    write("flow.toml", "[nodes.a]\nwait = 'approval'\nask = 'ok?'\n[nodes.b]\nneeds = ['a']\nrun = 'true'")
+    graft("run", "flow.toml", "--id", "r")
+    assert graft("cancel", "r/b").err.startswith("error: step b of run r has not begun")
