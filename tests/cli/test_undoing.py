@@ -280,7 +280,7 @@ def test_a_result_that_others_read_has_to_be_given(graft: Graft, write: Any) -> 
         (("r/charge", "--did", "--result", "paid"), "the result is not JSON"),
         (("r/charge", "--did", "--result", "[" * 501 + "]" * 501), "the result is not JSON: the JSON is nested too"),
         (("r/charge", "--did-not", "--result", "1"), "a step that did not happen has no result"),
-        (("r/ship", "--did"), "run r has no step ship"),
+        (("r/nothing", "--did"), "run r has no step nothing"),
     ],
 )
 def test_an_answer_that_cannot_be_taken(graft: Graft, write: Any, words: tuple[str, ...], message: str) -> None:

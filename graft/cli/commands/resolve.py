@@ -11,9 +11,11 @@ from graft.cli.data import continuing_options, find_step, must_exist, run_argume
 from graft.cli.interrupts import Interrupts
 from graft.cli.location import Location, location_options
 from graft.cli.looks import listed
-from graft.cli.outline import plan_path
+from graft.cli.outline import plan_path, run_nodes
 from graft.cli.pausing import reason_option
 from graft.cli.reading import find_target, read
+from graft.cli.records import every_step
+from graft.cli.reopening import parked_steps
 from graft.cli.step_name import StepName
 from graft.cli.terminal import note
 from graft.cli.verbosity import Verbosity, verbosity_options
@@ -21,9 +23,10 @@ from graft.errors import RunConflict, UsageError
 from graft.plan import Plan
 from graft.plan.codec import encode_node
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import FINAL
+from graft.statuses import FINAL, INTERRUPTED
 
 if TYPE_CHECKING:
+    from graft.api.runs import RunView
     from graft.cli.sources import RunEngine, RunSource
 
 
@@ -70,13 +73,13 @@ def command(
         async def body(engine: RunEngine) -> int:
             if not asked:
                 run_id, path, intention = await _intended(engine, run, step_name, did, result)
-                verbosity.announce([intention])
                 if (await engine.get(run_id)).paused:  # held since its process ended
                     await engine.act("resume", run_id)
-                answer = "did" if did else "did_not"
+                answer = _answer(did)
                 await engine.act(
                     "resolve", run_id, path=path, answer=answer, reason=reason, **({"result": result} if result else {})
                 )
+                verbosity.announce([intention])  # the engine has the last word on whether it can be
                 asked.append(run_id)
             else:
                 await go_on_with(engine, asked[0])
@@ -103,6 +106,7 @@ async def _intended(
     if view.status in FINAL:
         raise RunConflict(f"run {view.run_id} has ended: {view.status}")
     path = find_step(view, name)
+    _check_answer(view, path, did, result)
     if did and not result and (readers := _readers(view.plan, path)):
         raise UsageError(
             f"{listed(readers)} read{'s' * (len(readers) == 1)} the result of {path}: say what it was",
@@ -110,6 +114,21 @@ async def _intended(
         )
     what = "counts as succeeded" if did else "runs again"
     return view.run_id, path, f"resolve {view.run_id} ({view.name}): {path} {what}"
+
+
+def _answer(did: bool) -> str:
+    return "did" if did else "did_not"
+
+
+def _check_answer(view: RunView, path: str, did: bool, result: str | None) -> None:
+    """Raise what the engine would, as far as the view tells. A step that was interrupted may be in doubt by then."""
+    from graft.engine.doubt import NOT_IN_DOUBT
+    from graft.engine_driver.resolving import checked_result
+
+    checked_result(run_nodes(view)[plan_path(path)], _answer(did), result or "")
+    step = next(each for each in every_step(view.steps) if each.path == path)
+    if view.condition_of(step) not in ("uncertain", INTERRUPTED) and step not in parked_steps(view):
+        raise RunConflict(f"run {view.run_id}: {NOT_IN_DOUBT}", hint=f"see `graft show {view.run_id}`")
 
 
 def _readers(plan: Plan, path: str) -> list[str]:

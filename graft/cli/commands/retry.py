@@ -16,6 +16,7 @@ from graft.cli.interrupts import Interrupts
 from graft.cli.location import Location, location_options
 from graft.cli.looks import listed
 from graft.cli.once import Once
+from graft.cli.outline import plan_path, run_nodes
 from graft.cli.pausing import reason_option
 from graft.cli.reading import find_id, read
 from graft.cli.records import every_step
@@ -180,8 +181,10 @@ def intention(view: RunView, path: str | None) -> list[str]:
     ]
     if root.kept:
         lines.append(f"  keeps: {listed([step.node for step in root.kept])}")
-    asked = sorted(runs_once(view, scopes))
-    if asked:
+    nodes, once = run_nodes(view), sorted(runs_once(view, scopes))
+    if checked := [each for each in once if nodes[plan_path(each)].check is not None]:
+        lines.append(f"  may run only once, so its `check` is asked first: {listed(checked)}")
+    if asked := [each for each in once if nodes[plan_path(each)].check is None]:
         lines.append(f"  may run only once, so you are asked first (`graft resolve`): {listed(asked)}")
     return lines + _handlers_warning(view, scopes) + _file_changed(view)
 

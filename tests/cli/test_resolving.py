@@ -1,0 +1,40 @@
+"""`graft resolve` and `graft retry` say only what will happen to a step that may run only once."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.support.commands import Graft
+
+
+@pytest.mark.parametrize("plan", [(), ("--plan",)])
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (("r/bill", "--did", "--result", '{"n": "x"}'), "error: the result does not fit `returns`"),
+        (("r/bill", "--did-not", "--result", "1"), "error: a step that did not happen has no result"),
+        (("r/before", "--did"), "error: run r: the step is neither in doubt nor parked"),
+        (("r/after", "--did"), "error: run r: the step is neither in doubt nor parked"),
+    ],
+)
+def test_an_answer_that_is_refused_is_not_announced(
+    graft: Graft, write: Any, words: tuple[str, ...], message: str, plan: tuple[str, ...]
+) -> None:
+    bill = "[nodes.bill]\nneeds = ['before']\nrun = 'kill -9 $$'\neffect = 'once'\nreturns = { n = 'int' }"
+    write("flow.toml", "[nodes.before]\nvalue = 1\n[nodes.after]\nneeds = ['bill']\nvalue = 1\n" + bill)
+    assert graft("run", "flow.toml", "--id", "r").code == 7
+    refused = graft("resolve", *words, *plan)
+    assert refused.code != 0
+    assert refused.err.startswith(message)
+
+
+def test_a_retry_says_who_is_asked_first(graft: Graft, write: Any) -> None:
+    once = "needs = ['first']\nrun = 'true'\neffect = 'once'\n"
+    write("flow.toml", f"[nodes.first]\nrun = 'true'\n[nodes.a]\n{once}[nodes.b]\n{once}check = {{ run = 'true' }}")
+    graft("run", "flow.toml", "--id", "r")
+    assert graft("retry", "r/first", "--plan").err.splitlines()[2:] == [
+        "  may run only once, so its `check` is asked first: b",
+        "  may run only once, so you are asked first (`graft resolve`): a",
+    ]
