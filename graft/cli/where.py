@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Iterable
+from typing import Any
 
 from graft.api.finding import FIELDS
 from graft.errors import UsageError
-
-WAITING: Final = ("compare", ("var", "status"), (("==", ("const", "waiting")),))
 
 
 def condition(text: str) -> Any:
@@ -20,6 +19,12 @@ def condition(text: str) -> Any:
     if problems:
         raise UsageError("--where: " + _pointed(text, problems[0]), hint=f"fields: {', '.join(FIELDS)}")
     return parsed.tree
+
+
+def waits_for_person(also: Iterable[str]) -> Any:
+    """The tree that is true for the runs in which nothing else goes on, and for those with one of these ids."""
+    is_named = ("compare", ("var", "id"), (("in", ("list", *(("const", each) for each in also))),))
+    return ("or", ("compare", ("var", "status"), (("==", ("const", "waiting")),)), is_named)
 
 
 def both(one: Any, other: Any) -> Any:

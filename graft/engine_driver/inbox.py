@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 
 from graft.api.runs import InboxItem
-from graft.engine.records import Run, Step
+from graft.engine.records import NONE, Run, Step
 from graft.engine.state import State
 from graft.engine_driver.paths import Paths
 from graft.engine_driver.reasons import plain_reason
@@ -45,6 +45,8 @@ def inbox_items(
                 path, until = paths.path(*key), step.wake + offset if step.wake else None
                 why, address = f"waits for the signal {wait.signal}", address_of(run.id, path)
                 yield InboxItem(run.id, run.name, path, "signal", why, step.started_wall, until, address=address)
+        elif step.status == "uncertain" and step.child != NONE and values.scope(run.no, step.child).status != "ended":
+            continue  # its check is under way
         elif step.status == "uncertain" or State.is_parked(step):
             kind = "doubt" if step.status == "uncertain" else "parked"
             why = plain_reason(step.reason)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,6 +13,7 @@ import pytest
 
 from tests.support.background import background_server
 from tests.support.commands import Graft
+from tests.support.waiting import until_sync
 
 DEPLOY = """
 graft = 1
@@ -84,3 +87,41 @@ def test_finding_runs(graft: Graft, at: tuple[str, ...]) -> None:
     ended = graft("runs", "--where", "1 / (generation - 1) > 0", *at)
     assert (ended.code, "error: --where: division by zero" in ended.err, "(for run " in ended.err) == (2, True, True)
     assert graft("runs", "--search", "!?", *at).code == 2
+
+
+def detach(name: str, at: tuple[str, ...]) -> None:
+    """In a process of its own, because it may leave a holder behind. That ends when no run is left."""
+    command = [sys.executable, "-m", "graft", "run", f"{name}.toml", "--id", name, "--detach", *at]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+
+
+def test_a_run_waits_for_a_person_while_other_steps_go_on(graft: Graft, write: Any, at: tuple[str, ...]) -> None:
+    steps = {
+        "asks": "wait = 'approval'\nask = 'ok?'",
+        "doubts": "run = 'kill -9 $$'\neffect = 'once'",
+        "parked": "run = 'false'\nretry = { attempts = 1, then = 'pause' }",
+        "sleeps": "sleep = '1h'",
+    }
+    try:
+        for name, step in steps.items():
+            write(f"{name}.toml", f"[nodes.long]\nsleep = '1h'\n[nodes.step]\n{step}")
+            detach(name, at)
+        until_sync(lambda: len(graft("inbox", "--json", *at).out.splitlines()) == 3)
+        assert found(graft, "--waiting", *at) == ["parked", "doubts", "asks"]
+        assert found(graft, "--waiting", "--limit", "1", "--where", "name != 'parked'", *at) == ["doubts"]
+        assert "step: approval: ok?" in graft("runs", "asks", "--waiting", *at).out
+        record = json.loads(graft("runs", "asks", "--waiting", "--json", *at).out)
+        assert (record["status"], record["waiting"]) == ("running", "step: approval: ok?")
+    finally:
+        for name in steps:
+            graft("cancel", name, *at)
+
+
+def test_a_step_whose_check_is_under_way_waits_for_nobody(graft: Graft, write: Any, at: tuple[str, ...]) -> None:
+    write("pay.toml", "[nodes.pay]\nrun = 'kill -9 $$'\neffect = 'once'\ncheck = { run = 'sleep 300' }")
+    detach("pay", at)
+    try:
+        until_sync(lambda: "pay/check" in graft("show", "pay", "--json", *at).out)
+        assert (graft("inbox", "--json", *at).out, found(graft, "--waiting", *at)) == ("", [])
+    finally:
+        graft("cancel", "pay", *at)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+from attrs import evolve
 
 from graft.api.finding import FIELDS, RunQuery
 from graft.cli import looks
@@ -22,14 +24,16 @@ from graft.cli.stale import stale_option
 from graft.cli.table import table
 from graft.cli.terminal import Paint, note, out, out_json, speaks_unicode, width
 from graft.cli.watching import keep_showing
-from graft.cli.where import WAITING, both, condition
+from graft.cli.where import both, condition, waits_for_person
 from graft.errors import UsageError
+from graft.statuses import APPROVAL
 
 if TYPE_CHECKING:
-    from graft.api.runs import RunSummary
+    from graft.api.runs import InboxItem, RunSummary
     from graft.cli.sources import RunSource
 
 HEAD = ("RUN", "FLOW", "STATUS", "STARTED", "TOOK")
+MAX_ASKS = 3  # steps of one run that are named
 
 
 @click.command(
@@ -77,22 +81,13 @@ def command(
     `--all --json` writes all of them, as they are read.
     """
     name = "" if flow is None else flow_name(flow)
-    wanted = both(None if where is None else condition(where), WAITING if waiting else None)
-    query = RunQuery(name=name, hooks=hooks, where=wanted, search=search or "", live=live)
+    wanted = None if where is None else condition(where)
+    query = RunQuery(name=name, hooks=hooks, where=wanted, search=search or "", live=live or waiting)
     most = None if everything else limit
     if watch and as_json:
         raise UsageError("--watch and --json exclude each other", hint="`graft events RUN -f --json` follows one run")
 
-    async def look(source: RunSource) -> list[RunSummary]:
-        """With --json nothing is kept: they may be very many."""
-        kept: list[RunSummary] = []
-        async with aclosing(source.find(query, most)) as found:
-            async for each in found:
-                if as_json:
-                    out_json(summary_record(each, stale=stale))
-                else:
-                    kept.append(each)
-        return kept
+    look = partial(find_runs, query=query, most=most, waiting=waiting, as_json=as_json, stale=stale)
 
     if workload:
         read_or_stale(location, lambda source: write_workload(source, query, most), stale=stale, quiet=True)
@@ -101,20 +96,47 @@ def command(
     if watch:
 
         async def screen(source: RunSource) -> Iterator[str]:
-            return lines(await look(source), waiting=waiting)
+            return lines(*await look(source), waiting=waiting)
 
         keep_showing(location, screen, stale=stale)
         return
-    found = read_or_stale(location, look, stale=stale, quiet=as_json)
+    found, asks = read_or_stale(location, look, stale=stale, quiet=as_json)
     if as_json:
         return
     if not found:
         note("no runs" + (" match" if where or search or waiting or live or flow else ""))
         return
-    for line in lines(found, waiting=waiting):
+    for line in lines(found, asks, waiting=waiting):
         out(line)
     if most is not None and len(found) == most:
         note(Paint.of(sys.stdout)(f"the newest {most}; --all lists all", "dim"))
+
+
+async def find_runs(
+    source: RunSource, query: RunQuery, most: int | None, *, waiting: bool, as_json: bool, stale: bool
+) -> tuple[list[RunSummary], dict[str, str]]:
+    """The runs, and with `waiting` what they ask of a person. With `as_json` none is kept: they may be very many."""
+    asks = _asks(await source.inbox()) if waiting else {}
+    if waiting:
+        query = evolve(query, where=both(waits_for_person(asks), query.where))
+    kept: list[RunSummary] = []
+    async with aclosing(source.find(query, most)) as found:
+        async for each in found:
+            if as_json:
+                out_json(summary_record(each, stale=stale) | {"waiting": each.waiting or asks.get(each.run_id)})
+            else:
+                kept.append(each)
+    return kept, asks
+
+
+def _asks(inbox: Iterable[InboxItem]) -> dict[str, str]:
+    """By run: what its first steps wait for. Its summary says that only when nothing else of it goes on."""
+    found: dict[str, list[str]] = {}
+    for item in inbox:
+        if item.kind != "signal":
+            what = (APPROVAL if item.kind == "approval" else "") + item.ask.partition("\n")[0]
+            found.setdefault(item.run_id, []).append(f"{item.path}: {what}")
+    return {run: "; ".join(each[:MAX_ASKS]) for run, each in found.items()}
 
 
 async def write_workload(source: RunSource, query: RunQuery, most: int | None) -> None:
@@ -125,11 +147,11 @@ async def write_workload(source: RunSource, query: RunQuery, most: int | None) -
             out_json(record)
 
 
-def lines(found: list[RunSummary], *, waiting: bool) -> Iterator[str]:
+def lines(found: list[RunSummary], asks: Mapping[str, str], *, waiting: bool) -> Iterator[str]:
     """The table; `waiting`, or where a run has not begun: with what each waits for."""
     waiting = waiting or any(each.status == "queued" for each in found)
     paint, unicode, now = Paint.of(sys.stdout), speaks_unicode(sys.stdout), now_ms()
-    rows = [row(each, now, waiting=waiting, unicode=unicode) for each in found]
+    rows = [row(each, now, waiting=waiting, unicode=unicode, asks=asks.get(each.run_id, "")) for each in found]
     for line in table(HEAD + ("WAITS FOR",) * waiting, rows, width(sys.stdout), give_way=5 if waiting else 1):
         yield looks.paint_line(line, paint).rstrip()
 
@@ -141,7 +163,8 @@ def flow_name(flow: str) -> str:
     return compile_flow(flow, resolve_python=False, allow_outside=True).plan.name
 
 
-def row(summary: RunSummary, now: int, *, waiting: bool, unicode: bool) -> list[Piece]:
+def row(summary: RunSummary, now: int, *, waiting: bool, unicode: bool, asks: str = "") -> list[Piece]:
+    waits_for = summary.waiting or asks or (summary.reason if summary.status == "queued" else "")
     look = looks.look(summary.condition)
     return [
         (summary.run_id, ""),
@@ -149,5 +172,5 @@ def row(summary: RunSummary, now: int, *, waiting: bool, unicode: bool) -> list[
         (f"{looks.symbol(look, unicode=unicode)} {looks.words(summary.condition)}", looks.style(look)),
         (looks.moment(summary.started_at), "dim"),
         (looks.duration(summary.took_ms(now)), "dim"),
-        *([(summary.waiting or (summary.reason if summary.status == "queued" else ""), "yellow")] if waiting else []),
+        *([(waits_for, "yellow")] if waiting else []),
     ]
