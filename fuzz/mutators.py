@@ -1,7 +1,7 @@
-"""Changes that keep an input JSON, msgpack or protobuf.
+"""Changes that keep an input TOML, YAML, JSON, msgpack or protobuf.
 
-Nearly every change of single bytes is refused by the library that reads these, in C, where the fuzzer sees nothing. A
-change of one value gets through to Graft's own code.
+Nearly every change of single bytes is refused by the library that reads these. A change of one value gets
+through to Graft's own code.
 """
 
 from __future__ import annotations
@@ -13,25 +13,27 @@ from random import Random
 from typing import Any, Final
 
 import msgspec
+import tomli
 from google.protobuf.message import DecodeError
 
 from graft.api.wire import RECORDS
+from graft.config.syntax import BadSyntax, parse
+from graft.errors import InvalidFlow
 from graft.transport.proto import records_pb2
+from graft_dsl import to_toml
 
 NUMBERS: Final = (0, 1, -1, 2, 7, 255, 2**31, 2**32 - 1, 2**53, 2**63 - 1, -(2**63), 2**64 - 1)
-TEXTS: Final = ("", "a", "a/b[0]", "\0", "é" * 300, "null", "{}", "[]", "1e999", "exit.*")
+TEXTS: Final = ("", "a", "a/b[0]", "\0", "é" * 300, "null", "{}", "[]", "1e999", "exit.*", "${ a.out }", "1s")
 VALUES: Final[tuple[Any, ...]] = (None, True, False, 0.5, 1e308, b"", b"\xff", [], [[]], {}, {"": 0}, *NUMBERS, *TEXTS)
 
 Mutator = Callable[[bytes, Random], bytes]
 """It raises ValueError for an input that it cannot read."""
 
 
-def _tree(codec: Any, data: bytes, dice: Random) -> bytes:
+def _tree(decode: Callable[[bytes], Any], encode: Callable[[Any], bytes], data: bytes, dice: Random) -> bytes:
     """Replace, remove or repeat one value. What takes its place is odd, or stands elsewhere in the same tree."""
-    root = [codec.decode(data)]
-    places = list(_places(root))
-    holder, key = dice.choice(places)
-    other, at = dice.choice(places)
+    root = [decode(data)]
+    (holder, key), (other, at) = dice.choices(list(places(root)), k=2)
     new = deepcopy(dice.choice((other[at], dice.choice(VALUES))))
     match dice.randrange(4) if holder is not root else 0:
         case 0 | 1:
@@ -42,14 +44,15 @@ def _tree(codec: Any, data: bytes, dice: Random) -> bytes:
             holder.insert(key, new)
         case _:
             holder[str(at)] = new
-    return bytes(codec.encode(root[0]))
+    return encode(root[0])
 
 
-def _places(holder: Any) -> Iterator[tuple[Any, Any]]:
+def places(holder: Any) -> Iterator[tuple[Any, Any]]:
+    """Every value in a tree: the list or table that holds it, and its key there."""
     for key in holder if isinstance(holder, dict) else range(len(holder)):
         yield holder, key
         if isinstance(holder[key], (dict, list)):
-            yield from _places(holder[key])
+            yield from places(holder[key])
 
 
 def _record(data: bytes, dice: Random) -> bytes:
@@ -78,10 +81,12 @@ def _set_field(message: Any, dice: Random) -> None:
 
 
 MUTATORS: Final[dict[str, Mutator]] = {
-    "log_entry": partial(_tree, msgspec.msgpack),
-    "message": partial(_tree, msgspec.msgpack),
-    "plan": partial(_tree, msgspec.json),
+    "flow_file": partial(_tree, lambda data: tomli.loads(data.decode()), lambda tree: to_toml(tree).encode()),
+    "log_entry": partial(_tree, msgspec.msgpack.decode, msgspec.msgpack.encode),
+    "message": partial(_tree, msgspec.msgpack.decode, msgspec.msgpack.encode),
+    "plan": partial(_tree, msgspec.json.decode, msgspec.json.encode),
     "record": _record,
+    "workflow": partial(_tree, lambda data: parse(data.decode(), "yaml").tree, msgspec.json.encode),  # JSON is YAML
 }
 
 
@@ -89,5 +94,5 @@ def mutated(name: str, data: bytes, dice: Random) -> bytes | None:
     """An input of the target `name` with one value changed; None if it cannot be read, or the value does not fit."""
     try:
         return MUTATORS[name](data, dice)
-    except (ValueError, TypeError, OverflowError, RecursionError):
+    except (ValueError, TypeError, AttributeError, OverflowError, RecursionError, BadSyntax, InvalidFlow):
         return None

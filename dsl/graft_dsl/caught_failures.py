@@ -34,7 +34,7 @@ def report_caught_failures(flow: FlowDecl, block: BlockDecl) -> None:
 def _started_after(block: BlockDecl, failed: NodeDecl) -> Iterator[tuple[NodeDecl, str]]:
     """The nodes that start when a failure was caught, and which need of each was skipped because of it."""
     ends: dict[str, End] = {failed.name: "bad"}
-    handling = {catch["to"] for catch in failed.keys["catch"]}  # these, and all that follows them
+    handling = {catch.get("to") for catch in failed.keys["catch"]}  # these, and all that follows them
     for node in block.order[failed.index + 1 :]:
         if node.name in handling or not handling.isdisjoint(node.needs):
             handling.add(node.name)

@@ -116,7 +116,7 @@ def check_output(checks: KindChecks, block: BlockDecl, node: NodeDecl, default: 
     if output in FILE_OUTPUTS and "output_path" not in node.written:
         what, hint = FILE_OUTPUTS[output]
         report.error("GR019", f'`output = "{output}"` needs {what}', (*node.at, "output"), suggestion=hint)
-    elif output == "files":
+    elif output == "files" and "output_path" in node.keys:  # else it was reported as wrong
         _check_pattern(checks, node)
     return OUTPUT_TYPES[output]
 

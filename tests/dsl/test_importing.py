@@ -66,6 +66,8 @@ def test_what_github_would_not_run_is_refused_with_its_place() -> None:
         imported("jobs: { a: { needs: [{ b: c }] } }")
     with pytest.raises(UsageError, match="missing required field `jobs`"):
         imported("name: CI")
+    with pytest.raises(UsageError, match="18446744073709551615 has more than 64 bits"):
+        imported("jobs: { a: { strategy: { matrix: { n: [18446744073709551615] } }, steps: [{ run: make }] } }")
 
 
 def test_a_job_of_which_nothing_is_left_does_nothing() -> None:

@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from pathlib import Path
 from random import Random
 
 import pytest
+import tomli
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fuzz.__main__ import figures
-from fuzz.mutators import MUTATORS, mutated
-from fuzz.seeds import SEEDS, flows
+from fuzz.mutators import MUTATORS, mutated, places
+from fuzz.seeds import SEEDS, TESTS, flows
 from fuzz.targets import TARGETS
 from graft.api.plans import received_plan
 from graft.errors import InvalidFlow
 from graft.expressions import render
 from graft.plan import encode
-from graft_dsl import compile_text
+from graft_dsl import compile_text, to_toml
 from tests.support.plan_strategies import plans, types
 from tests.support.trees import trees
 
@@ -89,3 +91,21 @@ def test_no_plan_that_was_compiled_is_refused() -> None:
     for text in flows():
         with suppress(InvalidFlow):
             received_plan(encode(compile_text(text).plan))
+
+
+@pytest.mark.parametrize("file", sorted(TESTS.glob("dsl/golden/ok_*/flow.toml")), ids=lambda file: file.parent.name)
+def test_any_key_of_a_right_flow_may_be_missing_or_wrong(file: Path) -> None:
+    """The checks that come later must not count on what reading has reported."""
+    document = tomli.loads(file.read_text())
+    for holder, key in [each for each in places(document) if isinstance(each[0], dict)]:
+        right = holder.pop(key)
+        compiles_or_is_refused(document)
+        if not isinstance(right, dict):
+            holder[key] = "?" if isinstance(right, int) else 2
+            compiles_or_is_refused(document)
+        holder[key] = right
+
+
+def compiles_or_is_refused(document: dict[str, object]) -> None:
+    with suppress(InvalidFlow):
+        compile_text(to_toml(document))

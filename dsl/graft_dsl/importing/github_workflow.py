@@ -10,6 +10,7 @@ from typing import Any, NotRequired, TypedDict
 import msgspec
 
 from graft.errors import UsageError
+from graft.plan.quantities import MAX_INT64, MIN_INT64
 
 Scalar = str | int | float | bool | None
 Env = dict[str, Scalar] | str | None
@@ -67,9 +68,16 @@ class Workflow(TypedDict):
 
 
 def check_shape(workflow: Any) -> None:
-    """Raises UsageError for what GitHub would not run either."""
+    """Raises UsageError for what GitHub would not run either, and for a number that no flow can hold."""
     try:
         msgspec.convert(workflow, Workflow)
     except msgspec.ValidationError as error:
         hint = "a workflow stands in .github/workflows"
         raise UsageError(f"not a workflow of GitHub Actions: {error}", hint=hint) from None
+    waiting: list[Any] = [workflow]
+    while waiting:
+        each = waiting.pop()
+        if isinstance(each, (dict, list)):
+            waiting += each.values() if isinstance(each, dict) else each
+        elif isinstance(each, int) and not MIN_INT64 <= each <= MAX_INT64:
+            raise UsageError(f"the number {each} has more than 64 bits", hint="put it in quotes to keep it as text")
