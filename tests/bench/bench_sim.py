@@ -1,0 +1,75 @@
+"""`graft sim`: seeds a second in both tiers, a cluster in which nothing happens, and the gallery. In processor time."""
+
+from __future__ import annotations
+
+import json
+import resource
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import Final
+
+from graft.sim.flow.cluster import MICRO, FlowCluster
+from graft.sim.flow.process import ELECTION_SECONDS
+from graft.sim.flow.sweep import FlowSimulator
+from graft.sim.flow.world import FlowWorld, quiet_members
+from graft.sim.full import tier
+from graft.sim.replacing import replacing
+from graft_dsl import compile_text
+from tests.bench.floor import row
+from tests.sim.sweeping import GALLERY
+
+FIVE_STEPS: Final = "graft = 1\nname = 'five'\n[nodes.n0]\nrun = 'true'\n" + "".join(
+    f"[nodes.n{number + 1}]\nrun = 'true'\nneeds = ['n{number}']\n" for number in range(4)
+)
+IDLE_SECONDS: Final = 60
+
+
+def seeds_a_second(sim: FlowSimulator, seeds: int) -> float:
+    before = time.process_time()
+    for seed in range(seeds):
+        sim.play(seed)
+    return seeds / (time.process_time() - before)
+
+
+def idle_speed(sim: FlowSimulator) -> float:
+    """Simulated seconds in a real one, of members with the default election timeout whom nobody asks anything."""
+    nobody = [(tier, "WATCHED", 0), (tier.TrioTier, "_ask", lambda *_: None), (FlowWorld, "_start_run", lambda _: None)]
+    with replacing([*nobody, (tier, "ELECTIONS", (ELECTION_SECONDS,))]), quiet_members():
+        world = FlowWorld(sim.scene, sim.trial(0, frozenset()))
+        cluster: FlowCluster = world.cluster
+        until, before = sim.scene.founded.at_us + IDLE_SECONDS * MICRO, time.process_time()
+        cluster.tier.play(cluster, world._start_members, lambda: cluster.heap.now_us >= until)
+    assert cluster.heap.now_us >= until, "it was given up before its time"
+    return IDLE_SECONDS / (time.process_time() - before)
+
+
+def hunt(flow: Path) -> tuple[float, int]:
+    """The seconds that `graft sim` takes for 500 seeds, and the fewest faults that it needs to break the flow."""
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    command = [sys.executable, "-m", "graft", "sim", str(flow), "--seeds", "500", "--json"]
+    done = subprocess.run(command, capture_output=True, text=True)
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    assert done.returncode == 1, f"nothing was found in {flow}: {done.stderr}"
+    *findings, _ = map(json.loads, done.stdout.splitlines())
+    seconds = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+    return seconds, min(len(each["faults"]) for each in findings)
+
+
+def main() -> None:
+    compiled = compile_text(FIVE_STEPS)
+    cores = FlowSimulator.of(compiled.plan, compiled.simulation)
+    members = FlowSimulator.of(compiled.plan, compiled.simulation, tier.TrioTier)
+    row("five steps, on the cores", f"{seeds_a_second(cores, 500):.0f} seeds/s", aim="50")
+    row("five steps, on the members as they are", f"{seeds_a_second(members, 60):.1f} seeds/s", aim="5")
+    row("an idle cluster of these", f"{max(idle_speed(members) for _ in range(3)):.0f} times as fast", aim="100")
+    flows = [each for each in sorted(GALLERY.glob("*.toml")) if ".fixed." not in each.name]
+    seconds, faults = zip(*map(hunt, flows), strict=True)
+    row(f"the {len(flows)} faulty flows of the gallery", f"{sum(seconds):.0f} s", aim="600 s: 5 minutes of two cores")
+    row("the slowest of them", f"{max(seconds):.1f} s", aim="60 s")
+    row("the most faults that one of them needs", str(max(faults)), aim="3")
+
+
+if __name__ == "__main__":
+    main()
