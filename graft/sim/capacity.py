@@ -27,6 +27,7 @@ from graft.engine.commands import (
     Decision,
     RegisterMember,
     RegisterPlan,
+    ResolveStep,
     StartRun,
     TimersDue,
 )
@@ -44,11 +45,13 @@ from graft.statuses import BAD, NO_ANSWER, OutcomeStatus
 from graft.storage.memory import MemoryStore
 
 TRUE: Final = b"true"  # the result of every step: nobody reads it
+FALSE: Final = b"false"  # of a check: its step did not happen
 
 
 @frozen
 class WorkAttempt:
-    """`took_ms` None: it went on until it was told to stop. `waits_ms`: until the next attempt."""
+    """`took_ms` None: it went on until it was told to stop. `waits_ms`: until the next attempt, or until a person
+    settled the step."""
 
     took_ms: int | None
     status: OutcomeStatus = "succeeded"
@@ -126,7 +129,7 @@ class CapacitySimulation:
         self._took: dict[int, int] = {}
         self._busy = Counter[str]()
         self._load: list[Load] = []
-        self._last = 0  # when a run ended last
+        self._last = 0  # when a run or an attempt ended last
         for id, offer in offers(plans.values(), setup).items():
             labels = tuple(sorted(offer.labels.items()))
             self._todo.append(RegisterMember(id, 1, offer.slots, labels=labels, version=offer.version, rules=RULES))
@@ -205,9 +208,32 @@ class CapacitySimulation:
                         self._queued.setdefault((effect.run, scope, ordinal), self._now)
                     else:
                         self._queued.pop((effect.run, scope, ordinal), None)
+                    if what in ("waiting", "uncertain"):
+                        self._call_person((effect.run, scope, ordinal))
             case RunEnded():
                 self._last = self._now
                 self._took[effect.run] = self._now + self._began - self._started[effect.run].arrived_at
+
+    def _call_person(self, key: StepKey) -> None:
+        """A person settles a step that gave up or is in doubt, as soon as one did: it has happened, unless it has more
+        attempts."""
+        state = self._engine.state
+        step = state.steps.get(key)
+        if step is None or state.is_open(step) or not (step.status == "uncertain" or state.is_parked(step)):
+            return
+        recorded, tries = self._recorded(key), self._tries[key]
+        did = tries >= len(recorded.attempts)
+        if not did or recorded.status == "succeeded":
+            waits = recorded.attempts[min(tries, len(recorded.attempts)) - 1].waits_ms if recorded.attempts else 0
+            self._after(waits, partial(self._todo.append, ResolveStep(*key, did, TRUE if did else None)))
+
+    def _result(self, key: StepKey) -> bytes:
+        """A check says that its step has happened, unless that has more attempts."""
+        state = self._engine.state
+        if state.graph_of(state.scopes[key[:2]]).role != "check":
+            return TRUE
+        subject = self._paths.subject(*key)
+        return FALSE if self._tries[subject] < len(self._recorded(subject).attempts) else TRUE
 
     def _begin(self, key: StepKey, token: int) -> None:
         kind = self._engine.state.node_of(self._engine.state.steps[key]).kind
@@ -224,12 +250,13 @@ class CapacitySimulation:
             return
         kind, since = self._running.pop((key, token))
         self._busy[kind] += self._now - since
+        self._last = self._now
         adds, is_ok = self._recorded(key).adds, attempt.status == "succeeded"
         command = AttemptSettled(
             *key,
             token=token,
             status=attempt.status,
-            value=TRUE if is_ok else None,
+            value=self._result(key) if is_ok else None,
             error=ErrorRecord(attempt.error, "") if attempt.error else None,
             retry_after_ms=attempt.waits_ms or None,
             adds=adds.encode() if adds and is_ok else None,

@@ -111,3 +111,19 @@ def test_a_run_goes_the_way_that_it_went() -> None:
 def test_a_step_that_was_stopped_then_ends_when_nothing_else_happens() -> None:
     result = play(ONE, {"a": WorkStep("cancelled", 0, (WorkAttempt(None, "cancelled"),))}, runs=1)
     assert (result.makespan, result.unfinished) == (0, 0)
+
+
+PARKS = f"{ONE}\nretry = {{ attempts = 1, then = 'pause' }}"
+GIVES_UP = WorkAttempt(1000, "failed", "exit.1", waits_ms=5000)
+
+
+def test_people_settle_a_step_as_soon_as_they_did() -> None:
+    did = play(PARKS, {"a": WorkStep("succeeded", 6000, (GIVES_UP,))}, runs=1)
+    assert (did.took, did.busy) == ([6000], {"run": 1000})
+    again = play(PARKS, {"a": WorkStep("succeeded", 7000, (GIVES_UP, WorkAttempt(1000)))}, runs=1)
+    assert (again.took, again.busy) == ([7000], {"run": 2000})
+
+
+def test_the_time_of_a_run_that_does_not_end_counts() -> None:
+    result = play(PARKS, {"a": WorkStep("waiting", 0, (GIVES_UP,))}, runs=1)
+    assert (result.unfinished, result.makespan, result.busy) == (1, 1000, {"run": 1000})
