@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from attrs import asdict, frozen
+import msgspec
+from attrs import asdict, evolve, frozen
 
 from graft.api.runs import RunView, StepView
 from graft.cli import looks
 from graft.cli.looks import Piece
 from graft.cli.outline import plan_path
+from graft.cli.recorded_history import checked_path, is_leaf
 from graft.cli.records import every_step, run_record, step_records
 from graft.plan.undo_blocks import SUFFIX, undone_path
 from graft.statuses import BAD, FINAL
@@ -20,12 +22,14 @@ if TYPE_CHECKING:
 
     from graft.api.runs import EventView
     from graft.engine_driver.log_replay import LogReplay
-    from graft.sim.flow.replaying import ReplayedRun, StepEdit
+    from graft.sim.flow.replaying import ReplayedRun, RunRecording, StepEdit
 
 MAX_STEPS: Final = 40  # of a story that is told whole
 MAX_PATH: Final = 32
 TOLD: Final = frozenset({*FINAL, "waiting", "backing_off", "uncertain"})
 """Events that have a line of their own."""
+UNDER_WAY: Final = ("ready", "queued", "running", "cancelling")
+"""Statuses between which only free slots and the speed of a member decide."""
 
 
 # What came out differently
@@ -41,14 +45,24 @@ class Ran:
 
     @classmethod
     def of(cls, view: RunView, results: Mapping[str, Any]) -> Ran:
-        return cls(view, {step.path: step for step in every_step(view.steps) if not step.children}, results)
+        return cls(view, {step.path: step for step in every_step(view.steps) if is_leaf(step)}, results)
+
+    def comparable(self) -> Ran:
+        """Without what a replay need not repeat. What a check said shows in its step. Whether a cancelled step had
+        begun may depend on a millisecond; where it matters, it shows in its undo."""
+        steps = {
+            path: evolve(step, attempt=0) if step.status == "cancelled" else step
+            for path, step in self.steps.items()
+            if checked_path(path, self.steps) is None
+        }
+        return Ran(self.view, steps, self.results)
 
     def fate(self, path: str) -> str:
         """How a step ended that began; "" for all others."""
         step = self.steps.get(path)
         if step is None or step.status in ("pending", "skipped") or (step.status == "cancelled" and not step.attempt):
             return ""
-        return "failed" if step.status in BAD else step.status
+        return "failed" if step.status in BAD else "running" if step.status in UNDER_WAY else step.status
 
 
 @frozen
@@ -106,12 +120,14 @@ class Comparison:
         return not self.found and self.replay.view.status == self.recorded.status
 
 
-def compare(recorded: RunView, replay: ReplayedRun, plain: ReplayedRun, edits: Sequence[StepEdit]) -> Comparison:
+def compare(recording: RunRecording, replay: ReplayedRun, plain: ReplayedRun, edits: Sequence[StepEdit]) -> Comparison:
     """`plain`: the replay without the edits. With edits, that is what the replay is compared with."""
-    then, unedited, now = Ran.of(recorded, {}), Ran.of(plain.view, plain.results), Ran.of(replay.view, replay.results)
+    then = Ran.of(recording.view, {path: msgspec.json.decode(out) for path, out in recording.results.items()})
+    unedited, now = Ran.of(plain.view, plain.results), Ran.of(replay.view, replay.results)
+    unlike = differences(then.comparable(), unedited.comparable())
     if not edits:
-        return Comparison(recorded, replay, edits, differences(then, now))
-    return Comparison(recorded, replay, edits, differences(unedited, now), differences(then, unedited))
+        return Comparison(recording.view, replay, edits, unlike)
+    return Comparison(recording.view, replay, edits, differences(unedited, now), unlike)
 
 
 def folded(paths: Sequence[str]) -> Iterator[str]:

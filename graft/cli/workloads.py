@@ -53,7 +53,7 @@ async def workload(source: RunSource, found: AsyncIterator[RunSummary]) -> Async
             continue
         view = await source.get(summary.run_id)
         recording = await read_recording(source, view, with_results=False)
-        if recording.cancels:
+        if recording.is_cancelled:
             continue  # nobody knows how long it would have taken
         if view.plan_hash not in known:
             known.add(view.plan_hash)
@@ -83,7 +83,7 @@ def _work_step(step: StepView, recording: RunRecording, adds: str) -> WorkStep:
             None if end.took_us is None else end.took_us // MICRO,
             end.outcome.status,
             "" if end.outcome.error is None else end.outcome.error.type,
-            end.outcome.retry_after_ms or 0,
+            end.outcome.retry_after_ms or end.helped_ms,
         )
         for end in recording.attempts.get(step.path, ())
     )
@@ -177,7 +177,8 @@ def capacity_lines(result: CapacityResult, setup: ClusterSetup, then: Sequence[i
     yield f"{'':20}" + "".join(f"{name:>10}" for name in ("median", "90 %", "99 %", "longest"))
     rows = {"a step waited": result.waits, "a run took": result.took, "… and then": then}
     for name, values in rows.items():
-        yield f"{name:20}" + "".join(f"{duration(percentile(values, percent)):>10}" for percent in PERCENTILES)
+        told = [duration(percentile(values, percent)) if values else "-" for percent in PERCENTILES]
+        yield f"{name:20}" + "".join(f"{each:>10}" for each in told)
     yield ""
     for kind, there, part in _use(result, setup):
         yield f"{kind:20}{part:>10.0%} of {there} slots"

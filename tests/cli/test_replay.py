@@ -15,8 +15,7 @@ from graft.api.starts import Start
 from graft.cli.recordings import read_recording
 from graft.cli.sources import RunSource
 from graft.engine_driver.embedded import open_embedded
-from graft.sim.flow.replaying import RunRecording
-from graft.sim.flow.seams import KnownEnd
+from graft.sim.flow.replaying import RecordedAttempt, RunRecording
 from graft.sim.flow.steps import failed
 from graft_dsl import compile_text
 from tests.support.commands import Ended, Graft
@@ -176,7 +175,7 @@ def test_a_run_that_waits_is_replayed_up_to_now(graft: Graft) -> None:
 def test_a_replay_that_is_not_as_the_run_was_says_so(graft: Graft, monkeypatch: pytest.MonkeyPatch) -> None:
     async def forgetful(source: RunSource, view: RunView) -> RunRecording:
         recording = await read_recording(source, view)
-        return evolve(recording, attempts={**recording.attempts, "charge": (KnownEnd(0, failed("exit.9")),)})
+        return evolve(recording, attempts={**recording.attempts, "charge": (RecordedAttempt(0, failed("exit.9")),)})
 
     monkeypatch.setattr("graft.cli.commands.replay.read_recording", forgetful)
     ended = replay(graft)

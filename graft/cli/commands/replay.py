@@ -75,7 +75,7 @@ def command(
     stop = None if name is None else StopAt(named_step(view, name), is_before=before is not None)
     replayer = RunReplayer(recording)
     replay = replayer.play(changes, stop) if changes or stop is not None else replayer.plain
-    compared = compare(view, replay, replayer.plain if changes else replay, changes)
+    compared = compare(recording, replay, replayer.plain if changes else replay, changes)
     is_plain = not changes and stop is None
     if is_plain and not location.is_remote:
         compared = evolve(compared, log=_from_log(location, view.run_id))

@@ -1,25 +1,27 @@
 """A recorded run once more, on virtual time: `graft replay`.
 
-The steps take as long as they took, and come to what they came to; everything else is done again by the engine. With
-edits the run branches: a step comes to something else, and the other steps still to what they had come to. Where that
-is only a guess it is said so: a step that is given something else may well give something else, too, and of one that
-never ran nothing is known.
+The steps take as long as they took, and come to what they came to. People do what they did (`graft.sim.flow.acts`).
+Everything else is done again by the engine.
+
+With edits the run branches: a step comes to something else, and the other steps still to what they had come to. Where
+that is only a guess it is said so: a step that is given something else may well give something else, too, and of one
+that never ran nothing is known.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from hashlib import blake2b
 from typing import Any, Final
 
 import msgspec
-from attrs import evolve, frozen
+from attrs import Factory, evolve, frozen
 from msgspec.structs import replace
 
 from graft.api.runs import EventView, RunView
 from graft.engine import Applied, Happened
-from graft.engine.commands import CancelRun
+from graft.engine.commands import UnpauseRun
 from graft.engine.records import NONE
 from graft.engine.retries import delay_ms
 from graft.engine_driver.answers import form_answer
@@ -31,12 +33,13 @@ from graft.ids import LOCAL_MEMBER, StepKey
 from graft.plan import ErrorRecord, Node, Plan
 from graft.plan.actions import WaitAction, evaluated_fields
 from graft.plan.simulated import Simulation
+from graft.sim.flow.acts import ActSequence, RecordedAct
 from graft.sim.flow.cluster import ClusterSetup
 from graft.sim.flow.rules import planned_steps
 from graft.sim.flow.runs import SimulatedRun
 from graft.sim.flow.scenes import make_scene
 from graft.sim.flow.seams import FlowMember, KnownEnd
-from graft.sim.flow.steps import LATENCY_US, failed, known_name, step_name, without_secrets
+from graft.sim.flow.steps import LATENCY_US, PretendedAttempt, failed, known_name, step_name, without_secrets
 from graft.sim.flow.world import FlowTrial, FlowWorld, Scene
 from graft.statuses import FINAL, OutcomeStatus
 from graft.worker.assignment import Assignment, Outcome
@@ -47,32 +50,42 @@ HALF: Final = 0x7FFFFFFF  # of all dice: the mean of a backoff
 NEVER_BEGAN: Final = ("skipped", "cancelled")  # what the first event of a step says that does not begin
 GOES_ON: Final = KnownEnd(None, Outcome("lost"))  # an attempt that did not end by itself
 NO_ANSWER: Final = KnownEnd(None, Outcome("timed_out"))
+NOT_BEGUN: Final = KnownEnd(0, Outcome("deferred", error=ErrorRecord("deferred", "it had not begun then")))
 
 
-@frozen
-class RecordedCancel:
-    """A person cancelled the run (path ""), or a step of it."""
+@frozen(eq=False)
+class RecordedAttempt:
+    """`took_us` None: it did not end by itself. `outcome.retry_after_ms` is set if the step backed off after it.
+    `acts`: how many came before its end. `helped_ms`: how long the step then waited for a person, or for its check.
+    `outlasts_stop`: it was told to stop, and succeeded all the same."""
 
-    after_us: int
-    path: str
-    reason: str
+    took_us: int | None
+    outcome: Outcome
+    acts: int = 0
+    helped_ms: int = 0
+    outlasts_stop: bool = False
 
 
 @frozen(eq=False)
 class RunRecording:
     """What is known of a run, by the paths of its steps. `given` and `excluded`: as it was started with them
-    (`StartRun`). `arrived_at` (wall ms): it may have waited for its turn before it began. `until_us`: when it was
-    recorded; None: it had ended by then."""
+    (`StartRun`). `arrived_at` (wall ms): it may have waited for its turn before it began. `results`: JSON, of the steps
+    that a replay does not compute."""
 
     view: RunView
     arrived_at: int
-    attempts: Mapping[str, tuple[KnownEnd, ...]]
+    attempts: Mapping[str, tuple[RecordedAttempt, ...]]
     answers: Mapping[str, KnownEnd]
-    cancels: tuple[RecordedCancel, ...] = ()
+    acts: tuple[RecordedAct, ...] = ()
+    results: Mapping[str, bytes] = Factory(dict)
     given: tuple[tuple[int, bytes], ...] = ()
     excluded: tuple[int, ...] = ()
     slots: tuple[tuple[str, int], ...] = ()
-    until_us: int | None = None
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether a person cancelled the run, or a step of it."""
+        return any(act.kind == "cancel" for act in self.acts)
 
 
 @frozen
@@ -190,17 +203,19 @@ def _without_jitter(plan: Plan) -> Plan:
 
 
 class RecordedSteps:
-    """What the steps of one replay come to. Satisfies `KnownSteps`. For the rest see `ReplayedRun`."""
+    """What the steps of one replay come to. Satisfies `KnownSteps`. `begun`: by path, a recorded attempt that
+    has just begun; the world ends it, in its order among the acts. For the rest see `ReplayedRun`."""
 
     def __init__(self, recording: RunRecording, edits: Sequence[StepEdit], before: Mapping[str, bytes]) -> None:
         self._recording, self._edits, self._before = recording, edits, before
         self._planned = planned_steps(recording.view.plan)
         self._likely = {
-            step_name(path): end
+            step_name(path): KnownEnd(end.took_us, end.outcome)
             for path, ends in recording.attempts.items()
             for end in ends
             if end.outcome.status == "succeeded"
         }
+        self.begun: dict[str, RecordedAttempt] = {}
         self.inputs: dict[str, bytes] = {}
         self.kept: dict[str, None] = {}
         self.pretended: dict[str, None] = {}
@@ -223,18 +238,21 @@ class RecordedSteps:
         if known:
             if self._before.get(path, inputs) != inputs:
                 self.kept[path] = None
-            return known[min(number, len(known)) - 1]
-        if self._recording.until_us is not None and not self._edits:
+            self.begun[path] = known[min(number, len(known)) - 1]
             return GOES_ON
+        if self._recording.view.status not in FINAL and not self._edits:
+            return GOES_ON
+        if self._recording.is_cancelled and not self._edits and number == 1:
+            return NOT_BEGUN  # it waited for a slot, a pool or the turn of its run, and nothing of it is to be undone
         self.pretended[path] = None
         return self._likely.get(step_name(path))
 
     def _edit_of(self, path: str) -> StepEdit | None:
         return next((edit for edit in reversed(self._edits) if edit.is_of(path)), None)
 
-    def _edited(self, edit: StepEdit, node: Node, known: Sequence[KnownEnd], number: int) -> KnownEnd:
+    def _edited(self, edit: StepEdit, node: Node, known: Sequence[RecordedAttempt], number: int) -> KnownEnd:
         """It takes as long as it took, as far as that is known."""
-        likely = [*known, *filter(None, [self._likely.get(step_name(edit.step))])]
+        likely: list[RecordedAttempt | KnownEnd] = [*known, *filter(None, [self._likely.get(step_name(edit.step))])]
         took = next((end.took_us for end in reversed(likely) if end.took_us is not None), LATENCY_US)
         if edit.status == "succeeded":
             return KnownEnd(took, Outcome("succeeded", msgspec.json.encode(edit.value)))
@@ -268,13 +286,17 @@ def _inputs(given: Assignment) -> bytes:
     return blake2b(msgspec.json.encode(values), digest_size=16).digest()
 
 
-def _last_tries(ends: Sequence[KnownEnd], node: Node) -> Sequence[KnownEnd]:
-    """As many as a step may have: people may have given it more."""
-    left, first = 1 if node.retry is None else node.retry.attempts, len(ends)
-    while first and (left or ends[first - 1].outcome.status == "deferred"):
-        first -= 1
-        left -= ends[first].outcome.status != "deferred"
-    return ends[first:]
+def _last_tries(ends: Sequence[RecordedAttempt], node: Node) -> Sequence[RecordedAttempt]:
+    """No more backoffs in a row than the node allows: the cluster's default, or an earlier plan, may have allowed
+    more."""
+    allowed, in_a_row, kept = 1 if node.retry is None else node.retry.attempts, 0, list[RecordedAttempt]()
+    for end in reversed(ends):
+        backed_off = end.outcome.retry_after_ms is not None
+        if end.outcome.status not in ("deferred", "lost"):
+            in_a_row = in_a_row + 1 if backed_off else 0
+        if in_a_row < allowed or not kept:
+            kept.append(end)
+    return kept[::-1]
 
 
 class _ReplayWorld(FlowWorld):
@@ -283,6 +305,7 @@ class _ReplayWorld(FlowWorld):
     def __init__(self, scene: Scene, recording: RunRecording, known: RecordedSteps, stop: StopAt | None) -> None:
         super().__init__(scene, FlowTrial(0))
         self._recording, self._known, self._stop = recording, known, stop
+        self._sequence = ActSequence(recording.acts, lambda act: self.cluster.after(act.delay_us, self._act, act))
         self.view: RunView | None = None
         self.events: list[EventView] = []
         self.results: dict[str, Any] = {}
@@ -302,17 +325,31 @@ class _ReplayWorld(FlowWorld):
 
     def _started(self, run: SimulatedRun, applied: Applied) -> None:
         super()._started(run, applied)
-        for each in self._recording.cancels:
-            self.cluster.after(each.after_us, self._cancel, each)
-        if self._recording.until_us is not None and not self._known.is_branch:
-            self.cluster.after(self._recording.until_us, self._halt)
+        self._sequence.start()
 
-    def _cancel(self, cancel: RecordedCancel) -> None:
-        place: StepKey | None = (self.run, NONE, NONE)
-        if cancel.path:
-            place = self._half.paths.place(self.run, cancel.path)
-        if place is not None:
-            self.cluster.ask(CancelRun(*place, cancel.reason), lambda applied: None)
+    def begins(self, attempt: PretendedAttempt) -> str:
+        known = self._known.begun.pop(attempt.path, None)
+        if known is not None and known.took_us is not None:
+            attempt.outlasts_stop = known.outlasts_stop
+            end = partial(self.steps.end, attempt, known.outcome)
+            self.cluster.after(known.took_us, self._sequence.call_after, known.acts, end)
+        return super().begins(attempt)
+
+    def _act(self, act: RecordedAct) -> None:
+        key: StepKey | None = self._half.paths.place(self.run, act.path) if act.path else (self.run, NONE, NONE)
+        command = None if key is None else act.command(key)
+        if act.kind == "now" and self._known.is_branch:
+            command = UnpauseRun(self.run)  # it shows what would follow
+        elif act.kind == "now" and self.view is None:
+            self._halt()
+        if command is None:
+            self._sequence.finish()
+        else:
+            self.cluster.ask(command, lambda applied: self._sequence.finish())
+
+    def _waits_for_unpause(self, leader: FlowMember) -> bool:
+        """Here a pause ends by an act, whose time is skipped like that of a step."""
+        return False
 
     def _halt(self) -> None:
         self.is_over, self.view = True, self.look()
@@ -326,6 +363,7 @@ class _ReplayWorld(FlowWorld):
             return
         events = list(event_views(news, half.paths))
         self.events += events
+        self._sequence.see(events)
         for event in events:
             if event.what == "succeeded" and event.path:
                 self._keep_result(half, event.path)
@@ -335,7 +373,10 @@ class _ReplayWorld(FlowWorld):
     def _keep_result(self, half: Orchestrator, path: str) -> None:
         key = half.paths.find(self.run, path)
         step = None if key is None else half.values.step(*key)
-        if key is None or step is None or (step.child != NONE and not half.values.scope(key[0], step.child).added):
+        if key is None or step is None:
+            return
+        inside = None if step.child == NONE else half.values.scope(key[0], step.child)
+        if inside is not None and not inside.added and half.values.graph(inside).role != "check":
             return  # what others have come to
         try:
             self.results[path] = half.values.out(*key)
@@ -343,9 +384,12 @@ class _ReplayWorld(FlowWorld):
             return
 
     def _help(self) -> bool:
-        """A step that was stopped then, and is not now, ends when nothing else happens."""
+        """When nothing else happens, an act comes that waits in vain; then a step ends that was stopped then, and is
+        not now. No person does more than was recorded."""
+        if self._sequence.force():
+            return True
         waiting = list(self.steps.running.values())
         for attempt in waiting:
             self._known.pretended[attempt.assignment.path] = None
             self.steps.end(attempt)
-        return bool(waiting) or super()._help()
+        return bool(waiting)

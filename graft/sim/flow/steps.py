@@ -115,7 +115,8 @@ class Deeds:
 class PretendedAttempt:
     """`path`: what its step is called among all runs. `number`: of the attempts at its step, from 1. `lookup`: what it
     reads. `error`: how it will fail; empty when it succeeds. `cache_key`: under which its result is kept. `keys`: what
-    tells it from others that may run at the same time, by `OverlapQuestion.variable`."""
+    tells it from others that may run at the same time, by `OverlapQuestion.variable`. `outlasts_stop`: it comes to
+    its own end, also when it is told to stop."""
 
     process: FlowMember
     assignment: Assignment
@@ -127,6 +128,7 @@ class PretendedAttempt:
     is_over: bool = False
     cache_key: KeyParts = ()
     keys: dict[str, Any] = Factory(dict)
+    outlasts_stop: bool = False
 
     @property
     def id(self) -> str:
@@ -361,7 +363,7 @@ class PretendedSteps:
 
     def stop(self, process: FlowMember, key: StepKey, token: int) -> None:
         attempt = self.running.get((process.id, key, token))
-        if attempt is not None:
+        if attempt is not None and not attempt.outlasts_stop:
             delay = stream(self._seed, "stop", attempt.id).exponential(STOP_US)
             self.cluster.after(delay, self._stopped, attempt)
 

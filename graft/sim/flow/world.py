@@ -443,9 +443,13 @@ class FlowWorld:
             and leader.last == leader.applied
             and all(each.alive and each.is_settled for each in processes)
             and len({each.applied for each in processes}) == 1
-            and not any(run.paused for run in leader.half.engine.state.live_runs())
+            and not self._waits_for_unpause(leader)
             and sum(map(len, leader.half.engine.state.attempts.values())) == len(self.steps.running)
         )
+
+    def _waits_for_unpause(self, leader: FlowMember) -> bool:
+        """A fault that pauses a run ends by the heap, whose time is not skipped."""
+        return any(run.paused for run in leader.half.engine.state.live_runs())
 
     def _stuck(self, why: str) -> None:
         self.is_over = True
