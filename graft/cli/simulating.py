@@ -79,9 +79,11 @@ class SimulationOptions:
         if self.seed is None:
             return None
         trial = simulator.trial(self.seed, self.only)
-        unknown = sorted(each for each in self.only or () if each.isdigit() and each not in trial.names)
+        unknown = sorted(each for each in self.only or () if not simulator.has_fault(trial, each))
         if unknown:
             there_are = f"it has {', '.join(trial.names)}" if trial.names else "nothing breaks in it"
+            if any(not each.isdigit() and "#" not in each for each in unknown):
+                there_are += "; names such as b@12 or charge:lost_reply are for --explore"
             raise UsageError(f"--only: seed {self.seed} has no fault {', '.join(unknown)}", hint=there_are)
         return trial
 

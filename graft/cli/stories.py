@@ -40,7 +40,7 @@ class Telling:
 
     def tell(self, finding: Finding, result: FlowResult, runs: int, of: int) -> None:
         """`runs` of `of` runs had the finding; `result` is one of them."""
-        again, how_often = self._again(self.flow, result), _how_often(result, runs, of)
+        again, how_often = self._again(self.flow, result), _how_often(result.story[: finding.line], runs, of)
         self.told.append(Told(result, again, finding, how_often))
         if self._as_json:
             out_json(finding_record(finding, result, runs, again))
@@ -62,6 +62,8 @@ class Telling:
             return
         self.tell_story(result.story)
         why = f": {result.error}" if result.error else ""
+        if missed := sorted((result.trial.only or frozenset()).difference(result.struck)):
+            out(f"did not strike in this run: {listed(missed)}")
         out(f"every rule held; the run ended as {result.status}{why}")
         out(f"trace {result.trace_hash}")
 
@@ -84,9 +86,13 @@ class Telling:
         out()
 
 
-def _how_often(result: FlowResult, runs: int, of: int) -> str:
-    count = len(result.struck)
+def _how_often(story: Sequence[StoryLine], runs: int, of: int) -> str:
+    """One fault may meet several attempts of a step, and each of these has a marked line."""
+    marked = [line.fault for line in story if line.fault]
+    count = len(set(marked))
     needs = "nothing has to break for it" if not count else f"{count} fault{'s' * (count != 1)} will do"
+    if len(marked) > count:
+        needs += f" ({'it strikes' if count == 1 else 'they strike'} {len(marked)} times)"
     return needs if of == 1 else f"in {runs} of {of} runs; {needs}"
 
 

@@ -141,6 +141,29 @@ def test_a_fault_that_a_seed_does_not_have_is_an_error(graft: Graft) -> None:
     assert ended.err.startswith("error: --only: seed 3 has no fault 99\n  it has 1")
 
 
+@pytest.mark.parametrize("name", ["zz", "charge:lost_reply", "b@2", "charge#1", "zz#1", "charge#0"])
+def test_a_name_that_is_no_fault_of_the_seed_is_an_error(graft: Graft, name: str) -> None:
+    ended = graft("sim", CHARGE, "--seed", "3", "--only", name)
+    assert (ended.code, ended.out) == (2, "")
+    assert ended.err.startswith(f"error: --only: seed 3 has no fault {name}\n  it has 1")
+
+
+def test_a_fault_that_strikes_twice_is_told_so(graft: Graft) -> None:
+    ended = graft("sim", str(EXAMPLES / "sim-gallery/double-charge.toml"), "--seed", "1")
+    assert "  1 fault will do (it strikes 2 times)\n" in ended.out
+    assert ended.out.count("its answer will be lost") == 2
+
+
+def test_a_failure_of_a_mock_has_a_name(graft: Graft) -> None:
+    Path("flow.toml").write_text("[nodes.a]\nrun = 'a'\n[sim.mock.a]\nerrors = ['exit.3']")
+    assert "`a` will fail: exit.3" in graft("sim", "flow.toml", "--seed", "3", "--only", "a#1").out
+    assert graft("sim", "flow.toml", "--seed", "3", "--only", "a#2").code == 2
+
+
+def test_a_fault_that_does_not_strike_is_named(graft: Graft) -> None:
+    assert "did not strike in this run: b@999\n" in graft("sim", CHARGE, "--explore", "--only", "b@999").out
+
+
 def test_what_the_help_of_a_finding_says_can_be_written_into_the_flow(graft: Graft, tmp_path: Path) -> None:
     flow = tmp_path / "flow.toml"
     flow.write_text(SENT_IN_A_GROUP)
@@ -204,6 +227,7 @@ def test_a_flow_that_is_wrong_by_itself_is_reported_too(graft: Graft, tmp_path: 
         ("[nodes.a]\nrun = 'a'", ("--only", "1"), "--only works with --seed"),
         ("[nodes.a]\nrun = 'a'", ("--explore", "--seed", "1"), "--explore has no seeds"),
         ("[nodes.a]\nrun = 'a'", ("--explore", "--only", "x@1"), "there is no fault `x@1`"),
+        ("[nodes.a]\nrun = 'a'", ("--explore", "--only", "zz:lost_reply"), "the flow has no step `zz`"),
         ("[nodes.a]\nrun = 'a'", ("--explore", "--faults", "pause"), "`pause` can only be tried at random"),
         ("[nodes.a]\nrun = 'a'", ("--explore", "--faults", "network"), "`network` can only be tried at random"),
         ("[nodes.a]\nrun = 'a'", ("--budget", "soon"), "is not a duration"),

@@ -16,7 +16,7 @@ from typing import Final
 from graft.errors import UsageError
 from graft.plan.simulated import LOST_REPLY, NO_ANSWER, Mock, fault_kinds
 from graft.sim.flow.faults import ACTS, FOR_GOOD, MS, OF_STEPS, SPANS, Course, FlowFault
-from graft.sim.flow.steps import step_name
+from graft.sim.flow.steps import known_name, step_name
 from graft.sim.flow.sweep import Covered, FlowSimulator, player
 from graft.sim.flow.world import FlowResult, FlowTrial
 
@@ -58,7 +58,12 @@ def explore(simulator: FlowSimulator, covered: dict[str, Covered], jobs: int) ->
 
 def named_trial(simulator: FlowSimulator, names: Iterable[str]) -> FlowTrial:
     """The run with the faults of these names. Raises UsageError."""
-    return _trial([_named(name, simulator.scene.founded.members) for name in names])
+    faults = [_named(name, simulator.scene.founded.members) for name in names]
+    steps = simulator.scene.simulation.results
+    for fault in faults:
+        if fault.step and known_name(fault.step, steps) not in steps:
+            raise UsageError(f"there is no fault `{fault.name}`", hint=f"the flow has no step `{fault.step}`")
+    return _trial(faults)
 
 
 def _trial(faults: Iterable[FlowFault]) -> FlowTrial:

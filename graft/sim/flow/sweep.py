@@ -3,6 +3,7 @@ bring it about."""
 
 from __future__ import annotations
 
+import re
 import signal
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -15,14 +16,14 @@ from attrs import Factory, define, evolve, frozen
 
 from graft.errors import UsageError
 from graft.plan import Plan
-from graft.plan.simulated import FAULT_CLASSES, FAULTS, OF_FULL_TIER, Simulation, fault_kinds, mock_table
+from graft.plan.simulated import FAULT_CLASSES, FAULTS, OF_FULL_TIER, Mock, Simulation, fault_kinds, mock_table
 from graft.sim.flow.cluster import ClusterSetup, HeapTier, Tier
 from graft.sim.flow.examples import is_open
 from graft.sim.flow.faults import Course
 from graft.sim.flow.rules import Finding
 from graft.sim.flow.scenes import draw_trial, make_scene, rehearse
-from graft.sim.flow.steps import step_name
-from graft.sim.flow.world import FlowResult, FlowTrial, Scene, play_flow
+from graft.sim.flow.steps import known_name, step_name
+from graft.sim.flow.world import FlowResult, FlowTrial, Scene, mocked_failure, play_flow
 from graft.system import tune_memory
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ REPLAYED: Final = 50
 """Of so many runs in a row one is worth another look: that in which most kinds of faults struck."""
 
 MEMBERS = "abcdefg"  # what they are called
+_ATTEMPT: Final = re.compile(r"(.+)#([1-9][0-9]{0,8})")
 BLOCK = 20
 AHEAD = 2  # blocks for each process that wait
 
@@ -76,6 +78,15 @@ class FlowSimulator:
 
     def trial(self, seed: int, only: frozenset[str] | None = None) -> FlowTrial:
         return draw_trial(seed, self.course, self.kinds, only)
+
+    def has_fault(self, trial: FlowTrial, name: str) -> bool:
+        """Whether `name` is that of a fault of the trial, or of a failure that `[sim.mock]` gives in it: `charge#2`."""
+        found = _ATTEMPT.fullmatch(name)
+        if found is None:
+            return name in trial.names
+        simulation = self.scene.simulation
+        mock = simulation.mocks.get(known_name(found[1], simulation.results), Mock())
+        return bool(mocked_failure(mock, trial.seed, found[1], int(found[2])))
 
     def replay(self, trial: FlowTrial) -> FlowResult:
         result = play_flow(self.scene, trial)

@@ -211,16 +211,8 @@ class FlowWorld:
                 continue
             if self.trial.takes(fault.name):
                 return fault.kind, fault.name
-        name = f"{path}#{number}"
-        errors = self._mock(path).errors
-        if number <= len(errors):
-            return (errors[number - 1], name) if self.trial.takes(name) else ("", "")
-        draw = stream(self.trial.seed, "fails", path, number).below(1_000_000)
-        for kind, chance in self._mock(path).fails:
-            draw -= round(chance * 1_000_000)
-            if draw < 0:
-                return (kind, name) if self.trial.takes(name) else ("", "")
-        return "", ""
+        name, error = f"{path}#{number}", mocked_failure(self._mock(path), self.trial.seed, path, number)
+        return (error, name) if error and self.trial.takes(name) else ("", "")
 
     # The steps
 
@@ -492,6 +484,18 @@ class FlowWorld:
             outputs=self._outputs(),
             world=self.steps.world.facts(),
         )
+
+
+def mocked_failure(mock: Mock, seed: int, path: str, number: int) -> str:
+    """How `[sim.mock]` lets attempt `number` (from 1) of a step fail; "" if it does not."""
+    if number <= len(mock.errors):
+        return mock.errors[number - 1]
+    draw = stream(seed, "fails", path, number).below(1_000_000)
+    for kind, chance in mock.fails:
+        draw -= round(chance * 1_000_000)
+        if draw < 0:
+            return kind
+    return ""
 
 
 def _told(error: ErrorRecord) -> str:
