@@ -529,6 +529,16 @@ def test_a_secret_parameter_is_not_shown(graft: Graft, write: Any) -> None:
     assert not [each for each in shown if "hunter2" in each.out + each.err]
 
 
+@pytest.mark.parametrize("shell", ["", "SHELL=/bin/bash\n"])
+def test_an_imported_job_runs_as_cron_ran_it(graft: Graft, write: Any, tmp_path: Path, shell: str) -> None:
+    """It goes on after a command that fails, may read a variable that is not set, and is in the home directory."""
+    (home := tmp_path / "home").mkdir()
+    write("crontab", f'{shell}HOME={home}\n0 3 * * * false; false | true && echo "$NOT_SET" > here; true\n')
+    assert graft("import", "crontab", "crontab", "--strict").code == 0
+    assert graft("run", "true.flow.toml").code == 0
+    assert (home / "here").exists()
+
+
 def test_a_crontab_may_begin_with_a_byte_order_mark(graft: Graft, write: Any) -> None:
     write("crontab", "\ufeff0 3 * * * true\n")
     assert graft("import", "crontab", "crontab").code == 0

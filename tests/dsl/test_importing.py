@@ -343,7 +343,7 @@ def test_a_crontab() -> None:
     assert (backup["doc"], backup["schedules"]) == ("nightly backup", [{"cron": "0 3 * * *", "tz": "Europe/Amsterdam"}])
     assert backup["nodes"]["job"]["env"] == {"PATH": "/usr/bin:/bin"}
     assert other["schedules"] == [{"cron": "0 0 * * *", "tz": "Asia/Tokyo"}]
-    assert other["nodes"]["job"]["run"] == "cd /srv && ./backup.py date +%F"
+    assert other["nodes"]["job"]["run"] == 'cd "$HOME" || exit; ' + "cd /srv && ./backup.py date +%F"
     assert mail["nodes"]["job"]["stdin"] == "Hello joe\nbye\n"
 
 
@@ -357,8 +357,13 @@ def test_lines_of_a_crontab_that_are_no_jobs() -> None:
 
 def test_a_crontab_of_the_system_names_users() -> None:
     flows, _ = import_crontab("17 * * * * root run-parts /etc/cron.hourly\n", zone="UTC", has_user=True)
-    assert flows["run-parts"].document["nodes"]["job"]["run"] == "run-parts /etc/cron.hourly"
+    assert flows["run-parts"].document["nodes"]["job"]["run"].endswith("; run-parts /etc/cron.hourly")
     assert "as root" in flows["run-parts"].text()
+
+
+def test_a_default_shell_that_is_not_known_has_to_be_decided() -> None:
+    draft = imported("{ defaults: { run: { shell: pwsh } }, jobs: { a: { steps: [{ run: dir }] } } }")
+    assert "# DECIDE: the shell is pwsh" in draft.text()
 
 
 def test_keys_with_nothing_behind_them_and_a_job_without_commands() -> None:
@@ -376,7 +381,7 @@ def test_a_text_with_other_breaks_than_those_of_lines() -> None:
     draft = imported('jobs: { a: { steps: [{ run: "printf \\u2028" }] } }')
     assert draft.document["nodes"]["a"]["run"] == "printf \u2028"
     flows, left = import_crontab("0 1 * * * printf a\u2028b\fc\n", zone="UTC")
-    assert flows["printf"].document["nodes"]["job"]["run"] == "printf a\u2028b\fc"
+    assert flows["printf"].document["nodes"]["job"]["run"].endswith("; printf a\u2028b\fc")
     assert not left
 
 

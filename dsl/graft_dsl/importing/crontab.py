@@ -1,7 +1,8 @@
 """A crontab: a flow for each of its lines.
 
 The format is that of `man 5 crontab` of cronie and Vixie cron: variables hold for the lines below them, `%` ends the
-command and begins its input, and `CRON_TZ` names the time zone.
+command and begins its input, and `CRON_TZ` names the time zone. Cron runs a command with `/bin/sh -c` or
+`SHELL`, without `-e` and `-u`, in the home directory. A step does neither by itself, so each flow says both.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ _NOT_DOC: Final = re.compile(r"m\s+h\s+dom\s+mon\s+dow\b.*|([-*/,\d]+\s+){5}.*|@
 """What a comment is that does not tell of the job below it: the names of the columns, or a job that is switched off."""
 _OF_CRON: Final = frozenset({"MAILTO", "MAILFROM", "CRON_TZ", "SHELL"})
 """Variables that tell cron something, and not the command."""
+_GO_HOME: Final = 'cd "$HOME" || exit; '
+"""In the command and not in `cwd`, because only the member that runs the step knows its home directory."""
 
 
 def import_crontab(text: str, *, zone: str, has_user: bool = False) -> tuple[dict[str, Draft], list[str]]:
@@ -87,9 +90,10 @@ def _name_of(command: str) -> str:
 def _flow(name: str, found: tuple[str, str, str], variables: dict[str, str], zone: str, doc: str) -> Draft:
     when, user, what = found
     command, *given = _PERCENT.split(what)
-    node: dict[str, Any] = {"run": command.replace("\\%", "%").strip()}
-    if "SHELL" in variables:
-        node["shell"] = [variables["SHELL"], "-c"]
+    node: dict[str, Any] = {
+        "run": _GO_HOME + command.replace("\\%", "%").strip(),
+        "shell": [variables.get("SHELL") or "/bin/sh", "-c"],
+    }
     if given:
         node["stdin"] = "\n".join(given).replace("\\%", "%").replace("${", "$${") + "\n"
     env = {key: value.replace("${", "$${") for key, value in variables.items() if key not in _OF_CRON}
@@ -99,7 +103,8 @@ def _flow(name: str, found: tuple[str, str, str], variables: dict[str, str], zon
     document["schedules"] = [{"cron": when, "tz": variables.get("CRON_TZ") or zone}]
     draft = Draft(document | {"nodes": {"job": node}})
     if user:
-        draft.decide(("nodes", "job"), f"cron ran this as {user}; a step runs as the user who starts Graft")
+        text = f"cron ran this as {user}, in that home directory; a step runs as the user who starts Graft"
+        draft.decide(("nodes", "job"), text)
     if mail := variables.get("MAILTO", ""):
         draft.decide((), f"cron mailed what this prints to {mail}; a hook can: docs/how-to/call-hooks.md")
     return draft

@@ -124,6 +124,8 @@ class _Importer:
         made: dict[str, Any] = {}
         if (shell := _SHELLS.get(str(run.get("shell", "")))) and "shell" in run:
             made["shell"] = shell
+        elif "shell" in run:
+            self._draft.decide(place.table, f"the shell is {run['shell']}")
         return made | self._cwd(run, place)
 
     def _cwd(self, given: dict[str, Any], place: _Place) -> dict[str, Any]:
