@@ -263,7 +263,7 @@ class _Compiler:
         if document is None:
             return None
         if self.splice is not None and len(self.opened) == 1:
-            document = {**document, SIM: self.splice.table}
+            document = {**document, SIM: self.splice.in_place_of(document.get(SIM))}
         includes = Includes(self.reports, self.shared, source, report, base, self.border)
         document = includes.merged_into(document)
         flow = read_flow(document, source, report, base, stem)

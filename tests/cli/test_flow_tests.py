@@ -66,6 +66,30 @@ expect = ["[each.step for each in world.mail.sent] == ['declined']"]
     assert graft("test", str(tests)).code == 0
 
 
+def test_a_case_has_the_models_of_the_flow_and_not_its_failures(tests: Path, graft: Graft) -> None:
+    tests.with_name("shop.toml").write_text(f"{FLOW}[sim.mock.ship]\nmodel = 'mail'\nfails = {{ 'exit.1' = 1 }}")
+    tests.write_text("""\
+[tests.plain]
+expect = ["len(world.mail.sent) == 1"]
+[tests.with-a-mock]
+mock.ship = { latency = "1s" }
+expect = ["len(world.mail.sent) == 1"]
+[tests.with-another-model]
+mock.ship = { model = "payments" }
+expect = ["len(world.payments.charges) == 1"]
+""")
+    ended = graft("test", str(tests))
+    assert (ended.code, ended.err) == (0, ""), ended.out
+
+
+@pytest.mark.parametrize("case", ["", "mock.ship = { latency = '1s' }"])
+def test_a_wrong_model_of_the_flow_is_shown_in_the_flow(tests: Path, graft: Graft, case: str) -> None:
+    tests.with_name("shop.toml").write_text(f"{FLOW}[sim.mock.ship]\nmodel = 'mial'")
+    tests.write_text(f"[tests.one]\n{case}")
+    ended = graft("test", str(tests))
+    assert (ended.code, "shop.toml:" in ended.err, "model = 'mial'" in ended.err) == (2, True, True)
+
+
 def test_cases_that_come_true(tests: Path, graft: Graft) -> None:
     tests.write_text("""\
 [tests.paid]
