@@ -74,6 +74,18 @@ run = "sleep 0.3; touch slept"
 [nodes.bad]
 run = "until test -e slept; do sleep 0.05; done; test -e again || { sleep 0.3; touch again; }; false"
 """
+ITEMS = """
+[nodes.g]
+for_each = [1, 2]
+[nodes.g.nodes.up]
+run   = "test -e ok"
+retry = { attempts = 1, then = "pause" }
+"""
+ADDS = """
+from graft import NodeResult
+def plan():
+    return NodeResult(7, nodes={"work": {"run": "test -e ok"}})
+"""
 DID = """resolve r/bill --did --result {"n":3}"""
 
 # The flow; what happens after `graft run`; what the story of the replay has to tell. `ok` mends a step.
@@ -114,6 +126,8 @@ STORIES = {
     "retried, doubt, cancelled": (BILL + FIRST + SHIP, ["retry r", "cancel r"], "earlier generation"),
     "retried, fails sooner": (SLOW_AND_BAD, ["retry r"], "✓ slow"),
     "failed, upgraded": (BILL + SHIP, ["test -e ok>echo new", "upgrade r --to flow.toml"], '"new"'),
+    "items, did and retried": (ITEMS, ["resolve r/g[0]/up --did", "ok", "retry r"], "gave up"),
+    "an item cancelled": (ITEMS, ["resolve r/g[0]/up --did", "cancel r/g[1]"], "⊘ g[1]/up"),
     "approved": (ASKS, ["ok", "approve r/ask"], "✓ go"),
     "approved, retried": (ASKS, ["approve r/ask", "ok", "retry r"], "✓ go"),
     "rejected": (ASKS, ["reject r/ask"], "rejected by"),
@@ -147,11 +161,22 @@ def test_a_run_is_the_same_after(graft: Graft, name: str) -> None:
         if line == "ok":
             Path("ok").touch()
         elif ">" in line:
-            flow.write_text(text.replace(*line.split(">")))
+            old, new = line.split(">")
+            flow.write_text(text.replace(old, new))
         else:
             ended = graft(*line.split())
             assert "error: " not in ended.err, line
     assert_same(graft, told)
+
+
+def test_a_run_is_the_same_whatever_became_of_added_steps(graft: Graft) -> None:
+    Path("adding.py").write_text(ADDS)
+    Path("flow.toml").write_text("[nodes.plan]\npython = 'adding:plan'\nexpands = true")
+    assert graft("run", "flow.toml", "--id", "r").code == 1
+    assert_same(graft, "✗ plan/work")
+    Path("ok").touch()
+    assert graft("retry", "r").code == 0
+    assert_same(graft, "✓ plan/work")
 
 
 LONG = "[nodes.long]\nrun = 'test -e began || { touch began; sleep 300; }'\n"
@@ -208,6 +233,23 @@ def test_a_pause_holds_back_what_it_held_back(graft: Graft, then: str, told: str
     record(GATE + AFTER, act)
     assert_same(graft, told)
     assert graft("replay", "r", "--edit", 'a="x"').out.splitlines()[-1].startswith(f"now:  {ENDS[then]}")
+
+
+def test_a_long_pause_takes_no_time(graft: Graft, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def longer(source: RunSource, view: RunView) -> RunRecording:
+        recording = await read_recording(source, view)
+        month = [evolve(act, delay_us=30 * 86_400 * 10**6) if act.kind == "unpause" else act for act in recording.acts]
+        assert month != list(recording.acts)
+        return evolve(recording, acts=tuple(month))
+
+    async def act(engine: Runs) -> None:
+        await engine.pause("r")
+        await engine.unpause("r")
+        await trio.Path("ok").touch()
+
+    record(GATE + AFTER, act)
+    monkeypatch.setattr("graft.cli.commands.replay.read_recording", longer)
+    assert_same(graft, "✓ b")
 
 
 def test_a_step_that_succeeded_although_it_was_told_to_stop_does_so_again(
