@@ -59,13 +59,15 @@ async def read_recording(source: RunSource, view: RunView, *, with_results: bool
     reader = _StepReader(view, results, adding, by_path, list(acts))
     roots = {node.name: ordinal for ordinal, node in enumerate(view.plan.root.nodes)}
     given = {roots[path]: results[path].out for path in roots if path in results and steps[path].reason == TAKEN}
+    answers = {path: end for path in steps if (end := reader.answer(path)) is not None}
+    computed = {*adding, *(path for path, end in answers.items() if end is NO_ANSWER)}
     return RunRecording(
         view=view,
         arrived_at=history[0].at if history else view.started_at,
         attempts={path: ends for path in {**steps, **by_path} if (ends := tuple(reader.attempts(path)))},
-        answers={path: end for path in steps if (end := reader.answer(path)) is not None},
+        answers=answers,
         acts=tuple(acts.values()),
-        results={path: each.out for path, each in results.items() if each.out is not None and path not in adding},
+        results={path: each.out for path, each in results.items() if each.out is not None and path not in computed},
         given=tuple((ordinal, out) for ordinal, out in given.items() if out is not None),
         excluded=tuple(roots[path] for path in roots if path in steps and steps[path].reason == NOT_ASKED_FOR),
         slots=_slots(steps, history),
