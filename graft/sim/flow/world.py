@@ -211,16 +211,8 @@ class FlowWorld:
                 continue
             if self.trial.takes(fault.name):
                 return fault.kind, fault.name
-        name = f"{path}#{number}"
-        errors = self._mock(path).errors
-        if number <= len(errors):
-            return (errors[number - 1], name) if self.trial.takes(name) else ("", "")
-        draw = stream(self.trial.seed, "fails", path, number).below(1_000_000)
-        for kind, chance in self._mock(path).fails:
-            draw -= round(chance * 1_000_000)
-            if draw < 0:
-                return (kind, name) if self.trial.takes(name) else ("", "")
-        return "", ""
+        name, error = f"{path}#{number}", mocked_failure(self._mock(path), self.trial.seed, path, number)
+        return (error, name) if error and self.trial.takes(name) else ("", "")
 
     # The steps
 
@@ -443,9 +435,13 @@ class FlowWorld:
             and leader.last == leader.applied
             and all(each.alive and each.is_settled for each in processes)
             and len({each.applied for each in processes}) == 1
-            and not any(run.paused for run in leader.half.engine.state.live_runs())
+            and not self._waits_for_unpause(leader)
             and sum(map(len, leader.half.engine.state.attempts.values())) == len(self.steps.running)
         )
+
+    def _waits_for_unpause(self, leader: FlowMember) -> bool:
+        """A fault that pauses a run ends by the heap, whose time is not skipped."""
+        return any(run.paused for run in leader.half.engine.state.live_runs())
 
     def _stuck(self, why: str) -> None:
         self.is_over = True
@@ -488,6 +484,18 @@ class FlowWorld:
             outputs=self._outputs(),
             world=self.steps.world.facts(),
         )
+
+
+def mocked_failure(mock: Mock, seed: int, path: str, number: int) -> str:
+    """How `[sim.mock]` lets attempt `number` (from 1) of a step fail; "" if it does not."""
+    if number <= len(mock.errors):
+        return mock.errors[number - 1]
+    draw = stream(seed, "fails", path, number).below(1_000_000)
+    for kind, chance in mock.fails:
+        draw -= round(chance * 1_000_000)
+        if draw < 0:
+            return kind
+    return ""
 
 
 def _told(error: ErrorRecord) -> str:
