@@ -11,7 +11,7 @@ from attrs import frozen
 
 from graft.engine import Engine
 from graft.engine.engine import HASH_KEY
-from graft.engine.records import events_key
+from graft.engine.records import Scope, Step, events_key
 from graft.engine_driver.history import logged
 from graft.engine_driver.loading import Loading
 from graft.engine_driver.state_view import StateView
@@ -23,7 +23,7 @@ from graft.storage.memory import MemoryStore
 class LogReplay:
     """`purged`: so many entries are gone from the beginning of the log, and nothing was applied. Else `applied` is how
     many were, and `of_run` how many of them changed the run. `differs_at`: the first one that gives another history of
-    it; of the last one if only the state hash is another one; 0: none."""
+    it, or leaves a step with another hash; the last one if only the whole state has another hash; 0: none."""
 
     purged: int = 0
     applied: int = 0
@@ -42,17 +42,21 @@ def replay_log(store: Reader, run_id: str) -> LogReplay:
     run, engine, overlay = StateView(store).run_no(run_id), Engine(), Overlay()
     loading = Loading(engine, StateView(MemoryStore(), overlay))
     of_run = differs_at = index = 0
+    written: dict[tuple[str, bytes], int] = {}  # the records of steps and scopes: by which entry last
     for index, command in logged(store, 0, last):
         loading.apply(index, command)
-        for change in engine.drain():
-            overlay.put(*change)
+        for table, key, value in engine.drain():
+            overlay.put(table, key, value)
+            if table in (Step.table, Scope.table):
+                written[table, key] = index
         key = events_key(run or 0, index)
         given = overlay.get("events", key)[1]
         of_run += given is not None
         if given != store.get("events", key):
             differs_at = differs_at or index
     if engine.state_hash() != state_hash:
-        differs_at = differs_at or index
+        others = (at for row, at in written.items() if overlay.get(*row)[1] != store.get(*row))
+        differs_at = min(differs_at or index, min(others, default=index))
     return LogReplay(0, last, of_run, differs_at, state_hash)
 
 

@@ -52,7 +52,7 @@ def hunt(flow: Path) -> tuple[float, int]:
     done = subprocess.run(command, capture_output=True, text=True)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     assert done.returncode == 1, f"nothing was found in {flow}: {done.stderr}"
-    *findings, _ = map(json.loads, done.stdout.splitlines())
+    findings = [each for each in map(json.loads, done.stdout.splitlines()) if "rule" in each]
     seconds = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
     return seconds, min(len(each["faults"]) for each in findings)
 

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from attrs import evolve
+from msgspec.structs import replace
 
-from graft.engine.records import events_key
+from graft.engine.engine import HASH_KEY
+from graft.engine.records import Run, decode_record, encode_record, events_key
 from graft.engine_driver.log_replay import LogReplay, replay_log
+from graft.engine_driver.state_view import StateView
 from graft.interfaces import Turn
 from graft.sim.flow.faults import Course
 from graft.sim.flow.process import FlowProcess
@@ -45,6 +48,15 @@ def test_the_entry_is_named_that_gives_another_history() -> None:
     assert key == events_key(1, index)
     store.commit(Turn(changes=[("events", key, b"something else")]))
     assert replay_log(store, FIRST).differs_at == index
+
+
+def test_the_entry_is_named_that_leaves_a_step_with_another_hash() -> None:
+    store = played()
+    key, data = store.scan("steps")[0]
+    step = replace(decode_record("steps", data), out=7)
+    store.commit(Turn(changes=[("steps", key, encode_record(step)), ("meta", HASH_KEY, b"another!")]))
+    told = [each.index for each in StateView(store).history(Run(no=1)) for event in each.events if event[:2] == (0, 0)]
+    assert replay_log(store, FIRST).differs_at == told[-1] < store.bounds().applied
 
 
 def test_a_log_without_its_beginning_is_not_applied() -> None:
