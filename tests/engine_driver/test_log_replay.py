@@ -22,11 +22,11 @@ from graft_dsl import compile_text
 FLOW = "[nodes.a]\nrun = 'a'\nretry = {}\n[nodes.b]\nfor_each = [1, 2]\nneeds = ['a']\nrun = 'b'\nundo = { run = 'c' }"
 
 
-def played() -> SimulatedStore:
+def played(only: frozenset[str] | None = None) -> SimulatedStore:
     """What a member has on its disk after a run."""
     compiled = compile_text(FLOW)
     scene = FlowSimulator.of(compiled.plan, evolve(compiled.simulation, members=1)).scene
-    world = FlowWorld(scene, draw_trial(3, Course(1, ("a",), (), {}), ("step_error",)))
+    world = FlowWorld(scene, draw_trial(3, Course(1, ("a",), (), {}), ("step_error",), only))
     world.play()
     process = next(iter(world.cluster.processes.values()))
     assert isinstance(process, FlowProcess)
@@ -51,7 +51,7 @@ def test_the_entry_is_named_that_gives_another_history() -> None:
 
 
 def test_the_entry_is_named_that_leaves_a_step_with_another_hash() -> None:
-    store = played()
+    store = played(only=frozenset())
     key, data = store.scan("steps")[0]
     step = replace(decode_record("steps", data), out=7)
     store.commit(Turn(changes=[("steps", key, encode_record(step)), ("meta", HASH_KEY, b"another!")]))
