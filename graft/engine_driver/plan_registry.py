@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from typing import Final
 
 from graft.engine.commands import RETENTION_SINCE, RegisterPlan, SetSchedules, StartRun, UpgradeRun
 from graft.engine.effects import Applied
 from graft.engine.engine import NO_PLAN
 from graft.engine.graph import plan_graph
 from graft.engine_driver.host import Host
+from graft.engine_driver.recent import Recent
 from graft.engine_driver.waits import Waits
-from graft.plan import Plan, encode, needed_version
+from graft.plan import Plan, encode, needed_version, plan_hash
 from graft.plan.retention import KEEP_ALL, RunRetention
+
+KEPT_HASHES: Final = 16
 
 
 class PlanRegistry:
@@ -19,6 +23,11 @@ class PlanRegistry:
 
     def __init__(self, host: Host, reach_version: Callable[[int], Awaitable[None]]) -> None:
         self._host, self.reach_version = host, reach_version
+        self._hashes = Recent[int, tuple[Plan, str]](KEPT_HASHES)  # by `id()`, which a plan keeps while it is here
+
+    def hash_of(self, plan: Plan) -> str:
+        """Computed once for a plan that is started again and again: it takes as long as the rest of a start."""
+        return (self._hashes.get(id(plan)) or self._hashes.put(id(plan), (plan, plan_hash(plan))))[1]
 
     async def provide(self, plan: Plan, hash: str, retention: RunRetention | None) -> None:
         """Register a plan, unless that would say nothing new."""

@@ -54,7 +54,7 @@ from graft.engine_driver.schedule_acts import ScheduleActs
 from graft.engine_driver.site import Offer
 from graft.engine_driver.waits import Waits
 from graft.errors import RunConflict, UnknownRun, UsageError, too_old
-from graft.plan import Plan, plan_hash
+from graft.plan import Plan
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import FINAL, INTERRUPTED, PERSON, STORE_FULL
 
@@ -106,7 +106,7 @@ class Runs(Readable):
         A `run_id` that exists gives that run if it was asked for the same, otherwise RunConflict.
         """
         host, plan = self._host, start.plan
-        hash = plan_hash(plan) if hash is None else hash
+        hash = self._plans.hash_of(plan) if hash is None else hash
         await self._plans.provide(plan, hash, start.retention)
         ordinals = plan_graph(plan, hash).blocks[0].ordinals if start.given or start.excluded else {}
         nodes, items = _split(plan, start.given)
@@ -181,7 +181,7 @@ class Runs(Readable):
     async def wait_end(self, run_id: str) -> None:
         """Wait until the run has ended, whatever it waits for meanwhile."""
         run = self._run(run_id)
-        while self._run(run_id).status not in FINAL:
+        while not self._has_ended(run):
             await self._host.watchers.wait_ended(run.no)
 
     async def wait(self, run_id: str) -> RunView:

@@ -34,5 +34,5 @@ class AttemptSlots:
         self._wake_next()
 
     def _wake_next(self) -> None:
-        if self._running < self._limit:
+        if self._waiting and self._running < self._limit:
             self._waiting.unpark()

@@ -6,8 +6,8 @@ python -m tests.bench authoring [--profile]
 from __future__ import annotations
 
 import cProfile
-import os
 import pstats
+import resource
 import subprocess
 import sys
 import tempfile
@@ -54,10 +54,10 @@ def compile_planned() -> None:
 
 def processor_seconds(*words: str, cwd: str) -> float:
     """Of a whole process and what it started."""
-    before = os.times()
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)  # `os.times` counts in steps of 10 ms
     subprocess.run(words, cwd=cwd, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    after = os.times()
-    return after.children_user + after.children_system - before.children_user - before.children_system
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
 def keystroke(server: LanguageServer, uri: str, texts: list[str]) -> None:

@@ -17,11 +17,12 @@ import trio
 from graft.engine_driver.embedded import open_embedded
 from tests.bench.bench_engine import MODULE
 from tests.bench.bench_finding import fill, two_runs
-from tests.bench.bench_steps import fan_flow
+from tests.bench.bench_steps import FAN_LENGTH, fan_flow
 from tests.bench.floor import row
 
 HELLO = Path("examples/hello/flow.toml").absolute()
 FINISHED, ITEMS, REPEATS = 100_000, 100_000, 7
+PAYLOAD = 100  # bytes
 HEAD = """import os, sys; os.execvp("sh", ["sh", "-c", '"$@" | head', "sh", *sys.argv[1:]])"""
 
 
@@ -55,6 +56,19 @@ def look(few: Path, many: Path) -> None:
         measure(f"graft {' '.join(words)}, among {FINISHED} runs", "1.2 times", beside, *words, "--data", str(many))
 
 
+def whole_map(directory: Path) -> None:
+    """By the clock, with the start of the process, and with results of some size."""
+    (directory / "benchsteps.py").write_text(f"async def nothing():\n    return 'x' * {PAYLOAD}\n")
+    (directory / "flow.toml").write_text(f'graft = 1\nname = "bench"\n{fan_flow(FAN_LENGTH)}')
+    taken = []
+    for turn in range(5):
+        began = time.perf_counter()
+        process("-m", "graft", "run", "flow.toml", "--data", str(turn), cwd=str(directory))
+        taken.append(time.perf_counter() - began)
+    rate = FAN_LENGTH / statistics.median(taken)
+    row(f"graft run, a map of {FAN_LENGTH}, all included", f"{rate:.0f} steps/s", aim="5,000 in memory")
+
+
 def look_into_map(directory: Path) -> None:
     """Run a very wide map, and look at it, beside the same for one of 100 items."""
     (directory / "benchsteps.py").write_text(MODULE)
@@ -80,8 +94,9 @@ async def open_once(path: Path) -> float:
 def main() -> None:
     measure("graft --help", "3 times", ("-c", "pass"), "--help")
     measure("graft run examples/hello/flow.toml", "2.5 times, 80 MiB", ("-c", "import trio"), "run", str(HELLO))
-    with tempfile.TemporaryDirectory() as directory:
-        look_into_map(Path(directory))
+    for part in (whole_map, look_into_map):
+        with tempfile.TemporaryDirectory() as directory:
+            part(Path(directory))
     with tempfile.TemporaryDirectory() as directory:
         few, many = Path(directory) / "few", Path(directory) / "many"
         for path, count in ((few, 100), (many, FINISHED)):
