@@ -41,7 +41,10 @@ def _inherit_place(step: NodeDecl, check: NodeDecl) -> None:
 
 def _inherit_output(step: NodeDecl, check: NodeDecl) -> None:
     output = _output_of(step)
-    if output is None or (output == "files" and check.kind == "http"):
+    if output is None:
+        return
+    if output in ("file", "files") and check.kind == "http" and step.kind != "http":
+        check.keys["returns"] = step.each  # its body must not be written over what the step made, nor stand for it
         return
     check.keys["output"] = output
     if "output_path" in step.keys and "output_path" not in check.written:

@@ -56,6 +56,7 @@ class Line:
     children: dict[str, Line] = field(factory=dict)
     active: dict[str, Line] = field(factory=dict)
     bad: dict[str, Line] = field(factory=dict)
+    forgotten: set[str] | None = None  # of a wide map: the paths of items that succeeded, and have no lines any more
     counts: defaultdict[str, int] = field(factory=partial(defaultdict, int))  # a Counter takes six times as long
     is_grown: bool = False  # it has opened a scope of which its node says nothing
 
@@ -168,6 +169,9 @@ class Board:
         """Of a round or an item that went well only the count stays: there may be very many."""
         assert line.parent is not None, "the run is no round"
         line.parent.children.pop(line.path, None)
+        if line.parent.is_map:
+            line.parent.forgotten = line.parent.forgotten or set()
+            line.parent.forgotten.add(line.path)
         waiting = [line]
         while waiting:
             each = waiting.pop()
@@ -245,6 +249,10 @@ class Board:
         layer = None if node is None else node.layer(level_of(path))
         line = self._lines[path] = parent.children[path] = Line(path, label, node, parent, layer)
         parent.counts["pending"] += 1
+        if parent.forgotten and path in parent.forgotten:  # it runs again
+            parent.forgotten.remove(path)
+            parent.counts["succeeded"] -= 1
+            self.counts["succeeded"] -= 1
         if not line.is_scope:
             self.counts["pending"] += 1
         return line

@@ -118,6 +118,12 @@ def find_step(view: RunView, name: str) -> str:
     named = [step.path for step in steps if step.node == name and not step.path.endswith("]")]
     if len(named) == 1:
         return named[0]
+    for step in steps:
+        number = name.removeprefix(f"{step.path}[").removesuffix("]")
+        made = len(step.children) + step.left_out
+        if name == f"{step.path}[{number}]" and number.isdecimal() and made <= int(number[:20]) < (step.map_total or 0):
+            hint = f"its map has come to {made} of {step.map_total} items"
+            raise UsageError(f"{name} of run {view.run_id} has not begun", hint=hint)
     paths = [step.path for step in steps if "[" in name or "[" not in step.path]
     close = named[:3] or closest(name, paths, most=3)
     hint = f"did you mean {' or '.join(close)}?" if close else f"`graft show {view.run_id}` lists them"

@@ -127,9 +127,9 @@ def detail_screen(detail: Detail, *, flags: str, unicode: bool) -> Iterator[list
     if detail.attempts:
         yield from _section("attempts")
         yield from map(_attempt, detail.attempts)
-    if detail.step.children:
+    if detail.step.children or detail.step.left_out:
         yield from _section("inside")
-        yield from _inside(detail.step.children, unicode=unicode)
+        yield from _inside(detail.step.children, detail.step.left_out, unicode=unicode)
     if result is not None and result.out is not None:
         yield from _section("result")
         yield from _text(looks.pretty(_value(result)))
@@ -196,7 +196,7 @@ def _attempt(attempt: AttemptView) -> list[Piece]:
     ]
 
 
-def _inside(children: Sequence[StepView], *, unicode: bool) -> Iterator[list[Piece]]:
+def _inside(children: Sequence[StepView], left_out: int, *, unicode: bool) -> Iterator[list[Piece]]:
     order = {status: at for at, status in enumerate(STATUSES)}
     shown = children if len(children) <= ITEMS else sorted(children, key=lambda each: order.get(each.status, 99))
     for child in shown[:ITEMS]:
@@ -209,3 +209,5 @@ def _inside(children: Sequence[StepView], *, unicode: bool) -> Iterator[list[Pie
         ]
     if len(children) > ITEMS:
         yield [("  … ", "dim"), (f"{len(children) - ITEMS} more", "dim")]
+    if left_out:
+        yield [("  … ", "dim"), *looks.counted([("succeeded", left_out)])]

@@ -17,14 +17,12 @@ from graft.api.runs import EventView, RunView, StepResult, StepView
 from graft.engine_driver.run_views import SEQUENCE_BITS
 from graft.plan.actions import TASK_KINDS
 from graft.sim.flow.acts import ActKind, RecordedAct, milestone
-from graft.statuses import EARLIER_GENERATION, FINAL, LOST_MEMBER, NEVER_BEGAN, STATUSES
+from graft.statuses import CHECK_SAYS, EARLIER_GENERATION, FINAL, GAVE_UP, LOST_MEMBER, NEVER_BEGAN, STATUSES
 
 MICRO: Final = 1000  # in a millisecond
 CHECK: Final = "/check"
 CANCELLED: Final = "cancelled by "  # so begin the reasons of events
 RETRIED: Final = "retried by "
-GAVE_UP: Final = "gave up"
-CHECK_SAYS: Final = "its check says "
 
 StepHistories = Mapping[str, Sequence[EventView]]
 

@@ -33,13 +33,12 @@ from graft.plan.added_nodes import GROUP
 from graft.sim.flow.replaying import NO_ANSWER, RecordedAttempt, RunRecording
 from graft.sim.flow.seams import KnownEnd
 from graft.sim.flow.steps import failed
-from graft.statuses import ANSWERS, EARLIER_GENERATION, FINAL, LOST_MEMBER, NOT_ASKED_FOR, NOT_READY, TAKEN
+from graft.statuses import ANSWERS, DOUBT, EARLIER_GENERATION, FINAL, LOST_MEMBER, NOT_ASKED_FOR, NOT_READY, TAKEN
 from graft.worker import Outcome
 
 if TYPE_CHECKING:
     from graft.cli.sources import RunSource
 
-DOUBT: Final = "it may have happened: "
 LONGEST_MS: Final = 2**40  # a backoff that did not end: the engine cuts it to the `max` of the step
 GOES_ON: Final = RecordedAttempt(None, Outcome("lost"))
 

@@ -43,13 +43,16 @@ class ReopenedScope:
 
     @property
     def kept(self) -> list[StepView]:
-        return [step for step in self.steps if step.path not in self.again | self.inside]
+        return [step for step in self.steps if not self.is_opened(step)]
+
+    def is_opened(self, step: StepView) -> bool:
+        return step.path in self.again or step.path in self.inside
 
     def is_decided_again(self, step: StepView) -> bool:
         """Whether the step was skipped by a decision of its own: the answer may be the same again."""
         if self.block is None or step.status != "skipped" or step.reason == NOT_ASKED_FOR:
             return False
-        again = {each.node for each in self.steps if each.path in self.again | self.inside}
+        again = {each.node for each in self.steps if self.is_opened(each)}
         return not any(step.node in followers(self.block, name) for name in again)
 
 
@@ -75,9 +78,10 @@ def reopened(view: RunView, path: str | None) -> Iterator[ReopenedScope]:
         again, inside = (every, frozenset[str]()) if whole else _plan_again(block, steps, starts)
         if of == "loop" and not whole:
             again, inside = _rounds_again(steps, again, inside)
-        yield ReopenedScope(block, steps, again, inside)
+        scope = ReopenedScope(block, steps, again, inside)
+        yield scope
         for step in steps:
-            if step.children and step.path in again | inside:
+            if step.children and scope.is_opened(step):
                 node, inside_of = nodes[plan_path(step.path)], plan
                 opened: Block | Layer | None = node.layer(level_of(step.path))
                 if opened is None:
@@ -137,7 +141,7 @@ def _rounds_again(
 ) -> tuple[frozenset[str], frozenset[str]]:
     """All rounds after the first one that runs again do so, too."""
     paths = [step.path for step in steps]
-    first = next((at for at, path in enumerate(paths) if path in again | inside), len(paths))
+    first = next((at for at, path in enumerate(paths) if path in again or path in inside), len(paths))
     return frozenset(paths[first + 1 :]) | again & {*paths[: first + 1]}, inside & {*paths[: first + 1]}
 
 

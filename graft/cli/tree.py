@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from graft.cli.board import Board, Line, Row, label_of, row_pieces
 from graft.cli.looks import Piece
-from graft.statuses import ACTIVE, BAD
+from graft.statuses import ACTIVE, BAD, FINAL
 
 SMALL_MAP = 12
 MAX_ITEMS = 50
@@ -48,5 +48,7 @@ def _below(scope: Line, depth: int, everything: bool) -> Iterator[Row]:
     hidden.subtract(Counter(line.status for line in worth))
     if not scope.is_map:
         del hidden["succeeded"], hidden["skipped"]  # the label counts the rounds
+    elif scope.status not in FINAL:
+        hidden["pending"] += (scope.total or 0) - sum(scope.counts.values())  # they are no steps yet
     if more := tuple((status, number) for status, number in hidden.items() if number > 0):
         yield Row(depth, None, more)

@@ -12,7 +12,7 @@ from graft.engine import steps
 from graft.engine.commands import ResolveStep
 from graft.engine.records import NONE, Scope, Step, digest
 from graft.engine.state import State
-from graft.statuses import RESOLVED
+from graft.statuses import CHECK_SAYS, RESOLVED
 
 NO, UNKNOWN = digest(b"false"), digest(b"null")  # results of a check
 NOT_FOUND = ("http.404", "http.410")
@@ -37,9 +37,9 @@ def answered(s: State, step: Step, check: Scope) -> None:
     answer = s.steps[check.run, check.no, 0]
     is_absent = answer.error is not None and answer.error.type in NOT_FOUND
     if answer.status == "skipped" or answer.out == NO or is_absent:
-        _begin_again(s, step, "its check says that it did not happen")
+        _begin_again(s, step, f"{CHECK_SAYS}that it did not happen")
     elif answer.status == "succeeded" and answer.out != UNKNOWN:
-        steps.finish(s, step, "succeeded", "its check says that it happened")
+        steps.finish(s, step, "succeeded", f"{CHECK_SAYS}that it happened")
     else:
         why = f": {answer.reason}" if answer.reason else ""
         s.move(step, "doubt", f"{CANNOT_TELL}{why}"[:200])

@@ -167,16 +167,18 @@ def _give_items(s: State, scope: Scope, given: dict[int, bytes]) -> None:
 
 def fill_map(s: State, scope: Scope) -> None:
     """Make items while there are slots: an item is recorded when it can start, not before."""
-    while scope.status == "running" and (not scope.slots or scope.open < scope.slots):
-        if scope.todo is not None:
-            if not scope.todo:
-                return
-            ordinal, scope.todo = scope.todo[0], scope.todo[1:]
-        elif scope.made < scope.total and not items.is_held_back(s, scope):
-            ordinal = scope.made
-            scope.made += 1
-        else:
+    if scope.status != "running":
+        return
+    room = max(0, scope.slots - scope.open) if scope.slots else scope.total
+    if scope.todo is not None:
+        now, scope.todo = scope.todo[:room], scope.todo[room:]
+        for ordinal in now:
+            steps.become_ready(s, steps.create(s, scope, ordinal))
+        return
+    for ordinal in range(scope.made, min(scope.total, scope.made + room)):
+        if items.is_held_back(s, scope):
             return
+        scope.made += 1
         steps.become_ready(s, steps.create(s, scope, ordinal))
 
 

@@ -32,8 +32,10 @@ from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
 from graft.statuses import (
+    DOUBT,
     EARLIER_GENERATION,
     FINAL,
+    GAVE_UP,
     LOST_MEMBER,
     NOT_READY,
     PLACEABLE,
@@ -471,7 +473,7 @@ def _defer(s: State, step: Step, error: ErrorRecord | None) -> None:
 def _suspect(s: State, step: Step, error: ErrorRecord) -> None:
     """Run nothing of a `once` step again until it is known whether it had its effect, which may take any time."""
     step.error, step.deadline = error, 0
-    s.move(step, "doubt", f"it may have happened: {error.type}: {error.title}"[:200])
+    s.move(step, "doubt", f"{DOUBT}{error.type}: {error.title}"[:200])
     s.agenda.append((ASK, step))
 
 
@@ -505,7 +507,7 @@ def repeat(s: State, step: Step, reason: str, error: ErrorRecord | None) -> None
     limit = 10 if retry is None else retry.max_lost
     if step.lost > limit:
         step.error, why = _why_not_again(s, step, error)
-        _park(s, step, f"gave up: {why}")
+        _park(s, step, f"{GAVE_UP}: {why}")
         return
     if step.status == "uncertain":
         _begin_total_timeout(s, step, s.node_of(step))
@@ -552,7 +554,7 @@ def _fail_or_back_off(s: State, step: Step, command: AttemptSettled) -> None:
         s.set_timer(step.due, *key_of(step))
     elif may_park(retry, error):
         step.error = error
-        _park(s, step, f"gave up after {step.attempt} attempts: {error.type}")
+        _park(s, step, f"{GAVE_UP} after {step.attempt} attempts: {error.type}")
     else:
         status = "timed_out" if command.status == "timed_out" else "failed"
         finish(s, step, status, f"{error.type}: {error.title}"[:200], error=error)

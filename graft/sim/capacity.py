@@ -228,10 +228,13 @@ class CapacitySimulation:
             self._after(waits, partial(self._todo.append, ResolveStep(*key, did, TRUE if did else None)))
 
     def _result(self, key: StepKey) -> bytes:
-        """A check says that its step has happened, unless that has more attempts."""
+        """A check says that its step has happened, unless that has more attempts. One that is not in the record cannot
+        tell: the step waits as long as it did, its check included."""
         state = self._engine.state
         if state.graph_of(state.scopes[key[:2]]).role != "check":
             return TRUE
+        if self._paths.path(*key) not in self._started[key[0]].steps:
+            return b"null"
         subject = self._paths.subject(*key)
         return FALSE if self._tries[subject] < len(self._recorded(subject).attempts) else TRUE
 

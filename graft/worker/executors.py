@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 CLIENT_HELP = "look at HTTP_PROXY, HTTPS_PROXY, ALL_PROXY, SSL_CERT_FILE and SSL_CERT_DIR, where Graft was started"
 
 Executor = Callable[[RunningAttempt, Any], Awaitable[Any]]
-"""Returns the result: a value, `Encoded` JSON, or the `Outcome` of an attempt that ran in another process."""
+"""Returns the result: a value, or the `Outcome` of an attempt that ran in another process."""
 
 
 async def _make_client(tools: Tools) -> None:

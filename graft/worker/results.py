@@ -14,7 +14,6 @@ from typing import Any
 
 import attrs
 import msgspec
-from attrs import frozen
 
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.types import problems
@@ -114,13 +113,6 @@ def _equal_keys(table: dict[Any, Any]) -> tuple[Any, ...]:
 
 def _has_equal_keys(value: Any) -> bool:
     return isinstance(value, dict) and bool(_equal_keys(value))
-
-
-@frozen
-class Encoded:
-    """A result that is JSON already, checked and within the limits."""
-
-    data: bytes
 
 
 def check_size(size: int, max_bytes: int) -> None:

@@ -28,7 +28,7 @@ from graft.worker.guardian_client import open_guardians
 from graft.worker.logs import LogStore
 from graft.worker.open_files import allow_many_files
 from graft.worker.pulse import ProgressNote
-from graft.worker.results import Encoded, encode_result
+from graft.worker.results import encode_result
 from graft.worker.settings import WorkerSettings
 from graft.worker.tools import Tools
 
@@ -188,8 +188,6 @@ class Worker:
                 return value
             if a.node.artifacts:
                 await attempt.files.keep_artifacts()
-        if type(value) is Encoded:
-            return Outcome("succeeded", attempt.clean_result(value.data), state=attempt.state, adds=attempt.adds)
         returns = None if a.is_check and _is_answer(action, value) else a.node.returns
         data = encode_result(value, returns, a.max_result_bytes)
         return Outcome("succeeded", attempt.clean_result(data), state=attempt.state, adds=attempt.adds)

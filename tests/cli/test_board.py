@@ -12,8 +12,10 @@ from hypothesis import strategies as st
 
 from graft.api.runs import WIDE_MAP, MapView, StepProgress
 from graft.cli.board import Board, Row, label_of, row_pieces
+from graft.cli.data import find_step
 from graft.cli.plain import PlainLines
 from graft.cli.tree import tree_lines
+from graft.errors import UsageError
 from graft.plan import Block, Plan, Repeat
 from graft.statuses import BETWEEN_ROUNDS
 from tests.support.plans import START, History, error, flow_node, group, mapped, plan_of, run_of, sleep, step, task
@@ -108,6 +110,20 @@ def test_a_wide_map_keeps_only_the_items_that_did_not_simply_succeed() -> None:
         board.apply(history.event(f"pick[{item}]", "failed" if item == 7 else "succeeded"))
     assert list(board.line("pick").children) == ["pick[7]"]
     assert label_of(board.line("pick")) == "pick 999/1001, 1 failed"
+    board.apply(history.event("pick[8]", "running"))  # the run was moved to a changed flow
+    assert (label_of(board.line("pick")), board.counts["succeeded"]) == ("pick 998/1001, 1 failed", 998)
+
+
+def test_items_that_are_no_steps_yet_are_counted_and_not_taken_for_typing_errors() -> None:
+    made = tuple(step(f"pick[{item}]", "queued") for item in range(20))
+    view = run_of(PLAN, step("pick", "running", children=made, map_total=5000))
+    assert "  … 20 queued, 4980 pending" in [
+        "".join(text for text, _ in line) for line in tree_lines(Board.of(view), 0)
+    ]
+    with pytest.raises(UsageError, match=r"pick\[4000\] of run shop-1 has not begun"):
+        find_step(view, "pick[4000]")
+    with pytest.raises(UsageError, match="has no step"):
+        find_step(view, "pick[5000]")
 
 
 def test_an_item_has_its_name_before_anything_is_told_of_it() -> None:

@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from graft.plan.actions import HttpAction
+from graft_dsl import compile_text
 from tests.support.commands import Graft
 
 PAY = """
@@ -166,3 +168,12 @@ def test_an_output_of_a_check_that_never_fits_is_refused(graft: Graft, write: An
     ended = graft("check", "flow.toml")
     assert ended.code == 2
     assert "GR305" in ended.out + ended.err
+
+
+def test_a_request_that_checks_a_command_does_not_write_over_its_file() -> None:
+    step = "output = 'file'\noutput_path = 'invoice.txt'\ncheck = { http = 'https://example.com/status' }"
+    check = compile_text(PAY + step).plan.root.nodes[0].check
+    assert check is not None
+    assert isinstance(check.action, HttpAction)
+    assert check.action.output_path is None
+    assert check.returns is not None  # so its answer is no result, and a person is asked for the file

@@ -98,3 +98,9 @@ def test_inputs_that_cannot_be_known_are_named(shop: Graft) -> None:
 
 def test_a_step_that_is_not_there(shop: Graft) -> None:
     assert "did you mean" in shop("show", "mine", "pai").err
+
+
+def test_a_wide_map_says_how_many_of_its_items_succeeded(graft: Graft, write: Any) -> None:
+    write("flow.toml", '[nodes.each]\nfor_each = "${ range(1200) }"\nvalue = "${ item }"')
+    assert graft("run", "flow.toml", "--id", "wide").code == 0
+    assert "… 1200 succeeded" in graft("show", "wide/each").out

@@ -127,3 +127,9 @@ def test_people_settle_a_step_as_soon_as_they_did() -> None:
 def test_the_time_of_a_run_that_does_not_end_counts() -> None:
     result = play(PARKS, {"a": WorkStep("waiting", 0, (GIVES_UP,))}, runs=1)
     assert (result.unfinished, result.makespan, result.busy) == (1, 1000, {"run": 1000})
+
+
+def test_a_step_in_doubt_waits_as_long_as_it_did_when_its_check_is_not_in_the_record() -> None:
+    flow = f"{ONE}\neffect = 'once'\ncheck = {{ run = 'look' }}"
+    killed = WorkAttempt(1000, "timed_out", "timeout", waits_ms=5000)
+    assert play(flow, {"a": WorkStep("succeeded", 6000, (killed,))}, runs=1).took == [6000]

@@ -251,7 +251,7 @@ class PretendedSteps:
         if attempt.is_over:
             return
         given = attempt.assignment
-        if not self._is_check(attempt):
+        if not given.is_check:
             if not self._reaches_world(attempt):
                 return
             key, member = given.idempotency_key, attempt.process.id
@@ -314,11 +314,6 @@ class PretendedSteps:
 
     # Results
 
-    def _is_check(self, attempt: PretendedAttempt) -> bool:
-        run, scope, _ = attempt.assignment.key
-        state = attempt.process.half.engine.state
-        return (run, scope) in state.scopes and state.graph_of(state.scopes[run, scope]).role == "check"
-
     def _inputs(self, attempt: PretendedAttempt) -> dict[str, Any]:
         """What the action is given, by its fields. Raises ExpressionError."""
         action = attempt.assignment.node.action
@@ -329,7 +324,7 @@ class PretendedSteps:
         """The result; the inputs are evaluated as a real worker does, so that what is wrong with them is found."""
         self._inputs(attempt)
         name, key = attempt.name, attempt.assignment.idempotency_key
-        if self._is_check(attempt):
+        if attempt.assignment.is_check:
             did = any(each.key == key for each in self.deeds.standing())
             return self.result(name.rpartition("/")[0], attempt.lookup, key) if did else False
         return self.result(name, attempt.lookup, key)
