@@ -10,7 +10,7 @@ import attrs
 from graft.api.starting import read_json
 from graft.errors import ExpressionError, InvalidParams, PlanError
 from graft.expressions import free_vars
-from graft.plan import Param, Plan
+from graft.plan import Node, Param, Plan
 from graft.plan.caching import Cache
 from graft.plan.references import checked_plan
 from graft.plan.state import StateField
@@ -48,18 +48,25 @@ def _records(value: Any) -> Iterator[Any]:
 def _check(record: Any) -> None:
     if isinstance(record, (Param, StateField)) and record.default is not None:
         read_json(record.default.encode(), f"the default of {record.name[:80]}")
+    if isinstance(record, Node) and record.priority is not None and record.priority[:1] == ("const",):
+        _check_number("priority", record.priority[-1])  # the engine takes it as it is
     for field in attrs.fields(type(record)):
         value, hint = getattr(record, field.name), str(field.type)
         if value is None and "None" in hint:
             continue
-        if hint.startswith("int") and abs(value) > MAX_NUMBER:
-            raise PlanError(f"not a plan: `{field.name}` is too large")
-        if hint.startswith("Type"):
+        if hint.startswith("int"):
+            _check_number(field.name, value)
+        elif hint.startswith("Type"):
             _check_type(value)
         elif "Tree" in hint:
             for tree in value if isinstance(record, Cache) else (value,):
                 if not isinstance(tree, str):
                     free_vars(tree)
+
+
+def _check_number(name: str, value: Any) -> None:
+    if type(value) is not int or abs(value) > MAX_NUMBER:
+        raise PlanError(f"not a plan: `{name}` is not a whole number, or is too large")
 
 
 def _check_type(type_: Any) -> None:

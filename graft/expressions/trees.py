@@ -183,7 +183,7 @@ def node_text(name: str) -> str:
 
 def _attr(tree: Tree, depth: int) -> tuple[str, int]:
     base = _render(tree[1], _POSTFIX, depth)
-    return f"({base}).{tree[2]}" if base[0].isdigit() else f"{base}.{tree[2]}", _POSTFIX
+    return f"({base}).{tree[2]}" if base[:1].isdigit() else f"{base}.{tree[2]}", _POSTFIX
 
 
 def _index(tree: Tree, depth: int) -> tuple[str, int]:

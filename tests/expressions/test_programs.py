@@ -246,3 +246,7 @@ def test_the_deepest_tree_compiles_and_runs_far_up_the_stack() -> None:
         return at(depth - 1) if depth else compile_tree(tree)(lookup)
 
     assert at(200) == "0"
+
+
+def test_a_variable_without_a_name_can_be_told() -> None:
+    assert repr(compile_tree(("attr", ("var", ""), "a"))) == "<Program .a>"
