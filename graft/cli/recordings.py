@@ -33,7 +33,18 @@ from graft.plan.added_nodes import GROUP
 from graft.sim.flow.replaying import NO_ANSWER, RecordedAttempt, RunRecording
 from graft.sim.flow.seams import KnownEnd
 from graft.sim.flow.steps import failed
-from graft.statuses import ANSWERS, DOUBT, EARLIER_GENERATION, FINAL, LOST_MEMBER, NOT_ASKED_FOR, NOT_READY, TAKEN
+from graft.statuses import (
+    ANSWERS,
+    CHECK_SAYS,
+    DOUBT,
+    EARLIER_GENERATION,
+    FINAL,
+    GAVE_UP,
+    LOST_MEMBER,
+    NOT_ASKED_FOR,
+    NOT_READY,
+    TAKEN,
+)
 from graft.worker import Outcome
 
 if TYPE_CHECKING:

@@ -34,10 +34,13 @@ def _check_edges(block: Block) -> None:
     nodes = {node.name: node for node in (*block.nodes, *block.finals)}
     if len(nodes) < len(block.nodes) + len(block.finals):
         raise PlanError(f"not a plan: two nodes of {block.name[:80]} have the same name")
+    finals = {node.name for node in block.finals}
     for name, node in nodes.items():
         named = {*node.needs, *node.after, *(catch.to for catch in node.catch)}
         if unknown := named - nodes.keys():
             raise PlanError(f"not a plan: {name[:80]} names {min(unknown)[:80]}, which is not there")
+        if name not in finals and (later := named & finals):
+            raise PlanError(f"not a plan: {name[:80]} names {min(later)[:80]}, which is in its `finally`")
     try:
         TopologicalSorter({name: (*node.needs, *node.after) for name, node in nodes.items()}).prepare()
     except CycleError as error:
