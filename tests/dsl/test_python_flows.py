@@ -94,6 +94,13 @@ def test_an_item_is_the_first_argument_unless_others_read_it() -> None:
     ]
 
 
+def test_a_map_takes_the_result_of_a_step_beside_its_item() -> None:
+    def mapped() -> None:
+        join_all.map([["a"]], mark=value("mark", "+"))
+
+    assert document_of(mapped)["nodes"]["join_all"]["with"] == {"parts": "${ item }", "mark": "${ mark.out }"}
+
+
 @frozen
 class Parcel:
     name: str

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Any, Final, NoReturn
 
-from graft.expressions import FUNCTIONS, Tree, free_vars
+from graft.expressions import FUNCTIONS, Tree
 from graft.expressions.trees import is_plain
 from graft_dsl.suggest import a, closest
 
@@ -207,10 +207,15 @@ def tree_of(value: Any) -> Tree:
 def mentions(value: Any, name: str) -> bool:
     """Whether a value that may hold references reads the variable `name`."""
     if isinstance(value, Reference):
-        return name in free_vars(value._tree)
+        return _reads(value._tree, name)
     if isinstance(value, (list, tuple)):
         return any(mentions(each, name) for each in value)
     return isinstance(value, dict) and any(mentions(each, name) for each in value.values())
+
+
+def _reads(tree: Any, name: str) -> bool:
+    """Not `free_vars`: that refuses a tree in which steps have no names yet."""
+    return isinstance(tree, tuple) and (tree == ("var", name) or any(_reads(each, name) for each in tree))
 
 
 item: Any = Reference(("var", "item"))
