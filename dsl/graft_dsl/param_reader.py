@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from graft.plan.limits import limit_problems
 from graft.plan.patterns import PatternError, compile_pattern
-from graft.plan.types import convert, head, infer, is_number, render_type
+from graft.plan.types import convert, head, infer, is_number, render_type, required
 from graft_dsl.declarations import MISSING, ParamDecl
 from graft_dsl.diagnostics import At
 from graft_dsl.keys import PARAM
@@ -16,6 +17,7 @@ from graft_dsl.suggest import a, quoted
 NULL = "${ null }"
 """How a file writes a default of null, which TOML lacks."""
 
+_COMPUTED = re.compile(r"(?<!\$)\$\{")
 _SIZED = ("list", "table", "record")
 
 
@@ -23,11 +25,10 @@ def read_param(values: ValueReader, name: str, table: dict[str, Any], at: At) ->
     """The declaration of one param; of a param whose type is wrong, one of type `any`; None when even that fails."""
     bare_enum = table.get("type") == "enum"
     read = {key: values.read(PARAM.keys[key].shape, table[key], (*at, key)) for key in _known(values, name, table, at)}
-    if table.get("default") == NULL:
-        values.leaves.clear()
-        table = table | {"default": None}
+    values.leaves.clear()
     for key in ("default", "values"):
-        _refuse_templates(values, read.get(key), table.get(key), (*at, key))
+        if read.get(key, BAD) is not BAD:
+            table = table | {key: _literal(values, table[key], (*at, key))}
     param = ParamDecl(name, at, _type(values, read, table, at, bare_enum))
     for key in ("doc", "secret"):
         if read.get(key, BAD) is not BAD:
@@ -59,15 +60,27 @@ def _known(values: ValueReader, name: str, table: dict[str, Any], at: At) -> lis
     return found
 
 
-def _refuse_templates(values: ValueReader, read: Any, value: Any, at: At) -> None:
-    if values.leaves and read is not None:
-        values.leaves.clear()
-        values.report.error(
-            "GR026",
-            "a param's default and values cannot be computed",
-            at,
-            suggestion="write the value itself, or compute it in a `value` node",
-        )
+def _literal(values: ValueReader, value: Any, at: At) -> Any:
+    """`value` with null for `${ null }` and `${` for `$${`, also inside. Any other template is reported."""
+    computed: list[str] = []
+
+    def plain(each: Any) -> Any:
+        if isinstance(each, list):
+            return list(map(plain, each))
+        if isinstance(each, dict):
+            return {key: plain(inner) for key, inner in each.items()}
+        if not isinstance(each, str):
+            return each
+        if each == NULL:
+            return None
+        computed.extend(_COMPUTED.findall(each))
+        return each.replace("$${", "${")
+
+    made = plain(value)
+    if computed:
+        hint = "write the value itself, or compute it in a `value` node"
+        values.report.error("GR026", "a param's default and values cannot be computed", at, suggestion=hint)
+    return made
 
 
 def _type(values: ValueReader, read: dict[str, Any], table: dict[str, Any], at: At, bare_enum: bool) -> Any:
@@ -94,14 +107,14 @@ def _type(values: ValueReader, read: dict[str, Any], table: dict[str, Any], at: 
 
 
 def _limits(values: ValueReader, param: ParamDecl, read: dict[str, Any], table: dict[str, Any]) -> None:
-    report, text = values.report, render_type(param.type)
+    report, text, type_ = values.report, render_type(param.type), required(param.type)
     if read.get("pattern", BAD) is not BAD:
         param.pattern = _pattern(values, param, read["pattern"])
     for key in ("min", "max"):
         if read.get(key, BAD) is BAD:
             continue
-        measure: Any = param.type if is_number(param.type) else "int"
-        if not (is_number(param.type) or param.type == "string" or param.type[0] in _SIZED):
+        measure: Any = type_ if is_number(type_) else "int"
+        if not (is_number(type_) or type_ == "string" or type_[0] in _SIZED):
             report.error(
                 "GR502", f"`{key}` does not apply to {a(text)}", (*param.at, key), wanted="a number, string or list"
             )

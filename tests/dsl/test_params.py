@@ -158,3 +158,22 @@ def test_the_value_of_a_secret_param_is_not_shown(plan: Plan) -> None:
 def test_the_place_of_a_flow_without_params() -> None:
     with pytest.raises(InvalidParams, match="the flow has none"):
         coerce_params(compile_text("[nodes.a]\nvalue = 1\n").plan, {"x": 1})
+
+
+def test_a_default_holds_null_and_the_characters_of_a_template() -> None:
+    text = """
+    [params]
+    path = { default = "$${HOME}/bin", values = ["$${HOME}/bin", "/bin"] }
+    box = { type = { note = "string?" }, default = { note = "${ null }" } }
+    [nodes.a]
+    value = 1
+    """
+    assert coerce_params(compile_text(text).plan, {}) == {"path": "${HOME}/bin", "box": {"note": None}}
+
+
+def test_an_optional_param_has_limits_and_may_still_be_null() -> None:
+    text = 'params.n = { type = "int?", min = 1, default = "${ null }" }\nparams.s = { type = "string?", max = 1 }'
+    plan = compile_text(f"{text}\nnodes.a.value = 1").plan
+    assert coerce_params(plan, {"s": None}) == {"n": None, "s": None}
+    with pytest.raises(InvalidParams, match="at least 1"):
+        coerce_params(plan, {"n": 0, "s": "a"})
