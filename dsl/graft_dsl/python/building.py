@@ -124,7 +124,8 @@ def _told(error: BaseException, seconds: float) -> tuple[str, str, str | None]:
         return "GR601", f"not valid Python: {error.msg}", None
     if isinstance(error, RecursionError):
         return "GR603", "the functions call each other without an end", None
-    text = re.sub(rf"\b({'|'.join(REFERENCES)})\.(?=\w+\()", "", str(error))
+    text = str(error).replace("_FieldOfStep", Reference.__name__)
+    text = re.sub(rf"\b({'|'.join(REFERENCES)})\.(?=\w+\()", "", text)
     hint: str | None = None
     if isinstance(error, (TypeError, AttributeError)) and any(name in text for name in REFERENCES):
         hint = "a result is known only when the flow runs: what needs it belongs into a `@task`"

@@ -7,15 +7,15 @@ or as a field of the group around it.
 
 from __future__ import annotations
 
-import enum
 import inspect
 import os
 import re
+import types
 import typing
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Any, Final
 
 import attrs
@@ -23,7 +23,7 @@ from attrs import define, field, frozen
 
 from graft.errors import ExpressionError
 from graft.expressions import Tree, render
-from graft.expressions.trees import is_plain
+from graft.expressions.trees import is_plain, walk
 from graft.plan.quantities import render_duration
 from graft.plan.signature import Signature
 from graft.plan.types import problems, render_type
@@ -43,7 +43,7 @@ from graft_dsl.python.recording import (
     RecordedNode,
     Recording,
 )
-from graft_dsl.python.references import Misuse, Reference, tree_of
+from graft_dsl.python.references import Misuse, Reference, fields_of, simplified, tree_of
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task, is_table
 from graft_dsl.python.verbs import ParamKeys
 from graft_dsl.shapes import (
@@ -177,10 +177,7 @@ class _Writer:
     # Params
 
     def params(self, function: FlowFunction, where: WrittenPlace) -> dict[str, Any]:
-        try:
-            hints = typing.get_type_hints(function.function, include_extras=True)
-        except Exception:  # a name under TYPE_CHECKING, say
-            hints = {}
+        hints = _hints(function.function)
         found = {}
         for name, each in function.params.items():
             at = ("params", name)
@@ -192,7 +189,7 @@ class _Writer:
             if each.default is None:
                 table["default"] = NULL
             elif each.default is not each.empty:
-                table["default"] = self.value(_RAW, each.default, (*at, "default"))
+                table["default"] = self.value(TemplateText(), each.default, (*at, "default"))
             for extra in extras:
                 table |= {key.rstrip("_"): self.value(_RAW, value, (*at, key)) for key, value in extra.items()}
             found[name] = table
@@ -370,7 +367,8 @@ class _Writer:
         except Misuse as error:
             self.problem(error, at)
         except (ExpressionError, RecursionError):
-            self.problem(Misuse("this is nested too deep", code="GR007"), at)
+            hint = "each operator is a level: `fn.sum([…])` and `fn.all([…])` take many values at once"
+            self.problem(Misuse("this is nested too deep", hint, code="GR007"), at)
         return ""
 
     def _value(self, shape: Shape, given: Any, at: KeyPath) -> Any:
@@ -380,7 +378,7 @@ class _Writer:
             given = Reference(tree_of(given))
         if isinstance(given, Reference):
             is_bare = isinstance(shape, (Condition, Items))
-            return render(self.located(given._tree)) if is_bare else self.text(given._tree)
+            return render(self.readable(given._tree)) if is_bare else self.text(given._tree)
         match shape:
             case Fields() if isinstance(given, Mapping):
                 known = {key: each.shape for key, each in shape.keys.items()}
@@ -428,36 +426,33 @@ class _Writer:
             return self.text(tree_of(given))
         if given is None:
             return NULL
-        if isinstance(given, enum.Enum):
-            given = given.value
+        given = simplified(given)
         if isinstance(given, str):
-            return given.replace("${", "$${") if is_template else str(given)
-        if type(given) in (bool, datetime, date, time):
+            return given.replace("${", "$${") if is_template else given
+        if type(given) in (bool, int, float, datetime, date, time):
             return given
-        if isinstance(given, (int, float)):
-            return int(given) if isinstance(given, int) else float(given)  # of a class of the author's, maybe
-        if isinstance(given, timedelta):
-            return given.total_seconds()
-        if isinstance(given, PurePath):
-            return str(given)
         if depth > MAX_NESTING:
             raise Misuse("this is nested too deep", code="GR007")
         if isinstance(given, (list, tuple)):
             return [self.data(each, is_template=is_template, depth=depth + 1) for each in given]
-        if (fields := _fields(given)) is not None:
-            return {str(key): self.data(each, is_template=is_template, depth=depth + 1) for key, each in fields}
+        if (fields := fields_of(given)) is not None:
+            return {
+                str(simplified(key)): self.data(each, is_template=is_template, depth=depth + 1) for key, each in fields
+            }
         raise Misuse(f"{a(type(given).__name__)} cannot be part of a flow", _instead_of(given), code="GR604")
 
     def text(self, tree: Tree) -> str:
         """The template that gives what `tree` does, where the current block stands."""
-        tree = self.located(tree)
+        tree = self.readable(tree)
         if tree[0] != "format":
             return f"${{ {render(tree)} }}"
-        parts = (
-            each[1].replace("${", "$${") if _is_text(each) else f"${{ {render(_formatted(each))} }}"
-            for each in tree[1:]
-        )
-        return "".join(parts) if len(tree) > 2 or _is_text(tree[1]) else f"${{ str({render(tree[1])}) }}"
+        return _template_of(tree[1:]) if len(tree) != 2 or _is_text(tree[1]) else f"${{ str({render(tree[1])}) }}"
+
+    def readable(self, tree: Tree) -> Tree:
+        """`tree`, located. Raises ExpressionError when it is so deep that its text would be cut."""
+        located: Tree = self.located(tree)
+        list(walk(located))
+        return located
 
     def located(self, tree: Any) -> Any:
         """`tree` with the names that steps have where the current block stands."""
@@ -499,8 +494,20 @@ def _or_default(result: Reference, function: Any, name: str, type_: Any) -> Refe
     return result
 
 
+def _hints(function: Callable[..., Any]) -> dict[str, Any]:
+    """The annotations that can be resolved, each by itself: one unknown name must not cost the others their types."""
+    found: dict[str, Any] = {}
+    for name, written in function.__annotations__.items():
+        alone = types.SimpleNamespace(__annotations__={name: written})
+        with suppress(Exception):  # a name under TYPE_CHECKING, say
+            found |= typing.get_type_hints(alone, inspect.unwrap(function).__globals__, include_extras=True)
+    return found
+
+
 def _annotated(hint: Any) -> tuple[Any, list[ParamKeys]]:
-    """An annotation without its `Annotated`, and what a `Param` says there."""
+    """An annotation without its `Annotated`, and what a `Param` says there, also in `Annotated[…] | None`."""
+    if typing.get_origin(hint) in (typing.Union, types.UnionType):
+        return hint, [keys for each in typing.get_args(hint) for keys in _annotated(each)[1]]
     if typing.get_origin(hint) is not typing.Annotated:
         return hint, []
     type_, *extras = typing.get_args(hint)
@@ -538,6 +545,18 @@ def _is_text(tree: Tree) -> bool:
     return tree[0] == "const" and isinstance(tree[1], str)
 
 
+def _template_of(parts: tuple[Tree, ...]) -> str:
+    """Texts and values, one after the other. A `$` at the end of a text must not join what follows it."""
+    made = ""
+    for each in reversed(parts):
+        text = each[1].replace("${", "$${") if _is_text(each) else f"${{ {render(_formatted(each))} }}"
+        if text.endswith("$") and made.startswith(("{", "${")):
+            kept = text.rstrip("$")
+            text = f"{kept}${{ {text[len(kept) :]!r} }}"
+        made = text + made
+    return made
+
+
 def _formatted(tree: Tree) -> Tree:
     return ("format", tree) if tree[0] == "fmt" else tree
 
@@ -557,17 +576,6 @@ def _instead_of(given: Any) -> str:
     if isinstance(getattr(given, "__self__", None), Reference):
         return f'the field of that name is `step["{given.__name__}"]`'
     return "numbers, texts, lists, tables, and classes with fields; make the others in the task"
-
-
-def _fields(given: Any) -> list[tuple[Any, Any]] | None:
-    """The fields of a table, or of an object of a class that has some."""
-    if isinstance(given, Mapping):
-        return list(given.items())
-    cls = type(given)
-    names = getattr(cls, "__struct_fields__", None) or getattr(cls, "__dataclass_fields__", None)
-    if names is None and attrs.has(cls):
-        names = [each.name for each in attrs.fields(cls)]
-    return None if names is None else [(name, getattr(given, name)) for name in names]
 
 
 def every_node(block: RecordedBlock) -> Iterator[RecordedNode]:

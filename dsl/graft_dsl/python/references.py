@@ -6,13 +6,18 @@ asks for the value itself (`if`, `for`, `len()`, an f-string) raises `Misuse`, w
 
 from __future__ import annotations
 
+import enum
 import linecache
 import re
 import string
 import sys
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
+from datetime import date, time, timedelta
+from pathlib import PurePath
 from typing import Any, Final, NoReturn
+
+import attrs
 
 from graft.expressions import FUNCTIONS, Tree
 from graft.expressions.trees import is_plain
@@ -36,6 +41,9 @@ refused: ContextVar[list[Misuse] | None] = ContextVar("refused", default=None)
 """What the flow function that runs has been refused. An `except Exception` around it must not hide that."""
 
 _EARLY: Final = "this is known only when the flow runs"
+_REPR: Final = "<a value that is known when the flow runs>"
+_TEMPLATE: Final = "`template('… {name} …', name=…)`"
+_IN: Final = "`expression('x in y', x=…, y=…)`"
 _LOGIC: Final = "; `&`, `|` and `~` are `and`, `or` and `not`"
 _STATEMENTS: Final[dict[str, str]] = {
     "if": "`when=…` on the steps that depend on it",
@@ -47,6 +55,7 @@ _STATEMENTS: Final[dict[str, str]] = {
 _MAPS: Final = "`.map(items)` on a task, `for_each=items` on a `scope` or a command: one step for each item"
 _DECIDING: Final = re.compile(r"(?<![\w.])(all|any|max|min|sorted)\(")
 """Functions of Python that compare values, or ask whether they are true. Expressions have them, too."""
+_MEMBERSHIP: Final = re.compile(r" in [\[(]")
 
 
 def _too_early(why: str, instead: str) -> Misuse:
@@ -114,7 +123,7 @@ class Reference:
 
     def column(self, name: str) -> Any:
         """The field `name` of every item of a list."""
-        return Reference(("call", "column", (self._tree, ("const", name)), ()))
+        return Reference(("call", "column", (self._tree, tree_of(name)), ()))
 
     def __call__(self, *_: Any, **__: Any) -> NoReturn:
         name = self._tree[2] if self._tree[0] == "attr" else ""
@@ -137,6 +146,8 @@ class Reference:
         word = next(iter(line.split()), "")
         if word in _STATEMENTS:
             raise _too_early(f"`{word}` cannot look at it", _STATEMENTS[word] + _LOGIC)
+        if _MEMBERSHIP.search(line) and " for " not in line:
+            raise _too_early("`in` cannot look for it", _IN)
         called = _DECIDING.search(line)
         instead = f"`fn.{called[1]}(…)`, " if called else ""
         raise _too_early(
@@ -144,19 +155,20 @@ class Reference:
         )
 
     def __repr__(self) -> str:
-        return "<a value that is known when the flow runs>"
+        return _REPR  # debuggers need one; `simplified` keeps it out of a flow
 
     __iter__ = _refuse(
         "Python cannot go through its items",
         f"{_MAPS}; or `[0]` for one of them",
     )
     __len__ = _refuse("`len` cannot count it", "`fn.len(…)`")
-    __contains__ = _refuse("`in` cannot look into it", "`expression('x in y', x=…, y=…)`")
+    __contains__ = _refuse("`in` cannot look into it", _IN)
     __int__ = __index__ = _refuse("it is not a number yet", "`fn.int(…)`")
     __float__ = _refuse("it is not a number yet", "`fn.float(…)`")
     __round__ = _refuse("`round` cannot change it", "`fn.round(…)`")
+    __abs__ = _refuse("`abs` cannot change it", "`fn.abs(…)`")
     __str__ = _refuse("`str` cannot write it", "`fn.str(…)`; `template('… {name} …', name=…)` puts it into a text")
-    __format__ = _refuse("an f-string cannot hold it", "`template('… {name} …', name=…)`")
+    __format__ = _refuse("an f-string cannot hold it", _TEMPLATE)
     __hash__ = _refuse("it cannot be in a set, or the key of a table", "a list, or a text as the key")
     __await__ = _refuse("nothing here can wait for it", "remove it: a step that uses the result waits for it")
 
@@ -184,10 +196,37 @@ def is_ours(names: Mapping[str, Any]) -> bool:
     return str(names.get("__name__", "")).startswith(PACKAGE)
 
 
+def simplified(value: Any) -> Any:
+    """A single value as a flow holds it: an enum by its value, a path as text, a duration in seconds."""
+    if isinstance(value, enum.Enum):
+        value = value.value
+    if isinstance(value, (str, PurePath)):
+        if _REPR in str(value):
+            raise Misuse(f"{_EARLY}: `repr` cannot write it, nor a list or a table that holds it", _TEMPLATE)
+        return str(value)
+    if isinstance(value, (int, float)) and not isinstance(value, bool):
+        return int(value) if isinstance(value, int) else float(value)  # of a class of the author's, maybe
+    return value.total_seconds() if isinstance(value, timedelta) else value
+
+
+def fields_of(given: Any) -> list[tuple[Any, Any]] | None:
+    """The fields of a table, or of an object of a class that has some."""
+    if isinstance(given, Mapping):
+        return list(given.items())
+    cls = type(given)
+    names = getattr(cls, "__struct_fields__", None) or getattr(cls, "__dataclass_fields__", None)
+    if names is None and attrs.has(cls):
+        names = [each.name for each in attrs.fields(cls)]
+    return None if names is None else [(name, getattr(given, name)) for name in names]
+
+
 def tree_of(value: Any) -> Tree:
     """The expression that gives `value`."""
     if isinstance(value, Reference):
         return value._tree
+    value = simplified(value)
+    if isinstance(value, (date, time)):
+        return ("const", value.isoformat())
     if value is None or isinstance(value, (bool, int, float, str)):
         return ("const", value)
     if isinstance(value, range):
@@ -195,8 +234,8 @@ def tree_of(value: Any) -> Tree:
         return ("call", "range", tuple(("const", each) for each in given), ())
     if isinstance(value, (list, tuple)):
         return ("list", *map(tree_of, value))
-    if isinstance(value, dict) and all(isinstance(key, str) for key in value):
-        return ("dict", *((("const", key), tree_of(each)) for key, each in value.items()))
+    if (fields := fields_of(value)) is not None and all(isinstance(key, str) for key, _ in fields):
+        return ("dict", *((tree_of(key), tree_of(each)) for key, each in fields))
     raise Misuse(
         f"{a(type(value).__name__)} cannot be part of an expression",
         "a number, a text, a list or a table",

@@ -34,6 +34,7 @@ from graft_dsl.suggest import a, closest
 
 P = ParamSpec("P")
 R = TypeVar("R")
+Caught = str | type[BaseException]
 
 
 class Planned(Reference, Generic[R]):
@@ -65,10 +66,12 @@ class Planned(Reference, Generic[R]):
 
     def when(self, condition: Any) -> Self:
         """Skip the step when this is false."""
+        self._refuse_second("when", "one condition: `.when((a) & (b))`")
         return self._set("when", condition, 0)
 
     def repeat(self, until: Any, *, max: int, every: Any = None) -> Self:
         """Run it again until a condition holds: of its result, or a function that makes one of it."""
+        self._refuse_second("repeat", "a loop around a loop is a `scope` with `.repeat()`")
         holds = until if isinstance(until, Reference) or not callable(until) else until(self.outputs)
         table = {"until": holds, "max": max} | ({} if every is None else {"every": every})
         return self._set("repeat", table, 0)
@@ -79,6 +82,7 @@ class Planned(Reference, Generic[R]):
 
         A table is a step as in a flow file: `{"run": "rm -r out"}`.
         """
+        self._refuse_second("undo", "one function that takes everything back")
         if isinstance(function, dict):
             return self._set("undo", function, 0)
         if isinstance(function, Reference) or not callable(function):
@@ -86,18 +90,24 @@ class Planned(Reference, Generic[R]):
         given = args or (self.outputs,)
         return self._set("undo", AttachedCall(function, given, kwargs, is_spare=not args), 0)
 
-    def catch(self, *errors: str | type[BaseException], to: Planned[Any] | Callable[..., Any]) -> Self:
+    def catch(self, *errors: Caught | tuple[Caught, ...], to: Planned[Any] | Callable[..., Any]) -> Self:
         """Start `to` when the step fails with one of these. A task gets the error, if it takes any argument."""
         if isinstance(to, Task):
             to = to.plan((error_of(self),), {}, is_spare=True)
         if not isinstance(to, Planned):
             raise Misuse("a failure goes to a step", "a task, or a step of this flow", code="GR604")
-        self._node.catches.append(Given({"on": list(errors) or ["*"], "to": to}, call_site(), "to"))
+        on = [each for given in errors for each in (given if isinstance(given, tuple) else (given,))]
+        self._node.catches.append(Given({"on": on if errors else ["*"], "to": to}, call_site(), "to"))
         return self
 
     def on_failure(self, what: str = "continue") -> Self:
         """Record a failure, and go on."""
         return self._set("on_failure", what, 0)
+
+    def _refuse_second(self, key: str, instead: str) -> None:
+        """A second call would silently take the place of the first."""
+        if key in self._node.chosen:
+            raise Misuse(f"`{self._node.name}` already has a `.{key}()`", instead, code="GR604")
 
     def _set(self, key: str, value: Any, argument: int | str) -> Self:
         self._node.chosen[key] = Given(value, call_site(), argument)

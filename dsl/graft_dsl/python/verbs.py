@@ -103,6 +103,8 @@ def Retry(attempts: int | None = None, /, **keys: Any) -> dict[str, Any]:
 class ParamKeys(dict[str, Any]):
     """The keys of a param in an `Annotated`."""
 
+    __hash__ = object.__hash__  # type: ignore[assignment]  # a union hashes its members
+
 
 def Param(doc: str | None = None, /, **keys: Any) -> ParamKeys:
     """`Annotated[int, Param("how many", min=1)]`: what a flow file says of a param beside its type."""
