@@ -16,6 +16,8 @@ from graft.plan import DeclaredPool, Param, StateField, Tree
 from graft_dsl.diagnostics import At, DiagnosticReport, SourceText
 
 MISSING: Any = ("missing",)
+BROKEN: Final = "broken"
+"""The kind of a node whose kind could not be read."""
 MAPPING: Final = frozenset({"for_each", "matrix"})
 """The keys that map a node."""
 

@@ -68,15 +68,18 @@ class FlowCase:
     expected: Expectation
 
 
-def read_flow_tests(path: Path, compile_flow: CompileFlow) -> list[FlowCase]:
-    """The cases of a file. Raises InvalidFlow with all that is wrong in it, and in the flow."""
+def read_flow_tests(path: Path, compile_flow: CompileFlow, named: str = "") -> list[FlowCase]:
+    """The cases of a file. Raises InvalidFlow with all that is wrong in it, and in the flow.
+
+    `named`: the flow that a person asked for. It counts unless the file names its own.
+    """
     if (problem := unreadable(path)) is not None:
         diagnostic = Diagnostic(*problem, str(path), 1, 1, 2)
         raise InvalidFlow(render([diagnostic]), (diagnostic,))
     source, report = read_source(path, str(path))
     document = None if report.errors else parse_document(source, report)
     tests = {} if document is None else _tests(document, report)
-    flow = _named_flow(path, document or {}, report)
+    flow = _named_flow(path, document or {}, report, named)
     cases: list[FlowCase] = []
     found = dict.fromkeys(report.diagnostics())
     for name, (written, expected) in tests.items() if flow else ():
@@ -89,10 +92,10 @@ def read_flow_tests(path: Path, compile_flow: CompileFlow) -> list[FlowCase]:
     return cases
 
 
-def _named_flow(path: Path, document: dict[str, Any], report: DiagnosticReport) -> str:
+def _named_flow(path: Path, document: dict[str, Any], report: DiagnosticReport, named: str) -> str:
     """The path of the flow that a file of tests is for; nothing after reporting that it names none."""
     if "flow" not in document:
-        return str(path.parent / _default_flow(path))
+        return named or str(path.parent / _default_flow(path))
     read = ValueReader(report).read(FILE.keys["flow"].shape, document["flow"], ("flow",))
     return "" if read is BAD else str(path.parent / read)
 
@@ -158,18 +161,26 @@ def _splice(source: TomlSource, name: str, case: dict[str, Any]) -> Splice:
     return Splice(table, source, places)
 
 
-def find_flow_tests(paths: tuple[str, ...]) -> Iterator[Path]:
-    """The files of tests that are named, those of flows that are, and those in directories."""
+def find_flow_tests(paths: tuple[str, ...]) -> Iterator[tuple[Path, str]]:
+    """The files of tests that are named, those of flows that are, and those in directories. With each its flow, where
+    that was named as `file.py:flow` or `module:flow`."""
     for path in map(Path, paths):
         if path.is_dir():
-            yield from sorted(each for each in path.rglob(f"*{SUFFIX}") if not _is_hidden(each.relative_to(path)))
+            found = sorted(each for each in path.rglob(f"*{SUFFIX}") if not _is_hidden(each.relative_to(path)))
+            yield from ((each, "") for each in found)
+        elif path.name.endswith(SUFFIX):
+            yield path, ""
         else:
-            yield path if path.name.endswith(SUFFIX) else _tests_of(path)
+            yield _tests_of(path), str(path) if ":" in path.name else ""
 
 
 def _tests_of(flow: Path) -> Path:
-    """`orders.flowtest.toml` of `orders.toml`, `orders.flow.toml`, `orders.py` and `orders.py:checkout`."""
-    stem = flow.name.partition(":")[0].removesuffix(".toml").removesuffix(".py").removesuffix(".flow")
+    """`orders.flowtest.toml` of `orders.toml`, `orders.flow.toml`, `orders.py` and `orders.py:checkout`; in `shop/` of
+    `shop.orders:checkout`."""
+    place, colon, _ = flow.name.partition(":")
+    if colon and not place.endswith((".py", ".toml")):
+        return flow.parent / f"{place.replace('.', '/')}{SUFFIX}"
+    stem = place.removesuffix(".toml").removesuffix(".py").removesuffix(".flow")
     return flow.with_name(f"{stem}{SUFFIX}")
 
 

@@ -35,7 +35,7 @@ from graft.plan.trees import Tree
 from graft.plan.types import convert, optional, render_type
 from graft.plan.world_models import MODELS, world_name
 from graft_dsl.commands import tree
-from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
+from graft_dsl.declarations import BROKEN, BlockDecl, Expr, FlowDecl, NodeDecl
 from graft_dsl.diagnostics import At
 from graft_dsl.expression_types import RUN, RUN_STATUS, Typing
 from graft_dsl.expressions import ExpressionScope, check, parse_key
@@ -146,6 +146,8 @@ def _check_mock(flow: FlowDecl, typing: Typing, steps: dict[str, SimulatedStep],
         _unknown(flow, name, steps, at, part="key")
         return
     node = step.node
+    if node.kind == BROKEN:  # its own mistake is reported
+        return
     if node.kind not in (*TASK_KINDS, "wait"):
         text = (
             f"{quoted(name)} is a `{node.kind}` node, which is simulated as it is: only what a worker runs is pretended"

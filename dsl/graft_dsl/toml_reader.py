@@ -12,7 +12,7 @@ from typing import Any
 
 from attrs import define, field
 
-from graft_dsl.declarations import MAPPING, BlockDecl, Expr, FlowDecl, NodeDecl, ParamDecl, SecretDecl
+from graft_dsl.declarations import BROKEN, MAPPING, BlockDecl, Expr, FlowDecl, NodeDecl, ParamDecl, SecretDecl
 from graft_dsl.diagnostics import At, DiagnosticReport, Part
 from graft_dsl.habits import ADVICE, SYNONYMS, normal
 from graft_dsl.keys import (
@@ -43,7 +43,6 @@ from graft_dsl.suggest import listed, quoted
 from graft_dsl.translations import TRANSLATIONS
 
 _SUFFIXES = {"a param": "value", "a field": "value", "a secret": "secret", "an item": "item"}
-BROKEN = "broken"
 MAX_GROUPS = 16  # groups inside groups
 
 

@@ -40,14 +40,15 @@ def run_tests(
     files = list(find_flow_tests(paths))
     if not files:
         raise UsageError("there are no tests here", hint="a file of tests ends with `.flowtest.toml`")
-    for path in files:
+    for path, _ in files:
         if not path.exists():
             first = "`[tests.it-succeeds]` in it is a case: a run that has to succeed"
             raise UsageError(f"there is no file {path}", hint=first)
     everything, began = dict[Path, list[Played]](), time.monotonic()
-    for path in files:
-        cases = read_cases(path, allow_outside=allow_outside)
-        everything[path] = played = [Played(case, play_flow_case(case)) for case in cases if wanted in case.name]
+    for path, named in files:
+        cases = read_cases(path, named, allow_outside=allow_outside)
+        played = [Played(case, play_flow_case(case)) for case in cases if wanted in case.name]
+        everything.setdefault(path, []).extend(played)
         if as_json:
             for each in played:
                 out_json({"file": str(path), **_record(each)})
@@ -69,9 +70,11 @@ def run_tests(
     return exits.FAILED if failed else exits.SUCCEEDED
 
 
-def read_cases(path: Path, *, allow_outside: bool) -> list[FlowCase]:
+def read_cases(path: Path, named: str = "", *, allow_outside: bool) -> list[FlowCase]:
     """Raises InvalidFlow with all that is wrong in the file, and in its flow; UsageError where there is no flow."""
-    return read_flow_tests(path, lambda flow, splice: compile_flow(flow, splice=splice, allow_outside=allow_outside))
+    return read_flow_tests(
+        path, lambda flow, splice: compile_flow(flow, splice=splice, allow_outside=allow_outside), named
+    )
 
 
 def play_flow_case(case: FlowCase) -> CaseResult:

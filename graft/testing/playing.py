@@ -10,9 +10,13 @@ from typing import Any
 from attrs import field, frozen
 
 from graft.cli.mocked_flows import CallingLine, compile_mocked
+from graft.errors import UsageError
+from graft.plan.hooks import step_name as hook_name
 from graft.plan.simulated import Expectation
 from graft.sim.flow.cases import play_case
+from graft.sim.flow.rules import planned_steps
 from graft.sim.flow.steps import Deeds
+from graft_dsl.suggest import closest
 
 
 @frozen
@@ -20,7 +24,8 @@ class PlayedRun:
     """What became of a run. `errors`: types of the errors that it failed with. `steps`: how each step ended, by its
     path. `seconds`: how long it took in its own time. `story`: what happened, line by line.
 
-    The methods take steps by their names, as `graft test` does: `charge`, `ship/label`, `charge.undo`.
+    The methods take steps by their names, as `graft test` does: `charge`, `ship/label`, `charge.undo`. They raise
+    UsageError for a name that the flow does not have.
     """
 
     status: str
@@ -30,17 +35,24 @@ class PlayedRun:
     seconds: float
     story: tuple[str, ...]
     _deeds: Deeds = field(repr=False, eq=False)
+    _names: frozenset[str] = field(repr=False, eq=False)
 
     def count(self, step: str) -> int:
         """How many effects the step had; one with the same idempotency key counts once."""
-        return self._deeds.count(step)
+        return self._deeds.count(self._known(step))
 
     def attempts(self, step: str) -> int:
-        return self._deeds.attempts(step)
+        return self._deeds.attempts(self._known(step))
 
     def in_order(self, first: str, second: str) -> bool:
         """Whether the first step had its effect before the second one, if that had any."""
-        return self._deeds.is_in_order(first, second)
+        return self._deeds.is_in_order(self._known(first), self._known(second))
+
+    def _known(self, step: str) -> str:
+        if step not in self._names:
+            guess = closest(step, sorted(self._names))
+            raise UsageError(f"there is no step `{step}`", hint=guess and f"did you mean `{guess}`?")
+        return step
 
 
 def play(
@@ -54,6 +66,7 @@ def play(
     caller = CallingLine(frame.f_code.co_filename, frame.f_lineno)
     compiled = compile_mocked(str(flow), params or {}, mock or {}, caller)
     played = play_case(compiled.plan, compiled.simulation, Expectation())
+    hooks = (hook_name(each.name) for each in compiled.plan.hooks)
     return PlayedRun(
         status=played.run.status,
         outputs=played.outputs,
@@ -62,4 +75,5 @@ def play(
         seconds=played.seconds,
         story=tuple(line.text for line in played.run.story),
         deeds=played.deeds,
+        names=frozenset((*planned_steps(compiled.plan), *hooks, *played.deeds.nodes)),
     )

@@ -188,6 +188,7 @@ def test_the_tests_of_the_examples(graft: Graft) -> None:
 def test_the_tests_of_a_flow(tests: Path, graft: Graft, flow: str) -> None:
     """Whatever the flow is written in, its tests are named by its file."""
     tests.write_text("[tests.paid]\nsteps = { ship = 'succeeded' }\n")
+    tests.with_name("shop.py").write_text("from graft import flow, value\n@flow\ndef shop(): value('ship', 1)\n")
     ended = graft("test", str(tests.with_name(flow)))
     assert (ended.code, "1 case, none failed" in ended.out) == (0, True), ended.err
     tests.unlink()
@@ -257,3 +258,31 @@ def test_what_cannot_be_expected_together(tests: Path, graft: Graft) -> None:
         "error[GR020]: a run that succeeds has no `error`",
         "error[GR020]: only a run that succeeds has `outputs`",
     ]
+
+
+TWO_FLOWS = """
+from graft import flow, value
+
+@flow
+def one(): return value(1)
+
+@flow
+def two(): return value(2)
+"""
+
+
+@pytest.mark.parametrize("flow", ["numbers_of/both.py:two", "numbers_of.both:two"])
+def test_the_flow_that_is_named_is_tested(tmp_path: Path, graft: Graft, flow: str) -> None:
+    package = tmp_path / "numbers_of"
+    package.mkdir()
+    (package / "both.py").write_text(TWO_FLOWS)
+    (package / "both.flowtest.toml").write_text("[tests.it]\noutputs = { result = 2 }\n")
+    ended = graft("test", flow)
+    assert (ended.code, "1 case, none failed" in ended.out) == (0, True), ended.err
+
+
+def test_a_mock_of_a_broken_node_is_not_a_second_error(tmp_path: Path, graft: Graft) -> None:
+    (tmp_path / "flow.toml").write_text("[nodes.a]\ndoc = 'it has no kind'\n")
+    (tmp_path / "flow.flowtest.toml").write_text("[tests.it]\nmock.a = { returns = 1 }\n")
+    ended = graft("test", "flow.toml")
+    assert (ended.code, ended.err.count("error[")) == (2, 1), ended.err

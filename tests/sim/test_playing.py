@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from datetime import date
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from graft.errors import InvalidFlow
+from graft.errors import InvalidFlow, UsageError
 from graft.testing import plan_text, play
 
 TRIP = Path(__file__).resolve().parents[2] / "examples" / "trip"
@@ -89,3 +90,13 @@ b  finally
 
 def test_both_forms_of_a_flow_have_one_text() -> None:
     assert plan_text(TRIP / "flow.toml") == plan_text(TRIP / "flow.py")
+
+
+def test_a_misspelt_step_is_an_error() -> None:
+    """A count of 0 would let the test of the author pass."""
+    run = play(TRIP / "flow.toml")
+    assert run.count("hotel.undo") == run.attempts("hotel.undo") == 0
+    for ask in (run.count, run.attempts, partial(run.in_order, "flight")):
+        with pytest.raises(UsageError, match="there is no step `hotle`") as caught:
+            ask("hotle")
+        assert caught.value.hint == "did you mean `hotel`?"
