@@ -14,7 +14,7 @@ from graft_dsl.editor.completion import Completion, completions
 from graft_dsl.editor.cursor import find_cursor
 from graft_dsl.editor.fixes import find_fix
 from graft_dsl.editor.hover import definition, hover
-from graft_dsl.editor.naming import NodeNames, renaming
+from graft_dsl.editor.naming import NodeNames, is_taken, renaming
 
 FLOWS = [*Path("examples").glob("*/flow.toml"), *Path("tests/dsl/golden").glob("ok_*/flow.toml")]
 FLOW = """\
@@ -95,6 +95,8 @@ def test_schedules_are_completed() -> None:
         ('[nodes.x]\nenv = { A = "a ${ params.|', "order", "order", 0),
         ('[nodes.x]\nwith = { A = "${ le|', "len", "len(", 2),
         ("[on.failure]\n|", "http", "http = ", 0),
+        ('[nodes.x]\nrun = "a"\nstdin = """\nsay "hi"\n${ fetch.|', "out", "out", 0),
+        ("[nodes.x]\nrun = 'a'\nstdin = '''\nit is\n${ fetch.|", "out", "out", 0),
         ("[state]\nx = { |", "reduce", "reduce = ", 0),
         ("[nodes.x]\nthis is not TOML\nne|", "needs", "needs = ", 2),
     ],
@@ -137,6 +139,16 @@ def test_a_renamed_node_is_the_same_flow_under_another_name(path: Path) -> None:
         name = known.flow.nodes()[number].name
         back, broken = renaming(NodeNames(after), after.flow.nodes()[number], name)
         assert (one_quote(back), broken) == (one_quote(text), None)
+
+
+def test_a_name_is_taken_where_two_nodes_could_be_confused() -> None:
+    """With `near` called `a`, its neighbour would read another node, and no check would see it."""
+    text = "[nodes]\na.value = 1\nb.value = 2\ng.nodes.near.value = 3\nh.nodes.far.value = 4\n"
+    flow = inspected(text).flow
+    assert flow is not None
+    nodes = {each.name: each for each in flow.nodes()}
+    taken = {name: {other for other in nodes if is_taken(flow, nodes[name], other)} for name in ("a", "near")}
+    assert taken == {"a": {"b", "g", "h", "near", "far"}, "near": {"a", "b", "g", "h"}}
 
 
 def one_quote(text: str) -> str:

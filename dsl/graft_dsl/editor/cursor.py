@@ -18,8 +18,10 @@ from graft_dsl.toml_syntax import STRING, Header, Pair, SyntaxStopped, scan
 MAX_BROKEN_LINES = 20
 KEPT = 2  # documents without the line of the cursor
 
+_CLOSED = rf"(?>{STRING.pattern})" + r"""(?!(?<="")"|(?<='')')"""
+"""A whole string. Three quotes are not an empty string and a quote."""
 _TOKEN = re.compile(
-    rf"(?P<space>[ \t\n]+|#[^\n]*)|(?P<string>{STRING.pattern})"
+    rf"(?P<space>[ \t\n]+|#[^\n]*)|(?P<string>{_CLOSED})"
     r"""|(?P<open>\"\"\"[\s\S]*|'''[\s\S]*|"(?:[^"\\\n]|\\.)*\\?|'[^'\n]*)"""
     r"|(?P<mark>[\[\]{}=,.])|(?P<word>[^\s\[\]{}=,.\"'#]+)"
 )
@@ -105,8 +107,8 @@ def _statement(before: str) -> tuple[tuple[str, ...], int]:
             for item in scan(before):
                 if isinstance(item, Header):
                     table, end = tuple(key.name for key in item.keys), item.end
-                elif isinstance(item, Pair):
-                    end = item.value.end
+                elif isinstance(item, Pair) and not before.startswith(("'", '"'), item.value.end):
+                    end = item.value.end  # a quote behind it is the third of a string that is still open
             break
         except SyntaxStopped as stopped:
             start = end + len(before[end:]) - len(_TRIVIA.sub("", before[end:], count=1))

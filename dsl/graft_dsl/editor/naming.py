@@ -66,6 +66,19 @@ class NodeNames:
         return next((pair for pair in self.found if pair[0].start <= offset <= pair[0].end), None)
 
 
+def is_taken(flow: FlowDecl, node: NodeDecl, name: str) -> bool:
+    """Whether another node has this name beside `node`, around it, or in a group that can read it."""
+    for block in flow.blocks():
+        around: BlockDecl | None = block
+        seen: list[NodeDecl | None] = []
+        while around is not None:
+            seen += (around.find(node.name), around.find(name))
+            around = around.parent
+        if any(each is node for each in seen) and any(each not in (None, node) for each in seen[1::2]):
+            return True
+    return False
+
+
 def renaming(names: NodeNames, node: NodeDecl, name: str) -> tuple[str, Diagnostic | None]:
     """The text in which `node` is called `name`, and the first error that this would bring: somebody may read it as a
     field of its group's result, where only the group is named, or name its steps in `[sim]`."""

@@ -18,7 +18,7 @@ from graft_dsl.diagnostics import Diagnostic
 from graft_dsl.editor.completion import completions
 from graft_dsl.editor.fixes import find_fix
 from graft_dsl.editor.hover import definition, hover
-from graft_dsl.editor.naming import renaming
+from graft_dsl.editor.naming import is_taken, renaming
 from graft_dsl.names import node_name_problem
 
 Message = dict[str, Any]
@@ -167,6 +167,8 @@ class LanguageServer:
             raise GraftError("only nodes can be renamed, and none is named here")
         if (problem := node_name_problem(name)) is not None:
             raise GraftError(f"{name!r} {problem}")
+        if document.inspected.flow is not None and is_taken(document.inspected.flow, named[1], name):
+            raise GraftError(f"another node is already called {name!r}")
         _, broken = renaming(document.names, named[1], name)
         if broken is not None:
             raise GraftError(f"line {broken.line} would be wrong then: {broken.message}")
