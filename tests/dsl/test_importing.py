@@ -399,3 +399,29 @@ def test_what_is_no_workflow_is_refused(text: str) -> None:
 def test_a_comment_holds_no_control_characters() -> None:
     flows, _ = import_crontab("MAILTO=a\0b\n0 1 * * * true", zone="UTC")
     compile_text(flows["true"].text())
+
+
+@pytest.mark.parametrize(
+    ("top", "step"),
+    [
+        ("", "{ run: 'touch ran${{ vars.NAME }}' }"),
+        ("", "{ run: 'touch ran$NAME', env: { NAME: '${{ vars.NAME }}' } }"),
+        ("", "{ run: 'open(\"ran\", \"w\")', shell: python, env: { NAME: '${{ vars.NAME }}' } }"),
+        ("env: { NAME: '${{ vars.NAME }}' }", "{ run: 'touch ran$NAME' }"),
+    ],
+)
+def test_a_command_fails_first_while_one_of_its_values_is_left_out(top: str, step: str) -> None:
+    """`rm -rf build/$NAME` with an empty value does something else."""
+    node = imported(f"{top}\njobs: {{ a: {{ steps: [{step}] }} }}").document["nodes"]["a"]
+    first = node["run"].partition("\n")[0]
+    assert "DECIDE" in first
+    assert first.startswith("raise SystemExit(") if "python" in step else first.endswith("; exit 1")
+
+
+@pytest.mark.parametrize(("word", "is_open"), [("'EOF'", True), ('-"EOF"', True), ("\\EOF", True), ("EOF", False)])
+def test_a_value_in_a_quoted_here_document_has_to_be_decided(word: str, is_open: bool) -> None:
+    def points(text: str) -> list[Any]:
+        return import_workflow({"jobs": {"a": {"steps": [{"run": text}]}}}, "ci").open_points
+
+    assert bool(points(f"cat <<{word}\n${{{{ github.ref }}}}\nEOF\n")) is is_open
+    assert not points(f"cat <<{word}\nplain\nEOF\necho ${{{{ github.ref }}}}\n")

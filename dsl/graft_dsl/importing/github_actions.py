@@ -14,7 +14,7 @@ from typing import Any, Final
 from attrs import define, evolve, field
 
 from graft.expressions.trees import is_plain, node_text
-from graft_dsl.importing.draft import Draft, Path
+from graft_dsl.importing.draft import MARK, Draft, Path
 from graft_dsl.importing.github_expressions import Untranslatable, translated
 from graft_dsl.importing.github_workflow import check_shape
 from graft_dsl.matrix import MAX_COMBINATIONS
@@ -40,6 +40,8 @@ _LATER: Final = {
     "outputs": "read the result of the node that makes it, such as `NODE.out`",
     "environment": 'its rules are not known here: a node with `wait = "approval"` asks a person first',
 }
+_QUOTED_HERE: Final = re.compile(r"""(?<!<)<<-?[ \t]*['"\\](\w+)""")
+_LEFT_OUT: Final = f"{MARK}: a value of this step is not translated. Write it, then remove this line"
 _USUAL_MACHINE: Final = re.compile(r"ubuntu-[\w.-]+")
 
 
@@ -69,6 +71,9 @@ class _Importer:
         self._needed = {each for job in self._jobs.values() for each in _needs(job)}
         self._params: dict[str, Any] = {}
         self._secrets: dict[str, Any] = {}
+        self._defaults: dict[str, Any] = {}  # of `run`
+        self._left_out = 0  # values so far that could not be translated
+        self._is_top_incomplete = False
         self._draft = Draft({"name": flow_name(str(workflow.get("name") or stem))})
 
     def draft(self) -> Draft:
@@ -76,7 +81,10 @@ class _Importer:
         self._triggers(flow.get("on"))
         concurrency = self._concurrency(flow.get("concurrency"), _Place(("concurrency",)))
         place = _Place(("defaults",))
+        before = self._left_out
         run, env = self._run_defaults(flow.get("defaults"), place), self._env(flow.get("env"), place)
+        self._is_top_incomplete = self._left_out > before
+        self._defaults = {"shell": _SHELLS[""]} | run
         nodes = {self._names[key]: self._job(key, _said(job)) for key, job in self._jobs.items()}
         if self._params:
             document["params"] = self._params
@@ -84,7 +92,7 @@ class _Importer:
             document["secrets"] = self._secrets
         if concurrency:
             document["concurrency"] = concurrency
-        document["defaults"] = ({"env": env} if env else {}) | {"run": {"shell": _SHELLS[""]} | run}
+        document["defaults"] = ({"env": env} if env else {}) | {"run": self._defaults}
         document["nodes"] = nodes
         return self._draft
 
@@ -208,7 +216,9 @@ class _Importer:
 
     def _steps(self, job: dict[str, Any], place: _Place) -> dict[str, dict[str, Any]]:
         made: dict[str, dict[str, Any]] = {}
+        before_job = self._left_out
         run = self._run_defaults(job.get("defaults"), place)
+        is_incomplete = self._is_top_incomplete or self._left_out > before_job
         for step in map(_said, job.get("steps", ())):
             action = str(step.get("uses", "")).partition("@")[0]
             if (tool := _TOOL.fullmatch(action)) is not None:
@@ -222,7 +232,10 @@ class _Importer:
                 # A step that is skipped, or is allowed to fail, holds up none of those behind it.
                 node = {"needs": [before]} | ({"join": "all_done"} if other.keys() & {"when", "on_failure"} else {})
             inner = evolve(place, table=(*place.table, "nodes", name))
+            before_step = self._left_out
             made[name] = node | self._step(step, inner, run)
+            if "run" in made[name] and (is_incomplete or self._left_out > before_step):
+                made[name]["run"] = self._stopped(made[name])
             if "id" in step:
                 place.steps[step["id"]] = name
                 if "on_failure" in made[name]:
@@ -250,6 +263,12 @@ class _Importer:
         node |= {key: value for key, value in run.items() if key not in node} | self._cwd(step, place)
         return node | ({"env": env} if env else {})
 
+    def _stopped(self, node: dict[str, Any]) -> str:
+        """The command behind a line that fails: with an empty value in it, it would do something else."""
+        shell = node.get("shell") or self._defaults["shell"]
+        stop = f"raise SystemExit('{_LEFT_OUT}')" if shell == _SHELLS["python"] else f"echo '{_LEFT_OUT}' >&2; exit 1"
+        return f"{stop}\n{node['run']}"
+
     def _command(self, text: str, env: dict[str, Any], place: _Place) -> str:
         """The text of a command, in which values are variables: it is never templated."""
         if "GITHUB_OUTPUT" in text or "GITHUB_ENV" in text:
@@ -265,6 +284,10 @@ class _Importer:
                 env[name] = value
             if text.count("'", text.rfind("\n", 0, found.start()) + 1, found.start()) % 2:
                 self._draft.decide(place.table, "between single quotes a shell does not put in the value of a variable")
+            if _is_in_quoted_here(text[: found.start()]):
+                self._draft.decide(
+                    place.table, "in a quoted here-document a shell does not put in the value of a variable"
+                )
             return f"${{{own[1] if own else name}}}"
 
         return _EXPRESSION.sub(variable, text)
@@ -284,6 +307,7 @@ class _Importer:
 
     def _template(self, expression: str, place: _Place) -> str:
         made = self._translated(expression, place)
+        self._left_out += made is None
         return "" if made is None else f"${{ {made} }}"
 
     def _when(self, condition: Any, node: dict[str, Any], place: _Place) -> None:
@@ -340,6 +364,17 @@ class _Importer:
                 if step in place.steps and asked in ("outcome", *(["conclusion"] * (step not in place.tolerated))):
                     return f"{node_text(place.steps[step])}.status"
         raise Untranslatable(f"`{name}`")
+
+
+def _is_in_quoted_here(before: str) -> bool:
+    """Whether a here-document such as `<<'EOF'` is open at the end of a part of a command."""
+    word = None
+    for line in before.split("\n")[:-1]:
+        if word is None:
+            word = found[1] if (found := _QUOTED_HERE.search(line)) else None
+        elif line.strip() == word:
+            word = None
+    return word is not None
 
 
 def _readable(matrix: Any) -> Any:
