@@ -9,6 +9,7 @@ from typing import Any
 
 from attrs import field, frozen
 
+from graft.cli.guess import closest
 from graft.cli.mocked_flows import CallingLine, compile_mocked
 from graft.errors import UsageError
 from graft.plan.hooks import step_name as hook_name
@@ -16,7 +17,6 @@ from graft.plan.simulated import Expectation
 from graft.sim.flow.cases import play_case
 from graft.sim.flow.rules import planned_steps
 from graft.sim.flow.steps import Deeds
-from graft_dsl.suggest import closest
 
 
 @frozen
@@ -50,8 +50,8 @@ class PlayedRun:
 
     def _known(self, step: str) -> str:
         if step not in self._names:
-            guess = closest(step, sorted(self._names))
-            raise UsageError(f"there is no step `{step}`", hint=guess and f"did you mean `{guess}`?")
+            near = closest(step, sorted(self._names))
+            raise UsageError(f"there is no step `{step}`", hint=f"did you mean `{near[0]}`?" if near else None)
         return step
 
 
