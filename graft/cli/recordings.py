@@ -15,8 +15,6 @@ from attrs import evolve
 from graft.api.runs import EventView, RunView, StepResult, StepView, active_ms
 from graft.cli.recorded_history import (
     CHECK,
-    CHECK_SAYS,
-    GAVE_UP,
     MICRO,
     StepHistories,
     checked_path,

@@ -49,8 +49,6 @@ def _local(compiler: Compiler, tree: Tree) -> Run:
 
 def _attr(compiler: Compiler, tree: Tree) -> Run:
     _, inner, name = tree
-    if not isinstance(name, str):
-        raise ValueError("the name of a field is text")
     base = compiler.compile(inner)
 
     def attr(meter: Meter) -> Any:
@@ -153,12 +151,17 @@ def _by_number(
     return binary
 
 
+_WITH_NULL: Final = ((("==", ("const", None)),), (("!=", ("const", None)),))
+
+
 def _compare(compiler: Compiler, tree: Tree) -> Run:
     _, first_tree, rest = tree
     first = compiler.compile(first_tree)
     steps = [(operators.COMPARE[op], compiler.compile(operand)) for op, operand in rest]
     if not steps or not {op for op, _ in rest} <= COMPARE:
         raise ValueError("a comparison without operators")
+    if first_tree[0] == "attr" and rest in _WITH_NULL:  # an optional field may be left out
+        first = _default(first, lambda meter: None)
     if len(steps) == 1:
         return _compare_once(first, *steps[0], operators.AT_ONCE.get(rest[0][0]), tree)
 

@@ -250,3 +250,11 @@ def test_the_deepest_tree_compiles_and_runs_far_up_the_stack() -> None:
 
 def test_a_variable_without_a_name_can_be_told() -> None:
     assert repr(compile_tree(("attr", ("var", ""), "a"))) == "<Program .a>"
+
+
+@pytest.mark.parametrize(("record", "is_there"), [({}, False), ({"note": None}, False), ({"note": ""}, True)])
+def test_a_field_that_is_left_out_compares_as_null(record: dict[str, Any], is_there: bool) -> None:
+    """The compiler takes `x.note != null` for the way to ask for an optional field, and it failed the step."""
+    for op, answer in (("!=", is_there), ("==", not is_there)):
+        tree = ("compare", ("attr", ("var", "x"), "note"), ((op, const(None)),))
+        assert evaluate(tree, {"x": record}.__getitem__) is answer
