@@ -140,10 +140,18 @@ def _reopen(s: State, scope: Scope, plan: Again) -> None:
     else:
         _resume_body(s, scope, members, partial)
     for ordinal in sorted(partial):
-        _reopen(s, s.scopes[scope.run, members[ordinal].child], plan)
+        _reopen_inside(s, members[ordinal], plan)
     if scope.kind == "map":
         scopes.fill_map(s, scope)
     scopes.close_if_done(s, scope)
+
+
+def _reopen_inside(s: State, step: Step, plan: Again) -> None:
+    """A step may have lost a race to a kept one already. Its scope was not open then, and is stopped now."""
+    child = s.scopes[step.run, step.child]
+    _reopen(s, child, plan)
+    if step.status == "cancelling" and s.meta.rules >= 7:
+        scopes.fail(s, child, step.ending, step.reason)
 
 
 def _has_to_wait(s: State, scope: Scope, step: Step) -> bool:
@@ -217,6 +225,8 @@ def put_back(s: State, step: Step, plan: Again, *, is_undone: bool = False) -> b
 
 def _reopen_step(s: State, scope: Scope, step: Step) -> None:
     step.error, step.ended_wall, step.ending, step.contained = None, 0, "", False
+    if s.meta.rules >= 7:
+        step.neutral = False  # the race that it lost is run again
     if step.shares:
         step.has_share = True
         s.keys.hold(step.shares, steps.key_of(step))

@@ -248,6 +248,41 @@ def test_all_racers_are_undone_when_the_scope_fails(driven: Driven) -> None:
     assert names(driven) == ["b.undo", "a.undo"]
 
 
+def lost_by_a_group(driven: Driven) -> None:
+    """`a` wins against the group `g`, and the run fails after the race."""
+    racers = task("a"), Node("g", GroupAction(1))
+    driven.start(flow(*racers, task("c", needs=("a", "g"), join="any_succeeded"), blocks=(group("g", undone("x")),)))
+    finish(driven, "a")
+    driven.settle(out(driven, "x"), "cancelled")
+    finish(driven, "x.undo")
+    driven.settle(out(driven, "c"), "failed")
+    assert driven.ended == {"r": "failed"}
+
+
+def test_a_group_that_lost_a_race_is_not_undone_when_it_wins_after_a_retry(driven: Driven) -> None:
+    lost_by_a_group(driven)
+    driven.retry(*driven.key("a"))
+    finish(driven, "x")
+    driven.settle(out(driven, "a"), "cancelled")
+    finish(driven, "c")
+    assert (names(driven), driven.ended) == ([], {"r": "succeeded"})
+
+
+def test_a_group_that_lost_a_race_fails_the_run_when_it_fails_after_a_retry(driven: Driven) -> None:
+    lost_by_a_group(driven)
+    driven.retry(*driven.key("a"))
+    driven.settle(out(driven, "x"), "failed")
+    assert driven.statuses()["a"] == "cancelling"
+
+
+def test_a_retry_starts_nothing_in_a_group_that_has_lost_to_a_kept_step(driven: Driven) -> None:
+    lost_by_a_group(driven)
+    driven.retry()
+    assert names(driven) == ["c"]
+    finish(driven, "c")
+    assert driven.ended == {"r": "succeeded"}
+
+
 def test_a_crash_in_the_middle_repeats_only_the_undo_that_was_out(driven: Driven) -> None:
     driven.start(flow(undone("a"), undone("b", needs=("a",)), task("c", needs=("b",))))
     finish(driven, "a", "b")
