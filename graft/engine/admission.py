@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 
 from graft.engine import concurrency, fairness, pausing, scopes
 from graft.engine.commands import StartRun
-from graft.engine.concurrency import GO, REPLACED, WAIT
+from graft.engine.concurrency import GO, WAIT
 from graft.engine.graph import PlanGraph
 from graft.engine.keys import Owner, run_owner
 from graft.engine.records import NONE, Run, id_key, run_key, turn_key
@@ -62,7 +62,7 @@ def _line_up(s: State, run: Run, bound: Concurrency) -> None:
     key = run.waits_for
     stopping = frozenset(owner for owner in s.keys.holders.get(key, ()) if owner[2] == NONE and _is_stopping(s, owner))
     for owner in concurrency.superseded(s, key, bound, stopping):
-        stop(s, s.runs[owner[0]], REPLACED)
+        stop(s, s.runs[owner[0]], concurrency.replaced_by(s, run.no))
     run.status, run.reason, run.position = "queued", TURN.format(key), fairness.draw(s)
     s.tell(run.no, 0, NONE, run.status, run.reason, run.generation)
     s.keys.wait(key, run_owner(run.no), run.position)

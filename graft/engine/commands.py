@@ -32,7 +32,8 @@ a step that waits for a person does not run out of its `total_timeout`, and a la
 well; the answer of a gateway leaves it open whether the request had its effect; an error that the engine notices names
 its step (`graft.engine.own_errors`). 7: a wide map makes its items in batches, and counts those that simply
 succeeded (`graft.engine.items`); the error of a `queue_timeout` says what the step waited for; a
-group, map or loop that lost a race is no loser after a retry, and is stopped if it loses again."""
+group, map or loop that lost a race is no loser after a retry, and is stopped if it loses again; `cancel_running` names
+the later run."""
 
 FAIR_RULES: Final = 3
 _RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: RULES}  # by the version of the cluster

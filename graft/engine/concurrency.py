@@ -23,7 +23,6 @@ from graft.plan import Concurrency
 GO: Final = "go"
 WAIT: Final = "wait"
 UNLIMITED: Final = 1 << 32
-REPLACED: Final = "a later one took its place: `cancel_running`"
 
 
 def ask(s: State, key: str, bound: Concurrency) -> str:
@@ -51,6 +50,12 @@ def superseded(s: State, key: str, bound: Concurrency, stopping: frozenset[Owner
         return []
     active = [*sorted(owner for owner in s.keys.holders.get(key, ()) if owner not in stopping), *s.keys.waiting(key)]
     return active[: max(0, len(active) + 1 - bound.limit)]
+
+
+def replaced_by(s: State, run: int) -> str:
+    """The reason of those who have to go for this run, or for a step of it."""
+    who = f" (run {s.runs[run].id})" if s.meta.rules >= 7 else ""
+    return f"a later one took its place{who}: `cancel_running`"
 
 
 def limit_of(s: State, key: str, owner: Owner) -> int:
@@ -102,7 +107,7 @@ def enter(s: State, item: tuple[Step, Decision | None]) -> None:
         owner for owner in s.keys.holders.get(step.shares, ()) if s.steps[owner].status == "cancelling"
     )
     for owner in superseded(s, step.shares, bound, stopping):
-        s.agenda.append((steps.CANCEL, (s.steps[owner], REPLACED)))
+        s.agenda.append((steps.CANCEL, (s.steps[owner], replaced_by(s, step.run))))
     steps.enqueue(s, step, "waits for its turn")
 
 

@@ -302,6 +302,16 @@ def test_the_newest_run_takes_the_place_of_the_oldest_when_that_has_cleaned_up()
     assert running(driven) == [(3, 0)]
 
 
+@pytest.mark.parametrize("of_node", [False, True])
+@pytest.mark.parametrize(("rules", "who"), [(6, ""), (7, " (run r1)")])
+def test_who_is_replaced_is_told_by_which_run(of_node: bool, rules: int, who: str) -> None:
+    driven, bound = driven_with(rules=rules), Concurrency(when_full="cancel_running")
+    plan = named("f", task("a", concurrency=bound)) if of_node else named("f", task("a"), concurrency=bound)
+    start(driven, plan, "r0")
+    start(driven, plan, "r1")
+    assert driven.engine.state.steps[1, 0, 0].reason == f"a later one took its place{who}: `cancel_running`"
+
+
 def test_a_run_that_waits_can_be_cancelled_paused_and_loaded() -> None:
     driven = driven_with()
     for i in range(4):
