@@ -109,3 +109,20 @@ def test_a_step_reads_the_state_as_it_was_when_it_began(tmp_path: Path) -> None:
     assert written(tmp_path, text).calm.outputs == {"total": 1}
     one_by_one = text.replace("for_each", "max_parallel = 1\nfor_each")
     assert written(tmp_path, one_by_one).calm.outputs == {"total": 3}
+
+
+@pytest.mark.parametrize("tier", TIERS)
+def test_a_run_that_ends_in_the_entry_of_another_one_is_seen_to_end(tmp_path: Path, tier: str) -> None:
+    """The third run takes the place of the second one, which still waits for the key."""
+    text = """
+        [nodes.deploy]
+        concurrency = { when_full = "cancel_running" }
+        nodes.push.run = "./push"
+        finally.tidy.run = "./tidy"
+        [sim]
+        mock."deploy/tidy".latency = "1m"
+        runs = [{}, { after = "2s" }, { after = "2s" }]
+    """
+    calm = written(tmp_path, text, tier).calm
+    assert calm.findings == ()
+    assert any(line.text.startswith("`run-2` is cancelled") for line in calm.story)

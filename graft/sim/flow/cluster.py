@@ -154,7 +154,8 @@ class FlowCluster:
         self._starts = Counter[str]()
         self.asking = 0
         self._states: dict[int, int] = {}  # hashes, by what was applied
-        self._told = self._told_at = 0  # the newest entry of the log that `news` heard of; how much had happened then
+        self._told: dict[int, int] = {}  # the newest entry that `news` heard of, by run: one entry may change several
+        self._told_at = 0  # how much had happened at the last news
         self._tokens: dict[StepKey, int] = {}  # the newest of each step
         self._applied = 0  # the newest entry that any member has applied
         self._due: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
@@ -206,8 +207,8 @@ class FlowCluster:
         applied, state = process.applied, process.half.engine.state_hash()
         known = self._states.setdefault(applied, state)
         assert known == state, f"after entry {applied}, {process.id} has another state than others had"
-        if news.index > self._told:
-            self._told, self._told_at = news.index, self.events
+        if news.index > self._told.get(news.run, 0):
+            self._told[news.run], self._told_at = news.index, self.events
             self._news(process, news)
 
     def begun(self, key: StepKey, token: int) -> None:
