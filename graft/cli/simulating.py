@@ -150,7 +150,7 @@ def _sweep(tiers: Sequence[TierRuns], options: SimulationOptions) -> tuple[int, 
         _play_all(tiers, options)
     except KeyboardInterrupt:
         is_interrupted = True
-    missing = [] if is_interrupted else first.simulator.missing(first.sweep)
+    missing = [] if is_interrupted else first.simulator.missing(*(tier.sweep for tier in tiers))
     told: dict[tuple[str, str], str] = {}
     for tier in tiers:
         for number, found in enumerate(tier.sweep.found.values()):

@@ -6,7 +6,7 @@ import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial, wraps
-from inspect import Signature, signature
+from inspect import Signature, iscoroutinefunction, signature
 from pathlib import Path
 from traceback import extract_tb
 from typing import Any, Final
@@ -14,6 +14,7 @@ from typing import Any, Final
 from attrs import define, evolve, field, frozen
 
 from graft.cli.flows import compile_flow
+from graft.errors import UsageError
 from graft.sim.flow.exploring import explore
 from graft.sim.flow.rules import Finding
 from graft.sim.flow.stories import plain_story, replaying
@@ -37,6 +38,7 @@ class TestedFlow:
     @classmethod
     def of(cls, flow: str | Path, members: int | None, faults: Sequence[str], tier: str | None) -> TestedFlow:
         """Raises InvalidFlow and UsageError."""
+        faults = faults.split(",") if isinstance(faults, str) else faults
         compiled = compile_flow(str(flow), allow_outside=True)
         simulation = compiled.simulation.with_given(members, faults)
         simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(tier or CORE))
@@ -45,8 +47,11 @@ class TestedFlow:
 
     def failure(self, result: FlowResult, finding: Finding, *, explore: bool) -> AssertionError:
         """With the story, and the command that tells it again."""
-        again = replaying(self.flow, result, members=self.members, faults=self.faults, explore=explore, tier=self.tier)
-        return AssertionError(f"{plain_story(finding, result)}\n{again}")
+        return AssertionError(f"{plain_story(finding, result)}\n{self.again(result, explore=explore)}")
+
+    def again(self, result: FlowResult, *, explore: bool) -> str:
+        """The command that plays a run again."""
+        return replaying(self.flow, result, members=self.members, faults=self.faults, explore=explore, tier=self.tier)
 
 
 Test = Callable[..., None]
@@ -85,6 +90,8 @@ class simulate:
 
     def __call__(self, test: Test) -> Test:
         self._is_used = True
+        if iscoroutinefunction(test):  # nobody would await it, and it would always pass
+            raise UsageError(f"the test `{test.__name__}` is `async`", hint="a simulated test is a plain `def`")
 
         @wraps(test)
         def simulated(*given: Any, **fixtures: Any) -> None:
@@ -102,7 +109,9 @@ class simulate:
         """
         self._is_used = True
         tested, sweep = TestedFlow.of(self.flow, self.members, self.faults, self.tier), FlowSweep()
-        simulator = evolve(tested.simulator, claim=partial(_failure_of, claim))
+        simulator = evolve(
+            tested.simulator, claim=partial(_failure_of, claim, partial(tested.again, explore=self.explore))
+        )
         seeds = range(self.seeds) if isinstance(self.seeds, int) else self.seeds
         runs = explore(simulator, sweep.explored, 1) if self.explore else play_seeds(simulator, seeds, 1)
         with closing(runs) as results:
@@ -110,16 +119,23 @@ class simulate:
                 sweep.add(result)
                 if result.findings:
                     raise tested.failure(*simulator.retell(result.trial, result.findings[0]), explore=self.explore)
+        if not sweep.seeds and not self.explore:
+            raise UsageError(f"there are no seeds in {self.seeds!r}", hint="give a number, a list or a range")
         missing = simulator.missing(sweep)
         assert not missing, "\n".join(missing)
         return sweep
 
 
-def _failure_of(claim: Callable[[FlowResult], object], result: FlowResult) -> Finding | None:
+def _failure_of(
+    claim: Callable[[FlowResult], object], again: Callable[[FlowResult], str], result: FlowResult
+) -> Finding | None:
     try:
         claim(result)
     except AssertionError as error:
         where = extract_tb(error.__traceback__)[-1]
         said = str(error) or where.line
         return Finding("test", "", f"{Path(where.filename).name}, line {where.lineno}: {said}", line=len(result.story))
+    except BaseException as error:  # that of `pytest.fail` is not an Exception
+        error.add_note(again(result))
+        raise
     return None

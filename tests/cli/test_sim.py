@@ -182,6 +182,14 @@ def test_a_flow_that_fails_by_itself_is_not_swept(graft: Graft) -> None:
     assert "nothing has to break for it" in ended.out
 
 
+def test_a_fault_that_struck_only_the_members_as_they_are_has_struck(graft: Graft, tmp_path: Path) -> None:
+    flow = tmp_path / "flow.toml"
+    flow.write_text("[nodes.a]\nrun = 'a'\n[nodes.b]\nneeds = ['a']\nrun = 'b'")
+    ended = graft("sim", str(flow), "--seeds", "12", "--faults", "clocks,people")
+    assert "paused_run" in ended.out
+    assert ended.code == 0
+
+
 def test_what_was_asked_for_has_to_happen(graft: Graft, tmp_path: Path) -> None:
     flow = tmp_path / "flow.toml"
     flow.write_text("[nodes.a]\nrun = 'a'\n[[sim.invariant]]\nsometimes = \"attempts('a') > 90\"")

@@ -192,6 +192,46 @@ def test_a_class_of_faults_stands_for_those_that_the_tier_has(tmp_path: Path) ->
     assert sim.missing(sweep) == ["the fault `people` never struck"]
 
 
+def test_a_member_that_is_alone_meets_no_fault_that_needs_another_one(tmp_path: Path) -> None:
+    (tmp_path / "flow.toml").write_text("[nodes.a]\nrun = 'a'")
+    for tier, faults in (("core", ["partition"]), ("full", ["rotten_entry", "torn_write"])):
+        sim = TestedFlow.of(tmp_path / "flow.toml", 1, faults, tier).simulator
+        assert [each.findings for each in play_seeds(sim, range(15), 1) if each.findings] == []
+
+
+def test_always_is_checked_when_a_step_begins(tmp_path: Path) -> None:
+    """`ship` begins too early, and has its effect when all is well again."""
+    text = """
+        [nodes]
+        charge.run = "charge"
+        ship.run = "ship"
+        [sim]
+        mock = { charge.latency = "10ms", ship.latency = "1h" }
+        invariant = [{ always = "attempts('ship') == 0 or count('charge') == 1" }]
+    """
+    assert [each.rule for each in written(tmp_path, text).calm.findings] == ["always"]
+
+
+def test_a_simulated_test_cannot_pass_without_being_run() -> None:
+    async def never_awaited(run: FlowResult) -> None: ...
+
+    with pytest.raises(UsageError, match="`never_awaited` is `async`"):
+        simulate(GALLERY / "double-charge.toml")(never_awaited)  # type: ignore[arg-type]
+    with pytest.raises(UsageError, match="there are no seeds"):
+        simulate(GALLERY / "double-charge.toml", seeds=0).play()
+
+
+def test_faults_may_be_named_as_on_the_command_line() -> None:
+    sweep = simulate(GALLERY / "double-charge.fixed.toml", seeds=20, faults="crash,lost_reply").play()
+    assert set(sweep.fired) == {"crash", "lost_reply"}
+
+
+def test_any_error_of_a_simulated_test_has_the_line_that_plays_it_again() -> None:
+    with pytest.raises(KeyError) as raised:
+        simulate(GALLERY / "double-charge.fixed.toml", seeds=[7]).play(lambda run: run.world["bank"])
+    assert re.match(r"graft sim \S+ --seed 7", raised.value.__notes__[0])
+
+
 def test_the_function_for_tests_tells_the_story() -> None:
     assert simulate(GALLERY / "double-charge.fixed.toml", seeds=3).play().seeds == 3
     for members in (-1, 0, 8):

@@ -198,7 +198,7 @@ def _pause(world: Struck, fault: FlowFault, member: str, dice: SplitMix) -> Undo
 
 def _partition(world: Struck, fault: FlowFault, member: str, dice: SplitMix) -> Undo | None:
     members, network = list(world.cluster.processes), world.cluster.network
-    pairs = SHAPES[dice.choice(sorted(SHAPES))](members, dice)
+    pairs = SHAPES[dice.choice(sorted(SHAPES))](members, dice) if len(members) > 1 else []
     if not pairs:
         return None
     network.cut(pairs)

@@ -107,18 +107,18 @@ class FlowSimulator:
             hint=f"its steps are pretended; {say}\n  `graft sim FLOW --seed 0 --only none` tells the story",
         )
 
-    def missing(self, sweep: FlowSweep) -> list[str]:
-        """What should have happened in some run, and did not: the sweep says less than it seems to."""
+    def missing(self, *sweeps: FlowSweep) -> list[str]:
+        """What should have happened in some run, and did not: the sweeps say less than they seem to."""
         simulation = self.scene.simulation
         never = [
             f"the fault `{name}` never struck"
             for name in simulation.faults
-            if not any(sweep.fired[kind] for kind in fault_kinds(name))
+            if not any(sweep.fired[kind] for sweep in sweeps for kind in fault_kinds(name))
         ]
         return never + [
             f"no run came to this: {each.text}"
             for each in simulation.invariants
-            if each.moment == "sometimes" and each.text not in sweep.seen
+            if each.moment == "sometimes" and not any(each.text in sweep.seen for sweep in sweeps)
         ]
 
     def retell(self, trial: FlowTrial, finding: Finding, *, is_short: bool = True) -> tuple[FlowResult, Finding]:

@@ -220,6 +220,7 @@ class FlowWorld:
         path, kind = attempt.path, attempt.assignment.node.kind
         self._tell(attempt.process.id, f"begins `{path}`{' again' if attempt.number > 1 else ''}", opens=attempt.id)
         self._moment(attempt.process.id)
+        self.rules.look()
         fate, fault = self._fate(path, attempt.number)
         if not fate:
             return ""

@@ -34,8 +34,10 @@ def _process(world: Struck, member: str) -> TrioProcess:
 
 
 def _can_lose(world: Struck) -> bool:
-    """All agree that all vote, and no second set of voters has to agree to anything."""
+    """There is another copy, all agree that all vote, and no second set of voters has to agree to anything."""
     members = [_process(world, id) for id in world.cluster.processes]
+    if len(members) == 1:
+        return False
     known = members[0].member.configuration
     return not known.joint and all(
         each.alive
