@@ -200,7 +200,7 @@ def test_the_function_of_a_step_is_called_on_virtual_time(tmp_path: Path) -> Non
 
 PAST_THE_ADAPTERS = [
     ("time.time()", "reads the real clock (time.time)"),
-    ("random.random()", "throws real dice (random.random)"),
+    ("random.random()", "draws real random numbers (random.random)"),
     ("threading.Thread(target=int).start()", "starts a thread (Thread.start)"),
 ]
 
@@ -212,6 +212,23 @@ def test_the_function_of_a_step_that_reaches_past_the_adapters_is_named(tmp_path
     compiled = compile_text(text, filename="flow.toml", base=tmp_path)
     with pytest.raises(UsageError, match=re.escape(f"`a` cannot be simulated: reaching, line 4, {said}")):
         FlowSimulator.of(compiled.plan, compiled.simulation, TrioTier)
+
+
+def called(tmp_path: Path, module: str, body: str) -> FlowSimulator:
+    (tmp_path / f"{module}.py").write_text(f"import time, trio\n\nasync def act() -> None:\n{body}")
+    text = f"graft = 1\nname = 'f'\n[nodes.a]\npython = '{module}:act'\n[sim.mock.a]\nreal = true"
+    compiled = compile_text(text, filename="flow.toml", base=tmp_path)
+    return FlowSimulator.of(compiled.plan, compiled.simulation, TrioTier)
+
+
+def test_a_function_that_catches_the_error_of_a_fence_is_named_too(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="`a` cannot be simulated: catching, line 5, reads the real clock"):
+        called(tmp_path, "catching", "    try:\n        time.time()\n    except Exception:\n        pass\n")
+
+
+def test_graft_is_not_blamed_for_a_function_that_never_waits(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="`a` cannot be simulated: its function goes on and on without waiting"):
+        called(tmp_path, "spinning", "    while True:\n        await trio.sleep(0)\n")
 
 
 def test_a_model_may_decline_what_a_function_did(tmp_path: Path) -> None:

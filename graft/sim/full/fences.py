@@ -22,7 +22,7 @@ from contextlib import AbstractContextManager
 from types import FrameType
 from typing import Any, Final
 
-from graft.sim.full.calling import in_step
+from graft.sim.full.calling import in_step, not_simulated
 from graft.sim.replacing import replacing
 
 BARRED: Final[Mapping[str, tuple[tuple[Any, tuple[str, ...]], ...]]] = {
@@ -30,7 +30,7 @@ BARRED: Final[Mapping[str, tuple[tuple[Any, tuple[str, ...]], ...]]] = {
         (time, ("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns", "clock_gettime")),
     ),
     "sleeps in real time": ((time, ("sleep",)),),
-    "throws real dice": (
+    "draws real random numbers": (
         (random, ("random", "randint", "randrange", "getrandbits", "choice", "sample", "shuffle", "uniform")),
         (secrets, ("randbits", "randbelow", "choice", "token_bytes", "token_hex", "token_urlsafe")),
         (os, ("urandom",)),
@@ -45,6 +45,10 @@ BARRED: Final[Mapping[str, tuple[tuple[Any, tuple[str, ...]], ...]]] = {
 HARMLESS: Final = frozenset({"graft.worker.guardian_client"})
 """Modules whose dice change nothing: they name processes that are never started here."""
 
+INSTEAD: Final = (
+    "`trio.sleep`, `trio.current_time` and `trio.to_thread` are simulated; give other values as arguments"
+)
+
 LIBRARIES: Final = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
 
 
@@ -52,10 +56,11 @@ class FenceBroken(AssertionError):
     """Somebody reaches past the adapters."""
 
 
-def fences() -> AbstractContextManager[None]:
-    """In the block, whoever does what is barred gets a FenceBroken."""
+def fences(give_up: Callable[[Exception], None]) -> AbstractContextManager[None]:
+    """In the block, whoever does what is barred gets a FenceBroken. The function of a step may catch that, so `give_up`
+    is told of it as well."""
     return replacing(
-        (owner, name, _fence(getattr(owner, name), f"{what} ({_shown(owner)}.{name})"))
+        (owner, name, _fence(getattr(owner, name), f"{what} ({_shown(owner)}.{name})", give_up))
         for what, places in BARRED.items()
         for owner, names in places
         for name in names
@@ -66,11 +71,14 @@ def _shown(owner: Any) -> str:
     return str(owner.__name__)
 
 
-def _fence(real: Callable[..., Any], what: str) -> Callable[..., Any]:
+def _fence(real: Callable[..., Any], what: str, give_up: Callable[[Exception], None]) -> Callable[..., Any]:
     def fenced(*arguments: Any, **named: Any) -> Any:
         caller = sys._getframe(1)
         if _is_barred(caller):
-            raise FenceBroken(f"{caller.f_globals.get('__name__')}, line {caller.f_lineno}, {what}")
+            told = f"{caller.f_globals.get('__name__')}, line {caller.f_lineno}, {what}"
+            if path := in_step.get():
+                give_up(not_simulated(path, told, INSTEAD))
+            raise FenceBroken(told)
         return real(*arguments, **named)
 
     return fenced
@@ -80,4 +88,4 @@ def _is_barred(caller: FrameType) -> bool:
     module = caller.f_globals.get("__name__", "")
     if module.startswith("graft."):
         return module not in HARMLESS
-    return in_step.get() and not caller.f_code.co_filename.startswith(LIBRARIES)
+    return bool(in_step.get()) and not caller.f_code.co_filename.startswith(LIBRARIES)

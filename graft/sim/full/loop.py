@@ -32,7 +32,7 @@ from graft import raft
 from graft.errors import UsageError
 from graft.sim.entropy import SplitMix
 from graft.sim.flow.cluster import MICRO, FlowCluster
-from graft.sim.full.calling import in_step
+from graft.sim.full.calling import in_step, not_simulated
 from graft.sim.full.process import process_of
 from graft.sim.full.threads import SimulatedThreads
 from graft.sim.full.watching import ShownCore
@@ -127,7 +127,7 @@ class LeapingClock(trio.abc.Clock):
 class TaskShuffler:
     """Takes the place of Trio's dice, which shuffle the tasks that can run in a turn of the loop.
 
-    Tasks of a process that stands still do not run. `look` is called in every turn, `stall` when nothing is to come.
+    Tasks of a process that stands still do not run. `look` is called in every turn, `give_up` when they have no end.
     """
 
     def __init__(
@@ -136,9 +136,9 @@ class TaskShuffler:
         events: HeapEvents,
         dice: SplitMix,
         look: Callable[[], None],
-        stall: Callable[[str], None],
+        give_up: Callable[[Exception], None],
     ) -> None:
-        self._cluster, self._events, self._dice, self.look, self._stall = cluster, events, dice, look, stall
+        self._cluster, self._events, self._dice, self.look, self._give_up = cluster, events, dice, look, give_up
         self._held: list[Task] = []
         self.turns = 0  # since all tasks waited
 
@@ -159,7 +159,7 @@ class TaskShuffler:
             del batch[:left]
         self.turns += 1
         if self.turns == MAX_TURNS:
-            self._stall(f"these go on and on without a rest: {', '.join(sorted({each.name for each in batch}))}")
+            self._give_up(_without_rest(batch))
         self.look()
 
     def release(self) -> bool:
@@ -169,6 +169,14 @@ class TaskShuffler:
         for task in free:
             task._runner.runq.append(task)
         return bool(free)
+
+
+def _without_rest(tasks: list[Task]) -> Exception:
+    """Who is to blame when the loop never rests: the function of a step, or Graft."""
+    if path := max((each.context.get(in_step, "") for each in tasks), default=""):
+        hint = "virtual time passes only while all wait: let it call `trio.sleep` with more than 0"
+        return not_simulated(path, "its function goes on and on without waiting", hint)
+    return Stalled(f"these go on and on without a rest: {', '.join(sorted({each.name for each in tasks}))}")
 
 
 def _nothing() -> None: ...

@@ -28,7 +28,7 @@ from graft.engine_driver.observer import MemberObserver
 from graft.engine_driver.orchestrator import Orchestrator
 from graft.engine_driver.services import Workflows
 from graft.engine_driver.site import Site
-from graft.errors import GraftError, Rejected, StorageError, UsageError
+from graft.errors import GraftError, Rejected, StorageError
 from graft.ids import StepKey
 from graft.interfaces import Turn
 from graft.plan.actions import PythonAction
@@ -402,10 +402,7 @@ class TrioProcess:
             try:
                 value = await call_function(attempt, action)
             except FenceBroken as error:
-                hint = "`trio.sleep` and `trio.current_time` are simulated; dice may come with the params"
-                self._outside.give_up(
-                    UsageError(f"`{attempt.assignment.path}` cannot be simulated: {error}", hint=hint)
-                )
+                self._outside.give_up(error)
             except Exception as error:
                 done(attempt.failed(end_of(only_leaf(error), base, attempt.cause)))
             else:

@@ -75,10 +75,10 @@ class TrioTier:
         dice = stream(cluster.seed, "clients")
         self._settings = ClusterSettings(dice.choice(ELECTIONS), dice.chance(LEASES), dice.chance(KEEPERS))
         ask = partial(self._ask, cluster.heap, dice, dice.choice(LOADS))
-        shuffler = TaskShuffler(cluster, events, stream(cluster.seed, "scheduler"), look, self._stall)
+        shuffler = TaskShuffler(cluster, events, stream(cluster.seed, "scheduler"), look, self._give_up)
         clock = LeapingClock(cluster, events, shuffler, self._stall)
         self._is_watched = stream(cluster.seed, "watcher").chance(WATCHED)
-        with controlled(cluster, shuffler, self._threads), replacing(replacements(self._last)), fences():
+        with controlled(cluster, shuffler, self._threads), replacing(replacements(self._last)), fences(self._give_up):
             try:
                 trio.run(self._run, begin, ask, clock=clock)
             except BaseExceptionGroup as group:
