@@ -141,6 +141,11 @@ def _many(tiers: Sequence[TierRuns], options: SimulationOptions) -> tuple[int, S
             told = {calm.findings[0].key: _tell(tier, calm.findings[0], calm, 1, 1)}
             _write_junit(tier, told, None)
             return exits.FAILED, None
+    scene = tiers[-1].simulator.scene
+    if tiers[-1].options.tier == FULL and any(mock.real for mock in scene.simulation.mocks.values()):
+        from graft.sim.full.repeatability import check_repeatable  # only this tier needs Trio
+
+        check_repeatable(scene.founded.graph.plan, scene.simulation)
     return _sweep(tiers, options)
 
 

@@ -190,6 +190,24 @@ def test_a_fault_that_struck_only_the_members_as_they_are_has_struck(graft: Graf
     assert ended.code == 0
 
 
+@pytest.mark.parametrize(
+    ("module", "result", "code"),
+    [
+        ("set_order", "list(set('abcdefgh'))", 2),
+        ("clock", "str(datetime.now())", 2),
+        ("sorted", "sorted(set('abcdefgh'))", 0),
+    ],
+)
+def test_a_function_has_to_give_the_same_in_every_process(
+    graft: Graft, tmp_path: Path, module: str, result: str, code: int
+) -> None:
+    (tmp_path / f"gives_{module}.py").write_text(f"from datetime import datetime\n\ndef act():\n    return {result}\n")
+    (tmp_path / "flow.toml").write_text(f"[nodes.a]\npython = 'gives_{module}:act'\n[sim.mock.a]\nreal = true")
+    ended = graft("sim", str(tmp_path / "flow.toml"), "--seeds", "1")
+    assert ended.code == code
+    assert ("`a` cannot be simulated: its function gives another result" in ended.err) == bool(code)
+
+
 def test_what_was_asked_for_has_to_happen(graft: Graft, tmp_path: Path) -> None:
     flow = tmp_path / "flow.toml"
     flow.write_text("[nodes.a]\nrun = 'a'\n[[sim.invariant]]\nsometimes = \"attempts('a') > 90\"")

@@ -22,7 +22,7 @@ in_step: Final[ContextVar[str]] = ContextVar("in_step", default="")
 def not_simulated(path: str, why: str, hint: str) -> UsageError:
     """For a step whose function does what no simulation can follow."""
     return UsageError(
-        f"`{path}` cannot be simulated: {why}", hint=f"{hint}\n  without `real = true` the step is pretended"
+        f"`{path}` cannot be simulated: {why}", hint=f"{hint}\nwithout `real = true` the step is pretended"
     )
 
 

@@ -45,9 +45,7 @@ BARRED: Final[Mapping[str, tuple[tuple[Any, tuple[str, ...]], ...]]] = {
 HARMLESS: Final = frozenset({"graft.worker.guardian_client"})
 """Modules whose dice change nothing: they name processes that are never started here."""
 
-INSTEAD: Final = (
-    "`trio.sleep`, `trio.current_time` and `trio.to_thread` are simulated; give other values as arguments"
-)
+INSTEAD: Final = "`trio.sleep`, `trio.current_time` and `trio.to_thread` are simulated; give other values as arguments"
 
 LIBRARIES: Final = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
 
