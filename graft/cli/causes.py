@@ -12,12 +12,11 @@ from typing import TYPE_CHECKING, Final
 from attrs import evolve, frozen
 
 from graft.cli import looks
-from graft.cli.run_tree import RunTree
+from graft.cli.run_tree import RunTree, is_inside
 from graft.cli.time_spent import TURN
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import (
     APPROVAL,
-    BAD,
     BETWEEN_ROUNDS,
     FINAL,
     FINALLY_TIMEOUT,
@@ -41,6 +40,7 @@ from graft.statuses import (
 
 if TYPE_CHECKING:
     from graft.api.runs import EventView, StepView
+    from graft.plan import ErrorRecord
 
 WHY: Final = {
     "need": "a step that it needs has not ended, or did not end as it has to",
@@ -129,6 +129,8 @@ def _held(tree: RunTree, step: StepView) -> Iterator[Cause]:
 
 
 def _pending(tree: RunTree, step: StepView) -> Iterator[Cause]:
+    if tree.view.status == "queued" and not tree.view.paused:
+        yield Cause("key", f"the run {tree.view.reason}")
     needs = tree.needs(step)
     for need in needs:
         if need.status not in FINAL:
@@ -229,11 +231,23 @@ def _failed(tree: RunTree, step: StepView) -> Iterator[Cause]:
         for leaf in step.error.leaves():
             if leaf.node and leaf.node != step.path:
                 yield Cause("failure", f"{leaf.node} failed: {looks.error_title(leaf)}", (leaf.node,))
-                return
+                break
+        yield from _not_caught(tree, step, step.error)
     elif step.reason in _LIMITS:
         yield from _stopped(tree, step)
     elif step.status == "timed_out" and step.reason:
         yield Cause("timeout", step.reason)
+
+
+def _not_caught(tree: RunTree, step: StepView, error: ErrorRecord) -> Iterator[Cause]:
+    node = tree.node(step)
+    if node is None or not node.catch or is_inside(step):
+        return
+    from graft.engine.retries import find_catch  # few explanations need the engine
+
+    if find_catch(node.catch, error) is None:
+        kinds = sorted({leaf.type for leaf in error.leaves()})
+        yield Cause("failure", f"no `catch` matches all of its errors: {looks.listed(kinds)}")
 
 
 def _stopped(tree: RunTree, step: StepView) -> Iterator[Cause]:
@@ -272,9 +286,9 @@ _LIMITS: Final = {
 
 
 def _race(tree: RunTree, loser: str) -> Cause:
-    for after in tree.steps_in(tree.scope(loser)):
-        node, needs = tree.node(after), tree.needs(after)
-        if node is not None and node.join == "any_succeeded" and loser in [each.path for each in needs]:
+    for after in tree.races(tree.scope(loser)):
+        needs = tree.needs(after)
+        if loser in [each.path for each in needs]:
             won = [each for each in needs if each.status == "succeeded"]
             if won:
                 winner = min(won, key=lambda each: each.ended_at or 0).path
@@ -380,7 +394,8 @@ def _last(events: Sequence[EventView], what: str) -> int | None:
 def _undo(tree: RunTree, step: StepView, undo: StepView | None) -> Iterator[Cause]:
     undone = undone_path(step.path)
     if undone is not None:
-        yield Cause("undoes", f"it takes back what {undone} did{_because(tree, step.path)}", (undone,))
+        because = _because(tree, undone if undone in tree.steps else step.path)
+        yield Cause("undoes", f"it takes back what {undone} did{because}", (undone,))
     elif undo is not None and undo.status != "skipped":
         if undo.status == "succeeded":
             text = f"{undo.path} has undone it"
@@ -388,16 +403,19 @@ def _undo(tree: RunTree, step: StepView, undo: StepView | None) -> Iterator[Caus
             text = f"{undo.path} is to undo it, and {looks.predicate(undo.status)}" + (
                 f": {undo.reason}" if undo.reason else ""
             )
-        yield Cause("undone", text + _because(tree, undo.path), (undo.path,))
+        yield Cause("undone", text + _because(tree, step.path), (undo.path,))
 
 
-def _because(tree: RunTree, undo: str) -> str:
-    """Why the scope of an undo did not succeed, as the end of a sentence."""
-    scope = tree.scope(undo)
-    while scope and undone_path(scope) is not None:  # a part of a larger undo
-        scope = tree.scope(scope)
-    reason = tree.reason(scope)
-    if not reason:
-        failed = next((each for each in tree.steps_in(scope) if each.status in BAD), None)
-        return "" if failed is None else f", because {failed.path} failed"
-    return f", because {_of_scopes(tree, undo, scope, reason).text}"
+def _because(tree: RunTree, path: str) -> str:
+    """Why a step is undone, as the end of a sentence: the innermost scope that did not succeed, or a race."""
+    inner = path
+    for scope in tree.scopes(path):
+        status = tree.steps[scope].status if scope else tree.view.status
+        if status not in ("running", "succeeded") and (reason := tree.reason(scope)):
+            return f", because {_of_scopes(tree, path, scope, reason).text}"
+        if (race := _race(tree, inner)).steps and race.steps != (inner,):
+            return f", because {race.text}"
+        if status != "succeeded" and (failed := tree.first_failed(scope)) is not None:
+            return f", because {failed.path} failed"
+        inner = scope
+    return ""

@@ -72,7 +72,7 @@ class RunExplanation:
                     yield [("  it needs ", "dim"), *_state(self.tree.view, needed, link=", which ")]
             for cause in found:
                 if cause.why not in ("need", "paused") and cause.text not in told and cause.text != step.reason:
-                    told.add(cause.text)
+                    told.update(() if cause.why in OF_NOTE else (cause.text,))  # these are about one step
                     yield _cause(cause)
         if shown > MAX_STEPS:
             yield [(f"… {shown - MAX_STEPS} more steps; --json has all", "dim")]
@@ -235,7 +235,7 @@ async def _changes(source: RunSource, tree: RunTree, step: StepView) -> list[Cau
 async def _undo(source: RunSource, tree: RunTree, step: StepView) -> StepView | None:
     """The step that undoes this one. A view of what surrounds a step does not have it."""
     node, view = tree.node(step), tree.view
-    if node is None or (node.undo is None and not step.children) or view.status == "succeeded":
+    if node is None or (node.undo is None and not step.children):
         return None
     for path in undo_paths(step.path):
         if path not in tree.steps and (events := await source.step_events(view.run_id, path)):

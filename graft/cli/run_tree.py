@@ -36,6 +36,8 @@ class RunTree:
             for catch in node.catch:
                 self._catchers.setdefault(path.removesuffix(node.name) + catch.to, []).append(node.name)
         self._failures: dict[tuple[str, str], StepView | None] = {}
+        self._races: dict[str, list[StepView]] = {}
+        self._first_failed: dict[str, StepView | None] = {}
 
     def scope(self, path: str) -> str:
         """The scope that a step is in."""
@@ -78,7 +80,19 @@ class RunTree:
             return []
         names = (*node.needs, *node.after, *self._catchers.get(plan_path(step.path), ()))
         scope = self.scope(step.path)
-        return [self._named[scope, name] for name in names if (scope, name) in self._named]
+        return [self._named[scope, name] for name in dict.fromkeys(names) if (scope, name) in self._named]
+
+    def races(self, scope: str) -> list[StepView]:
+        """The steps in a scope for which the first need that succeeds is enough."""
+        if scope not in self._races:  # each of thousands of items may ask
+            steps = (step for step in self.steps_in(scope) if not is_inside(step))
+            self._races[scope] = [step for step in steps if (node := self.node(step)) and node.join == "any_succeeded"]
+        return self._races[scope]
+
+    def first_failed(self, scope: str) -> StepView | None:
+        if scope not in self._first_failed:
+            self._first_failed[scope] = next((step for step in self.steps_in(scope) if step.status in BAD), None)
+        return self._first_failed[scope]
 
     def failure(self, scope: str, reason: str) -> StepView | None:
         """The step in a scope whose failure is the `reason` for which others were stopped."""

@@ -53,3 +53,9 @@ def test_a_step_that_is_listed_and_has_not_begun_is_not_unknown(graft: Graft, wr
     write("flow.toml", "[nodes.a]\nwait = 'approval'\nask = 'ok?'\n[nodes.b]\nneeds = ['a']\nrun = 'true'")
     graft("run", "flow.toml", "--id", "r")
     assert graft("cancel", "r/b").err.startswith("error: step b of run r has not begun")
+
+
+def test_a_step_that_has_ended_cannot_be_cancelled_and_says_how_it_ended(graft: Graft, write: Any) -> None:
+    write("flow.toml", FLOW % "false")
+    assert graft("run", "flow.toml", "--id", "r").code == 3
+    assert graft("cancel", "r/net").err == "error: net of run r has ended: succeeded\n"

@@ -8,13 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from attrs import evolve
 
 from graft.api.runs import RunView, StepView
 from graft.cli.causes import WHY, Cause, causes, upstream
 from graft.cli.explanation import MAX_LINKS, MAX_STEPS, explain_run
 from graft.cli.run_tree import RunTree
 from graft.cli.time_spent import SPENT
-from graft.plan import Block, Catch, Node
+from graft.plan import Block, Catch, ErrorRecord, Node
 from graft.plan.undo_blocks import undo_paths
 from tests.support.commands import Graft
 from tests.support.plans import START, History, error, group, mapped, plan_of, run_of, step, task
@@ -224,6 +225,55 @@ def test_an_undo_and_what_it_undid_name_each_other_and_the_failure() -> None:
         ("undone", f"a.undo is to undo it, and is waiting: gave up after 1 attempt: exit.1, {because}")
     ]
     assert why(view, "a.undo")[-1] == ("undoes", f"it takes back what a did, {because}")
+
+
+def test_a_loser_is_undone_for_the_race_and_not_for_a_contained_failure() -> None:
+    racers = task("a"), task("b", undo=task("u")), task("bad", on_failure="continue")
+    plan = plan_of(*racers, task("c", "a", "b", "bad", join="any_succeeded"))
+    steps = step("a", ended_at=START), step("b", ended_at=START + 1), BAD, step("c"), step("b.undo")
+    view = run_of(plan, *steps, status="succeeded")
+    assert why(view, "b") == [("undone", "b.undo has undone it, because a was faster, and c needs only one of them")]
+
+
+def test_one_step_says_why_it_was_undone_in_a_run_that_succeeded(graft: Graft, write: Any) -> None:
+    text = """
+        [nodes.g]
+        on_failure = "continue"
+        nodes.x = { run = "true", undo = { run = "true" } }
+        nodes.y = { needs = ["x"], fail = "no stock" }
+    """
+    write("flow.toml", text)
+    assert graft("run", "flow.toml", "--id", "r").code == 0
+    assert "g/x.undo has undone it, because g/y failed in g" in graft("explain", "r", "g/x").out
+
+
+def test_a_step_of_a_run_that_waits_for_its_key_says_so() -> None:
+    turn = "waits for its turn: the key `x` is taken by run shop-0"
+    assert one(task("a"), step("a", "pending"), status="queued", reason=turn) == [("key", f"the run {turn}")]
+
+
+def test_a_catch_that_does_not_match_every_error_is_named() -> None:
+    both = ErrorRecord("group", "2 errors", cause=(error("g/a", "exit.3"), error("g/b", "exit.4")))
+    failed = step("g", "failed", error=both, children=(step("g/a", "failed"), step("g/b", "failed")))
+    blocks = (Block("group", "g", (task("a"), task("b"))),)
+    said = ("failure", "no `catch` matches all of its errors: exit.3, exit.4")
+    for on, is_said in ((("exit.3",), True), (("exit",), False)):
+        plan = plan_of(evolve(group("g", 1), catch=(Catch(on, "h"),)), task("h"), blocks=blocks)
+        assert (said in why(run_of(plan, failed), "g")) == is_said
+
+
+def test_a_need_that_is_also_caught_is_named_once() -> None:
+    plan = plan_of(task("bad", catch=(Catch(("exit.3",), "h"),)), task("h", after=("bad",)))
+    tree = RunTree(run_of(plan, BAD, step("h", "skipped")))
+    assert tree.needs(tree.steps["h"]) == [BAD]
+
+
+def test_each_step_that_was_tried_again_says_so_in_the_explanation_of_its_run() -> None:
+    history = History()
+    events = [history.event(path, "backing_off", "exit.1") for path in "ab"]
+    view = run_of(plan_of(task("a"), task("b")), step("a"), step("b"), status="succeeded")
+    lines = [line[0][0] for line in explain_run(view, events, START).lines() if line]
+    assert lines.count("  attempt 1 failed: exit.1") == 2
 
 
 def test_where_the_undo_of_a_step_can_stand() -> None:

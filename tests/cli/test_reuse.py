@@ -375,6 +375,7 @@ def test_a_retry_says_so_of_what_is_in_a_group(graft: Graft, write: Any) -> None
     assert steady(graft("retry", "mine", "--plan").err) == golden("""
         retry mine (saga), generation 2
           runs again: order (what did not succeed in it), mail
+            in order: order/ship, order/refund
           has run in between: mail (finally), order/refund (catch)
             what that took back of a kept step is not done again, unless you begin there, at one of:
               --from order/reserve

@@ -80,6 +80,20 @@ def test_a_retry_says_that_items_were_undone(graft: Graft, write: Any) -> None:
     assert "runs again: a (what failed or was undone in it), b\n" in graft("retry", "r", "--plan").err
 
 
+def test_the_plan_of_a_retry_names_the_steps_inside_of_maps_and_groups(graft: Graft, write: Any) -> None:
+    text = """
+        [nodes.m]
+        for_each = [1, 2]
+        max_parallel = 1
+        nodes.kept.run = "true"
+        nodes.book = { needs = ["kept"], run = "true", undo = { run = "true" } }
+        nodes.pay = { needs = ["book"], run = "test $N = 1", env = { N = "${ item }" } }
+    """
+    write("flow.toml", text)
+    graft("run", "flow.toml", "--id", "r")
+    assert "\n    in m: m[0]/book, m[0]/pay, m[1]/book, m[1]/pay\n" in graft("retry", "r", "--plan").err
+
+
 def test_a_step_to_begin_from_is_named_in_one_word_or_in_two(graft: Graft, write: Any) -> None:
     write("flow.toml", "[nodes.a]\nrun = 'true'\n[nodes.b]\nneeds = ['a']\nrun = 'false'")
     graft("run", "flow.toml", "--id", "r")

@@ -18,6 +18,7 @@ from graft.errors import RunConflict
 from graft.statuses import FINAL, PERSON
 
 if TYPE_CHECKING:
+    from graft.api.runs import RunView
     from graft.cli.sources import RunEngine
 
 
@@ -50,6 +51,8 @@ def command(run: str, step_name: str | None, reason: str, as_json: bool, locatio
             if view.status in FINAL:
                 raise RunConflict(f"run {run_id} has ended: {view.status}")
             step_path = None if step is None else find_step(view, step)
+            if step_path is not None:
+                _refuse_ended(view, step_path)
             await engine.act("cancel", run_id, reason=reason, **({} if step_path is None else {"path": step_path}))
             if step_path is not None:
                 way = "unpause" if view.paused == PERSON and engine.is_elsewhere else "resume"
@@ -65,3 +68,12 @@ def command(run: str, step_name: str | None, reason: str, as_json: bool, locatio
 
     with Interrupts() as interrupts:
         return run_in_loop(lambda: with_engine(location, interrupts, body), interrupts)
+
+
+def _refuse_ended(view: RunView, path: str) -> None:
+    """Raises RunConflict for a step that has ended: the engine does not say how."""
+    from graft.cli.records import every_step
+
+    status = next(step.status for step in every_step(view.steps) if step.path == path)
+    if status in FINAL:
+        raise RunConflict(f"{path} of run {view.run_id} has ended: {status}")

@@ -14,7 +14,7 @@ from graft.cli.data import continuing_options, find_step, must_exist, run_argume
 from graft.cli.ending import tolerated
 from graft.cli.interrupts import Interrupts
 from graft.cli.location import Location, location_options
-from graft.cli.looks import listed
+from graft.cli.looks import MAX_LISTED, listed
 from graft.cli.once import Once
 from graft.cli.outline import plan_path, run_nodes
 from graft.cli.pausing import reason_option
@@ -28,7 +28,7 @@ from graft.errors import RunConflict, UsageError
 from graft.statuses import FINAL, PERSON
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from graft.api.runs import RunView, StepView
     from graft.cli.sources import RunEngine, RunSource
@@ -178,6 +178,7 @@ def intention(view: RunView, path: str | None) -> list[str]:
     lines = [
         f"retry {view.run_id} ({view.name}), generation {view.generation + 1}",
         f"  runs again: {listed([_again_text(step, path, root, undone) for step in _again(root)])}",
+        *_inside_lines(scopes),
     ]
     if root.kept:
         lines.append(f"  keeps: {listed([step.node for step in root.kept])}")
@@ -187,6 +188,23 @@ def intention(view: RunView, path: str | None) -> list[str]:
     if asked := [each for each in once if nodes[plan_path(each)].check is None]:
         lines.append(f"  may run only once, so you are asked first (`graft resolve`): {listed(asked)}")
     return lines + _handlers_warning(view, scopes) + _file_changed(view)
+
+
+def _inside_lines(scopes: Sequence[ReopenedScope]) -> Iterator[str]:
+    """For each map, group or sub-flow of which only a part runs again: that part, as far as it was there before."""
+    again = {path for scope in scopes for path in scope.again}
+    inside = {path for scope in scopes for path in scope.inside}
+
+    def parts(step: StepView) -> Iterator[str]:
+        for each in step.children:
+            if each.path in again:
+                yield each.path
+            elif each.path in inside:
+                yield from parts(each)
+
+    for step in [step for step in scopes[0].steps if step.path in inside][:MAX_LISTED]:
+        if paths := list(parts(step)):
+            yield f"    in {step.node}: {listed(paths)}"
 
 
 def _handlers_warning(view: RunView, scopes: list[ReopenedScope]) -> list[str]:
