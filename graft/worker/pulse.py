@@ -32,6 +32,11 @@ class ProgressNote:
     at: int
 
 
+def wall_ms() -> int:
+    """The time of a beat. A simulation has its own."""
+    return int(time.time() * 1000)
+
+
 class Pulse:
     """Made on the Trio thread, where `tell` is called after beats, now and then. Any thread may beat.
 
@@ -60,7 +65,7 @@ class Pulse:
         """A sign of life. Without a text the last one stays."""
         self._last = self._now()
         text = one_line(text[: 2 * MAX_TEXT]).strip()[:MAX_TEXT]
-        self.progress = ProgressNote(text or (self.progress.text if self.progress else ""), int(time.time() * 1000))
+        self.progress = ProgressNote(text or (self.progress.text if self.progress else ""), wall_ms())
         if self._tell is not None and not self._telling:
             self._telling = True
             with suppress(trio.RunFinishedError):  # an abandoned thread may beat for ever

@@ -215,8 +215,8 @@ def test_the_function_of_a_step_that_reaches_past_the_adapters_is_named(tmp_path
 
 
 def called(tmp_path: Path, module: str, body: str) -> FlowSimulator:
-    (tmp_path / f"{module}.py").write_text(f"import time, trio\n\nasync def act() -> None:\n{body}")
-    text = f"graft = 1\nname = 'f'\n[nodes.a]\npython = '{module}:act'\n[sim.mock.a]\nreal = true"
+    (tmp_path / f"{module}.py").write_text(f"import time, trio\n\nasync def act(ctx) -> None:\n{body}")
+    text = f"graft = 1\nname = 'f'\n[nodes.a]\npython = '{module}:act'\nheartbeat = '1m'\n[sim.mock.a]\nreal = true"
     compiled = compile_text(text, filename="flow.toml", base=tmp_path)
     return FlowSimulator.of(compiled.plan, compiled.simulation, TrioTier)
 
@@ -224,6 +224,11 @@ def called(tmp_path: Path, module: str, body: str) -> FlowSimulator:
 def test_a_function_that_catches_the_error_of_a_fence_is_named_too(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="`a` cannot be simulated: catching, line 5, reads the real clock"):
         called(tmp_path, "catching", "    try:\n        time.time()\n    except Exception:\n        pass\n")
+
+
+def test_a_function_may_give_signs_of_life(tmp_path: Path) -> None:
+    body = "    for _ in range(3):\n        ctx.heartbeat('on')\n        ctx.log('on')\n        await trio.sleep(50)\n"
+    assert called(tmp_path, "beating", body).calm.status == "succeeded"
 
 
 def test_graft_is_not_blamed_for_a_function_that_never_waits(tmp_path: Path) -> None:

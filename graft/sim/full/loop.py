@@ -38,6 +38,7 @@ from graft.sim.full.threads import SimulatedThreads
 from graft.sim.full.watching import ShownCore
 from graft.sim.heap import Heap
 from graft.sim.replacing import replacing
+from graft.worker import pulse
 
 Task = trio.lowlevel.Task
 
@@ -212,6 +213,7 @@ def controlled(cluster: FlowCluster, shuffler: TaskShuffler, threads: SimulatedT
             (_run, "_r", shuffler),
             (_run.Deadlines, "add", add),
             (Task, "__hash__", lambda task: task._counter - first),
+            (pulse, "wall_ms", lambda: cluster.now_us // 1000),
             (trio.to_thread, "run_sync", threads.run_sync),
             (trio.lowlevel, "start_thread_soon", threads.start_soon),
             (trio.from_thread, "check_cancelled", lambda: None),
