@@ -58,6 +58,8 @@ class Waits:
         s = self.engine.state
         flow, _, own = pool.name.partition("/")
         shown = own if own and flow == s.graph_of(s.scope_of(step)).path[0] else pool.name
+        if 0 < pool.limit < count:
+            return f"waits for pool `{shown}`: it takes {count}, and cannot start while the limit is {pool.limit}"
         if not s.held.has_share(pool, count):
             used, wanted = s.held.used(pool.name), f" (it takes {count})" if count > 1 else ""
             holders = self._names(sorted(s.held.holders.get(pool.name, ())), step.run)

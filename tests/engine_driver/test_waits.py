@@ -51,6 +51,19 @@ def running(graft: Embedded) -> int:
     return len([step for step in graft.host.engine.state.steps.values() if step.member])
 
 
+async def test_a_step_that_takes_more_than_a_pool_has_says_that_it_cannot_start(tmp_path: Path) -> None:
+    """The compiler knows neither the pools of the operator, nor the limit of a later version of the flow."""
+    text = "name = 'f'\nresources.db = %d\n[nodes.a]\nrun = 'sleep 300'\nuses = { db = %d }"
+    with trio.fail_after(60):
+        async with open_embedded(tmp_path / ".graft") as graft:
+            for run_id, limit in (("first", 3), ("large", 3), ("small", 2)):
+                await start(graft, text % (limit, limit), tmp_path, run_id)
+            (shown,) = graft.run_view("large").steps
+            assert shown.reason == "waits for pool `db`: it takes 3, and cannot start while the limit is 2"
+            for run_id in ("small", "large", "first"):
+                await graft.cancel(run_id)
+
+
 async def test_a_step_says_what_it_waits_for_and_its_place_in_the_line(tmp_path: Path) -> None:
     with trio.fail_after(60):
         async with open_embedded(tmp_path / ".graft") as graft:
