@@ -295,3 +295,10 @@ def test_a_budget_is_kept_and_named(text: str, budget: Budget) -> None:
     parsed = parse_expression(text.replace("100", "n").replace("50", "n"))
     with pytest.raises(BudgetExceeded, match=r"more than 100 (operations|bytes)"):
         compile_tree(parsed.tree)({"n": 100}.__getitem__, budget)
+
+
+@pytest.mark.parametrize("signs", range(76, 82))
+def test_a_template_may_nest_as_deep_as_its_f_string(signs: int) -> None:
+    inner = "-" * signs + "item"
+    template, fstring = parse_template(f"a ${{{inner}}}", ["item"]), parse_expression(f"f'a {{{inner}}}'", ["item"])
+    assert bool(template.problems) == bool(fstring.problems)

@@ -61,6 +61,7 @@ def _template(lowering: Lowering, pieces: list[str | Field]) -> tuple[object, ..
         problem = f"the text has more than {MAX_TEMPLATE_EXPRESSIONS:,} expressions"
         return lowering.failed(ScanError("GR102", problem, 0, len(lowering.text)))
     parts = []
+    lowering.depth = int(len(pieces) > 1)  # the text around them is a level, as in the f-string that it is shown as
     for piece in pieces:
         if isinstance(piece, str):
             parts.append(lowering.constant(piece, 0, len(lowering.text)))
