@@ -61,8 +61,8 @@ async def test_a_step_that_waits_for_members_that_drain_says_so(tmp_path: Path) 
             assert any(why in text for row in rows for text, _ in row_pieces(row, 0, 20, unicode=True))
             said: list[str] = []
 
-            async def look(run_id: str) -> RunView:
-                return graft.run_view(run_id)
+            async def look(run_id: str, *, brief: bool) -> RunView:
+                return graft.run_view(run_id, brief=brief)
 
             screen = SimpleNamespace(say=lambda pieces: said.append("".join(text for text, _ in pieces)))
             engine: Any = SimpleNamespace(get=look)
