@@ -6,8 +6,10 @@ through to Graft's own code.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from copy import deepcopy
+from datetime import date, time
 from functools import partial
 from random import Random
 from typing import Any, Final
@@ -24,7 +26,8 @@ from graft_dsl import to_toml
 
 NUMBERS: Final = (0, 1, -1, 2, 7, 255, 2**31, 2**32 - 1, 2**53, 2**63 - 1, -(2**63), 2**64 - 1)
 TEXTS: Final = ("", "a", "a/b[0]", "\0", "é" * 300, "null", "{}", "[]", "1e999", "exit.*", "${ a.out }", "1s")
-VALUES: Final[tuple[Any, ...]] = (None, True, False, 0.5, 1e308, b"", b"\xff", [], [[]], {}, {"": 0}, *NUMBERS, *TEXTS)
+OTHERS: Final = (None, True, False, 0.5, 1e308, math.nan, date(2026, 3, 1), time(12), b"", b"\xff")
+VALUES: Final[tuple[Any, ...]] = (*OTHERS, [], [[]], {}, {"": 0}, *NUMBERS, *TEXTS)
 
 Mutator = Callable[[bytes, Random], bytes]
 """It raises ValueError for an input that it cannot read."""

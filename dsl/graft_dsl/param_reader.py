@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from typing import Any
 
@@ -83,11 +84,21 @@ def _literal(values: ValueReader, value: Any, at: At) -> Any:
     return made
 
 
+def _enum(values: ValueReader, allowed: list[Any], at: At) -> Any:
+    for number, each in enumerate(allowed):
+        if not (each is None or isinstance(each, (str, int)) or (isinstance(each, float) and math.isfinite(each))):
+            title = "the values of an `enum` are texts, numbers, true or false"
+            hint = 'give the param another type, such as `type = "date"`; `values` works with that, too'
+            values.report.error("GR012", title, (*at, "values", number), suggestion=hint)
+            return BAD
+    return ("enum", tuple(allowed))
+
+
 def _type(values: ValueReader, read: dict[str, Any], table: dict[str, Any], at: At, bare_enum: bool) -> Any:
     if bare_enum:
         allowed = table.get("values")
         if isinstance(allowed, list) and allowed and read.get("values") is not BAD:
-            return ("enum", tuple(allowed))
+            return _enum(values, allowed, at)
         if "values" not in table:
             values.report.error(
                 "GR019", "an `enum` needs its values", (*at, "type"), suggestion='values = ["small", "large"]'
@@ -98,7 +109,7 @@ def _type(values: ValueReader, read: dict[str, Any], table: dict[str, Any], at: 
     if "default" in table and read["default"] is not BAD:
         return infer(convert("any", table["default"]))
     if "values" in table and read["values"] is not BAD:
-        return ("enum", tuple(table["values"]))
+        return _enum(values, table["values"], at)
     if "default" not in table and "values" not in table:
         values.report.error(
             "GR019", f"the param {quoted(at[-1])} has no type", at, part="key", suggestion='type = "string"'

@@ -23,6 +23,7 @@ def check_references(plan: Plan) -> None:
     """Raises PlanError unless nodes name others of their block, not in a circle, and open only blocks that come later
     (see `Node` and `Plan`)."""
     for node in plan.hooks:
+        _check_alone(node)
         _check_opened(plan, len(plan.blocks), node)
     for number, block in enumerate(plan.blocks):
         _check_edges(block)
@@ -47,9 +48,17 @@ def _check_edges(block: Block) -> None:
         raise PlanError(f"not a plan: {error.args[1][0][:80]} waits for itself") from None
 
 
+def _check_alone(node: Node) -> None:
+    """A hook, an `undo` or a `check` stands in no block."""
+    if node.needs or node.after or node.catch:
+        raise PlanError(f"not a plan: {node.name[:80]} names other nodes, and stands beside none")
+
+
 def _check_opened(plan: Plan, number: int, node: Node) -> None:
     """`number`: of the block that it is in."""
     for each in _with_inner(node):
+        if each is not node:
+            _check_alone(each)
         opened = each.action.opens()
         if opened is not None and not number < opened < len(plan.blocks):
             raise PlanError(f"not a plan: {each.name[:80]} opens block {opened}, which does not come later")

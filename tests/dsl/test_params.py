@@ -177,3 +177,15 @@ def test_an_optional_param_has_limits_and_may_still_be_null() -> None:
     assert coerce_params(plan, {"s": None}) == {"n": None, "s": None}
     with pytest.raises(InvalidParams, match="at least 1"):
         coerce_params(plan, {"n": 0, "s": "a"})
+
+
+@pytest.mark.parametrize("value", ["2026-03-01", "12:00:00", "[1]", "{ a = 1 }", "nan"])
+@pytest.mark.parametrize("type_", ["", 'type = "enum"'])
+def test_an_enum_has_plain_values(type_: str, value: str) -> None:
+    with pytest.raises(InvalidFlow, match=r"the values of an `enum` are|finite"):
+        compile_text(f"[params.x]\n{type_}\nvalues = [{value}]\n[nodes.a]\nvalue = 1\n")
+
+
+def test_days_are_allowed_values_of_a_date() -> None:
+    plan = compile_text("[params.x]\ntype = 'date'\nvalues = [2026-03-01]\n[nodes.a]\nvalue = 1\n").plan
+    assert coerce_params(plan, {"x": "2026-03-01"}) == {"x": "2026-03-01"}

@@ -34,6 +34,8 @@ def plan(*nodes: Node, inner: tuple[Node, ...] = (), **more: Any) -> Plan:
         (plan(value("a", needs=("a",))), "a waits for itself"),
         (plan(value("a", needs=("b",)), value("b", after=("a",))), "waits for itself"),
         (Plan("f", (Block("flow", "f", (value("a", needs=("b",)),), (value("b"),)),)), "which is in its `finally`"),
+        (plan(value("a", check=value("check", needs=("a",)))), "check names other nodes"),
+        (plan(hooks=(value("a", after=("b",)),)), "a names other nodes"),
         (plan(value("a"), value("a")), "two nodes of f have the same name"),
         (plan(group("a", 0)), "a opens block 0"),
         (plan(group("a", -1)), "a opens block -1"),
