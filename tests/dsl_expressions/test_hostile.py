@@ -302,3 +302,9 @@ def test_a_template_may_nest_as_deep_as_its_f_string(signs: int) -> None:
     inner = "-" * signs + "item"
     template, fstring = parse_template(f"a ${{{inner}}}", ["item"]), parse_expression(f"f'a {{{inner}}}'", ["item"])
     assert bool(template.problems) == bool(fstring.problems)
+
+
+def test_a_key_that_was_reported_is_not_looked_up() -> None:
+    parsed = parse_expression("params[a @ b]")
+    assert parsed.problems
+    assert not check(parsed, ExpressionScope(types={"params": ("record", (("n", "int"),))})).problems

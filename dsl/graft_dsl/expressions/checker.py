@@ -255,7 +255,7 @@ class _Checker:
             )
         if head(type_) == "table":
             return type_[1]
-        if index[0] != "const":
+        if index[0] != "const" or not isinstance(index[1], str):  # a constant stands for what was reported, too
             return "any"
         field = field_type(type_, index[1])
         if field is None:
