@@ -200,7 +200,7 @@ def crashes(session: nox.Session) -> None:
 
 @nox.session
 def fuzz(session: nox.Session) -> None:
-    """The fuzz targets, each for a minute unless told: `-- plan -max_total_time=600`. Their corpora stay in .fuzz/."""
+    """The fuzz targets, each for a minute unless told: `-- plan --minutes 10`. Their corpora stay in .fuzz/."""
     _sync(session, "--extra=test", "--group=fuzz")
     session.run("python", "-m", "fuzz", *session.posargs)
 

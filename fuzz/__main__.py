@@ -1,4 +1,4 @@
-"""Run the fuzz targets: `python -m fuzz [NAME …] [--jobs N] [-max_total_time=60]`. Other options are libFuzzer's.
+"""Run the fuzz targets: `python -m fuzz [NAME …] [--jobs N] [--minutes N]`. Other options are libFuzzer's.
 
 Each has a corpus in `.fuzz/NAME`: the seeds, and what earlier runs found to lead somewhere new. What it prints goes to
 `.fuzz/NAME.log`. What breaks it is written beside that, and `python -m fuzz.driver NAME FILE` runs it once more.
@@ -53,12 +53,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m fuzz", description="Run the fuzz targets.", allow_abbrev=False)
     parser.add_argument("names", metavar="NAME", nargs="*", help=", ".join(SEEDS))
     parser.add_argument("--jobs", metavar="N", type=int, default=1, help="targets at a time")
+    parser.add_argument("--minutes", metavar="N", type=float, default=1, help="of processor time, for each target")
     given, options = parser.parse_known_args()
     if unknown := set(given.names) - SEEDS.keys():
         parser.error(f"no such target: {', '.join(sorted(unknown))}")
     print(HEAD)
     with ThreadPoolExecutor(given.jobs) as pool:
-        held = list(pool.map(partial(run, options or ["-max_total_time=60"]), given.names or SEEDS))
+        held = list(pool.map(partial(run, [f"--minutes={given.minutes}", *options]), given.names or SEEDS))
     return not all(held)
 
 
