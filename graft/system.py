@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-COLLECT_AFTER: Final = (10_000, 20, 20)
+COLLECT_AFTER: Final = (50_000, 4, 20)
 """Allocations between two collections of garbage, and how many of one generation go before one of the next. We make
 little garbage in cycles and keep much state. The default (700, 10, 10) looks through that state all the time, which
 costs a member a tenth of its processor."""

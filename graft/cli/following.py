@@ -215,7 +215,7 @@ async def follow(
     told = sum(event.seq <= after for event in await engine.events(run.run_id)) if as_json and after else 0
     zero = now_ms() if after else run.started_at
     screen, shown = choose_screen(board, run.run_id, verbosity, as_json=as_json, zero=zero, told=told)
-    follower = _Follower(engine, run.run_id, board, screen, wait)
+    follower = _Follower(engine, run.run_id, board, screen, wait, brief=not (as_json or verbosity.verbose))
     if verbosity.logs == ALL:
         follower.show_printed(printed_since, in_groups=verbosity.in_groups and not as_json)
     with shown:
@@ -243,12 +243,14 @@ def _say(pieces: list[Piece], screen: Screen) -> None:
 
 
 class _Follower:
-    def __init__(self, engine: RunEngine, run_id: str, board: Board, screen: Screen, wait: bool) -> None:
+    def __init__(
+        self, engine: RunEngine, run_id: str, board: Board, screen: Screen, wait: bool, *, brief: bool = False
+    ) -> None:
         self._engine = engine
         self._run_id = run_id
         self._board = board
         self._screen = screen
-        self._wait = wait
+        self._wait, self._brief = wait, brief
         self._cancel_wanted = trio.Event()
         self._stop = trio.CancelScope()
         self._over = trio.CancelScope()
@@ -301,7 +303,7 @@ class _Follower:
         return self._stop.cancelled_caught
 
     async def _watch(self, after: int) -> None:
-        async with aclosing(self._engine.watch(self._run_id, after)) as events:
+        async with aclosing(self._engine.watch(self._run_id, after, brief=self._brief)) as events:
             async for event in events:
                 await self._take(event)
         if self._printed is not None:

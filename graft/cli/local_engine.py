@@ -58,8 +58,8 @@ class LocalEngine(ReadableRuns):
         while piece := await trio.to_thread.run_sync(next, pieces, b""):
             yield piece
 
-    def watch(self, run_id: str, after: int = 0) -> AsyncGenerator[EventView, None]:
-        return self._engine.watch(run_id, after, gather_seconds=FOLLOW_SECONDS)
+    def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
+        return self._engine.watch(run_id, after, gather_seconds=FOLLOW_SECONDS, brief=brief)
 
     async def logs(
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: Lost = ignore_lost

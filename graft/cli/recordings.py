@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
+from msgspec.structs import replace
 
 from graft.api.runs import EventView, RunView, StepResult, StepView, active_ms
 from graft.cli.recorded_history import (
@@ -144,7 +145,7 @@ class _StepReader:
         waits = 0 if then is None else active_ms(end.at, then.at, self._idle)
         if end.what == "backing_off":
             goes_on = then is not None and then.what not in FINAL
-            outcome = evolve(outcome, retry_after_ms=waits if goes_on else LONGEST_MS)
+            outcome = replace(outcome, retry_after_ms=waits if goes_on else LONGEST_MS)
         helped = max(0, then.at - end.at) if then is not None and needs_person(end) else 0
         return RecordedAttempt(took * MICRO, outcome, bisect_left(self._acts, end.seq), helped, is_stopped)
 

@@ -138,7 +138,7 @@ class RemoteEngine:
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
         return await self._client.progress(run_id)
 
-    def watch(self, run_id: str, after: int = 0) -> AsyncGenerator[EventView, None]:
+    def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
         return self._client.watch(run_id, after, stale=self._stale)
 
     def logs(

@@ -116,8 +116,9 @@ class RunSource(Protocol):
         """The leader of the cluster, and its members; none outside a cluster."""
         ...
 
-    def watch(self, run_id: str, after: int = 0) -> AsyncGenerator[EventView, None]:
-        """Events as they happen, until the run has ended or no process runs it."""
+    def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
+        """Events as they happen, until the run has ended or no process runs it. `brief`: of an item of a wide map that
+        has succeeded meanwhile, that may be all that is told."""
         ...
 
     def logs(

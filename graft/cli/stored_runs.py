@@ -79,10 +79,10 @@ class StoredRuns(ReadableRuns):
         """Whether nothing more will happen in a run for now: it has ended, or no process runs it."""
         return not is_held(self._data) or self._history.status(run_id) in FINAL
 
-    async def watch(self, run_id: str, after: int = 0) -> AsyncGenerator[EventView, None]:
+    async def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
         while True:
             over = self._is_over(run_id)  # asked before the events are read, so that none is missed
-            for event in self._history.events(run_id, after):
+            for event in self._history.events(run_id, after, brief=brief):
                 after = event.seq
                 yield event
             if over:

@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Final, dataclass_transform
 import msgspec
 from msgspec.structs import astuple
 
+from graft.engine.effects import Applied
 from graft.engine.records import ClusterConfig, config_from, error_from
 from graft.errors import PlanError
 from graft.ids import KeyParts
@@ -412,6 +413,32 @@ class UpgradeRun(Command):
     why: str = ""  # by whom, and what for
 
 
+Success = tuple[int, int, int, int, bytes | None]
+"""Run, scope, ordinal, token and value of an `AttemptSettled` that has nothing else to say."""
+
+
+class SucceedAttempts(Command):
+    """Several attempts have succeeded. Each counts as its own `AttemptSettled` would; they only share the entry.
+
+    The result lists those that were refused, without their values.
+    """
+
+    tag = 27
+    successes: tuple[Success, ...]
+
+
+def as_settled(success: Success, now: int = 0, wall: int = 0) -> AttemptSettled:
+    run, scope, ordinal, token, value = success
+    return AttemptSettled(run, scope, ordinal, token, "succeeded", value=value, now=now, wall=wall)
+
+
+def taken_by(command: Command, applied: Applied) -> list[AttemptSettled]:
+    """The ends of attempts that the state took from a command."""
+    if isinstance(command, SucceedAttempts):
+        return [as_settled(each) for each in command.successes if each[:4] not in applied.result]
+    return [command] if isinstance(command, AttemptSettled) and applied.refused is None else []
+
+
 COMMANDS: Final[tuple[type[Command], ...]] = (
     RegisterPlan,
     StartRun,
@@ -439,8 +466,9 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     FireSchedule,
     ForgetResults,
     UpgradeRun,
+    SucceedAttempts,
 )
-CLUSTER_VERSION: Final = 8
+CLUSTER_VERSION: Final = 9
 """The newest cluster version that this program understands (`graft.raft.versions`)."""
 
 SINCE: Final[dict[type[Command], int]] = {
@@ -456,6 +484,7 @@ SINCE: Final[dict[type[Command], int]] = {
     FireSchedule: 4,
     ForgetResults: 4,
     UpgradeRun: 5,
+    SucceedAttempts: 9,
 }
 """The cluster version that a command came with, where that is not the first: no older program can read it."""
 
@@ -563,7 +592,7 @@ _RESTORE: Final[dict[str, Callable[[Any], Any]]] = {
     "retention": lambda value: None if value is None else tuple(value),
     **dict.fromkeys(("decisions", "decided"), _decisions),
     **dict.fromkeys(("given", "given_items", "slots", "resources", "labels"), _pairs),
-    **dict.fromkeys(("runs", "cache_key", "results", "again", "inside"), _pairs),
+    **dict.fromkeys(("runs", "cache_key", "results", "again", "inside", "successes"), _pairs),
     **dict.fromkeys(("excluded", "node_types", "plans", "schedules", "unused_flows", "unused_pools"), tuple),
 }
 """How the value of a field is made of what msgpack gives. The other fields are what it gives."""

@@ -11,6 +11,7 @@ reason `internal`, the same on every member. MemoryError and RecursionError are 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain
 from typing import Any, Final
 
@@ -61,10 +62,13 @@ from graft.engine.commands import (
     SetClusterConfig,
     SetSchedules,
     StartRun,
+    SucceedAttempts,
+    Success,
     SweepRun,
     TimersDue,
     UnpauseRun,
     UpgradeRun,
+    as_settled,
 )
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
@@ -114,7 +118,9 @@ class Engine:
         """What `command` needs and the engine does not hold. Answer with `load_id`, `load_plan`, `load`."""
         s = self.state
         wants: list[Want] = []
-        if isinstance(command, Decided) or (isinstance(command, AttemptSettled) and not command.cache_key):
+        if type(command) in (Decided, SucceedAttempts) or (
+            isinstance(command, AttemptSettled) and not command.cache_key
+        ):
             return wants  # nearly all commands
         match command:
             case StartRun() | FireSchedule():
@@ -242,6 +248,13 @@ class Engine:
         if command.cache_key and refused is None and step is not None:
             caching.keep(self.state, step, command, before)
         return refused
+
+    def _succeed(self, successes: list[Success]) -> None:
+        s = self.state
+        for success in successes:
+            if steps.settle(s, s.steps.get(success[:3]), as_settled(success)) is not None:
+                self._result.append(success[:4])
+            scopes.run_agenda(s)
 
     def _decided(self, command: Decided) -> str | None:
         s = self.state
@@ -547,6 +560,14 @@ def _due(engine: Engine, command: TimersDue) -> list[Section]:
     return sections
 
 
+def _successes(engine: Engine, command: SucceedAttempts) -> list[Section]:
+    engine._result = []
+    by_run: dict[int, list[Success]] = {}
+    for success in command.successes:
+        by_run.setdefault(success[0], []).append(success)
+    return [(run_no, partial(engine._succeed, successes)) for run_no, successes in by_run.items()]
+
+
 def _register(engine: Engine, command: RegisterMember) -> list[Section]:
     """The account opens first, so that every run's lost attempts can start again at once."""
     return [(0, lambda: members.register(engine.state, command)), *_losses(engine, command.member)]
@@ -582,6 +603,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     StartRun: _one(Engine._start),
     RegisterMember: _register,
     AttemptSettled: _one(Engine._settle),
+    SucceedAttempts: _successes,
     Decided: _one(Engine._decided),
     TimersDue: _due,
     CancelRun: _one(Engine._cancel),

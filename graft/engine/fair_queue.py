@@ -15,8 +15,10 @@ flows. A log from before has no turns: there everything is one run of one flow, 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, KeysView, Set
-from typing import Final, Generic, NamedTuple, TypeVar
+from collections.abc import Generator, Iterable, Iterator, KeysView, Set
+from typing import Final, Generic, TypeVar
+
+import msgspec
 
 from graft.engine.graph import QueueLine, StepPlace, Uses
 from graft.engine.placement import Choice
@@ -42,7 +44,7 @@ def is_for_the_patient(number: int) -> bool:
     return (number * _GOLDEN & _MASK) * SHARE <= _MASK
 
 
-class Rank(NamedTuple):
+class Rank(msgspec.Struct, frozen=True):
     """To whom a queued step belongs, and when these were served last."""
 
     priority: int = 0
@@ -205,13 +207,13 @@ class FairQueue:
 
     def _push(self, line: QueueLine, item: StepKey, position: int, rank: Rank) -> None:
         number = self._numbers.get(line) or self._add_line(line)
-        self._steps.push((number, rank.priority, rank.run), item, position)
+        is_last = self._steps.push((number, rank.priority, rank.run), item, position)
         ranks = self._ranks[number]
         at = (rank.priority, rank.flow, rank.run)
         if at not in ranks:
             ranks[at] = None
             self._add_rank(number, rank, position)
-        else:
+        elif not is_last:
             heads = self._heads(*at)
             if position < heads.number(number):
                 heads.move(number, position)
@@ -268,10 +270,15 @@ class FairQueue:
         key = (number, rank.priority, rank.run)
         if not self._steps.has_line(key):
             return
-        if self._steps.discard(key, item):
-            self._heads(rank.priority, rank.flow, rank.run).move(number, self._steps.head(key)[0])
+        self._steps.discard(key, item)
+        self._after_leaving(number, rank.priority, rank.flow, rank.run)
+
+    def _after_leaving(self, line: int, priority: int, flow: str, run: int) -> None:
+        key = (line, priority, run)
+        if self._steps.has_line(key):
+            self._heads(priority, flow, run).move(line, self._steps.head(key)[0])
         else:
-            self._drop_rank(number, rank.priority, rank.flow, rank.run)
+            self._drop_rank(line, priority, flow, run)
 
     def _drop_rank(self, line: int, priority: int, flow: str, run: int) -> None:
         level = self._levels[priority]
@@ -329,17 +336,25 @@ class FairQueue:
                 of_flow.runs.move(run, number)
                 level.move(flow, number)
 
-    def next_of_one_run(self) -> tuple[QueueLine, StepKey] | None:
-        """The next step, if all that wait are of one run and in one line, and take of no pool, as the items of a map.
-        Then nobody competes, and nothing else has to be looked at."""
+    def line_of_one_run(self) -> QueueLine | None:
+        """The line, if all that wait are of one run and in one line, and take of no pool, as the items of a map. Then
+        nobody competes, and nothing else has to be looked at."""
         if len(self._numbers) != 1:
             return None
         ((number, ranks),) = self._ranks.items()
         line = self._lines[number]
-        if len(ranks) != 1 or line.uses:
-            return None
-        ((priority, _, run),) = ranks
-        return line, self._steps.head((number, priority, run))[1]
+        return None if len(ranks) != 1 or line.uses else line
+
+    def take_of_one_run(self) -> Generator[StepKey]:
+        """Take the steps of `line_of_one_run` out, one by one. Nothing may be pushed until the generator is closed."""
+        ((number, ranks),) = self._ranks.items()
+        ((priority, flow, run),) = ranks
+        key = (number, priority, run)
+        try:
+            while self._steps.has_line(key):
+                yield self._steps.pop(key)
+        finally:
+            self._after_leaving(number, priority, flow, run)
 
     # Who can run what
 

@@ -23,7 +23,8 @@ class ReadyQueue(Generic[Line, Item]):
         self._last: dict[Line, int] = {}  # the highest position that was pushed to the line
         self._unsorted: set[Line] = set()
 
-    def push(self, line: Line, item: Item, position: int) -> None:
+    def push(self, line: Line, item: Item, position: int) -> bool:
+        """Returns whether no item of the line ever had a higher position."""
         waiting = self._lines.get(line)
         if waiting is None:
             waiting = self._lines[line] = OrderedDict()
@@ -34,6 +35,7 @@ class ReadyQueue(Generic[Line, Item]):
             self._last[line] = position
         assert item not in waiting, f"{item} waits already"
         waiting[item] = position
+        return position == self._last[line]
 
     def head(self, line: Line) -> tuple[int, Item]:
         """The next item of a line that has some, and its position."""

@@ -12,6 +12,7 @@ names, and those of its own structs in another order. State hashes would change.
 from __future__ import annotations
 
 import struct
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, ClassVar, Final
 
@@ -95,6 +96,7 @@ def turn_key(schedule: str) -> str:
     return f"schedule {schedule}"
 
 
+@lru_cache(maxsize=1024)  # a start asks five times
 def id_key(run_id: str) -> bytes:
     """Key of a run id in the `keys` table."""
     return blake2b(run_id.encode(), digest_size=16).digest()
@@ -132,7 +134,7 @@ class Record(msgspec.Struct, eq=False, kw_only=True):
     table: ClassVar[str]
     what: ClassVar[str] = ""  # of those in `BESIDE_META`
     first_fields: ClassVar[int | None] = None  # how many fields the first version had, where later ones added some
-    later: ClassVar[tuple[Any, ...]] = ()  # the defaults of those that were added
+    later: ClassVar[tuple[Any, ...]] = ()  # the defaults of those that were added, the last one first
 
     epoch: int = 0
     hash: int = 0
@@ -488,7 +490,7 @@ BESIDE_META: Final[dict[str, type[Record]]] = {record.what: record for record in
 _NOT_STORED: Final = len(Record.__struct_fields__)
 for _record in RECORDS:
     if _record.first_fields is not None:
-        _record.later = _record.__struct_defaults__[_record.first_fields : -_NOT_STORED]
+        _record.later = _record.__struct_defaults__[_record.first_fields : -_NOT_STORED][::-1]
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder().decode
@@ -497,12 +499,14 @@ _unpack = msgspec.msgpack.Decoder().decode
 def encode_record(record: Record) -> bytes:
     """Fields that were added later are left out at its end while they hold their defaults, so that a log that knows
     nothing of them gives the bytes, and the state hash, that it always gave."""
-    values, later = astuple(record)[:-_NOT_STORED], record.later
+    values = astuple(record)
     if record.what:
-        return _pack((VERSION, record.what, *values))
-    end = len(values) - len(later)
-    while values[end:] != later:
-        end, later = end + 1, later[1:]
+        return _pack((VERSION, record.what, *values[:-_NOT_STORED]))
+    end = len(values) - _NOT_STORED
+    for default in record.later:
+        if values[end - 1] != default:
+            break
+        end -= 1
     return _pack((VERSION, *values[:end]))
 
 

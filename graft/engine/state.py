@@ -453,9 +453,9 @@ class State:
                 changes.append((record.table, record.key(), None))
             fresh = 0
         else:
-            data = encode_record(record)
-            changes.append((record.table, record.key(), data))
-            fresh = record_hash(record, data)
+            change = record.table, record.key(), encode_record(record)
+            changes.append(change)
+            fresh = row_hash(*change)
         self.hash = (self.hash + fresh - record.hash) & MASK
         record.hash = fresh
         if not self.keep and not record.deleted:

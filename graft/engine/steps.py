@@ -6,6 +6,7 @@ scope. So a chain of ten thousand skips is a loop, not a recursion.
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import Final
 
 from msgspec.structs import replace
@@ -270,7 +271,7 @@ def _start_where_kept(s: State) -> None:
 def _start_only(s: State, line: QueueLine, key: StepKey) -> bool:
     """Start the only step that waits, if that can be now."""
     choice = s.placement.choice(line.place, s.members, s.meta.config)
-    if not choice.able or s.ledger.free_members(line.place.kind, line.place.needs).isdisjoint(choice.members):
+    if not choice.able or not _has_slot(s, line, choice):
         return False
     if line.uses and not all(pools.has_room(s, *claim) for claim in line.uses):
         return False
@@ -283,16 +284,25 @@ def _start_only(s: State, line: QueueLine, key: StepKey) -> bool:
 
 def _start_of_one_run(s: State) -> bool:
     """Start steps while nobody competes with them. Returns whether nothing is left that could start."""
-    while not s.agenda and (found := s.queue.next_of_one_run()) is not None:
-        line, key = found
-        choice = s.placement.choice(line.place, s.members, s.meta.config)
-        if not choice.able:
-            return False
-        if s.ledger.free_members(line.place.kind, line.place.needs).isdisjoint(choice.members):
-            return True
-        s.leave_queue(s.steps[key])
-        _start_on(s, line, key, choice, has_priorities=False)
-    return s.queue.is_empty()
+    if s.agenda or (line := s.queue.line_of_one_run()) is None:
+        return s.queue.is_empty()
+    choice = s.placement.choice(line.place, s.members, s.meta.config)
+    if not choice.able:
+        return False
+    if not _has_slot(s, line, choice):
+        return True
+    with closing(s.queue.take_of_one_run()) as keys:
+        for key in keys:
+            if s.steps[key].keeps:
+                s.let_machine_go(s.steps[key])
+            _start_on(s, line, key, choice, has_priorities=False)
+            if s.agenda or not _has_slot(s, line, choice):
+                break
+    return not s.agenda or s.queue.is_empty()
+
+
+def _has_slot(s: State, line: QueueLine, choice: Choice) -> bool:
+    return not s.ledger.free_members(line.place.kind, line.place.needs).isdisjoint(choice.members)
 
 
 def _open_lines(s: State) -> tuple[set[int], set[int]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 from pathlib import Path
 
-from attrs import evolve
+from msgspec.structs import replace
 
 from graft.engine import Engine, StartAttempt
 from graft.engine.defaults import with_defaults
@@ -50,10 +50,12 @@ class Assigner:
         state = self._engine.state
         run, scope = state.runs[run_no], state.scopes[run_no, scope_no]
         path = self._paths.path(run_no, scope_no, ordinal)
-        flow = self._flow_block(scope)
-        is_check = state.graph_of(scope).role == "check"
+        plan = state.plan_in(scope)
+        graph = plan.blocks[scope.block]
+        flow = graph.block if graph.block.kind == "flow" else self._flow_block(scope)
+        is_check = graph.role == "check"
         is_own = scope.of == NONE and not is_check  # else it undoes or checks another one
-        node = self._paths.node(scope, ordinal)
+        node = graph.nodes[ordinal if scope.node == NONE else scope.node]
         subject = self._keys.of_step(run, path, node) if is_own else self._keys.of_subject(run, effect.key)
         lookup = lookup_of(self._values, self._paths, effect.key, subject)
         return Assignment(
@@ -64,12 +66,12 @@ class Assigner:
             path=path,
             node=with_defaults(node, state.meta.config),
             lookup=lookup,
-            secrets={secret.name: secret for secret in flow.secrets},
+            secrets={secret.name: secret for secret in flow.secrets} if flow.secrets else {},
             base=_directory(run.base, flow.directory),
             idempotency_key=subject if is_check or is_own else self._keys.of_undo(run, path),
             undoes_key=subject if scope.of != NONE else "",
             is_check=is_check,
-            programs=self._decider.programs(state.plan_in(scope)),
+            programs=self._decider.programs(plan),
             max_result_bytes=self._max_result_bytes,
             hidden=lookup.hidden(),
             state=flow.state if is_own else (),
@@ -88,9 +90,9 @@ class Assigner:
         """An outcome with the plan of what the step adds; a failure when that is wrong."""
         run, scope, _ = assignment.key
         if outcome.adds is None or (run, scope) not in self._engine.state.scopes:
-            return evolve(outcome, adds=None)  # the run has ended, and refuses it
+            return replace(outcome, adds=None)  # the run has ended, and refuses it
         try:
-            return evolve(outcome, adds=added_plan(self._values, self._values.scope(run, scope), outcome.adds))
+            return replace(outcome, adds=added_plan(self._values, self._values.scope(run, scope), outcome.adds))
         except WrongAddition as wrong:
             title, _, detail = str(wrong).partition("\n")
             error = ErrorRecord("output_schema", title, detail, assignment.path, assignment.attempt)

@@ -19,9 +19,10 @@ from collections.abc import Callable
 from typing import Final
 
 from attrs import evolve
+from msgspec.structs import replace
 
 from graft.engine import CancelAttempt, Engine, StartAttempt
-from graft.engine.commands import OUTCOMES_SINCE, AttemptSettled, Command
+from graft.engine.commands import OUTCOMES_SINCE, AttemptSettled, Command, SucceedAttempts, Success, as_settled
 from graft.engine_driver.assigning import Assigner
 from graft.engine_driver.engine_time import EngineTime
 from graft.engine_driver.orders import BeginAttempt, Order, StopAttempt, SubmitCommand
@@ -33,6 +34,11 @@ from graft.worker.assignment import Assignment, Outcome
 SETTLED: Final = Counter("graft_attempts_settled_total", "Attempts that ended on this member, by status.", ("status",))
 MAX_SUBMITTED_BYTES: Final = 8 << 20
 """Of results on their way through the log, which needs several copies of each. Others wait for them."""
+MAX_SINGLY: Final = 8
+"""Attempts on their way through the log. Those that end meanwhile wait for them, and then share entries, as small
+packets do by Nagle's algorithm (RFC 896)."""
+MAX_TOGETHER: Final = 128  # attempts in one entry
+MAX_TOGETHER_BYTES: Final = 64 << 10  # of their results
 
 STOPPED_TYPES: Final = frozenset(
     {"signal.SIGTERM", "signal.SIGINT", "signal.SIGHUP", "exit.143", "exit.130", "exit.129"}
@@ -44,7 +50,8 @@ class Attempts:
     """`incarnation` is that of the process, which gets another one after the cluster took it for dead.
 
     `is_serving`: there is a worker. What ends without one is not recorded. `is_stopping`: the process was told to stop.
-    `may_start` says whether attempts may begin now: without a lease none do.
+    `may_start` says whether attempts may begin now: without a lease none do. `may_share` says whether all
+    members can read an entry that several attempts share.
     """
 
     def __init__(self, site: Site, engine: Engine, assigner: Assigner, time: EngineTime) -> None:
@@ -54,12 +61,13 @@ class Attempts:
         # Attempts that ended, of which the state does not know yet, with the bytes of their results.
         self._settling: dict[tuple[StepKey, int], int] = {}
         self.unrecorded_bytes = 0  # of all these results
-        self._waiting: deque[tuple[int, AttemptSettled]] = deque()  # those that are not submitted yet
+        self._waiting: deque[tuple[int, AttemptSettled | Success]] = deque()  # those that are not submitted yet
         self._waiting_bytes = 0
         self._held: list[StartAttempt] = []  # until they may start
         self.incarnation = site.entropy.u64() >> 1
         self.is_serving = self.is_stopping = False
         self.may_start: Callable[[], bool] = lambda: True
+        self.may_share: Callable[[], bool] = lambda: True
 
     @property
     def running(self) -> int:
@@ -104,6 +112,9 @@ class Attempts:
         """The state knows how an attempt ended, if that is what `command` says."""
         if isinstance(command, AttemptSettled):
             self._forget(((command.run, command.scope, command.ordinal), command.token))
+        elif isinstance(command, SucceedAttempts) and self._settling:
+            for success in command.successes:
+                self._forget((success[:3], success[3]))
 
     def _forget(self, attempt: tuple[StepKey, int]) -> None:
         self.unrecorded_bytes -= self._settling.pop(attempt, 0)
@@ -152,13 +163,22 @@ class Attempts:
         if outcome.adds is not None:
             outcome = self._assigner.with_plan(assignment, outcome)
         if assignment.is_check and outcome.value == b"null" and getattr(assignment.node.action, "output", "") == "none":
-            outcome = evolve(outcome, value=None)  # it happened; `null` would say that the check cannot tell
+            outcome = replace(outcome, value=None)  # it happened; `null` would say that the check cannot tell
         status = "lost" if is_lost else outcome.status
         self._instruments.add(SETTLED, 1, status)
         size = len(outcome.value or b"") + len(outcome.state or b"") + len(outcome.adds or b"")
         self._settling[(assignment.key, assignment.token)] = size
         self.unrecorded_bytes += size
-        command = AttemptSettled(
+        is_plain = status == "succeeded" and outcome.is_only_a_value
+        end = (
+            (*assignment.key, assignment.token, outcome.value) if is_plain else self._told(assignment, outcome, status)
+        )
+        self._waiting.append((size, end))
+        self._waiting_bytes += size
+        return self.submit()
+
+    def _told(self, assignment: Assignment, outcome: Outcome, status: str) -> AttemptSettled:
+        return AttemptSettled(
             *assignment.key,
             token=assignment.token,
             status=status,
@@ -174,18 +194,35 @@ class Attempts:
             adds=outcome.adds,
             **self._time.stamp(),
         )
-        self._waiting.append((size, command))
-        self._waiting_bytes += size
-        return self.submit()
 
     def submit(self, *, everything: bool = False) -> list[Order]:
         """Record how attempts ended: `everything`, or as much as the log should get now."""
+        is_busy = self._running and len(self._settling) - len(self._waiting) >= MAX_SINGLY
+        if is_busy and not everything and self.may_share():
+            return []
         orders: list[Order] = []
         while self._waiting and (everything or self.unrecorded_bytes - self._waiting_bytes < MAX_SUBMITTED_BYTES):
-            size, command = self._waiting.popleft()
-            self._waiting_bytes -= size
-            orders.append(SubmitCommand(command))
+            orders.append(SubmitCommand(self._next_command()))
         return orders
+
+    def _next_command(self) -> Command:
+        """Of the attempt that has waited longest, and of those behind it that can share its entry."""
+        waiting = self._waiting
+        size, first = waiting.popleft()
+        self._waiting_bytes -= size
+        if isinstance(first, AttemptSettled):
+            return first
+        successes, most = [first], MAX_TOGETHER if waiting and self.may_share() else 1
+        while waiting and len(successes) < most:
+            more, end = waiting[0]
+            size += more
+            if size > MAX_TOGETHER_BYTES or isinstance(end, AttemptSettled):
+                break
+            waiting.popleft()
+            self._waiting_bytes -= more
+            successes.append(end)
+        stamp = self._time.stamp()
+        return SucceedAttempts(tuple(successes), **stamp) if len(successes) > 1 else as_settled(first, **stamp)
 
 
 def _failed_instead(outcome: Outcome, version: int) -> Outcome:

@@ -317,7 +317,9 @@ def _epoch_ms(value: Any) -> int:
 def _milliseconds(value: Any) -> int:
     """A duration: milliseconds as a number, or text such as "15m"."""
     try:
-        if isinstance(value, (int, float)) and not isinstance(value, bool):
+        if type(value) is int:
+            millis = value
+        elif isinstance(value, float):
             millis = int(convert("float", value))
         else:
             millis = round(convert("duration", value) * 1000)

@@ -20,7 +20,7 @@ from graft.api.resources import ResourceView
 from graft.api.results import CachedView
 from graft.api.runs import NO_INPUTS, ArtifactView, EventView, InboxItem, MapView, RunSummary, RunView, StepResult
 from graft.api.schedules import ScheduleView
-from graft.engine import Engine
+from graft.engine import Engine, Happened
 from graft.engine.commands import Command, decode_command
 from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run, Scope, Step
@@ -34,7 +34,16 @@ from graft.engine_driver.inputs import inputs_of
 from graft.engine_driver.loading import Loading
 from graft.engine_driver.paths import Paths
 from graft.engine_driver.run_index import Stretch
-from graft.engine_driver.run_views import SEQUENCE_BITS, event_views, map_view, run_view, summary, unknown, waiting_for
+from graft.engine_driver.run_views import (
+    SEQUENCE_BITS,
+    event_views,
+    map_view,
+    overtaken,
+    run_view,
+    summary,
+    unknown,
+    waiting_for,
+)
 from graft.engine_driver.schedule_views import schedule_view
 from graft.engine_driver.state_view import StateView
 from graft.engine_driver.values import Values
@@ -173,11 +182,14 @@ class Readable:
     def summary(self, run_id: str) -> RunSummary:
         return self._summary(self._run(run_id))
 
-    def events(self, run_id: str, after: int = 0) -> Iterator[EventView]:
-        """History beyond the event `after`, oldest first."""
-        run = self._run(run_id)
-        for happened in self._view.history(run, (after >> SEQUENCE_BITS) - 1 if after else 0):
-            for event in event_views(happened, self._paths):
+    def events(self, run_id: str, after: int = 0, *, brief: bool = False) -> Iterator[EventView]:
+        """History beyond the event `after`, oldest first. `brief`: without the events that are `overtaken`."""
+        history: Iterable[Happened] = self._view.history(
+            self._run(run_id), (after >> SEQUENCE_BITS) - 1 if after else 0
+        )
+        left_out = overtaken(history := list(history), self._values) if brief else ()
+        for happened in history:
+            for event in event_views(happened, self._paths, left_out=left_out):
                 if event.seq > after:
                     yield event
 
@@ -331,8 +343,7 @@ def replayed(store: DiskReader, *, strict: bool = False) -> tuple[Engine, Overla
         loading.load(store)
         for command in logged(store, bounds.applied, bounds.last):
             loading.apply(*command)
-            for change in engine.drain():
-                overlay.put(*change)
+            overlay.take(engine.drain())
     except StoreCorrupt:
         if strict:
             raise

@@ -19,9 +19,11 @@ import trio
 from graft.engine import Applied, Change, Happened, RunEnded, RunRemoved
 from graft.engine.commands import (
     CLUSTER_VERSION,
+    SINCE,
     AttemptSettled,
     Command,
     RegisterMember,
+    SucceedAttempts,
     decode_command,
     encode_command,
     needed_version,
@@ -106,6 +108,7 @@ class Host:
         )
         self.engine, self.view, self.values, self.paths = half.engine, half.view, half.values, half.paths
         self.attempts = half.attempts
+        self.attempts.may_share = lambda: self.driver.version >= SINCE[SucceedAttempts]
         self.watchers = Watchers()
         self.submitter: Submitter = _Direct(self)
         self.object_to: Callable[[Command], Rejected | None] = lambda command: None

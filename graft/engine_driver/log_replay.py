@@ -45,8 +45,8 @@ def replay_log(store: Reader, run_id: str) -> LogReplay:
     written: dict[tuple[str, bytes], int] = {}  # the records of steps and scopes: by which entry last
     for index, command in logged(store, 0, last):
         loading.apply(index, command)
-        for table, key, value in engine.drain():
-            overlay.put(table, key, value)
+        overlay.take(changes := engine.drain())
+        for table, key, _ in changes:
             if table in (Step.table, Scope.table):
                 written[table, key] = index
         key = events_key(run or 0, index)

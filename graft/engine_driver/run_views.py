@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Container, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -67,24 +67,49 @@ def map_view(values: Values, run: Run, scope: Scope) -> MapView:
 SEQUENCE_BITS = 20  # events of one log entry that one run can have: a million
 
 
-def event_views(happened: Happened, paths: Paths, step: StepKey | None = None) -> Iterator[EventView]:
-    """The events of one log entry, or those of `step` among them."""
-    for i, (scope, ordinal, what, reason, attempt) in enumerate(happened.events):
+def event_views(
+    happened: Happened, paths: Paths, step: StepKey | None = None, left_out: Container[int] = ()
+) -> Iterator[EventView]:
+    """The events of one log entry, or those of `step` among them. `left_out`: cursors (`EventView.seq`)."""
+    for seq, (scope, ordinal, what, reason, attempt) in enumerate(happened.events, happened.index << SEQUENCE_BITS):
+        if seq in left_out:
+            continue
         if ordinal == UNDO or (step is not None and step != (happened.run, scope, ordinal)):
             continue  # what is undone tells of itself
         try:
             path = paths.path(happened.run, scope, ordinal)
         except StoreCorrupt:
             continue  # its scope was dropped at a retry by a program that kept nothing of it
-        yield EventView(
-            happened.index << SEQUENCE_BITS | i,
-            happened.run_id,
-            happened.wall,
-            path,
-            what,
-            plain_reason(reason),
-            attempt,
-        )
+        yield EventView(seq, happened.run_id, happened.wall, path, what, reason and plain_reason(reason), attempt)
+
+
+def overtaken(history: Sequence[Happened], values: Values) -> set[int]:
+    """The cursors of the events that say that an item of a wide map queued or began, where `history` goes on to say
+    that it succeeded. Whoever shows only how the run stands now has no use for them."""
+    found: set[int] = set()
+    succeeded: set[tuple[int, int]] = set()
+    for happened in reversed(history):
+        first = happened.index << SEQUENCE_BITS
+        wide = {no for no in {event[0] for event in happened.events} if _is_wide(values, happened.run, no)}
+        for at in reversed(range(len(happened.events))) if wide else ():
+            scope, ordinal, what, _, _ = happened.events[at]
+            if what == "succeeded" and scope in wide:
+                succeeded.add((scope, ordinal))
+            elif what in ("queued", "running") and (scope, ordinal) in succeeded:
+                found.add(first + at)
+    return found
+
+
+def _is_wide(values: Values, run: int, scope_no: int) -> bool:
+    """Whether a scope is a wide map whose items have no steps in them."""
+    try:
+        scope = values.scope(run, scope_no)
+    except StoreCorrupt:
+        return False  # see `event_views`
+    if scope.kind != "map" or scope.total <= WIDE_MAP:
+        return False
+    node = values.graph(scope).nodes[scope.node]
+    return node.action.is_task and node.repeat is None and not node.expands
 
 
 def summary(run: Run, waiting: str | None = None) -> RunSummary:

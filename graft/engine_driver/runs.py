@@ -59,6 +59,8 @@ from graft.plan.undo_blocks import undone_path
 from graft.statuses import FINAL, INTERRUPTED, PERSON, STORE_FULL
 
 LOOK_SECONDS: Final = 0.25  # how often a wait looks whether the run waits for a person
+FLOOD: Final = 1000  # events at a look
+FLOOD_PATIENCE: Final = 5
 
 
 class Runs(Readable):
@@ -152,16 +154,18 @@ class Runs(Readable):
             )
 
     async def watch(
-        self, run_id: str, after: int = 0, *, gather_seconds: float = 0.0
+        self, run_id: str, after: int = 0, *, gather_seconds: float = 0.0, brief: bool = False
     ) -> AsyncGenerator[EventView, None]:
         """Events of a run as they happen, from the cursor `after` on; ends when the run has ended.
 
         `gather_seconds`: how long events gather before they are looked at together; those of its end are not late.
+        A flood of them gathers `FLOOD_PATIENCE` times as long. For `brief` see `events`.
         """
-        run = self._run(run_id)
+        run, is_flood = self._run(run_id), False
         while True:
             is_beyond = after >> SEQUENCE_BITS > self._host.driver.applied  # who only waits for the end asks so
-            batch = [] if is_beyond else list(self.events(run_id, after))
+            batch = [] if is_beyond else list(self.events(run_id, after, brief=brief))
+            is_flood = is_flood or len(batch) > FLOOD
             for event in batch:
                 after = event.seq
                 yield event
@@ -170,8 +174,9 @@ class Runs(Readable):
                     return
                 await self._host.watchers.wait_changed(run.no)
                 if gather_seconds and not self._has_ended(run):
-                    with trio.move_on_after(gather_seconds):
+                    with trio.move_on_after(gather_seconds * (FLOOD_PATIENCE if is_flood else 1)):
                         await self._host.watchers.wait_ended(run.no)
+                is_flood = False
 
     def _has_ended(self, run: Run) -> bool:
         """Costs nothing while the run is alive."""

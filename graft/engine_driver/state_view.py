@@ -103,8 +103,7 @@ class StateView:
     def take(self, changes: Iterable[Change]) -> None:
         """Show `changes` from now on; they are on their way to the store."""
         assert self._overlay is not None, "who only reads the store takes no changes"
-        for change in changes:
-            self._overlay.put(*change)
+        self._overlay.take(changes)
 
     def scan(self, table: str, start: bytes = b"", stop: bytes | None = None) -> list[tuple[bytes, bytes]]:
         """Pairs with start <= key < stop, in order."""

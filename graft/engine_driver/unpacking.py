@@ -22,7 +22,8 @@ from pathlib import Path
 from typing import Final
 
 import trio
-from attrs import Factory, define, evolve
+from attrs import Factory, define
+from msgspec.structs import replace
 
 from graft.api.bundles import BundledFile, split_base
 from graft.engine_driver.bundles import Fetch, always_here, fetch_all, read_bundle
@@ -75,7 +76,7 @@ class UnpackingWorker(MemberObserver):
         bundle, below = found
         place = self._places.setdefault(bundle, _Place(bundle))
         place.runs.add(assignment.key[0])
-        here = evolve(assignment, base=self._directory / bundle / below)
+        here = replace(assignment, base=self._directory / bundle / below)
         if place.is_there:
             self._worker.start(here, settle)
         elif (here.key, here.token) not in self._waiting:

@@ -11,13 +11,14 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from graft import raft
-from graft.interfaces import Store
+from graft.interfaces import Clock, Store
 from graft.raft_driver.hard_state import from_stored
 from graft.raft_driver.overlay import Overlay
 from graft.raft_driver.proposals import Done, Proposal, Proposals
 from graft.raft_driver.state_machine import StateMachine
 
 MAX_SLICE_ENTRIES: Final = 256  # one apply takes tens of microseconds, and everything else waits for the slice
+MAX_SLICE_SECONDS: Final = 0.02  # but an entry that opens a map, or ends many attempts, takes milliseconds
 
 
 class Applier:
@@ -25,8 +26,8 @@ class Applier:
     that is applied. They differ only after a replay, which is ahead of the core.
     """
 
-    def __init__(self, machine: StateMachine, overlay: Overlay, applied: int) -> None:
-        self._machine, self._overlay = machine, overlay
+    def __init__(self, machine: StateMachine, overlay: Overlay, clock: Clock, applied: int) -> None:
+        self._machine, self._overlay, self._clock = machine, overlay, clock
         self.applied = self.handed = applied
         self._waiting: deque[raft.Entry] = deque()
         self._holds = 0  # switches to a snapshot that are ordered and not done
@@ -53,6 +54,7 @@ class Applier:
         """Apply the next slice. Returns the results, and each proposer with the result of its command."""
         results: list[Any] = []
         answers: list[tuple[Done, Any]] = []
+        until = self._clock.monotonic() + MAX_SLICE_SECONDS
         for _ in range(min(len(self._waiting), MAX_SLICE_ENTRIES)):
             entry = self._waiting.popleft()
             self.handed = entry.index
@@ -62,6 +64,8 @@ class Applier:
                 results.append(applied)
                 if proposal is not None and proposal.done is not None:
                     answers.append((proposal.done, applied))
+            if self._clock.monotonic() > until:
+                break
         self._collect()
         return results, answers
 
@@ -84,5 +88,4 @@ class Applier:
         return self._machine.apply(entry.index, command)
 
     def _collect(self) -> None:
-        for table, key, value in self._machine.drain():
-            self._overlay.put(table, key, value)
+        self._overlay.take(self._machine.drain())

@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterable
+from functools import partial
+
 from graft.engine import Change
 
 _Bucket = dict[bytes, bytes | None]
+_Layer = dict[str, dict[bytes, _Bucket]]
+
+
+def _layer() -> _Layer:
+    return defaultdict(partial(defaultdict, dict))
 
 
 class Overlay:
@@ -17,12 +26,14 @@ class Overlay:
     def __init__(self) -> None:
         self.next_bytes = 0  # that were put since the last turn began
         self._writing_bytes = 0
-        self._next: dict[str, dict[bytes, _Bucket]] = {}
-        self._writing: dict[str, dict[bytes, _Bucket]] = {}
+        self._next = _layer()
+        self._writing: _Layer = {}
 
-    def put(self, table: str, key: bytes, value: bytes | None) -> None:
-        self.next_bytes += 0 if value is None else len(value)
-        self._next.setdefault(table, {}).setdefault(key[:8], {})[key] = value
+    def take(self, changes: Iterable[Change]) -> None:
+        for table, key, value in changes:
+            self._next[table][key[:8]][key] = value
+            if value is not None:
+                self.next_bytes += len(value)
 
     def get(self, table: str, key: bytes) -> tuple[bool, bytes | None]:
         """`(True, value)` for a change under way (None: a deletion), `(False, None)` if the store has the newest
@@ -52,7 +63,7 @@ class Overlay:
 
     def begin_write(self) -> list[Change]:
         """The changes for the next turn; they stay readable until `end_write`."""
-        self._writing, self._next = self._next, {}
+        self._writing, self._next = self._next, _layer()
         self._writing_bytes, self.next_bytes = self.next_bytes, 0
         return [
             (table, key, value)
@@ -66,7 +77,7 @@ class Overlay:
 
     def clear(self) -> None:
         """A snapshot replaced the state: forget its changes."""
-        self._next, self._writing = {}, {}
+        self._next, self._writing = _layer(), {}
         self.next_bytes = self._writing_bytes = 0
 
     def __bool__(self) -> bool:

@@ -74,7 +74,7 @@ class Replica:
         self.core, self._store, self._machine, self._clock = core, store, machine, clock
         config, applied = core.state.config, store.bounds().applied
         self.overlay = Overlay()
-        self._applier = Applier(machine, self.overlay, applied)
+        self._applier = Applier(machine, self.overlay, clock, applied)
         writes = Writes()
         self.state_turns = StateTurns(writes, self._applier, self.overlay, waits_for_room=waits_for_room)
         self.log_turns = LogTurns(store, writes, self.state_turns, config.incarnation, waits_for_room=waits_for_room)

@@ -188,6 +188,7 @@ class Serving:
         with trio.move_on_after(LOSE_SECONDS):
             member.host.lose_attempts()
             await member.host.wait_idle()
+            await member.host.wait_recorded()  # some results are submitted only when others were applied
             await member.submitter.flushed()
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 from attrs import frozen
 
 from graft.ids import KeyParts, StepKey
@@ -28,8 +29,7 @@ Recall = Callable[[KeyParts, Callable[[KeptResult | None], None]], None]
 """Asks the member what is kept for a key. The answer comes at once or later, on the Trio thread."""
 
 
-@frozen(eq=False)
-class Assignment:
+class Assignment(msgspec.Struct, frozen=True, eq=False):
     """One attempt at a step. Everything that the attempt needs is in it; the worker reads no state."""
 
     run_id: str
@@ -51,8 +51,7 @@ class Assignment:
     recall: Recall | None = None  # of a node with `cache`
 
 
-@frozen(eq=False)
-class Outcome:
+class Outcome(msgspec.Struct, frozen=True, eq=False):
     """How an attempt ended. `value` is JSON, set when it succeeded; `error` is set when it did not.
 
     `state` is JSON, too: what a success gives for the state of the flow.
@@ -69,6 +68,11 @@ class Outcome:
     artifacts: bytes | None = None  # the files that it kept for people: JSON, as `graft.plan.kept_files` describes them
     adds: bytes | None = None  # nodes that a success adds to the run: JSON (`graft.plan.added_nodes`)
     lacks: str = ""  # of a lost attempt: the SHA-256 of a kept file that it was to be handed, and that is not here
+
+    @property
+    def is_only_a_value(self) -> bool:
+        """Whether the state has to learn nothing of it but its status and its value."""
+        return not (self.error or self.state or self.cache_key or self.source or self.artifacts or self.adds)
 
 
 Settle = Callable[[Assignment, Outcome], None]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 import trio
-from attrs import evolve
+from msgspec.structs import replace
 
 from graft.errors import ExpressionError
 from graft.plan import ErrorRecord, Tree
@@ -116,7 +116,8 @@ class RunningAttempt:
             self._files.close()
         if self._log is None:
             self._log = NO_LOG  # a thread that the step left behind may ask for it
-        self._log.close()
+        else:
+            self._log.close()
 
     # The timeout
 
@@ -203,7 +204,7 @@ class RunningAttempt:
     def with_artifacts(self, outcome: Outcome) -> Outcome:
         """`outcome`, with the files that the step kept for people."""
         kept = None if self._files is None else self._files.artifacts
-        return outcome if kept is None else evolve(outcome, artifacts=kept)
+        return outcome if kept is None else replace(outcome, artifacts=kept)
 
     def stopped(self, failure: StepFailure | None = None) -> Outcome:
         """Cancelled by the engine, or out of time. `failure`: what its code said when it was stopped."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 import trio
-from attrs import evolve
+from msgspec.structs import replace
 
 from graft.ids import KeyParts
 from graft.plan.kept_files import files_in, is_kept
@@ -33,7 +33,7 @@ async def reuse(attempt: RunningAttempt, run: Callable[[RunningAttempt], Awaitab
     outcome = await run(attempt)
     if outcome.status != "succeeded" or outcome.state is not None:  # what it gave for the state has to be given again
         return outcome
-    return evolve(outcome, cache_key=key)
+    return replace(outcome, cache_key=key)
 
 
 async def _recall(attempt: RunningAttempt, key: KeyParts) -> KeptResult | None:

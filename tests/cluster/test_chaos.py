@@ -21,8 +21,8 @@ import trio
 from attrs import evolve
 
 from graft.cluster.lease_times import LeaseTimes
-from graft.engine import invariants
-from graft.engine.commands import AttemptSettled
+from graft.engine import Applied, invariants
+from graft.engine.commands import AttemptSettled, taken_by
 from graft.engine_driver.host import Host
 from graft.errors import GraftError, NoQuorum, Rejected, UnknownRun, UsageError
 from graft.statuses import FINAL
@@ -105,12 +105,11 @@ class Evidence:
         apply = host.apply
 
         def applied(index: int, command: Any) -> Any:
-            ids: list[StepId] = []
-            if isinstance(command, AttemptSettled) and command.status == "succeeded":
-                ids = step_ids(host, command)
+            told = taken_by(command, Applied(index, (), None, ()))
+            ids = {each: step_ids(host, each) for each in told if each.status == "succeeded"}
             result = apply(index, command)
-            if result.refused is None:
-                self.succeeded.update(ids)
+            for each in taken_by(command, result):
+                self.succeeded.update(ids.get(each, ()))
             return result
 
         host.apply = applied  # type: ignore[method-assign]

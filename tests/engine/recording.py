@@ -128,6 +128,7 @@ ALONE: Final[dict[str, Scenario]] = {
     "state": run,
     "files": run,
     "machines": run,
+    "together": run,
     "answers": answers,
     "doubts": doubts,
     "upgrade": upgrade,

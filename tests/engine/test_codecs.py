@@ -20,6 +20,7 @@ from graft.engine.commands import (
     RemoveRuns,
     SetClusterConfig,
     StartRun,
+    SucceedAttempts,
     SweepRun,
     TimersDue,
     decode_command,
@@ -73,6 +74,7 @@ COMMANDS: list[Command] = [
     StartRun("r", "ab", b"{}", given=((0, b"1"), (2, b"2")), excluded=(1, 3), given_items=((4, b"{}"),), now=1, wall=2),
     RegisterMember("m", 4, (("*", 1),), labels=(("gpu", ""),), node_types=("run",), rules=1),
     AttemptSettled(1, 0, 2, token=3, status="failed", error=ERROR),
+    SucceedAttempts(((1, 0, 2, 3, b"1"), (2, 1, 0, 1, None))),
     Decided(
         1, 1, (Decision(0, 1, "fail", error=ERROR), Decision(0, 2, "go"), Decision(0, 3, "items", given=((1, b"2"),)))
     ),

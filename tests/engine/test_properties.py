@@ -17,7 +17,15 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from msgspec.structs import asdict
 
 from graft.engine import Decide, Engine, RunRemoved
-from graft.engine.commands import AttemptSettled, PauseRun, RegisterMember, RemoveRuns, SweepRun, decode_command
+from graft.engine.commands import (
+    AttemptSettled,
+    PauseRun,
+    RegisterMember,
+    RemoveRuns,
+    SucceedAttempts,
+    SweepRun,
+    decode_command,
+)
 from graft.engine.engine import HASH_KEY
 from graft.engine.records import BY_TABLE, NONE, OF_RUN, decode_record, run_key
 from graft.engine.retries import delay_ms
@@ -213,6 +221,21 @@ class Random(RuleBasedStateMachine):
         self.old.append((key, self.driven.attempts[key].token))
         applied = self.driven.settle(key, status, error=error, dice=data.draw(st.integers(0, 2**32 - 1)))
         assert applied.refused is None
+
+    @precondition(lambda self: self.driven.attempts)
+    @rule(data=st.data())
+    def succeed_together(self, data: st.DataObject) -> None:
+        """Some attempts share an entry, and with them some that have ended before."""
+        driven = self.driven
+        keys = data.draw(st.lists(st.sampled_from(sorted(driven.attempts)), min_size=1, unique=True))
+        late = data.draw(st.lists(st.sampled_from(self.old), max_size=2)) if self.old else []
+        out = [(key, driven.attempts.pop(key).token) for key in keys]
+        for key in keys:
+            driven.effects.settle(driven.engine.state, key, "succeeded", None, b"1")
+        successes = tuple((*key, token, b"1") for key, token in data.draw(st.permutations(out + late)))
+        applied = driven.apply(SucceedAttempts(successes, **driven.stamp()))
+        assert sorted(applied.result) == sorted((*key, token) for key, token in late)
+        self.old += out
 
     @precondition(lambda self: self.driven.decides)
     @rule(data=st.data(), yes=st.booleans())

@@ -164,8 +164,7 @@ def test_pages_are_what_a_scan_gives(
 ) -> None:
     store, overlay = MemoryStore(), Overlay()
     store.commit(Turn(changes=[("runs", key, value) for key, value in stored.items()]))
-    for key, value in coming.items():
-        overlay.put("runs", key, value)
+    overlay.take(("runs", key, value) for key, value in coming.items())
     view = StateView(store, overlay)
     for end in (None, stop):
         rows = view.scan("runs", start, end)

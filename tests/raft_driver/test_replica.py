@@ -13,6 +13,7 @@ from graft.interfaces import Turn
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft import messages as ms
+from graft.raft_driver.applying import MAX_SLICE_SECONDS
 from graft.raft_driver.founding import Founding, open_member
 from graft.raft_driver.hard_state import to_stored
 from graft.raft_driver.orders import BlockingCall, Order, SendMessages
@@ -119,6 +120,19 @@ def test_one_turn_at_a_time_which_takes_all_that_is_ordered() -> None:
     assert [reply.match for reply in b.took(ms.AppendReply)] == [1]
     assert [entry.index for entry in b.write().entries] == [2, 3, 4]
     assert max(reply.match for reply in b.took(ms.AppendReply)) == 4
+
+
+def test_a_slice_of_slow_entries_ends_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Before, a member that caught up with 256 entries that each open a map said nothing for seconds."""
+    b = Pump("b")
+    b.look(append(5))
+    b.write()
+    b.look(ev.MessageReceived(ms.AppendEntries("a", "b", 1, 1, 5, 1, (), 5, 2)))
+    began = b.clock.monotonic()
+    monkeypatch.setattr(b.clock, "monotonic", lambda: began + len(b.machine.applied) * MAX_SLICE_SECONDS * 0.6)
+    for applied in (2, 4, 5):
+        b.carry_out(b.replica.apply_some())
+        assert b.replica.applied == applied
 
 
 def test_a_full_disk_gets_the_same_turn_again_and_nobody_is_answered() -> None:

@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from graft.engine import Applied
-from graft.engine.commands import AttemptSettled, Command
+from graft.engine.commands import Command, taken_by
 from graft.sim.flow.scenes import draw_trial
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowTrial, FlowWorld
@@ -67,8 +67,9 @@ def committed(tier: str, trial: FlowTrial) -> tuple[str, Any, dict[tuple[int, ..
 
     def note(index: int, command: Command, applied: Applied) -> None:
         hear(index, command, applied)
-        if isinstance(command, AttemptSettled) and command.status == "succeeded" and applied.refused is None:
-            results[command.run, command.scope, command.ordinal] = command.value
+        for taken in taken_by(command, applied):
+            if taken.status == "succeeded":
+                results[taken.run, taken.scope, taken.ordinal] = taken.value
 
     world.cluster.applied = note  # type: ignore[method-assign]
     result = world.play()

@@ -8,11 +8,11 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-import attrs
 import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from graft.blobs import BlobDirectory
 from graft.ids import KeyParts
@@ -47,7 +47,7 @@ class Memory:
 
     async def do(self, bench: Bench, action: Any, cache: Cache | None = None, **node: Any) -> Outcome:
         assigned = bench.assign(action, cache=cache or Cache(DAY_MS), **node)
-        outcome = await bench.start(attrs.evolve(assigned, recall=self.recall)).wait()
+        outcome = await bench.start(replace(assigned, recall=self.recall)).wait()
         if outcome.cache_key and outcome.value is not None:
             self.kept[outcome.cache_key] = KeptResult(outcome.value, "taken from r0/step, 3h old")
         return outcome
@@ -70,7 +70,7 @@ COUNTS = RunAction('echo >> ran; echo "$X"', env=("dict", (("const", "X"), X)))
 async def test_a_step_that_gives_something_for_the_state_runs_each_time(bench: Bench, memory: Memory) -> None:
     action, fields = RunAction("""echo '{"n": 1}' > "$GRAFT_STATE" """), (StateField("n", "int", "add", "0"),)
     assigned = bench.assign(action, cache=Cache(DAY_MS))
-    outcome = await bench.start(attrs.evolve(assigned, recall=memory.recall, state=fields)).wait()
+    outcome = await bench.start(replace(assigned, recall=memory.recall, state=fields)).wait()
     assert (outcome.state, outcome.cache_key) == (b'{"n":1}', ())
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.worker import Outcome, WorkerSettings, open_worker
@@ -184,9 +185,8 @@ async def test_progress_can_be_asked_for_while_the_step_runs(steps: Bench) -> No
 
 async def test_secrets_are_hidden_in_progress_and_error(steps: Bench) -> None:
     assignment = steps.assign(PythonAction("beating:silent", const({"text": "for hunter22"})), heartbeat_ms=1000)
-    import attrs
 
-    pending = steps.start(attrs.evolve(assignment, hidden=frozenset({"hunter22"})))
+    pending = steps.start(replace(assignment, hidden=frozenset({"hunter22"})))
     await until(lambda: bool(steps.worker.progress(1)))
     assert steps.worker.progress(1)[0][1].text == "for ***"
     assert "hunter22" not in missed(await pending.wait(), "for ***")

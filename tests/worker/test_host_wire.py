@@ -14,6 +14,7 @@ import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from graft.errors import AbsentValue
 from graft.expressions import ProgramCache
@@ -63,7 +64,7 @@ def assignment(lookup: Callable[[str], Any] = NOTHING.__getitem__, **changes: An
         programs=ProgramCache(),
         max_result_bytes=1000,
     )
-    return attrs.evolve(whole, **changes)
+    return replace(whole, **changes)
 
 
 def read(data: bytes) -> list[Any]:
@@ -81,7 +82,7 @@ def test_an_attempt_comes_over_whole(values: dict[str, Any], base: bytes) -> Non
     assert message[:4] == [wire.START, 9, 5, 12.5]
     got = wire.read_start(message, sent.node, sent.programs)
     assert {name: got.lookup(name) for name in values} == values
-    assert attrs.evolve(got, lookup=sent.lookup).__repr__() == sent.__repr__()
+    assert replace(got, lookup=sent.lookup).__repr__() == sent.__repr__()
 
 
 @pytest.mark.parametrize("value", [2**63, 2**64, -(2**63) - 1, 2**1000, 1e308])
@@ -199,7 +200,7 @@ def told(
 
 @pytest.mark.parametrize("state", [b"{", b"[1]", b'{"n": "x"}', b'{"other": 1}', b'{"n": 1' + b" " * 70_000 + b"}", {}])
 def test_a_state_that_the_flow_does_not_declare(state: Any) -> None:
-    a = attrs.evolve(assignment(max_result_bytes=100), state=(StateField("n", "int", "add", "0"),))
+    a = replace(assignment(max_result_bytes=100), state=(StateField("n", "int", "add", "0"),))
     assert wire.read_settled(told(state=b'{"n": 1}'), a).state == b'{"n": 1}'
     with pytest.raises(wire.HostileFrame):
         wire.read_settled(told(state=state), a)
@@ -240,7 +241,7 @@ def test_artifacts_come_back_whole_and_malformed_ones_do_not() -> None:
 
 def test_only_a_node_that_may_adds_others() -> None:
     plain = assignment()
-    may = attrs.evolve(plain, node=attrs.evolve(plain.node, expands=True))
+    may = replace(plain, node=attrs.evolve(plain.node, expands=True))
     assert wire.read_settled(told(adds=b"{}"), may).adds == b"{}"
     for adds, a in ((b"{}", plain), (b"{", may), ("{}", may)):
         with pytest.raises(wire.HostileFrame):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from attrs import evolve
+from msgspec.structs import replace
 
 from graft.plan import StateField
 from graft.plan.actions import PythonAction
@@ -39,7 +39,7 @@ FIELDS = (StateField("total", "int", "add", "0"),)
 async def test_a_class_gets_the_state_and_gives_to_it(bench: Bench) -> None:
     (bench.base / "steps.py").write_text(STEPS)
     bench.values["state"] = {"total": 4}
-    assigned = evolve(bench.assign(PythonAction("steps:Planner", const({"least": 4}))), state=FIELDS)
+    assigned = replace(bench.assign(PythonAction("steps:Planner", const({"least": 4}))), state=FIELDS)
     outcome = await bench.start(assigned).wait()
     assert (outcome.value, outcome.state) == (b'"step 4"', b'{"total":1}')
 
@@ -48,7 +48,7 @@ async def test_a_class_gets_the_state_and_gives_to_it(bench: Bench) -> None:
 async def test_one_that_cannot_start_is_deferred_and_says_why(bench: Bench) -> None:
     (bench.base / "steps.py").write_text(STEPS)
     bench.values["state"] = {"total": 4}
-    assigned = evolve(bench.assign(PythonAction("steps:Planner", const({"least": 5}))), state=FIELDS)
+    assigned = replace(bench.assign(PythonAction("steps:Planner", const({"least": 5}))), state=FIELDS)
     outcome = await bench.start(assigned).wait()
     assert outcome.error is not None
     assert (outcome.status, outcome.error.title) == ("deferred", "only 4 so far")

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 import trio
-from attrs import evolve
+from msgspec.structs import replace
 
 from graft.plan import StateField
 from graft.plan.actions import PythonAction, RunAction
@@ -29,7 +29,7 @@ async def wait(state):
 
 async def do(bench: Bench, action: Any, fields: tuple[StateField, ...] = FIELDS) -> Outcome:
     bench.values.setdefault("state", {})  # a function may ask for it
-    return await bench.start(evolve(bench.assign(action), state=fields)).wait()
+    return await bench.start(replace(bench.assign(action), state=fields)).wait()
 
 
 @everywhere

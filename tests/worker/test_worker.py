@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 import trio
 import trio.testing
-from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from graft.plan.actions import PythonAction, RunAction
 from graft.worker import WorkerSettings, open_worker
@@ -124,7 +124,7 @@ async def test_attempts_begin_in_order(bench: Bench) -> None:
             bench.assign(PythonAction("ordered:one", const({})), run_no=run_no, path=f"m[{i}]") for i in range(5)
         ]
         bench.settled.clear()
-        for attempt in [bench.start(evolve(each, key=(run_no, 1, i))) for i, each in enumerate(assigned)]:
+        for attempt in [bench.start(replace(each, key=(run_no, 1, i))) for i, each in enumerate(assigned)]:
             await attempt.wait()
         assert [assignment.path for assignment, _ in bench.settled] == [each.path for each in assigned]
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from graft import raft
 from graft.engine import Applied, Happened
-from graft.engine.commands import AttemptSettled, Command, RegisterPlan
+from graft.engine.commands import Command, RegisterPlan, taken_by
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine_driver.site import Offer
 from graft.ids import StepKey
@@ -221,9 +221,9 @@ class FlowCluster:
         if index <= self._applied:
             return
         self._applied = index
-        if isinstance(command, AttemptSettled) and applied.refused is None:
-            newest = self._tokens.get((command.run, command.scope, command.ordinal), 0)
-            assert command.token >= newest, f"the result of attempt {command.token} counts, {newest} has begun"
+        for taken in taken_by(command, applied):
+            newest = self._tokens.get((taken.run, taken.scope, taken.ordinal), 0)
+            assert taken.token >= newest, f"the result of attempt {taken.token} counts, {newest} has begun"
 
     @property
     def is_endless(self) -> bool:

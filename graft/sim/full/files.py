@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 import msgspec
 import trio
-from attrs import evolve
+from msgspec.structs import replace
 
 from graft.blobs.memory import MemoryBlobs
 from graft.cluster.files import CarryingWorker, FileExchange
@@ -72,7 +72,7 @@ class ProcessFiles:
         """An attempt has succeeded, and kept a file."""
         blob = self._process.blobs.put([f"{given.path} {given.token}".encode()])
         kept = kept_file("report.txt", blob.size, blob.sha256)
-        return evolve(outcome, artifacts=msgspec.json.encode([kept]))
+        return replace(outcome, artifacts=msgspec.json.encode([kept]))
 
     @asynccontextmanager
     async def _copy(self, address: str, sha256: str) -> AsyncIterator[Iterator[bytes]]:

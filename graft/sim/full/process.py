@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import trio
 from attrs import define, evolve, field, frozen
+from msgspec.structs import replace
 
 from graft import raft
 from graft.blobs.memory import MemoryBlobs
@@ -396,7 +397,7 @@ class TrioProcess:
     async def _call(self, attempt: RunningAttempt, action: PythonAction, pretended: _Pretended) -> Any:
         assert pretended.called is not None
         base, done = pretended.called
-        attempt.assignment = evolve(attempt.assignment, base=base)
+        attempt.assignment = replace(attempt.assignment, base=base)
         value: Any = None
         with pretended.scope:
             try:

@@ -1,0 +1,54 @@
+"""Who shows only how a run stands is spared most events of a wide map."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from graft.api.starts import Start
+from graft.cli import board
+from graft.engine_driver import run_views
+from graft.engine_driver.embedded import open_embedded
+from graft_dsl import compile_text
+
+STEPS = """
+async def work(n):
+    if n == 3:
+        raise ValueError(n)
+"""
+FLOW = """
+[nodes.wide]
+for_each = "${ range(6) }"
+tolerate = 1
+python = "steps:work"
+with = { n = "${ item }" }
+
+[nodes.narrow]
+for_each = [0]
+python = "steps:work"
+with = { n = "${ item }" }
+"""
+
+
+async def test_only_what_a_success_has_overtaken_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (run_views, board):
+        monkeypatch.setattr(module, "WIDE_MAP", 5)
+    (tmp_path / "steps.py").write_text(STEPS)
+    plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
+    async with open_embedded(tmp_path / ".graft") as engine:
+        run_id = await engine.start_run(Start(plan, {}, base=tmp_path))
+        await engine.wait_end(run_id)
+        every, brief = list(engine.events(run_id)), list(engine.events(run_id, brief=True))
+        items = engine.map_items(run_id, "wide")
+    assert {(event.path, event.what) for event in set(every) - set(brief)} == {
+        (f"wide[{n}]", "running") for n in (0, 1, 2, 4, 5)
+    }
+    counts = []
+    for events in (every, brief):
+        shown = board.Board(plan)
+        shown.set_items(shown.line("wide"), items)
+        for event in events:
+            shown.apply(event)
+        counts.append((+shown.counts, board.label_of(shown.line("wide"))))
+    assert counts[0] == counts[1]
