@@ -13,8 +13,8 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-import attrs
 import trio
+from msgspec.structs import replace
 
 from graft.plan.actions import PythonAction, RunAction
 from graft.worker import Assignment, HostSettings, Outcome, WorkerSettings, open_hosted_worker, open_worker
@@ -102,7 +102,7 @@ async def start_same(bench: Bench, first: Assignment, count: int) -> None:
             ended.set()
 
     for _ in range(count):
-        bench.worker.start(attrs.evolve(first, token=next(bench.tokens)), settle)
+        bench.worker.start(replace(first, token=next(bench.tokens)), settle)
     await ended.wait()
 
 

@@ -118,6 +118,17 @@ class Node:
         self.scope.cancel()
         await self.ended.wait()
 
+    async def cut_log(self) -> None:
+        """Forget all entries that are applied now. The log is cut only as far as the stored state has come."""
+        driver = self.member.host.driver
+        applied = driver.applied
+
+        def is_cut() -> bool:
+            driver.compact(applied)
+            return driver.status().first > applied
+
+        await until(is_cut)
+
     async def restart(self) -> None:
         self.cluster.network.heal()
         await self.start()

@@ -245,8 +245,7 @@ async def test_a_member_joins_catches_up_and_takes_work(base: Path) -> None:
         gate = base / "gate"
         runs = [await cluster.start(GATE, leader, path=str(gate)) for _ in range(8)]
         await until(lambda: starts(gate) == 6)  # as many as three members have slots for
-        leader.member.host.driver.compact(leader.member.host.driver.applied)
-        await until(lambda: leader.member.host.driver.status().first > 100)
+        await leader.cut_log()
         node = cluster.add("d")
         node.offer = leader.offer
         await node.start(())
@@ -270,8 +269,7 @@ async def test_a_snapshot_takes_the_place_of_what_a_member_missed(base: Path) ->
         cluster.network.isolate(gone.id)
         for n in range(100):
             await cluster.end(leader, await cluster.start(CHAIN, leader, x=n))
-        leader.member.host.driver.compact(leader.member.host.driver.applied)
-        await until(lambda: leader.member.host.driver.status().first > 100)
+        await leader.cut_log()
         cluster.network.heal()
         await until(lambda: gone.member.host.driver.applied > 100)
         open_gate(base / "gate")

@@ -105,7 +105,7 @@ async def test_a_cluster_removes_many_runs_while_others_begin_and_a_member_gets_
             await runs.start_run(Start(flow, {}, base=tmp_path, run_id=f"r{number}", retention=keep))
         for number in range(250):
             await runs.wait_end(f"r{number}")
-        leader.member.host.driver.compact(leader.member.host.driver.applied)
+        await leader.cut_log()
 
         async def go_on() -> None:
             for number in range(250, 300):

@@ -261,7 +261,7 @@ class RecordedSteps:
         planned = self._planned.get(known_name(edit.step, self._planned))
         retry = (node if planned is None else planned.node).retry
         waits = None if retry is None else delay_ms(retry, number, HALF)
-        return KnownEnd(took, evolve(failed(edit.error, "what if"), retry_after_ms=waits))
+        return KnownEnd(took, replace(failed(edit.error, "what if"), retry_after_ms=waits))
 
     def answer(self, path: str, wait: WaitAction, wall: int) -> KnownEnd | None:
         known, edit = self._recording.answers.get(path), self._edit_of(path)
