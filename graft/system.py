@@ -18,7 +18,7 @@ little garbage in cycles and keep much state. The default (700, 10, 10) looks th
 costs a member a tenth of its processor."""
 
 _ARENA_MAX: Final = -8  # see mallopt(3)
-MAX_HEAPS: Final = 2
+MAX_HEAPS: Final = 1
 GROUPS: Final = Path("/sys/fs/cgroup")
 
 
@@ -26,7 +26,7 @@ def tune_memory() -> None:
     """Prepare this process for much state and large values. Call it after the imports, and before threads start.
 
     glibc gives each thread a heap of its own and keeps what is freed there. A thousand results of 1 MiB left a process
-    with twice the memory that it needs with two heaps.
+    with more than twice the memory that it needs with one heap, which costs little while threads take turns anyway.
     """
     gc.freeze()  # the program itself is never garbage
     gc.set_threshold(*COLLECT_AFTER)

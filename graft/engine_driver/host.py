@@ -305,8 +305,9 @@ class Host:
 
     def _bound_results(self, size: int = 0) -> None:
         """While results wait for the disk, let only so many slots work that theirs find room, too, if they are as large
-        as the last one, `size`."""
-        self._result_size = size = size or self._result_size
+        as the last one, `size`. Each is there twice for a while: as the value, and as JSON."""
+        self._result_size = size or self._result_size
+        size = 2 * self._result_size
         waiting = self.attempts.unrecorded_bytes + self.driver.overlay.bytes
         slots = max(0, MAX_WAITING_BYTES - waiting) // size if waiting > MAX_WAITING_BYTES // 8 else MANY_SLOTS
         limit = slots if slots < MANY_SLOTS else None

@@ -61,26 +61,33 @@ def encode_result(value: Any, returns: Any | None, max_bytes: int) -> bytes:
     """
     try:
         data = _encoder.encode(value)
-        _check_keys(value, data)
-        if _DURATION.search(data):
-            data = _encoder.encode(
-                _in_seconds(msgspec.to_builtins(value, builtin_types=(timedelta,), enc_hook=_encode_other))
-            )
+        if type(value) is not str:  # a text may be long, and has nothing in it to look for
+            data = _checked_json(value, data, max_bytes)
     except StepFailure:
         raise
     except Exception as error:
         raise _not_json(value, error) from None
-    if b"null" in data and value is not None and (found := _find(value, _is_not_finite, "", set())):
-        raise StepFailure("output_schema", f"the result{found[0]} is not a finite number, which JSON cannot hold")
     check_size(len(data), max_bytes)
-    if nests_deeper(data, MAX_JSON_DEPTH):
-        raise StepFailure("output_schema", f"the result nests deeper than {MAX_JSON_DEPTH} levels")
     if returns is not None:
         misfits = problems(returns, msgspec.json.decode(data))
         if misfits:
             title = f"the result does not fit `returns`: {misfits[0]}"
             raise StepFailure("output_schema", title, "\n".join(misfits[1:]))
     return data if len(data) < LARGE_BYTES else bytes(memoryview(data))
+
+
+def _checked_json(value: Any, data: bytes, max_bytes: int) -> bytes:
+    """`data`, the encoded `value`, with its durations as seconds. Raises StepFailure if JSON cannot hold all of it."""
+    _check_keys(value, data)
+    if _DURATION.search(data):
+        data = _encoder.encode(
+            _in_seconds(msgspec.to_builtins(value, builtin_types=(timedelta,), enc_hook=_encode_other))
+        )
+    if b"null" in data and value is not None and (found := _find(value, _is_not_finite, "", set())):
+        raise StepFailure("output_schema", f"the result{found[0]} is not a finite number, which JSON cannot hold")
+    if len(data) <= max_bytes and nests_deeper(data, MAX_JSON_DEPTH):
+        raise StepFailure("output_schema", f"the result nests deeper than {MAX_JSON_DEPTH} levels")
+    return data
 
 
 def _check_keys(value: Any, data: bytes) -> None:
