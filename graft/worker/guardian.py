@@ -209,6 +209,12 @@ class Guardian:
     def _note_stop(self, *_: Any) -> None:
         self.told = True
 
+    def _report_stop(self) -> None:
+        """Call it before `_note_exits`: the signal may have caused them."""
+        if self.told:
+            self.told = False
+            self._answer("told", 0)
+
     def run(self) -> None:
         """Serve requests until Graft ends."""
         while True:
@@ -223,9 +229,7 @@ class Guardian:
                     self.child_ended = True
                 elif descriptor == self.graft:
                     return
-            if self.told:  # before the exits that it may have caused
-                self.told = False
-                self._answer("told", 0)
+            self._report_stop()
             if self.lease is not None and process_table.boottime() >= self.lease:
                 self.lease = None
                 self._kill_everything()
@@ -237,8 +241,7 @@ class Guardian:
                 self._end_due()
             if self.sweep_at is not None and time.monotonic() >= max(self.sweep_at, self.sweep_not_before):
                 self._sweep()
-            if self.unsent and time.monotonic() >= self.send_at:
-                self.send()
+            self._send_if_due()
 
     def _timeout(self) -> float | None:
         now = time.monotonic()
@@ -271,7 +274,20 @@ class Guardian:
         if not data:
             return False
         self.received += data
-        for frame in take_frames(self.received):
+        frames = take_frames(self.received)
+        half = len(frames) // 2
+        self._serve(frames[:half])
+        if half:
+            # A start waits for a processor, so the first programs may end before the last one has begun. If Graft heard
+            # of all at once, nothing would run while it prepares the next ones. Telling of each costs more than that.
+            self._report_stop()
+            self._note_exits()
+            self._send_if_due()
+        self._serve(frames[half:])
+        return True
+
+    def _serve(self, frames: list[bytearray]) -> None:
+        for frame in frames:
             request = marshal.loads(frame)
             if request[0] == "spawn":
                 self._spawn(*request[1:])
@@ -286,7 +302,6 @@ class Guardian:
             else:
                 self.strays.update(request[1])
                 self.sweep_at = self.sweep_at or time.monotonic()
-        return True
 
     def _take_descriptors(self, ancillary: list[tuple[int, int, bytes]], is_cut: bool) -> None:
         """Keep the descriptors of a request. The system cuts them off when we have too many open files."""
@@ -308,6 +323,10 @@ class Guardian:
         if len(self.unsent) >= READ_BYTES:
             hold_seconds = 0.0
         self.send_at = min(self.send_at, time.monotonic() + hold_seconds)
+
+    def _send_if_due(self) -> None:
+        if self.unsent and time.monotonic() >= self.send_at:
+            self.send()
 
     def send(self) -> None:
         """Send all answers, as far as Graft takes them."""
