@@ -7,7 +7,6 @@ import inspect
 import re
 import typing
 from collections.abc import Callable, Collection
-from difflib import get_close_matches
 from pathlib import Path, PurePath
 from typing import Any
 
@@ -17,7 +16,7 @@ from attrs import field, frozen
 from graft.targets.context import Context
 from graft.targets.node_classes import NodeClass, config_fields, inspect_class
 from graft.targets.secret import Secret, hide
-from graft.targets.targets import TargetProblem, import_target
+from graft.targets.targets import TargetProblem, did_you_mean, import_target
 
 CONTEXT_NAME = "ctx"
 _KINDS = inspect.Parameter
@@ -115,8 +114,8 @@ class PythonFunction:
         names = ", ".join(self.params) or "no arguments"
         problems = []
         for name in arguments.keys() - self.params.keys() if not self.accepts_any else ():
-            near = get_close_matches(name, self.params, 1)
-            hint = f"; did you mean `{near[0]}`?" if near else ""
+            question = did_you_mean(name, self.params)
+            hint = f"; {question}" if question else ""
             problems.append(f"{self.target} has no parameter `{name}` (it takes {names}){hint}")
         missing = ", ".join(f"`{name}`" for name in self.params if name in self._required - arguments.keys())
         if missing:

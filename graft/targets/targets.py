@@ -20,9 +20,7 @@ import importlib.util
 import os
 import re
 import sys
-import sysconfig
 from collections.abc import Iterable
-from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
@@ -59,8 +57,7 @@ def _registered_target(name: str) -> str:
     known = registered()
     if name in known:
         return known[name].target
-    near = get_close_matches(name, known, 1)
-    hint = f"did you mean `{near[0]}`?" if near else "a function or class beside the flow is `module:name`"
+    hint = did_you_mean(name, known) or "a function or class beside the flow is `module:name`"
     raise TargetProblem(f"no package registers a node type `{name}`", type="python.ValueError", hint=hint)
 
 
@@ -128,9 +125,12 @@ def _put_first(directory: str) -> None:
 
 def behind_the_standard_library() -> int:
     """The index in `sys.path` at which a directory hides no module of Python."""
-    library = {sysconfig.get_path("stdlib"), sysconfig.get_path("platstdlib")}
-    library |= {str(Path(each, "lib-dynload")) for each in library}
-    return max((index + 1 for index, each in enumerate(sys.path) if each in library), default=0)
+    return max((index + 1 for index, each in enumerate(sys.path) if _is_standard_library(each)), default=0)
+
+
+def _is_standard_library(directory: str) -> bool:
+    """`sysconfig` would take 3 ms to tell."""
+    return directory == os.path.dirname(os.__file__) or os.path.basename(directory) == "lib-dynload"
 
 
 class _Dependencies:
@@ -247,9 +247,16 @@ def is_own_code(file: str) -> bool:
 
 def _no_such_name(target: str, module: str, name: str, found: Any) -> TargetProblem:
     public = [each for each in vars(found) if not each.startswith("_")] if hasattr(found, "__dict__") else []
-    near = get_close_matches(name, public, 1)
     return TargetProblem(
         f"module `{module}` has no `{name}` (wanted by `{target}`)",
         type="python.AttributeError",
-        hint=f"did you mean `{near[0]}`?" if near else "",
+        hint=did_you_mean(name, public),
     )
+
+
+def did_you_mean(name: str, known: Iterable[str]) -> str:
+    """A question that names the closest of `known`; "" if none is close."""
+    from difflib import get_close_matches  # only an error needs it
+
+    near = get_close_matches(name, known, 1)
+    return f"did you mean `{near[0]}`?" if near else ""
