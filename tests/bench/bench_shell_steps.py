@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import os
 import resource
-import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable
+from operator import sub, truediv
 from pathlib import Path
 
 import trio
@@ -86,47 +86,42 @@ def with_subprocess() -> Spent:
 
 
 def with_trio() -> Spent:
-    async def main() -> None:
-        for _ in range(LINKS):
+    """The least that a durable chain does: after each command 4 KiB are written into space that a file already has."""
+
+    async def main(file: int) -> None:
+        for index in range(LINKS):
             await trio.run_process([*default_shell(), "true"], capture_stdout=True, capture_stderr=True)
+            os.pwrite(file, b"x" * 4096, index * 4096)
+            os.fdatasync(file)
 
-    return spent(lambda: trio.run(main))
-
-
-def sync_seconds() -> float:
-    """One `fdatasync` after 4 KiB were written into space that the file already has: the median of 100."""
-    taken = []
     with tempfile.NamedTemporaryFile() as file:
-        os.posix_fallocate(file.fileno(), 0, 100 * 4096)
+        os.posix_fallocate(file.fileno(), 0, LINKS * 4096)
         os.fsync(file.fileno())
-        for index in range(100):
-            began = time.perf_counter()
-            os.pwrite(file.fileno(), b"x" * 4096, index * 4096)
-            os.fdatasync(file.fileno())
-            taken.append(time.perf_counter() - began)
-    return statistics.median(taken)
+        return spent(lambda: trio.run(main, file.fileno()))
 
 
 def main() -> None:
-    rates, makes, processor, floors, chains, alone = [], [], [], [], [], []
+    """Each figure is compared with the floor of its own round: the speed of a machine changes from one to the next."""
+    rates, processor, chains = (list[tuple[float, float]]() for _ in range(3))
     graft(map_of(1))  # compiles what is imported
     for _ in range(ROUNDS):
         start = graft(map_of(1))
         wall, used = graft(map_of(ITEMS))
-        rates.append((ITEMS - 1) / (wall - start[0]))
-        processor.append((used - start[1]) / (ITEMS - 1))
-        makes.append(ITEMS / make()[0])
-        floors.append(with_subprocess()[1] / LINKS)
-        chains.append((graft(chain_of(LINKS))[0] - start[0]) / (LINKS - 1))
-        alone.append(with_trio()[0] / LINKS + sync_seconds())
-    rate, floor = statistics.median(rates), statistics.median(makes)
+        rates.append(((ITEMS - 1) / (wall - start[0]), ITEMS / make()[0]))
+        processor.append(((used - start[1]) / (ITEMS - 1) * 1e3, with_subprocess()[1] / LINKS * 1e3))
+        chains.append(((graft(chain_of(LINKS))[0] - start[0]) / (LINKS - 1) * 1e3, with_trio()[0] / LINKS * 1e3))
+    rate, floor = middle(rates, truediv)
     row(f"map of {ITEMS}, {AT_ONCE} at once", f"{rate:.0f} steps/s", f"{floor:.0f} /s, make", rate / floor, "ratio 0.7")
-    for what, ours, beside, name, aim in (
-        ("the same, processor time of a step", processor, floors, "subprocess.run", "ratio 1.7"),
-        ("chain, a step", chains, alone, "trio.run_process and fdatasync", "1 ms more"),
-    ):
-        figure, floor = statistics.median(ours), statistics.median(beside)
-        row(what, f"{figure * 1e3:.2f} ms", f"{floor * 1e3:.2f} ms, {name}", figure / floor, aim)
+    ours, floor = middle(processor, truediv)
+    row("the same, processor time of a step", f"{ours:.2f} ms", f"{floor:.2f} ms, subprocess.run", ours / floor, "1.7")
+    ours, floor = middle(chains, sub)
+    beside = f"{floor:.2f} ms, trio.run_process and fdatasync"
+    row("chain, a step", f"{ours:.2f} ms", beside, ours / floor, f"1 ms more; it is {ours - floor:.2f}")
+
+
+def middle(rounds: list[tuple[float, float]], compare: Callable[[float, float], float]) -> tuple[float, float]:
+    """The median of the rounds, by how each figure compares with its floor."""
+    return sorted(rounds, key=lambda each: compare(*each))[len(rounds) // 2]
 
 
 if __name__ == "__main__":
