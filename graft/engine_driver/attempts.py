@@ -79,6 +79,11 @@ class Attempts:
         """Whether the state knows how all attempts ended that have ended here."""
         return not self._settling
 
+    @property
+    def is_one_left(self) -> bool:
+        """Whether nothing is left here but to record how one attempt ended."""
+        return len(self._settling) == 1 and not self._running
+
     # What the engine says
 
     def start(self, effect: StartAttempt) -> Order | None:

@@ -364,7 +364,7 @@ class _Direct:
         self._host = host
 
     def submit(self, command: Command) -> None:
-        is_last = isinstance(command, AttemptSettled) and not self._host.attempts.running  # others come in numbers
+        is_last = isinstance(command, AttemptSettled) and self._host.attempts.is_one_left  # others come in numbers
         self._host.driver.propose(command, is_last=is_last)
 
     async def request(self, command: Command) -> Applied:

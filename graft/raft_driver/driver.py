@@ -221,8 +221,8 @@ class RaftDriver:
     def propose(
         self, command: Any, done: Done | None = None, refused: Refused | None = None, *, is_last: bool = False
     ) -> None:
-        """See `Replica.propose`. `is_last`: nothing else will come in this turn of Trio's loop, so nothing is gained by
-        waiting for its end."""
+        """See `Replica.propose`. `is_last`: no other work is under way, so nothing is gained by waiting for the end of
+        this turn of Trio's loop."""
         began = self._clock.monotonic()
 
         def applied(result: Applied) -> None:
@@ -234,7 +234,7 @@ class RaftDriver:
         if self._looks:
             return  # the look takes it along
         if is_last:
-            self._look_here()
+            self._look_here(is_idle=self.is_alone)
         else:
             self._alarm.set()
 
@@ -374,14 +374,14 @@ class RaftDriver:
 
     # Looking
 
-    def _look(self) -> None:
+    def _look(self, *, is_idle: bool = False) -> None:
         """Process everything that arrived, apply committed entries, and write if the disk is fast."""
         self._looks = True
         try:
             self._carry_out(self._replica.look())
             self._apply()
             if self._replica.log_turns.writes.is_due:
-                self._log.write_here()
+                self._log.write_here(is_idle=is_idle)
         finally:
             self._looks = False
         self._go_on()
@@ -412,14 +412,14 @@ class RaftDriver:
         self.on_state_written()
         self._go_on()
 
-    def _look_here(self) -> None:
+    def _look_here(self, *, is_idle: bool = False) -> None:
         """Look in the task that brought something. An error is kept for the pump: that task did not cause it. What
         begins here, such as the next step, must not find that task's context variables."""
         if self._looks or not self._runs:
             self._alarm.set()
             return
         try:
-            self._context.run(self._look)
+            self._context.run(self._look, is_idle=is_idle)
         except Exception as error:
             self._problem, self._runs = error, False
             self._alarm.set()

@@ -26,7 +26,7 @@ LEAST_KNOWN: Final = 4  # a short run has few turns
 
 
 class Syncer:
-    """Writes turns to `store`, one at a time. `is_fast`: most of the latest syncs were fast, and none was slow.
+    """Writes turns to `store`, one at a time.
 
     `aside`: on the storage thread always, because nothing waits for these turns.
     """
@@ -36,11 +36,14 @@ class Syncer:
         self._taken: deque[float] = deque(maxlen=REMEMBERED)
 
     @property
+    def is_steady(self) -> bool:
+        """Whether none of the latest syncs was slow."""
+        return not self._aside and len(self._taken) >= LEAST_KNOWN and max(self._taken) <= SLOW_SECONDS
+
+    @property
     def is_fast(self) -> bool:
-        if self._aside or len(self._taken) < LEAST_KNOWN:
-            return False
-        taken = sorted(self._taken)
-        return taken[len(taken) // 2] <= FAST_SECONDS and taken[-1] <= SLOW_SECONDS
+        """Whether most of them were fast, too."""
+        return self.is_steady and sorted(self._taken)[len(self._taken) // 2] <= FAST_SECONDS
 
     async def commit(self, turn: Turn) -> None:
         """Write `turn` and return when it is durable. Raises what the store raises; cancellation waits for the sync."""

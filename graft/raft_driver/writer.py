@@ -48,9 +48,11 @@ class Writer:
         else:
             self._synced(transaction)
 
-    def write_here(self) -> None:
-        """Write a turn in this thread, if the disk is so fast that another one would cost more."""
-        if not (self._lane.is_free and self._syncer.is_fast) or (transaction := self._lane.begin()) is None:
+    def write_here(self, *, is_idle: bool = False) -> None:
+        """Write a turn in this thread, if the disk is so fast that another one would cost more. `is_idle`: this one has
+        nothing else to do, so an ordinary disk is fast enough."""
+        is_quick = self._syncer.is_steady if is_idle else self._syncer.is_fast
+        if not (self._lane.is_free and is_quick) or (transaction := self._lane.begin()) is None:
             return
         try:
             self._syncer.commit_here(transaction.turn)

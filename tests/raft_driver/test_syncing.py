@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 import trio
 
+from graft.api.starts import Start
+from graft.engine.commands import AttemptSettled, decode_command
+from graft.engine_driver.embedded import open_embedded
 from graft.errors import SyncFailed
 from graft.interfaces import Turn
+from graft.raft import EntryKind
 from graft.raft_driver.syncing import FAST_SECONDS, LEAST_KNOWN, REMEMBERED, SLOW_SECONDS, Syncer
+from graft_dsl import compile_text
 
 
 class Clock:
@@ -83,6 +89,27 @@ async def test_a_busy_processor_now_and_then_makes_no_slow_disk_and_a_slow_disk_
     await commits(syncer, 2 * REMEMBERED)
     assert disk.places.index(False) <= REMEMBERED // 2
     assert not any(disk.places[REMEMBERED // 2 :])
+
+
+@pytest.mark.parametrize(("seconds", "is_in_place"), [(FAST_SECONDS * 4, True), (SLOW_SECONDS * 2, False)])
+async def test_a_chain_waits_in_place_for_an_ordinary_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seconds: float, is_in_place: bool
+) -> None:
+    home, sync, places = threading.current_thread(), Syncer.sync, list[bool]()
+
+    def timed(self: Syncer, turn: Turn, staged: Callable[[], None]) -> None:
+        sync(self, turn, staged)
+        self._taken.extend([seconds] * REMEMBERED)
+        commands = [decode_command(each.data) for each in turn.entries if each.kind == EntryKind.COMMAND]
+        if any(isinstance(each, AttemptSettled) for each in commands):
+            places.append(threading.current_thread() is home)
+
+    monkeypatch.setattr(Syncer, "sync", timed)
+    links = "".join(f"[nodes.n{i}]\nneeds = {[f'n{i - 1}'] if i else []}\nrun = 'true'\n" for i in range(3))
+    async with open_embedded(tmp_path / "data") as engine:
+        run_id = await engine.start_run(Start(compile_text(links).plan, {}, base=tmp_path))
+        await engine.wait_end(run_id)
+    assert places == [is_in_place] * 3
 
 
 @pytest.mark.parametrize("before", [0, REMEMBERED], ids=["thread", "in place"])
