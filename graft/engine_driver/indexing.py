@@ -40,7 +40,7 @@ class Indexer(MemberObserver):
         self._index: RunIndex | None = None
         self._covered: Coverage | None = None  # None: what it lacks is not known
         self._finished, self._writing = set[int](), set[int]()  # runs that it lacks; those that are on their way
-        self._live: Sequence[int] | None = None  # as written last
+        self._live = set[int]()  # as the index has them
         self._heard_from = host.driver.applied  # the log entry after which it hears of every run
         host.observers.append(self)
 
@@ -98,7 +98,7 @@ class Indexer(MemberObserver):
         except IndexFailed:  # it is damaged, or the disk is full
             if self._index is not None:
                 self._index.close()
-            self._index = self._covered = self._live = None
+            self._index = self._covered = None
             await trio.to_thread.run_sync(partial(shutil.rmtree, directory / DIRECTORY, ignore_errors=True))
             await trio.sleep(AGAIN_SECONDS)
             return True
@@ -106,6 +106,7 @@ class Indexer(MemberObserver):
     async def _catch_up(self, index: RunIndex) -> None:
         host, heard_from = self._host, self._heard_from
         covered = await trio.to_thread.run_sync(index.coverage)
+        self._live = await trio.to_thread.run_sync(index.live)
         if covered is None:
             next_run = host.engine.state.meta.next_run
             self._covered = Coverage(-1, next_run, next_run)
@@ -120,7 +121,7 @@ class Indexer(MemberObserver):
         host, index, covered = self._host, self._index, self._covered
         if index is None or covered is None or (host.driver.applied == covered.applied and not self._finished):
             return
-        live = [run.no for run in host.engine.state.live_runs()]
+        live = {number for number, run in host.engine.state.runs.items() if run.status not in FINAL}
         covered = evolve(covered, applied=host.driver.applied, next_run=host.engine.state.meta.next_run)
         self._writing |= self._finished
         self._finished = set()
@@ -128,8 +129,7 @@ class Indexer(MemberObserver):
         for at in range(0, len(numbers), BATCH):
             entries, gone = await self._read(numbers[at : at + BATCH])
             await trio.to_thread.run_sync(index.write, entries, gone)
-        changed = None if live == self._live else live
-        await trio.to_thread.run_sync(index.write, (), (), covered, changed)
+        await trio.to_thread.run_sync(partial(index.cover, covered, begun=live - self._live, ended=self._live - live))
         self._live, self._writing = live, set()
         if self._covered is not None:  # else a snapshot came meanwhile
             self._covered = covered
@@ -140,7 +140,7 @@ class Indexer(MemberObserver):
         if index is None or covered is None or covered.floor <= 1:
             return False
         heads = list(islice(host.view.heads(covered.floor), BATCH))
-        entries, _ = await self._read([head.no for head in heads])
+        entries, _ = await self._read([head.no for head in heads if head.status in FINAL])
         covered = evolve(covered, floor=heads[-1].no if len(heads) == BATCH else 1)
         await trio.to_thread.run_sync(index.write, entries, (), covered)
         if self._covered is not None:  # as above

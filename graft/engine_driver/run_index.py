@@ -10,7 +10,7 @@ full-text index intersects such sets fast, and gives the newest runs first.
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -122,13 +122,7 @@ class RunIndex:
         with self._use() as connection:
             return dict(connection.execute("select run, generation from reopened").fetchall())
 
-    def write(
-        self,
-        entries: Iterable[IndexedRun],
-        gone: Iterable[int] = (),
-        coverage: Coverage | None = None,
-        live: Collection[int] | None = None,
-    ) -> None:
+    def write(self, entries: Iterable[IndexedRun], gone: Iterable[int] = (), coverage: Coverage | None = None) -> None:
         """All or nothing. `entries` take the place of what was known of the same runs; `gone` are taken out."""
         entries = list(entries)
         numbers = [(run,) for run in (*(each.run for each in entries), *gone)]
@@ -139,12 +133,16 @@ class RunIndex:
             run("delete from reopened where run = ?", numbers)
             run("insert into runs (rowid, terms) values (?, ?)", [(each.run, each.terms) for each in entries])
             run("insert into reopened values (?, ?)", [(e.run, e.generation) for e in entries if e.generation > 1])
-            if live is not None:
-                connection.execute("delete from live")
-                run("insert into live values (?)", [(number,) for number in live])
             if coverage is not None:
-                row = (coverage.applied, coverage.floor, coverage.next_run)
-                connection.execute("insert or replace into coverage values (1, ?, ?, ?)", row)
+                _write_coverage(connection, coverage)
+
+    def cover(self, coverage: Coverage, *, begun: Iterable[int], ended: Iterable[int]) -> None:
+        """All or nothing. `begun` are live now and were not at the time of the last coverage, `ended` the reverse."""
+        with self._use() as connection, connection:
+            connection.execute("begin immediate")
+            connection.executemany("delete from live where run = ?", [(number,) for number in ended])
+            connection.executemany("insert into live values (?)", [(number,) for number in begun])
+            _write_coverage(connection, coverage)
 
     def compact(self) -> None:
         with self._use() as connection:
@@ -159,6 +157,11 @@ class RunIndex:
         with self._use() as connection:
             found = [run for (run,) in connection.execute(query, (wanted, below, floor, PAGE))]
         return Stretch(found[-1] if len(found) == PAGE else floor, found)
+
+
+def _write_coverage(connection: sqlite3.Connection, coverage: Coverage) -> None:
+    row = (coverage.applied, coverage.floor, coverage.next_run)
+    connection.execute("insert or replace into coverage values (1, ?, ?, ?)", row)
 
 
 def compact_index(data: Path) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from contextlib import aclosing
+from contextlib import aclosing, closing
 from pathlib import Path
 from typing import Any
 
@@ -153,6 +153,21 @@ async def test_what_it_missed_follows_from_the_state(tmp_path: Path, monkeypatch
             assert await answers(history) == await plain_answers(history)
         async with open_embedded(data) as engine:
             await check(engine)
+
+
+async def test_it_knows_which_runs_were_live_from_one_process_to_the_next(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    plan = compile_text('[nodes.a]\nsleep = "1h"', filename="f.toml", base=tmp_path).plan
+    for begun, ended, live in (("abc", "a", {2, 3}), ("d", "b", {3, 4})):
+        async with open_embedded(data) as engine:
+            for run_id in begun:
+                await engine.start_run(Start(plan, run_id=run_id))
+            await caught_up(engine)
+            await engine.cancel(ended)
+            await engine.wait_end(ended)
+            await caught_up(engine)
+        with closing(RunIndex(data)) as index:
+            assert index.live() == live
 
 
 async def test_each_member_has_its_own(tmp_path: Path) -> None:
