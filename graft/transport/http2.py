@@ -27,8 +27,9 @@ from h2.events import (
     RemoteSettingsChanged,
     StreamReset,
 )
-from h2.exceptions import H2Error
+from h2.exceptions import H2Error, StreamClosedError
 from h2.settings import SettingCodes, Settings
+from h2.stream import StreamState
 from hyperframe.frame import Frame
 
 from graft.transport.alerts import UNWANTED, alert_of
@@ -44,6 +45,7 @@ MAX_HEADER_BYTES = 32 * 1024
 SMALL_BYTES = 128  # a piece of a large message is larger
 FRAME_HEADER = 9  # bytes: length, type, flags, stream
 PLAIN_DATA = b"\0\0"  # type and flags of a frame that has data, and nothing else
+SENDING = (StreamState.OPEN, StreamState.HALF_CLOSED_REMOTE)
 
 # h2 writes out each frame that it receives, for a log that it does not keep: with its content, in hexadecimal digits.
 Frame.__repr__ = object.__repr__  # type: ignore[method-assign]
@@ -250,6 +252,23 @@ class GraftProtocol(H2Protocol):
                 self.transport.write(b"\0\0\4\x08\0" + window.to_bytes(4, "big") + waiting.to_bytes(4, "big"))
                 waiting = 0
             self._to_acknowledge[window] = waiting
+
+    def send_data(self, id: int, data: bytes) -> int:
+        """Send one frame with as much of `data` as the other side has room for, and say how much that was. It goes past
+        h2, which only keeps the windows. Raises H2Error for a stream that is over."""
+        connection, h2 = self.connection, self.connection._connection
+        size = min(h2.local_flow_control_window(id), h2.max_outbound_frame_size, len(data))
+        stream = h2.streams[id]
+        if stream.state_machine.state not in SENDING:
+            raise StreamClosedError(id)
+        if size <= 0:
+            return 0
+        h2.outbound_flow_control_window -= size
+        stream.outbound_flow_control_window -= size
+        connection.data_send_process()
+        header = size.to_bytes(3, "big") + PLAIN_DATA + id.to_bytes(4, "big")
+        self.transport.write(h2.data_to_send() + header + data[:size])  # the stream's headers may still wait in h2
+        return size
 
     def forget(self, id: int) -> None:
         """A stream in `direct` has ended."""

@@ -241,20 +241,17 @@ class PeerStream:
     def write(self, data: bytes) -> bytes:
         """Data that are framed leave now, as far as the other side's window and our socket have room; the rest is
         returned. Raises Ended."""
-        connection, h2, id = self._protocol.connection, self._stream._h2_connection, self._id
+        connection = self._protocol.connection
         while data:
             if self.ended.is_set() or connection.is_closing():
                 raise Ended(self.why or "the connection is closed")
             try:
-                room = min(h2.local_flow_control_window(id), h2.max_outbound_frame_size, len(data))
-                if room <= 0 or not connection.write_ready.is_set():
-                    break
-                h2.send_data(id, data[:room])
+                sent = self._protocol.send_data(self._id, data) if connection.write_ready.is_set() else 0
             except H2Error as error:
                 raise Ended(str(error)) from None
-            connection.data_send_process()
-            connection.flush()
-            data = data[room:]
+            if not sent:
+                break
+            data = data[sent:]
         return data
 
     async def is_alive(self, seconds: float) -> bool:

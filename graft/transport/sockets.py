@@ -63,7 +63,7 @@ class Tls:
         if data:
             self._in.write(data)
         found = []
-        while True:
+        while self._in.pending or self.object.pending():  # a read that finds nothing costs more than any other
             try:
                 piece = self.object.read(RECORD_BYTES)
             except ssl.SSLWantReadError:
