@@ -87,7 +87,7 @@ class Link:
             channel: Channel | None = None
             tried_at = trio.current_time()
             # Once every address has answered, do not wait for the same answers beyond our patience.
-            is_known = errors.is_quorum_lost and number >= len(self.addresses) and not streams
+            is_known = number >= len(self.addresses) and errors.is_quorum_lost and not streams
             try:
                 with trio.fail_at(give_up_at) if is_known else nullcontext():
                     channel = await self.channel()

@@ -96,10 +96,10 @@ class StartRequests:
         request = self.request(start)
 
         async def once(channel: Channel, _: int) -> None:
-            stream = self._stream_over(channel, calls.nursery) if request.plan_hash in self._sent else None
+            stream = self._stream_over(channel, calls) if request.plan_hash in self._sent else None
             if stream is not None and stream.takes(request):
                 try:
-                    return await stream.start(_without_plan(request), calls.seconds)
+                    return await stream.start(_without_plan(request))
                 except Rejected as error:
                     if error.reason not in ("unknown_plan", "too_many_streams"):
                         raise
@@ -109,9 +109,9 @@ class StartRequests:
         self._sent.add(request.plan_hash)
         return request.run_id
 
-    def _stream_over(self, channel: Channel, nursery: trio.Nursery) -> StartStream:
+    def _stream_over(self, channel: Channel, calls: ClientCalls) -> StartStream:
         if self._stream is None or self._stream.channel is not channel or not self._stream.is_open:
-            self._stream = StartStream(channel, nursery)
+            self._stream = StartStream(channel, calls.nursery, calls.seconds)
         return self._stream
 
     async def start_many(

@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import pytest
 import trio
+import trio.testing
 
 from graft.api.starts import Start
 from graft.client.start_stream import StartStream
@@ -37,8 +38,10 @@ class Stream:
     def deliver_to(self, take: Callable[[bytes], None]) -> None:
         self.take = take
 
-    async def send(self, data: bytes) -> None:
-        self._react(self)
+    def write(self, data: bytes) -> bytes:
+        if data:
+            self._react(self)
+        return b""
 
     def close(self) -> None:
         self.ended.set()
@@ -57,8 +60,8 @@ def break_off(stream: Stream) -> None:
 async def start(react: Callable[[Stream], None]) -> StartStream:
     async with trio.open_nursery() as nursery:
         channel: Any = Stream(react)
-        starts = StartStream(channel, nursery)
-        await starts.start(pb.StartRequest(run_id="r"), 60)
+        starts = StartStream(channel, nursery, 60)
+        await starts.start(pb.StartRequest(run_id="r"))
     return starts
 
 
@@ -70,6 +73,46 @@ async def test_a_start_that_was_answered_has_succeeded_though_the_stream_ends_wi
 async def test_a_start_whose_stream_ends_was_not_answered(react: Callable[[Stream], None]) -> None:
     with pytest.RaisesGroup(Unreachable):
         await start(react)
+
+
+async def test_a_lone_start_leaves_at_once_and_others_together(autojump_clock: object) -> None:
+    writes = list[Stream]()
+    async with trio.open_nursery() as nursery:
+        starts = StartStream(cast(Any, Stream(writes.append)), nursery, 60)
+        await trio.testing.wait_all_tasks_blocked()
+        for run_id in "abcd":
+            nursery.start_soon(starts.start, pb.StartRequest(run_id=run_id))
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    assert len(writes) == 2
+
+
+class Unopened(Stream):
+    """A channel that gets no connection."""
+
+    @asynccontextmanager
+    async def messages(self, service: str, method: str) -> AsyncIterator[Stream]:
+        await trio.sleep_forever()
+        yield self
+
+
+@pytest.mark.parametrize("channel", [Stream, Unopened])
+async def test_each_start_has_its_own_time_for_an_answer(autojump_clock: object, channel: Any) -> None:
+    waited = []
+
+    async def ask(at: float) -> None:
+        await trio.sleep_until(at)
+        with pytest.raises(Unreachable, match="no answer in 3 s"):
+            await starts.start(pb.StartRequest(run_id=str(at)))
+        waited.append(trio.current_time() - at)
+
+    async with trio.open_nursery() as nursery:
+        starts = StartStream(channel(lambda stream: None), nursery, 3)
+        async with trio.open_nursery() as askers:
+            for at in (1, 2, 2.5, 7):
+                askers.start_soon(ask, at)
+        nursery.cancel_scope.cancel()
+    assert waited == [3] * 4
 
 
 class Answers:
