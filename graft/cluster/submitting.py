@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from itertools import count
 from typing import Any, Final
 
 import msgspec
@@ -39,6 +40,7 @@ MAX_ASKED_BYTES: Final = 2 << 20  # and one batch: a leader that is slow is not 
 # What does not get better by asking again.
 FINAL_REFUSALS: Final = frozenset({"too_large", "stopping", "not_a_member", NoRoom.REASON, TOO_OLD})
 
+Done = Callable[[Applied | Exception], None]
 Fate = tuple[int, Any, str | None, str, str]
 """Of one command: index, result and refusal of its apply; or why the log did not take it: a reason and a text."""
 
@@ -67,9 +69,19 @@ class _Item:
 
     command: Command
     data: bytes
-    done: Callable[[Applied | Exception], None]
+    done: Done
     dropped: bool = False
     unanswered: int = 0
+
+
+@define(eq=False)
+class _Request:
+    """Somebody waits for `item`, for `seconds`."""
+
+    item: _Item
+    done: Done
+    seconds: float
+    give_up_at: float
 
 
 class ClusterSubmitter:
@@ -81,8 +93,8 @@ class ClusterSubmitter:
         self._wake = trio.Event()
         self._runs = self._has_ended = False
         self._asked: list[_Batch] = []
-        self._requests: dict[_Item, tuple[float, float, Callable[[Exception], None]]] = {}
-        """Those who wait: until when, how long that is, and who is told."""
+        self._requests: dict[int, _Request] = {}
+        self._numbers = count()  # of requests
         self._is_busy = trio.Event()
         self._is_calm = True  # commands come one by one: the last batch was of one
         self._is_refused = False  # a leader did not take the last batch: others wait a moment
@@ -110,35 +122,54 @@ class ClusterSubmitter:
 
     async def request(self, command: Command, seconds: float = REQUEST_SECONDS) -> Applied:
         """Return when it was applied, here too. Raises Rejected, NoQuorum."""
-        if self._has_ended:
-            await trio.lowlevel.checkpoint()
-            raise stopping()
         answered = trio.Event()
         answer: list[Applied | Exception] = []
 
         def take(result: Applied | Exception) -> None:
-            if isinstance(result, Applied):
-                self._driver.when_applied(result.index, partial(end, result), end)
-            else:
-                end(result)
-
-        def end(result: Applied | Exception) -> None:
-            """The first end counts: an answer may come when the time is over."""
             answer.append(result)
             answered.set()
 
-        item = _Item(command, b"", take)
-        self._requests[item] = (trio.current_time() + seconds, seconds, end)
-        self._is_busy.set()
-        self._add(item)
+        number = self._open_request(command, take, seconds)
         try:
             await answered.wait()
         finally:
-            item.dropped = True
-            del self._requests[item]
+            self._close_request(number)
         if isinstance(answer[0], Exception):
             raise answer[0]
         return answer[0]
+
+    def ask(self, command: Command, done: Done) -> None:
+        """`request` without a task that waits: `done` gets what that returns or raises."""
+        self._open_request(command, done, REQUEST_SECONDS)
+
+    def _open_request(self, command: Command, done: Done, seconds: float) -> int:
+        number = next(self._numbers)
+        if self._has_ended:
+            done(stopping())
+            return number
+        item = _Item(command, b"", partial(self._end_when_applied, number))
+        self._requests[number] = _Request(item, done, seconds, trio.current_time() + seconds)
+        self._is_busy.set()
+        self._add(item)
+        return number
+
+    def _end_when_applied(self, number: int, result: Applied | Exception) -> None:
+        """The leader has applied it; this member may not have yet."""
+        if isinstance(result, Applied) and result.index > self._driver.applied:
+            self._driver.when_applied(result.index, partial(self._end, number, result), partial(self._end, number))
+        else:
+            self._end(number, result)
+
+    def _end(self, number: int, result: Applied | Exception) -> None:
+        """The first end counts: an answer may come when the time is over."""
+        if (request := self._close_request(number)) is not None:
+            request.done(result)
+
+    def _close_request(self, number: int) -> _Request | None:
+        request = self._requests.pop(number, None)
+        if request is not None:
+            request.item.dropped = True
+        return request
 
     def _add(self, item: _Item) -> None:
         if self._host.leads:
@@ -162,8 +193,8 @@ class ClusterSubmitter:
                 await self._send_all()
             finally:
                 self._runs, self._has_ended = False, True
-                for _, _, refuse in self._requests.values():
-                    refuse(stopping())
+                for number in list(self._requests):
+                    self._end(number, stopping())
 
     async def _send_all(self) -> None:
         while True:
@@ -262,9 +293,9 @@ class ClusterSubmitter:
             late = [batch for batch in self._asked if batch.give_up_at <= now]
             for batch in reversed(late):  # each goes back to the head of the line
                 self._rpc.give_up(batch.number)
-            for give_up_at, seconds, refuse in self._requests.values():
-                if give_up_at <= now:
-                    refuse(NoQuorum.after(seconds, self._driver.leader))
+            for number, request in list(self._requests.items()):
+                if request.give_up_at <= now:
+                    self._end(number, NoQuorum.after(request.seconds, self._driver.leader))
 
     def _settle(self, item: _Item, fate: Fate) -> None:
         index, result, refused, reason, text = fate
@@ -329,9 +360,9 @@ def refusal(reason: str, text: str) -> Rejected:
 class _Gathering:
     """The fates of a batch, until all of them are known."""
 
-    def __init__(self, count: int, done: Callable[[list[Any]], None]) -> None:
-        self._fates: list[Any] = [None] * count
-        self._missing, self._done = count, done
+    def __init__(self, size: int, done: Callable[[list[Any]], None]) -> None:
+        self._fates: list[Any] = [None] * size
+        self._missing, self._done = size, done
 
     def applied(self, number: int, applied: Applied) -> None:
         self._known(number, (applied.index, applied.result, applied.refused, "", ""))

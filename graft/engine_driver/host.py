@@ -77,6 +77,10 @@ class Submitter(Protocol):
         """Return when it was applied here. Raises Rejected."""
         ...
 
+    def ask(self, command: Command, done: Callable[[Applied | Exception], None]) -> None:
+        """The same without a task that waits: `done` gets what `request` returns or raises. It must not raise."""
+        ...
+
 
 class Host:
     """`driver` is the log. `observers` hear what the member tells. `object_to` may refuse what is asked of a leader.
@@ -369,6 +373,9 @@ class _Direct:
 
     async def request(self, command: Command) -> Applied:
         return await self._host.propose(command)
+
+    def ask(self, command: Command, done: Callable[[Applied | Exception], None]) -> None:
+        self._host.driver.propose(command, done, done)
 
 
 _DO: Final[dict[type, Callable[[Host, Any], None]]] = {

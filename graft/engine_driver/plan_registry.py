@@ -31,14 +31,17 @@ class PlanRegistry:
 
     async def provide(self, plan: Plan, hash: str, retention: RunRetention | None) -> None:
         """Register a plan, unless that would say nothing new."""
+        if not self.is_provided(plan, hash, retention):
+            await self.register(plan, retention)
+
+    def is_provided(self, plan: Plan, hash: str, retention: RunRetention | None) -> bool:
+        """Whether the log has the plan, and no other version of the flow has changed its pools or retention since."""
         host = self._host
         is_known = hash in host.engine.state.plans
         if not is_known:
             host.view.keep_plan(plan_graph(plan, hash))
             is_known = host.view.get("plans", bytes.fromhex(hash)) is not None
-        if is_known and self._has_its_pools(plan, hash) and self._new_retention(plan.name, retention) is None:
-            return  # else another version of the flow was registered since
-        await self.register(plan, retention)
+        return is_known and self._has_its_pools(plan, hash) and self._new_retention(plan.name, retention) is None
 
     def _has_its_pools(self, plan: Plan, hash: str) -> bool:
         if not any(block.resources for block in plan.blocks):

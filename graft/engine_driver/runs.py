@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final
 
@@ -32,7 +32,8 @@ from graft.engine.commands import (
     UnpauseRun,
     UpgradeRun,
 )
-from graft.engine.engine import request_digest
+from graft.engine.effects import Applied
+from graft.engine.engine import NO_PLAN, request_digest
 from graft.engine.graph import plan_graph
 from graft.engine.records import NONE, Run, Step
 from graft.engine.state import State
@@ -107,15 +108,42 @@ class Runs(Readable):
 
         A `run_id` that exists gives that run if it was asked for the same, otherwise RunConflict.
         """
+        hash = self._plans.hash_of(start.plan) if hash is None else hash
+        await self._plans.provide(start.plan, hash, start.retention)
+        command = self._start_command(start, hash)
+        if start.schedule:
+            await self._reach_version(SINCE[SetSchedules])
+        return self._started(start, command, await self._plans.request_with(start.plan, command, start.retention))
+
+    def start_nowait(self, start: Start, hash: str | None, done: Callable[[str | Exception], None]) -> None:
+        """`start_run` without a task that waits, for the usual start that is a single command. `done` gets the id or
+        the error, now or later: `trio.WouldBlock` if it takes more than that, and nothing was started."""
+        hash = self._plans.hash_of(start.plan) if hash is None else hash
+        if start.schedule or not self._plans.is_provided(start.plan, hash, start.retention):
+            return done(trio.WouldBlock())
+        command = self._start_command(start, hash)
+
+        def take(result: Applied | Exception) -> None:
+            if isinstance(result, Exception):
+                return done(result)
+            if result.refused == NO_PLAN:  # it was dropped meanwhile
+                return done(trio.WouldBlock())
+            try:
+                run_id = self._started(start, command, result)
+            except Exception as error:  # not for the log's loop, which calls this
+                return done(error)
+            done(run_id)
+
+        self._host.submitter.ask(command, take)
+
+    def _start_command(self, start: Start, hash: str) -> StartRun:
         host, plan = self._host, start.plan
-        hash = self._plans.hash_of(plan) if hash is None else hash
-        await self._plans.provide(plan, hash, start.retention)
         ordinals = plan_graph(plan, hash).blocks[0].ordinals if start.given or start.excluded else {}
         nodes, items = _split(plan, start.given)
         run_id = start.run_id or new_run_id(plan.name, host.site.clock.wall(), secrets.randbits(20))
         params = msgspec.json.encode(self._values.sealed(run_id, plan.root, start.params))
         graph = host.engine.state.plans.get(hash) if host.driver.version >= DECIDED_SINCE else None
-        command = StartRun(
+        return StartRun(
             run_id,
             hash,
             params,
@@ -130,13 +158,13 @@ class Runs(Readable):
             host.orchestrator.decider.decide_first(graph, run_id, params) if graph is not None else (),
             **host.stamp(),
         )
-        if start.schedule:
-            await self._reach_version(SINCE[SetSchedules])
-        applied = await self._plans.request_with(plan, command, start.retention)
+
+    def _started(self, start: Start, command: StartRun, applied: Applied) -> str:
+        """The id of the run. Raises RunConflict."""
         if applied.refused == EXISTS:
             self._check_same(command, start.params)
         elif applied.refused is not None:
-            hint = "`graft resources` shows who has it" if plan.root.concurrency is not None else None
+            hint = "`graft resources` shows who has it" if start.plan.root.concurrency is not None else None
             raise RunConflict(f"the run was not started: {plain_reason(applied.refused)}", hint=hint)
         return command.run_id
 

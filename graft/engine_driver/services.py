@@ -11,8 +11,9 @@ the client chose; for the others the client looks how things stand before it rep
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Mapping
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, AsyncIterable, Mapping
+from contextlib import aclosing
+from functools import partial
 from hashlib import sha256
 from inspect import signature
 from itertools import islice
@@ -47,7 +48,7 @@ from graft.ids import short_hash
 from graft.plan import Plan, plan_hash
 from graft.plan.retention import RunRetention
 from graft.statuses import FINAL
-from graft.transport.methods import handlers_of, may_call
+from graft.transport.methods import Answers, handlers_of, may_call
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.statuses import encode_error
 
@@ -110,29 +111,50 @@ class Workflows:
     async def start(self, request: pb.StartRequest, _caller: Any) -> pb.StartReply:
         return pb.StartReply(run_id=await self._start(request))
 
-    def start_many(self, request: pb.StartRequest, _caller: Any) -> Awaitable[pb.StartReply]:
-        """One of many starts in a stream. Its error is in its reply, and does not end the stream."""
-        with suppress(GraftError):
-            self._plan(request)  # now, in their order: later ones may name only its hash
-        return self._start_or_error(request)
+    def start_many(self, request: pb.StartRequest, _caller: Any, answers: Answers) -> None:
+        """One of many starts in a stream. Its error is in its reply, and does not end the stream.
+
+        It gets a task only if it has more to wait for than its command: a task is a third of what taking a start costs.
+        """
+
+        def answer(result: str | Exception) -> None:
+            if isinstance(result, str):
+                answers.give(pb.StartReply(run_id=result))
+            elif isinstance(result, trio.WouldBlock):
+                answers.give_later(partial(self._start_or_error, request))
+            elif isinstance(result, GraftError):
+                answers.give(_failed(request, result))
+            else:
+                answers.fail(result)
+
+        try:
+            start = self._checked(request)  # now, in their order: later ones may name only the hash of its plan
+            if not self._bundles.is_secure(request.base):
+                return answer(trio.WouldBlock())
+            self._runs.start_nowait(start, request.plan_hash or None, answer)
+        except GraftError as error:
+            answer(error)
 
     async def _start_or_error(self, request: pb.StartRequest) -> pb.StartReply:
         try:
             return pb.StartReply(run_id=await self._start(request))
         except GraftError as error:
-            return pb.StartReply(run_id=request.run_id, error=encode_error(error))
+            return _failed(request, error)
 
     async def _start(self, request: pb.StartRequest) -> str:
+        start = self._checked(request)
+        await self._bundles.secure(request.base)
+        return await self._runs.start_run(start, request.plan_hash or None)
+
+    def _checked(self, request: pb.StartRequest) -> Start:
         plan = self._plan(request)
         run_id = checked_id(request.run_id) if request.run_id else None
         given = checked_given(request.given)
         checked_nodes(plan, [*(item_of(path)[0] for path in given), *request.excluded])
-        base = checked_base(request.base)
-        await self._bundles.secure(base)
-        start = Start(
+        return Start(
             plan,
             checked_params(plan, request.params),
-            base=base,
+            base=checked_base(request.base),
             run_id=run_id,
             given=given,
             excluded=frozenset(request.excluded),
@@ -141,7 +163,6 @@ class Workflows:
             no_cache=request.no_cache,
             retention=_retention_in(request),
         )
-        return await self._runs.start_run(start, request.plan_hash or None)
 
     def _plan(self, request: pb.StartRequest) -> Plan:
         """The plan that is sent, or the one known by its hash. Raises PlanError, Rejected with `unknown_plan`."""
@@ -364,6 +385,10 @@ class ClusterService:
                 size += len(piece)
                 yield pb.BackupChunk(data=piece)  # noqa: ASYNC119 - closed by its caller
         yield pb.BackupChunk(checksum=whole.hexdigest(), size=size)
+
+
+def _failed(request: pb.StartRequest, error: GraftError) -> pb.StartReply:
+    return pb.StartReply(run_id=request.run_id, error=encode_error(error))
 
 
 def _retention_in(request: pb.StartRequest | pb.SetSchedulesRequest) -> RunRetention | None:

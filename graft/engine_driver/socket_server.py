@@ -12,6 +12,7 @@ from graft.engine_driver.services import ClusterService, Workflows
 from graft.engine_driver.single_member import SingleMember
 from graft.engine_driver.socket_calls import SocketCalls
 from graft.transport.limits import Limits
+from graft.transport.methods import METHODS
 from graft.transport.server import open_server
 
 SHUTDOWN_SECONDS: Final = 1.0  # for calls that are being answered when the directory is let go
@@ -24,7 +25,10 @@ async def serve(engine: Embedded, sock: socket.socket, calls: SocketCalls) -> No
         "Cluster": ClusterService(SingleMember(engine)).handlers(),
     }
     services = {
-        service: {method: calls.counted(handler) for method, handler in methods.items()}
+        service: {
+            method: calls.counted(handler, answers_each=METHODS[f"{service}/{method}"].answers_each)
+            for method, handler in methods.items()
+        }
         for service, methods in handlers.items()
     }
     limits = Limits(shutdown_seconds=SHUTDOWN_SECONDS)

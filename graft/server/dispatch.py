@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Mapping
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from functools import partial
 from typing import Any
@@ -51,9 +51,8 @@ class Dispatch:
             raise NotReady(self.not_ready(), hint="try again")
         return handler
 
-    def _call(self, service: str, method: str, request: Any, caller: Caller) -> Awaitable[Any]:
-        answer: Awaitable[Any] = self._handler(service, method)(request, caller)
-        return answer
+    def _call(self, service: str, method: str, *arguments: Any) -> Any:
+        return self._handler(service, method)(*arguments)
 
     async def _stream(self, service: str, method: str, request: Any, caller: Caller) -> AsyncGenerator[Any, None]:
         async with aclosing(self._handler(service, method)(request, caller)) as replies:

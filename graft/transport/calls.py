@@ -26,7 +26,7 @@ from graft.transport.framing import send_many
 from graft.transport.health import Health
 from graft.transport.http2 import Headers
 from graft.transport.limits import Limits
-from graft.transport.methods import METHODS, PACKAGE, callers_of, may_call
+from graft.transport.methods import METHODS, PACKAGE, Answers, callers_of, may_call
 from graft.transport.peer_stream import PeerStream
 from graft.transport.statuses import TRAILER, encode_error, status_of
 
@@ -65,10 +65,11 @@ def anybody(address: str, user: str = "") -> Caller:
 
 
 # A method that takes a stream gets an async iterator of requests in place of the request, unless it answers each by
-# itself: then it is called with one after the other, and what it gives is awaited.
+# itself: then it has an `EachHandler`, which is called with one after the other.
 UnaryHandler = Callable[[Any, Caller], Awaitable[Any]]
 StreamHandler = Callable[[Any, Caller], AsyncGenerator[Any, None]]
-Services = Mapping[str, Mapping[str, UnaryHandler | StreamHandler]]
+EachHandler = Callable[[Any, Caller, Answers], None]
+Services = Mapping[str, Mapping[str, UnaryHandler | StreamHandler | EachHandler]]
 
 
 @define(eq=False)
@@ -167,7 +168,7 @@ class Calls:
             await stream.send_trailing_metadata(status=status, status_message=text, metadata=metadata)
 
     def answer_each(
-        self, method: str, handler: UnaryHandler, stream: PeerStream, caller: Caller, seconds: float
+        self, method: str, handler: EachHandler, stream: PeerStream, caller: Caller, seconds: float
     ) -> None:
         """Answer the requests of a stream one by one. `seconds`: how long the caller waits for all of it."""
         about = METHODS[method]
@@ -181,7 +182,9 @@ class Calls:
             stream.finish(status, text, encode_metadata(metadata))
 
         stream.on_bad = refuse
-        answered = AnsweredStream(stream, about.request, lambda request: handler(request, caller), fail)
+        answered = AnsweredStream(
+            stream, about.request, lambda request, answers: handler(request, caller, answers), fail
+        )
         self.bridge.start(answered.run, seconds)
 
     async def _request(self, stream: Any, call: Call, caller: Caller, many: bool) -> tuple[Any, Any]:

@@ -7,7 +7,8 @@ called by anybody.
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, Protocol
 
 from attrs import frozen
 from google.protobuf.descriptor import MethodDescriptor
@@ -79,6 +80,21 @@ def callers_of(method: str) -> frozenset[str]:
 def may_call(method: str, roles: frozenset[str]) -> bool:
     """True if one of `roles` may call `method`."""
     return not roles.isdisjoint(callers_of(method))
+
+
+class Answers(Protocol):
+    """Of a stream whose method `answers_each`. Its handler gets this with every request, must not wait, and calls one
+    of the three once, now or later."""
+
+    def give(self, reply: Any) -> None: ...
+
+    def give_later(self, work: Callable[[], Awaitable[Any]]) -> None:
+        """What `work` returns, in a task that ends with the stream. If it raises, that ends the stream."""
+        ...
+
+    def fail(self, error: Exception) -> None:
+        """End the stream."""
+        ...
 
 
 def handlers_of(service: str, answers: object) -> dict[str, Any]:

@@ -14,12 +14,15 @@ import pytest
 import trio
 
 import graft
+from graft.api.bundles import SCHEME
 from graft.api.membership import ChangeResult
 from graft.api.runs import MapView
 from graft.client import Client, Start, start_stream
 from graft.client.start_stream import StartStream
 from graft.engine_driver.backup_format import HEAD
 from graft.engine_driver.embedded import Embedded
+from graft.engine_driver.plan_registry import PlanRegistry
+from graft.engine_driver.runs import Runs
 from graft.engine_driver.socket import MAX_PATH, open_socket, short_path
 from graft.errors import (
     GraftError,
@@ -347,6 +350,32 @@ async def test_starts_with_the_same_id_have_a_result_each(client: Client) -> Non
     assert [(started.run_id, started.error) for started in found] == [("r", None)] * 600
 
 
+async def test_a_usual_start_in_a_stream_needs_no_task(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    await client.start(PLAN, run_id="first")
+    monkeypatch.setattr(Runs, "start_run", None)
+    for _ in range(2):
+        assert await client.start(PLAN, run_id="second") == "second"
+    with pytest.raises(RunConflict, match="with other params"):
+        await client.start(PLAN, {"n": 2}, run_id="second")
+    with pytest.raises(InvalidParams):
+        await client.start(PLAN, {"n": "no number"})
+
+
+async def test_a_start_in_a_stream_brings_back_a_plan_that_was_dropped_just_before(
+    client: Client, engine: Embedded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(PlanRegistry, "is_provided", lambda *_: True)
+    (started,) = [each async for each in client.start_many([Start(TINY)])]
+    assert started.error is None
+    assert (await engine.wait(started.run_id)).status == "succeeded"
+
+
+async def test_a_start_in_a_stream_needs_its_bundle(client: Client) -> None:
+    await client.start(TINY)
+    with pytest.raises(UsageError, match="bundle"):
+        await client.start(TINY, base=SCHEME + "0" * 64)
+
+
 async def test_a_large_start_holds_up_no_other(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     await client.start(TINY)
     monkeypatch.setattr(start_stream, "LARGE_BYTES", 0)
@@ -379,6 +408,20 @@ async def test_the_socket_speaks_the_same(engine: Embedded, tmp_path: Path) -> N
         assert driver.served >= 3
         await until(lambda: not driver.calls)
     assert not (data / "socket").exists()
+
+
+async def test_the_socket_counts_each_start_of_a_stream(
+    engine: Embedded, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data = tmp_path / "data"
+    async with open_socket(engine, data) as driver, Client(f"unix:{data}/socket", patience_seconds=0) as client:
+        for _ in range(2):  # the first has to register its plan
+            assert [each.error async for each in client.start_many([Start(TINY)])] == [None]
+        assert (driver.served, driver.calls) == (2, 0)
+        monkeypatch.setattr(Runs, "start_nowait", None)
+        with pytest.raises(GraftError):
+            await anext(client.start_many([Start(TINY)]))
+        assert (driver.served, driver.calls) == (3, 0)
 
 
 async def test_a_path_that_is_too_long_for_a_socket(tmp_path: Path) -> None:

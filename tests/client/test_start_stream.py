@@ -98,7 +98,7 @@ class Unopened(Stream):
 
 @pytest.mark.parametrize("channel", [Stream, Unopened])
 async def test_each_start_has_its_own_time_for_an_answer(autojump_clock: object, channel: Any) -> None:
-    waited = []
+    waited: list[float] = []
 
     async def ask(at: float) -> None:
         await trio.sleep_until(at)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
 
@@ -19,7 +20,7 @@ from graft.errors import NoQuorum, Rejected, RunConflict
 from graft.transport.rpc import PeerRpc
 from graft.transport.rpc_messages import RpcReply, RpcRequest
 from graft_dsl import compile_text
-from tests.support.waiting import pause
+from tests.support.waiting import pause, until
 
 ROUNDS = 30
 
@@ -29,12 +30,16 @@ class Driver:
 
     def __init__(self, *, leads: bool, leader: str | None, reason: str) -> None:
         self.leads, self.leader, self.reason = leads, leader, reason
-        self.proposed = 0
+        self.proposed = self.applied = 0
+        self.waiting: list[Callable[[], None]] = []
 
     def propose(self, command: Command, done: Any, refused: Any) -> None:
         self.proposed += 1
         assert self.proposed < 1000, "it spins"
         refused(Rejected("no", reason=self.reason))
+
+    def when_applied(self, index: int, reached: Callable[[], None], refused: Any) -> None:
+        self.waiting.append(reached)
 
     async def wait_role(self) -> None:
         await trio.sleep_forever()
@@ -149,21 +154,25 @@ async def test_who_asks_when_the_member_has_ended_is_refused(autojump_clock: obj
         await submitter.request(DrainMember("a", True))
 
 
-async def test_an_answer_that_comes_with_the_end_of_patience_is_too_late() -> None:
-    """The command is applied at the leader, and not here."""
-    submitter = follower()
-    submitter._driver.when_applied = lambda index, reached, refused: None  # type: ignore[method-assign]
+@pytest.mark.parametrize("is_late", [False, True])
+async def test_a_request_ends_once_when_it_is_applied_here_or_patience_ends(
+    autojump_clock: object, is_late: bool
+) -> None:
+    leader, host = EndingLeader(), Host(Driver(leads=False, leader="b", reason=""))
+    host.leads = False
+    leader.rpc = PeerRpc("a", 1, leader)
+    submitter = ClusterSubmitter(cast(Any, host), leader.rpc)
+    ends: list[Applied | Exception] = []
     async with trio.open_nursery() as nursery:
-
-        async def ask() -> None:
-            with pytest.raises(NoQuorum):
-                await submitter.request(DrainMember("a", True))
-
-        nursery.start_soon(ask)
-        await trio.testing.wait_all_tasks_blocked()
-        ((item, (_, _, refuse)),) = submitter._requests.items()
-        refuse(NoQuorum("it took too long"))
-        item.done(Applied(7, None, None, ()))
+        nursery.start_soon(submitter.run)
+        submitter.ask(DrainMember("a", True), ends.append)
+        await until(lambda: host.driver.waiting)
+        assert not ends, "it is applied at the leader, and not here"
+        if is_late:
+            await until(lambda: ends)
+        host.driver.waiting.pop()()
+        nursery.cancel_scope.cancel()
+    assert list(map(type, ends)) == [NoQuorum if is_late else Applied]
 
 
 class Slow:
@@ -229,7 +238,7 @@ class Twice:
     """Its answer is lost, and the command is asked for again: what comes back is what the second one came to."""
 
     def __init__(self, real: Any) -> None:
-        self.real, self.submit = real, real.submit
+        self.real, self.submit, self.ask = real, real.submit, real.ask
 
     async def request(self, command: Command) -> Any:
         await self.real.request(command)

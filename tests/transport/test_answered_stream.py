@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable
+from collections import Counter
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import attrs
@@ -11,9 +13,10 @@ import pytest
 import trio
 
 from graft.errors import GraftError, UnknownRun, Unreachable
-from graft.transport.answered_stream import MAX_UNANSWERED
+from graft.transport.answered_stream import MAX_AT_ONCE, MAX_UNANSWERED
 from graft.transport.channel import Channel, open_channel
 from graft.transport.framing import frame
+from graft.transport.methods import Answers
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.server import Server, open_server
 from tests.support.network import QUICK, open_proxy
@@ -25,19 +28,14 @@ class Asked:
     """Keeps what it is asked, in the order in which that came, until a test answers."""
 
     def __init__(self) -> None:
-        self.requests: list[tuple[str, trio.Event]] = []
+        self.requests: list[tuple[str, Answers]] = []
 
-    def start_many(self, request: Any, caller: Any) -> Awaitable[Any]:
-        answered = trio.Event()
-        self.requests.append((request.run_id, answered))
-        return self._answer(request.run_id, answered)
-
-    async def _answer(self, run_id: str, answered: trio.Event) -> Any:
-        await answered.wait()
-        return pb.StartReply(run_id=run_id)
+    def start_many(self, request: Any, caller: Any, answers: Answers) -> None:
+        self.requests.append((request.run_id, answers))
 
     def answer(self, number: int = 0) -> None:
-        self.requests.pop(number)[1].set()
+        run_id, answers = self.requests.pop(number)
+        answers.give(pb.StartReply(run_id=run_id))
 
 
 @asynccontextmanager
@@ -107,8 +105,8 @@ async def test_who_asks_more_than_is_answered_can_send_no_more_than_there_is_roo
 
 
 async def test_who_asks_and_does_not_read_the_answers_can_ask_no_more_at_last() -> None:
-    async def long(*_: object) -> Any:
-        return pb.StartReply(run_id="r" * 5000)
+    def long(request: Any, caller: Any, answers: Answers) -> None:
+        answers.give(pb.StartReply(run_id="r" * 5000))
 
     small = attrs.evolve(QUICK, stream_window_bytes=1 << 16)
     request = frame(pb.StartRequest(run_id="r", plan=bytes(1000)).SerializeToString())
@@ -130,6 +128,47 @@ async def test_who_asks_and_does_not_read_the_answers_can_ask_no_more_at_last() 
         stream.deliver_to(answers.append)
         stream.let_go()  # and it goes on when they are read
         await until(lambda: len(answers) >= sent)
+
+
+async def test_requests_that_are_answered_at_once_let_other_tasks_have_their_turn() -> None:
+    count, turn = 10 * MAX_AT_ONCE, 0
+    taken = Counter[int]()  # by turn
+
+    def at_once(request: Any, caller: Any, answers: Answers) -> None:
+        taken[turn] += 1
+        answers.give(pb.StartReply())
+
+    async with asked(at_once) as (_, channel), channel.messages("Workflows", "StartMany") as stream:
+        replies = list[bytes]()
+        stream.deliver_to(replies.append)
+        await stream.send(frame(b"") * count)
+        with trio.fail_after(20):
+            while len(replies) < count:
+                turn += 1
+                await trio.lowlevel.checkpoint()
+    assert max(taken.values()) <= 3 * MAX_AT_ONCE  # Trio runs the tasks of one turn in any order
+
+
+async def test_work_for_an_answer_has_a_task_that_ends_with_the_stream() -> None:
+    waiting = set[str]()
+
+    async def work(run_id: str) -> Any:
+        waiting.add(run_id)
+        try:
+            if run_id == "0":
+                await trio.sleep_forever()
+        finally:
+            waiting.remove(run_id)
+        return pb.StartReply(run_id=run_id)
+
+    def later(request: Any, caller: Any, answers: Answers) -> None:
+        answers.give_later(partial(work, request.run_id))
+
+    async with asked(later) as (_, channel):
+        async with channel.stream("Workflows", "StartMany", starts(2)) as replies:
+            assert (await anext(replies)).run_id == "1"
+            assert waiting == {"0"}
+        await until(lambda: not waiting)
 
 
 async def test_streams_that_end_give_the_connection_its_window_back() -> None:
@@ -182,5 +221,7 @@ async def test_requests_of_a_client_that_went_away_are_answered_no_more() -> Non
                 with trio.fail_after(20), pytest.raises(Unreachable):
                     await anext(replies)
             await until(lambda: not server.calls)
-            for _ in range(5):
+            kept.requests.pop()[1].give_later(trio.sleep_forever)
+            kept.requests.pop()[1].fail(UnknownRun("too late"))
+            for _ in range(3):
                 kept.answer()  # nobody hears it
