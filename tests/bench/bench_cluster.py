@@ -10,9 +10,10 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager, nullcontext
 from functools import partial
+from operator import truediv
 from pathlib import Path
 from typing import Final
 
@@ -42,7 +43,7 @@ class Sizes:
     starts: int = 4000
     length: int = 100
     width: int = 1000
-    repeats: int = 3
+    repeats: int = 5
     naps: int = 20
     idle_seconds: float = 20.0
     with_etcd: bool = True
@@ -107,42 +108,52 @@ Measure = Callable[[int, int], Awaitable[float]]
 """Does `count` of something, so many at once. The seconds that all took."""
 
 
-async def by_turns(
-    bench: Bench, what: str, ours: Mapping[str, Measure], sizes: tuple[tuple[int, int, str], ...]
-) -> None:
-    """The medians of `ours` and of as many puts to etcd, of each size: a count, how many of them at once, the aim."""
-    with etcd.open_etcd(bench.base) if bench.sizes.with_etcd else nullcontext() as address:
-        measures = dict(ours)
-        if address is not None:
-            measures["etcd's put"] = partial(put, address, bench.base)
+PLACES: Final = ("at the leader", "through another")
+
+
+async def by_turns(bench: Bench, what: str, ours: Sequence[Measure], sizes: tuple[tuple[int, int, str], ...]) -> None:
+    """`ours` at each of `PLACES`, and as many puts to etcd at its leader and through another of its members, of each
+    size: a count, how many of them at once, the aim."""
+    with etcd.open_etcd(bench.base) if bench.sizes.with_etcd else nullcontext(()) as addresses:
+        theirs = [partial(put, address, bench.base) for address in addresses]
         for count, in_flight, aim in sizes:
-            seconds: dict[str, list[float]] = {name: [] for name in measures}
-            for turn in range(bench.sizes.repeats):
-                for name, measure in measures.items():
-                    if not turn:
-                        await measure(max(1, count // 10), in_flight)  # warm
-                    with cpu_of(bench, count, f"{what}, {name}") if name in ours else nullcontext():
-                        seconds[name].append(await measure(count, in_flight))
-            compare(what, count, in_flight, {name: statistics.median(each) for name, each in seconds.items()}, aim)
+            for measure in (*ours, *theirs):
+                await measure(max(in_flight, count // 10), in_flight)  # warm
+            seconds, puts = ([list[float]() for _ in each] for each in (ours, theirs))
+            for _ in range(bench.sizes.repeats):
+                for at, place in enumerate(PLACES):
+                    with cpu_of(bench, count, f"{what}, {place}"):
+                        seconds[at].append(await ours[at](count, in_flight))
+                    if theirs:
+                        puts[at].append(await theirs[at](count, in_flight))
+            for at, place in enumerate(PLACES):
+                floors = {PLACES[each]: puts[each] for each in {0, at}} if theirs else {}
+                compare(f"{what}, {in_flight} in flight, {place}", count, in_flight, seconds[at], floors, aim)
 
 
 async def put(address: str, base: Path, count: int, in_flight: int) -> float:
     return await trio.to_thread.run_sync(etcd.put, address, base, count, in_flight, BYTES)
 
 
-def compare(what: str, count: int, in_flight: int, seconds: dict[str, float], aim: str) -> None:
-    """One in flight is told by its time, many by their rate."""
-    theirs = seconds.get("etcd's put")
-    for name, each in seconds.items():
-        value = f"{each / count * 1000:.2f} ms" if in_flight == 1 else f"{count / each:.0f} /s"
-        ratio = "" if theirs is None else f"{each / theirs if in_flight == 1 else theirs / each:.2f}"
-        row(f"{what}, {in_flight} in flight, {name}", value, aim=f"{ratio} of etcd's, aim {aim}" if ratio else aim)
+def compare(
+    what: str, count: int, in_flight: int, ours: list[float], floors: Mapping[str, list[float]], aim: str
+) -> None:
+    """The median of the rounds, and of their ratios to etcd. One in flight is told by its time, many by their rate."""
+
+    def told(seconds: list[float]) -> str:
+        taken = statistics.median(seconds)
+        return f"{taken / count * 1000:.2f} ms" if in_flight == 1 else f"{count / taken:.0f} /s"
+
+    row(what, told(ours), aim=aim)
+    for place, theirs in floors.items():
+        ratio = statistics.median(map(truediv, ours, theirs) if in_flight == 1 else map(truediv, theirs, ours))
+        print(f"    {ratio:.2f} of etcd's put {place}, {told(theirs)}", flush=True)
 
 
 async def commands(bench: Bench) -> None:
     """What a member logs for a step, at the leader and at another member."""
     sizes, members = bench.sizes, bench.members
-    ours = {"at the leader": partial(propose, members.leader), "through another": partial(propose, members.others[0])}
+    ours = [partial(propose, member) for member in (members.leader, members.others[0])]
     await by_turns(
         bench, "a command", ours, ((sizes.single, 1, "2 times"), (sizes.commands, sizes.in_flight, "1.0 of"))
     )
@@ -157,7 +168,7 @@ async def calls(bench: Bench) -> None:
     """Starts that one client asks for with one call each, as a program does that starts runs on demand."""
     sizes, members = bench.sizes, bench.members
     async with members.client(members.leader) as at_leader, members.client(members.others[0]) as elsewhere:
-        ours = {"at the leader": partial(start_each, at_leader), "through another": partial(start_each, elsewhere)}
+        ours = [partial(start_each, client) for client in (at_leader, elsewhere)]
         await by_turns(
             bench, "a start", ours, ((sizes.single, 1, "3 times"), (sizes.calls, sizes.calls_in_flight, "0.35 of"))
         )

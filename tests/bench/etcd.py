@@ -28,8 +28,8 @@ def missing() -> list[str]:
 
 
 @contextmanager
-def open_etcd(directory: Path) -> Iterator[str]:
-    """Three members in `directory`; the client address of the leader."""
+def open_etcd(directory: Path) -> Iterator[tuple[str, str]]:
+    """Three members in `directory`; the client addresses of the leader and of another one."""
     base = Path(tempfile.mkdtemp(prefix="etcd-", dir=directory))
     ports = _free_ports(6)
     clients = [f"http://127.0.0.1:{port}" for port in ports[:3]]
@@ -44,7 +44,8 @@ def open_etcd(directory: Path) -> Iterator[str]:
             words += ["--initial-cluster", initial, "--initial-cluster-state", "new"]
             with open(base / f"m{i}.log", "wb") as log:
                 children.append(subprocess.Popen(words, stdout=log, stderr=log))
-        yield _leader(clients)
+        leader = _leader(clients)
+        yield leader, next(each for each in clients if each != leader)
     finally:
         for child in children:
             child.kill()

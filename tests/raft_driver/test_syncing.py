@@ -15,6 +15,7 @@ from graft.engine_driver.embedded import open_embedded
 from graft.errors import SyncFailed
 from graft.interfaces import Turn
 from graft.raft import EntryKind
+from graft.raft_driver.hard_state import from_stored
 from graft.raft_driver.syncing import FAST_SECONDS, LEAST_KNOWN, REMEMBERED, SLOW_SECONDS, Syncer
 from graft_dsl import compile_text
 
@@ -100,7 +101,8 @@ async def test_a_chain_waits_in_place_for_an_ordinary_disk(
     def timed(self: Syncer, turn: Turn, staged: Callable[[], None]) -> None:
         sync(self, turn, staged)
         self._taken.extend([seconds] * REMEMBERED)
-        commands = [decode_command(each.data) for each in turn.entries if each.kind == EntryKind.COMMAND]
+        entries = map(from_stored, turn.entries)
+        commands = [decode_command(each.data) for each in entries if each.kind == EntryKind.COMMAND]
         if any(isinstance(each, AttemptSettled) for each in commands):
             places.append(threading.current_thread() is home)
 
