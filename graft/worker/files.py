@@ -67,7 +67,7 @@ def _shown(value: Any) -> str:
 def passes(text: str) -> bool:
     """Whether `text` can be passed to the system as an argument or a path."""
     try:
-        return b"\0" not in os.fsencode(text)
+        return "\0" not in text if text.isascii() else b"\0" not in os.fsencode(text)
     except UnicodeEncodeError:
         return False
 
