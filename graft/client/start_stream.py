@@ -76,13 +76,7 @@ class StartStream:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._notice_silence)
-                async with self.channel.messages("Workflows", "StartMany") as stream:
-                    self._stream = stream
-                    stream.deliver_to(self._answer)
-                    stream.on_end = lambda: self._filled.set()
-                    nursery.start_soon(self._end_unused, stream)
-                    with suppress(Ended):  # `messages` says why
-                        await self._send(stream)
+                await self._use_stream()
                 nursery.cancel_scope.cancel()
         except* GraftError as group:
             error = first_error(group)
@@ -90,6 +84,16 @@ class StartStream:
             self.is_open = False
             for asked in self._asked.values():
                 asked.end(error)
+
+    async def _use_stream(self) -> None:
+        async with self.channel.messages("Workflows", "StartMany") as stream, trio.open_nursery() as nursery:
+            self._stream = stream
+            stream.deliver_to(self._answer)
+            stream.on_end = lambda: self._filled.set()
+            nursery.start_soon(self._end_unused, stream)
+            with suppress(Ended):  # `messages` says why
+                await self._send(stream)
+            nursery.cancel_scope.cancel()
 
     async def _send(self, stream: PeerStream) -> None:
         """Until the stream ends."""

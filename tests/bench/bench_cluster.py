@@ -115,9 +115,9 @@ async def by_turns(bench: Bench, what: str, ours: Sequence[Measure], sizes: tupl
     """`ours` at each of `PLACES`, and as many puts to etcd at its leader and through another of its members, of each
     size: a count, how many of them at once, the aim."""
     with etcd.open_etcd(bench.base) if bench.sizes.with_etcd else nullcontext(()) as addresses:
-        theirs = [partial(put, address, bench.base) for address in addresses]
+        theirs: list[Measure] = [partial(put, address, bench.base) for address in addresses]
         for count, in_flight, aim in sizes:
-            for measure in (*ours, *theirs):
+            for measure in [*ours, *theirs]:
                 await measure(max(in_flight, count // 10), in_flight)  # warm
             seconds, puts = ([list[float]() for _ in each] for each in (ours, theirs))
             for _ in range(bench.sizes.repeats):

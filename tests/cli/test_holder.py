@@ -373,10 +373,10 @@ def test_of_many_detached_runs_at_once_none_is_refused(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "graft", "run", "flow.toml", "--detach"]
     started = [
         subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-        for _ in range(12)
+        for _ in range(30)
     ]
     said = [process.communicate()[1].decode() for process in started]
-    assert [process.returncode for process in started] == [0] * 12, said
+    assert [process.returncode for process in started] == [0] * 30, said
     until_sync(lambda: not marked(marker))
     ended = [json.loads(each)["status"] for each in graft(tmp_path, "runs", "--json")[1].splitlines()]
-    assert ended == ["succeeded"] * 12
+    assert ended == ["succeeded"] * 30
