@@ -289,6 +289,7 @@ async def test_a_step_without_a_name_is_not_the_whole_run(client: Client, engine
 async def test_a_call_may_be_given_up_at_any_moment(client: Client) -> None:
     """The client goes on to work."""
     run_id = await client.start(TINY)
+    await client.wait(run_id)
 
     async def work() -> None:
         await client.wait(run_id)

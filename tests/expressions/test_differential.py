@@ -79,6 +79,8 @@ def test_values_are_those_of_python(tree: Tree, environment: dict[str, Any]) -> 
             expected = as_json(eval(text, python_names(environment)))
     except Exception as error:
         expected = error
+    # In Python a later `for item in …` hides the outer `item` in the whole comprehension; here only behind itself.
+    assume(not (isinstance(expected, NameError) and "not associated with a value" in str(expected)))
     try:
         value = as_json(compile_tree(tree)(environment.__getitem__))
     except BudgetExceeded:

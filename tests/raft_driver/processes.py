@@ -132,7 +132,8 @@ class Child:
     async def status(self) -> dict[str, Any]:
         """`applied`: by the state machine, not by the core, which counts a snapshot before it is the state."""
         s = self._driver.status()
-        return {"id": s.id, "role": s.role, "term": s.term, "leader": s.leader, "applied": self._driver.applied}
+        log = {"first": s.first, "applied": self._driver.applied}
+        return {"id": s.id, "role": s.role, "term": s.term, "leader": s.leader, **log}
 
     async def deaf(self, is_deaf: bool) -> None:
         """Nothing that others send arrives."""

@@ -73,6 +73,17 @@ async def caught_up(member: Process, leader: Process) -> None:
     await until(equal)
 
 
+async def put_and_cut(leader: Process, first: int, last: int) -> None:
+    """Return when a member that missed these puts needs a snapshot: the log is cut only behind the stored state."""
+    before = (await leader.ask("status"))["applied"]
+    await leader.ask("put", first, last, ROWS, PAD)
+
+    async def is_cut() -> bool:
+        return bool((await leader.ask("status"))["first"] > before + 1)
+
+    await until(is_cut)
+
+
 @pytest.mark.slow
 async def test_kill_while_a_snapshot_is_installed(tmp_path: Path) -> None:
     """At every kind of write: before it, when it is written and not synced, and behind it; and at random moments."""
@@ -87,7 +98,7 @@ async def test_kill_while_a_snapshot_is_installed(tmp_path: Path) -> None:
         victim = Victim(tmp_path / "c")
         for prepare in [f"die_at {moment}" for moment in MOMENTS] + [""] * INSTALL_KILLS:
             await cluster.members["c"].kill()
-            await leader.ask("put", put + 1, put + MISSED, ROWS, PAD)
+            await put_and_cut(leader, put + 1, put + MISSED)
             put += MISSED
             member = await cluster.start("c", prepare)
             if prepare:
