@@ -14,6 +14,7 @@ from graft.api.starts import Start
 from graft.engine_driver.embedded import Embedded, open_embedded
 from graft.plan import Block, ForEach, Node, Plan
 from graft.plan.actions import PythonAction
+from graft.system import tune_memory
 from tests.bench.floor import commit_seconds, row, trio_task_seconds
 
 MODULE = "async def nothing():\n    return 1\n\nasync def same(x):\n    return x\n"
@@ -92,11 +93,12 @@ async def measure(commit: float, spawn: float) -> None:
                 f"{RUNS * 5 / both:.0f} steps/s",
                 f"{1 / spawn:.0f} tasks/s",
                 both / (RUNS * 5) / spawn,
-                "8,000 steps/s",
+                "6,000 steps/s",
             )
 
 
 def main() -> None:
+    tune_memory()  # as every command does that runs steps
     trio.run(measure, commit_seconds(), trio_task_seconds())
 
 
