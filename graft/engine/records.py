@@ -12,7 +12,6 @@ names, and those of its own structs in another order. State hashes would change.
 from __future__ import annotations
 
 import struct
-from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, ClassVar, Final
 
@@ -96,7 +95,6 @@ def turn_key(schedule: str) -> str:
     return f"schedule {schedule}"
 
 
-@lru_cache(maxsize=1024)  # a start asks five times
 def id_key(run_id: str) -> bytes:
     """Key of a run id in the `keys` table."""
     return blake2b(run_id.encode(), digest_size=16).digest()

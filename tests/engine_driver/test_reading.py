@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from inspect import isasyncgenfunction, iscoroutinefunction, isfunction
 from pathlib import Path
 from typing import Any
@@ -14,6 +16,7 @@ from graft.api.starts import Start
 from graft.engine.graph import StepPlace
 from graft.engine.state import State
 from graft.engine_driver.embedded import Embedded, open_embedded
+from graft.errors import UnknownRun
 from graft_dsl import compile_text
 from tests.support.images import image
 from tests.support.waiting import until
@@ -99,3 +102,17 @@ async def test_a_read_changes_nothing(tmp_path: Path) -> None:
                     READS[name](graft, run)
                     assert (image(state), image(coming)) == before, f"{name} wrote something"
             await graft.cancel(live)
+
+
+async def test_the_ids_that_were_asked_for_are_not_kept(tmp_path: Path) -> None:
+    """Whoever may read can name an id as long as a message."""
+    async with open_embedded(tmp_path / ".graft") as engine:
+        tracemalloc.start()
+        try:
+            for number in range(20):
+                with suppress(UnknownRun):
+                    engine.summary(str(number) + "x" * 2**20)
+            kept, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+    assert kept < 2**20
