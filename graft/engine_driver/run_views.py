@@ -85,15 +85,15 @@ def event_views(
 
 def overtaken(history: Sequence[Happened], values: Values) -> set[int]:
     """The cursors of the events that say that an item of a wide map queued or began, where `history` goes on to say
-    that it succeeded. Whoever shows only how the run stands now has no use for them."""
+    that its first attempt succeeded. Whoever shows only how the run stands now has no use for them."""
     found: set[int] = set()
     succeeded: set[tuple[int, int]] = set()
     for happened in reversed(history):
         first = happened.index << SEQUENCE_BITS
         wide = {no for no in {event[0] for event in happened.events} if _is_wide(values, happened.run, no)}
         for at in reversed(range(len(happened.events))) if wide else ():
-            scope, ordinal, what, _, _ = happened.events[at]
-            if what == "succeeded" and scope in wide:
+            scope, ordinal, what, _, attempt = happened.events[at]
+            if what == "succeeded" and attempt == 1 and scope in wide:
                 succeeded.add((scope, ordinal))
             elif what in ("queued", "running") and (scope, ordinal) in succeeded:
                 found.add(first + at)

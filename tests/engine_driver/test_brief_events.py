@@ -13,14 +13,17 @@ from graft.engine_driver.embedded import open_embedded
 from graft_dsl import compile_text
 
 STEPS = """
-async def work(n):
-    if n == 3:
+from graft import Context
+
+async def work(n, ctx: Context):
+    if n == 3 or (n, ctx.attempt) == (4, 1):
         raise ValueError(n)
 """
 FLOW = """
 [nodes.wide]
 for_each = "${ range(6) }"
 tolerate = 1
+retry = { attempts = 2, initial = "1ms" }
 python = "steps:work"
 with = { n = "${ item }" }
 
@@ -42,7 +45,7 @@ async def test_only_what_a_success_has_overtaken_is_left_out(tmp_path: Path, mon
         every, brief = list(engine.events(run_id)), list(engine.events(run_id, brief=True))
         items = engine.map_items(run_id, "wide")
     assert {(event.path, event.what) for event in set(every) - set(brief)} == {
-        (f"wide[{n}]", "running") for n in (0, 1, 2, 4, 5)
+        (f"wide[{n}]", "running") for n in (0, 1, 2, 5)
     }
     counts = []
     for events in (every, brief):
