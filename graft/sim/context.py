@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from itertools import chain
 from typing import Any
 
 from attrs import Factory, define
@@ -12,7 +13,7 @@ from graft.raft.records import Configuration
 from graft.sim.disk import MemberDisk
 from graft.sim.faults import SimulationPlan
 from graft.sim.heap import Heap
-from graft.sim.invariants import Identity, SharedLedger, voter_sets
+from graft.sim.invariants import Identity, SharedLedger, Watch, voter_sets
 from graft.sim.network import Network
 from graft.sim.registers import RegisterCommand
 from graft.sim.trace import Trace
@@ -22,8 +23,9 @@ from graft.sim.trace import Trace
 class SimulationContext:
     """`events`: told to any core so far. `healing`: the second phase has begun; `core`: the ids that it relies on.
 
-    `decoded`: commands by their bytes, parsed once. `running`: id -> incarnation of the processes that run. `changing`:
-    the operator waits for an answer. `when_joint` is called at the next configuration that is joint.
+    `decoded`: commands by their bytes, parsed once. `running`: id -> incarnation of the processes that run; `watches`:
+    what these know. `changing`: the operator waits for an answer. `when_joint` is called at the next configuration that
+    is joint.
     """
 
     plan: SimulationPlan
@@ -35,6 +37,7 @@ class SimulationContext:
     disks: dict[str, MemberDisk] = Factory(dict)
     decoded: dict[bytes, RegisterCommand] = Factory(dict)
     running: dict[str, int] = Factory(dict)
+    watches: dict[str, Watch] = Factory(dict)
     events: int = 0
     healing: bool = False
     core: list[str] = Factory(list)
@@ -47,13 +50,14 @@ class SimulationContext:
     # The budget: which disks may be lost
 
     def configurations(self) -> list[Configuration]:
-        """Every configuration that is on some disk: each may still decide something."""
+        """Every configuration that is on some disk, or on its way there: each may still decide something."""
+        stored = [
+            disk.image.hard.configurations for disk in self.disks.values() if disk.identity in self.ledger.promises
+        ]
         found: list[Configuration] = []
-        for disk in self.disks.values():
-            if disk.identity in self.ledger.promises:
-                for _, configuration in disk.image.hard.configurations:
-                    if configuration.members and configuration not in found:
-                        found.append(configuration)
+        for _, configuration in chain(*stored, *(watch.configurations for watch in self.watches.values())):
+            if configuration.members and configuration not in found:
+                found.append(configuration)
         return found
 
     def voter_sets(self) -> list[list[Identity]]:

@@ -96,6 +96,7 @@ class SimulatedMember:
         self.process = SimulatedProcess(
             context, disk, self.clock, self.dice, config, recovered, buggify=hook, ended=self._ended
         )
+        context.watches[self.id] = self.process.watch
         self.service = Service(self.process)
         observation = Observation(self.process)
         self.oracles = observation.oracles
@@ -119,6 +120,7 @@ class SimulatedMember:
     def _gone(self) -> None:
         self.alive = False
         del self.context.running[self.id]
+        self.context.watches.pop(self.id, None)
 
     def _ended(self, reason: str) -> None:
         """The process ended: by itself for a `reason`, or by a fault (empty)."""

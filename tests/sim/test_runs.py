@@ -164,6 +164,19 @@ def test_what_failed_once_holds_and_fails_with_its_bug(plan: str, why: str, bug:
         assert not run(loads(plan)).ok
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(4285, id="a disk is wiped that a configuration needs which is only in memory yet"),
+        pytest.param(17337, id="who is healed is chosen while a configuration is only in memory"),
+        pytest.param(14252, id="a member that holds the log is replaced under its id"),
+    ],
+)
+def test_what_the_simulator_once_took_for_a_bug_holds(seed: int) -> None:
+    result = run(draw(seed))
+    assert result.ok, f"{result.rule}: {result.text}"
+
+
 def test_each_bug_that_was_found_has_a_plan() -> None:
     assert [bug for _, _, bug in REGRESSIONS] == [bug.name for bug in found.BUGS]
 

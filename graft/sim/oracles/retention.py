@@ -23,7 +23,7 @@ class Retention:
     def __init__(self, process: SimulatedProcess) -> None:
         self.process = process
         self.taken = 0
-        self._held: dict[str, int] = {}
+        self._held: dict[Progress, int] = {}  # not by id: a member may be replaced under its id
         self._applied = process.image.applied
         self._first = self._purged = self._wanted = self._taken_before = 0
         self._moved = False  # the synced state did
@@ -76,14 +76,14 @@ class Retention:
         """Who needs a snapshot holds the log from now on; and whose snapshot is there at all."""
         process, state = self.process, self.process.raft.state
         if process.leading:
-            for id, progress in state.lead.progress.items():
+            for progress in state.lead.progress.values():
                 if progress.state != "snapshot":
                     continue
                 since = progress.held_since
-                if id not in self._held or (since is not None and self._taken_before <= since <= self.taken):
-                    self._held[id] = self.taken if since is None else since  # it needs one, or yet another one
-            for id in [id for id in self._held if id not in state.lead.progress]:
-                del self._held[id]
+                if progress not in self._held or (since is not None and self._taken_before <= since <= self.taken):
+                    self._held[progress] = self.taken if since is None else since  # it needs one, or yet another one
+            for gone in [each for each in self._held if state.lead.progress.get(each.id) is not each]:
+                del self._held[gone]
         elif self._held:
             self._held.clear()
         if state.snapshots and not process.leading:
@@ -95,7 +95,7 @@ class Retention:
         target = self._applied - plan.retain
         if target - self._first + 1 < max(1, plan.retain // 4):
             return 0
-        holding = [follower for follower in state.lead.progress.values() if follower.id in self._held]
+        holding = [follower for follower in state.lead.progress.values() if follower in self._held]
         return min([target, *(self._until(follower, target) for follower in holding)])
 
     def _until(self, follower: Progress, target: int) -> int:
@@ -103,11 +103,11 @@ class Retention:
         plan, state = self.process.plan, self.process.raft.state
         if self.process.now - follower.heard_at > plan.silence_seconds:
             return target
-        if self.taken - self._held[follower.id] > plan.held_bytes:
+        if self.taken - self._held[follower] > plan.held_bytes:
             return target
         if follower.state == "snapshot":
             at = state.taking_snapshot if follower.snapshot is None else follower.snapshot.index
             return target if at is None else at
         if follower.match >= target:
-            self._held.pop(follower.id)
+            self._held.pop(follower)
         return follower.match if follower.match >= self._first - 1 else target
