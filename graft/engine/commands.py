@@ -14,7 +14,6 @@ from typing import Any, ClassVar, Final, dataclass_transform
 import msgspec
 from msgspec.structs import astuple
 
-from graft.engine.effects import Applied
 from graft.engine.records import ClusterConfig, config_from, error_from
 from graft.errors import PlanError
 from graft.ids import KeyParts
@@ -430,13 +429,6 @@ class SucceedAttempts(Command):
 def as_settled(success: Success, now: int = 0, wall: int = 0) -> AttemptSettled:
     run, scope, ordinal, token, value = success
     return AttemptSettled(run, scope, ordinal, token, "succeeded", value=value, now=now, wall=wall)
-
-
-def taken_by(command: Command, applied: Applied) -> list[AttemptSettled]:
-    """The ends of attempts that the state took from a command."""
-    if isinstance(command, SucceedAttempts):
-        return [as_settled(each) for each in command.successes if each[:4] not in applied.result]
-    return [command] if isinstance(command, AttemptSettled) and applied.refused is None else []
 
 
 COMMANDS: Final[tuple[type[Command], ...]] = (

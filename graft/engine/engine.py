@@ -118,9 +118,8 @@ class Engine:
         """What `command` needs and the engine does not hold. Answer with `load_id`, `load_plan`, `load`."""
         s = self.state
         wants: list[Want] = []
-        if type(command) in (Decided, SucceedAttempts) or (
-            isinstance(command, AttemptSettled) and not command.cache_key
-        ):
+        is_plain_end = isinstance(command, AttemptSettled) and not command.cache_key
+        if is_plain_end or isinstance(command, (Decided, SucceedAttempts)):
             return wants  # nearly all commands
         match command:
             case StartRun() | FireSchedule():

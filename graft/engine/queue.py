@@ -57,15 +57,14 @@ class ReadyQueue(Generic[Line, Item]):
             self._drop(line)
         return item
 
-    def discard(self, line: Line, item: Item) -> bool:
-        """Forget `item` if it waits in `line`. Returns whether others wait there."""
+    def discard(self, line: Line, item: Item) -> None:
+        """Forget `item` if it waits in `line`."""
         waiting = self._lines.get(line)
         if waiting is None:
-            return False
+            return
         waiting.pop(item, None)
         if not waiting:
             self._drop(line)
-        return bool(waiting)
 
     def _drop(self, line: Line) -> None:
         del self._lines[line], self._last[line]

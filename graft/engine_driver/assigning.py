@@ -50,12 +50,10 @@ class Assigner:
         state = self._engine.state
         run, scope = state.runs[run_no], state.scopes[run_no, scope_no]
         path = self._paths.path(run_no, scope_no, ordinal)
-        plan = state.plan_in(scope)
-        graph = plan.blocks[scope.block]
-        flow = graph.block if graph.block.kind == "flow" else self._flow_block(scope)
-        is_check = graph.role == "check"
+        flow = self._flow_block(scope)
+        is_check = state.graph_of(scope).role == "check"
         is_own = scope.of == NONE and not is_check  # else it undoes or checks another one
-        node = graph.nodes[ordinal if scope.node == NONE else scope.node]
+        node = self._paths.node(scope, ordinal)
         subject = self._keys.of_step(run, path, node) if is_own else self._keys.of_subject(run, effect.key)
         lookup = lookup_of(self._values, self._paths, effect.key, subject)
         return Assignment(
@@ -66,12 +64,12 @@ class Assigner:
             path=path,
             node=with_defaults(node, state.meta.config),
             lookup=lookup,
-            secrets={secret.name: secret for secret in flow.secrets} if flow.secrets else {},
+            secrets={secret.name: secret for secret in flow.secrets},
             base=_directory(run.base, flow.directory),
             idempotency_key=subject if is_check or is_own else self._keys.of_undo(run, path),
             undoes_key=subject if scope.of != NONE else "",
             is_check=is_check,
-            programs=self._decider.programs(plan),
+            programs=self._decider.programs(state.plan_in(scope)),
             max_result_bytes=self._max_result_bytes,
             hidden=lookup.hidden(),
             state=flow.state if is_own else (),

@@ -184,10 +184,12 @@ class Readable:
 
     def events(self, run_id: str, after: int = 0, *, brief: bool = False) -> Iterator[EventView]:
         """History beyond the event `after`, oldest first. `brief`: without the events that are `overtaken`."""
-        history: Iterable[Happened] = self._view.history(
-            self._run(run_id), (after >> SEQUENCE_BITS) - 1 if after else 0
-        )
-        left_out = overtaken(history := list(history), self._values) if brief else ()
+        index = (after >> SEQUENCE_BITS) - 1 if after else 0
+        history: Iterable[Happened] = self._view.history(self._run(run_id), index)
+        left_out: set[int] = set()
+        if brief:  # else it is read page by page: who wants only its beginning does not pay for the rest
+            history = list(history)
+            left_out = overtaken(history, self._values)
         for happened in history:
             for event in event_views(happened, self._paths, left_out=left_out):
                 if event.seq > after:

@@ -281,9 +281,9 @@ class Lookup:
         if head == "params":
             return self._params()
         if head == "run":
-            return self._values.run_table(self._run, self._flow()[0].no)
-        if head == "state" and (flow := self._flow())[1].state:
-            return self._values.state(self._run, flow[0].no)
+            return self._values.run_table(self._run, self._flow_scope().no)
+        if head == "state" and self._block(flow := self._flow_scope()).block.state:
+            return self._values.state(self._run, flow.no)
         return self._item(head)
 
     def _parents(self) -> Iterator[tuple[Scope, int]]:
@@ -301,13 +301,12 @@ class Lookup:
     def _block(self, scope: Scope) -> BlockGraph:
         return self._values.graph(scope)
 
-    def _flow(self) -> tuple[Scope, Block]:
-        """The flow that the step belongs to."""
+    def _flow_scope(self) -> Scope:
         no = self._scope
         while no != NONE:
             scope = self._values.scope(self._run, no)
-            if scope.kind == "body" and (block := self._values.graph(scope).block).kind == "flow":
-                return scope, block
+            if scope.kind == "body" and self._block(scope).block.kind == "flow":
+                return scope
             no = scope.parent_scope
         raise AssertionError("a run without a flow")
 
@@ -327,8 +326,8 @@ class Lookup:
 
     def hidden(self) -> frozenset[str]:
         """Texts of the secret params that the flow of the step was given: what is made of them must not be kept."""
-        flow = self._flow()[1].params
-        if not flow or not any(param.secret for param in flow):
+        flow = self._block(self._flow_scope()).block.params
+        if not any(param.secret for param in flow):
             return secret_params.NOTHING
         return secret_params.texts(self._values.sealer, self.run_id, *self._kept_params())
 
@@ -338,8 +337,8 @@ class Lookup:
 
     def _kept_params(self) -> tuple[tuple[Param, ...], dict[str, Any]]:
         """The params of the flow of the step, and their values as they are kept."""
-        scope, block = self._flow()
-        return block.params, self._values.params(self._run, scope.no)
+        scope = self._flow_scope()
+        return self._block(scope).block.params, self._values.params(self._run, scope.no)
 
     def _item(self, name: str) -> Any:
         for scope, ordinal in self._parents():

@@ -23,9 +23,8 @@ from graft.sim.trace import Trace
 class SimulationContext:
     """`events`: told to any core so far. `healing`: the second phase has begun; `core`: the ids that it relies on.
 
-    `decoded`: commands by their bytes, parsed once. `running`: id -> incarnation of the processes that run; `watches`:
-    what these know. `changing`: the operator waits for an answer. `when_joint` is called at the next configuration that
-    is joint.
+    `decoded`: commands by their bytes, parsed once. `running`: what the processes that run know, by id. `changing`:
+    the operator waits for an answer. `when_joint` is called at the next configuration that is joint.
     """
 
     plan: SimulationPlan
@@ -36,8 +35,7 @@ class SimulationContext:
     ledger: SharedLedger = Factory(SharedLedger)
     disks: dict[str, MemberDisk] = Factory(dict)
     decoded: dict[bytes, RegisterCommand] = Factory(dict)
-    running: dict[str, int] = Factory(dict)
-    watches: dict[str, Watch] = Factory(dict)
+    running: dict[str, Watch] = Factory(dict)
     events: int = 0
     healing: bool = False
     core: list[str] = Factory(list)
@@ -55,7 +53,7 @@ class SimulationContext:
             disk.image.hard.configurations for disk in self.disks.values() if disk.identity in self.ledger.promises
         ]
         found: list[Configuration] = []
-        for _, configuration in chain(*stored, *(watch.configurations for watch in self.watches.values())):
+        for _, configuration in chain(*stored, *(watch.configurations for watch in self.running.values())):
             if configuration.members and configuration not in found:
                 found.append(configuration)
         return found

@@ -90,13 +90,12 @@ class SimulatedMember:
         image = disk.image
         context.note("start", *self.identity, image.first, image.last, image.applied, len(image.corrupt))
         self.alive = True
-        context.running[self.id] = self.incarnation
         config = context.plan.config(self.id, self.incarnation, self.program)
         hook = self._takes if context.plan.buggify else None
         self.process = SimulatedProcess(
             context, disk, self.clock, self.dice, config, recovered, buggify=hook, ended=self._ended
         )
-        context.watches[self.id] = self.process.watch
+        context.running[self.id] = self.process.watch
         self.service = Service(self.process)
         observation = Observation(self.process)
         self.oracles = observation.oracles
@@ -120,7 +119,6 @@ class SimulatedMember:
     def _gone(self) -> None:
         self.alive = False
         del self.context.running[self.id]
-        self.context.watches.pop(self.id, None)
 
     def _ended(self, reason: str) -> None:
         """The process ended: by itself for a `reason`, or by a fault (empty)."""

@@ -22,9 +22,10 @@ from attrs import evolve
 
 from graft.cluster.lease_times import LeaseTimes
 from graft.engine import Applied, invariants
-from graft.engine.commands import AttemptSettled, taken_by
+from graft.engine.commands import AttemptSettled
 from graft.engine_driver.host import Host
 from graft.errors import GraftError, NoQuorum, Rejected, UnknownRun, UsageError
+from graft.sim.flow.cluster import taken_by
 from graft.statuses import FINAL
 from tests.cluster.dump import describe
 from tests.cluster.members import CONFIG, Cluster, Node, open_cluster

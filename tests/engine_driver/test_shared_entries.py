@@ -10,9 +10,10 @@ from attrs import evolve
 
 from graft.api.starts import Start
 from graft.engine import Applied
-from graft.engine.commands import SINCE, Command, SucceedAttempts, decode_command, taken_by
+from graft.engine.commands import SINCE, Command, SucceedAttempts, decode_command
 from graft.engine_driver import attempts
 from graft.engine_driver.embedded import open_embedded
+from graft.sim.flow.cluster import taken_by
 from graft.sim.flow.scenes import draw_trial
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowWorld

@@ -9,7 +9,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from graft.engine import Applied
-from graft.engine.commands import Command, taken_by
+from graft.engine.commands import Command
+from graft.sim.flow.cluster import taken_by
 from graft.sim.flow.scenes import draw_trial
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowTrial, FlowWorld

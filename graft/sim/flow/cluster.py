@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from graft import raft
 from graft.engine import Applied, Happened
-from graft.engine.commands import Command, RegisterPlan, taken_by
+from graft.engine.commands import AttemptSettled, Command, RegisterPlan, SucceedAttempts, as_settled
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine_driver.site import Offer
 from graft.ids import StepKey
@@ -357,3 +357,10 @@ def found(plan: Plan, setup: ClusterSetup) -> Founded:
         incarnations,
         setup,
     )
+
+
+def taken_by(command: Command, applied: Applied) -> list[AttemptSettled]:
+    """The ends of attempts that the state took from a command."""
+    if isinstance(command, SucceedAttempts):
+        return [as_settled(each) for each in command.successes if each[:4] not in applied.result]
+    return [command] if isinstance(command, AttemptSettled) and applied.refused is None else []

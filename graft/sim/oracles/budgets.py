@@ -107,7 +107,8 @@ class Budgets:
         healed = context.core if self.process.id in context.core else []
         left = []
         for id, progress in state.lead.progress.items():
-            if id in healed and context.running.get(id) == state.view.incarnations.get(id):
+            watch = context.running.get(id)
+            if id in healed and (watch and watch.who[1]) == state.view.incarnations.get(id):
                 counts = (len(progress.inflight), progress.inflight_bytes, progress.reading)
                 if any(counts) or progress.state != "replicate":
                     left.append(f"{counts} of {id}, which is in {progress.state}")
