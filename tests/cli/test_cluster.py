@@ -33,6 +33,15 @@ FLOW = """
 """
 
 
+@pytest.fixture
+def flow(tmp_path: Path) -> str:
+    """In a directory of its own: all that is beside it is sent, and the files of the members change meanwhile."""
+    path = tmp_path / "flow" / "tick.toml"
+    path.parent.mkdir()
+    path.write_text(dedent(FLOW))
+    return str(path)
+
+
 async def command(*words: str) -> Ended:
     done = await trio.run_process(
         [sys.executable, "-m", "graft", *words], capture_stdout=True, capture_stderr=True, check=False
@@ -48,14 +57,13 @@ def records(ended: Ended) -> list[Any]:
     return [json.loads(line) for line in ended.out.splitlines()]
 
 
-async def test_who_follows_goes_on_when_members_stop_and_die(tmp_path: Path) -> None:
+async def test_who_follows_goes_on_when_members_stop_and_die(tmp_path: Path, flow: str) -> None:
     """Each command talks to the member that is stopped in order, and then to the one that is killed."""
-    (tmp_path / "tick.toml").write_text(dedent(FLOW))
     gate = tmp_path / "gate"
     settings: Any = {"lease": "2s", "grace": "0.5s", "drain_timeout": "1s"}
     async with open_fleet(tmp_path / "fleet", "abc", plaintext=True, **settings) as fleet:
         at = server(fleet, "a", "b", "c")
-        flow, params = str(tmp_path / "tick.toml"), ("--gate", str(gate))
+        params = ("--gate", str(gate))
         found: dict[str, Ended] = {}
 
         async def ticks() -> Counter[str]:
@@ -102,11 +110,10 @@ def key(record: Any) -> tuple[Any, ...]:
     return (record["path"], record["member"], record["attempt"], record["text"], record["at"])
 
 
-async def test_who_loses_sight_of_a_run_hears_that_it_goes_on(tmp_path: Path) -> None:
-    (tmp_path / "tick.toml").write_text(dedent(FLOW))
+async def test_who_loses_sight_of_a_run_hears_that_it_goes_on(tmp_path: Path, flow: str) -> None:
     said = tmp_path / "said"
     async with open_fleet(tmp_path / "fleet", "a", plaintext=True) as fleet:
-        words = ("run", str(tmp_path / "tick.toml"), "--gate", str(tmp_path / "gate"), "--id", "r", *server(fleet))
+        words = ("run", flow, "--gate", str(tmp_path / "gate"), "--id", "r", *server(fleet))
         with said.open("wb") as stderr:
             follower = await trio.lowlevel.open_process([sys.executable, "-m", "graft", *words], stderr=stderr)
         await until(lambda: "running" in said.read_text())
@@ -116,12 +123,10 @@ async def test_who_loses_sight_of_a_run_hears_that_it_goes_on(tmp_path: Path) ->
         assert said.read_text().endswith(f"\n  r continues without this command: `graft show r {where}`\n")
 
 
-async def test_logs_are_those_of_all_members_and_a_minority_says_what_it_is(tmp_path: Path) -> None:
-    (tmp_path / "tick.toml").write_text(dedent(FLOW))
+async def test_logs_are_those_of_all_members_and_a_minority_says_what_it_is(tmp_path: Path, flow: str) -> None:
     gate = tmp_path / "gate"
     gate.touch()
     async with open_fleet(tmp_path / "fleet", "abc", plaintext=True) as fleet:
-        flow = str(tmp_path / "tick.toml")
         assert (await command("run", flow, "--gate", str(gate), "--id", "r", *server(fleet))).code == 0
         for id in "abc":
             lines = records(await command("logs", "r", "--json", *server(fleet, id)))
