@@ -55,6 +55,8 @@ def written(directory: Path, params: str, body: str) -> str:
         ("x: int = 3", "template('costs ${}', x)", "costs $3"),
         ("x: float = 3.0", "template('$${:.2f}$', x)", "$$3.00$"),
         ("x: int = 3", "template('{}{}{}{}', '$', '', '{x}', x)", "${x}3"),
+        ("x: int = 3", "template('{}{}', '', x)", "3"),
+        ("x: int = 3", "template('{}{}', '', '')", ""),
         ("x: Box = Box(1)", "x", {"grams": 1, "note": None}),
         ("x: list[Optional[int]] = [1, None]", "x", [1, None]),
         ("x: str = '${HOME}/bin'", "x", "${HOME}/bin"),

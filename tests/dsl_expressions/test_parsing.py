@@ -271,6 +271,10 @@ TEMPLATES: dict[str, Any] = {
     "${ {'k': x}['k'] }!": ("format", ("index", ("dict", (const("k"), x)), const("k")), const("!")),
     "a ${'b'} c": const("a b c"),
     "${\n x\n}": x,
+    "${''}${x}": ("format", x),
+    "${a}${''}${b}": ("format", a, b),
+    "${f'{x}{\"\"}'}": ("format", x),
+    "${''}${''}": const(""),
 }
 
 

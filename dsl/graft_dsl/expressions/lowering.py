@@ -128,9 +128,14 @@ class Lowering:
         return self.problem(error.code, error.message, error.start, error.end, error.suggestion)
 
     def format(self, parts: Iterable[Tree], start: int, end: int) -> Tree:
-        """A `format` of `parts`: texts side by side become one, and a format of nothing but text is that text."""
+        """A `format` of `parts`: texts side by side become one, and a format of nothing but text is that text.
+
+        An empty text is left out, because no f-string could show it.
+        """
         merged: list[Tree] = []
         for part in parts:
+            if part == ("const", ""):
+                continue
             if _is_text(part) and id(part) not in self.broken and merged and _is_text(merged[-1]):
                 part = self.constant(merged.pop()[1] + part[1], start, end)
             merged.append(part)

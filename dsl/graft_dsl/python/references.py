@@ -324,4 +324,4 @@ def template(text: str, /, *values: Any, **named: Any) -> Any:
             text = f"the template names `{{{field}}}`, and there is no such value"
             raise Misuse(text, code="GR120") from None
         parts.append(("fmt", tree, spec) if spec else tree)
-    return Reference(("format", *parts))
+    return Reference(("format", *(part for part in parts if part != ("const", ""))))
