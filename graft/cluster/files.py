@@ -375,9 +375,6 @@ class CarryingWorker:
         else:
             scope.deadline = min(scope.deadline, trio.current_time() + STOP_SECONDS)
 
-    def drop_run(self, run_no: int) -> None:
-        self._worker.drop_run(run_no)
-
     def limit_slots(self, count: int | None) -> None:
         self._worker.limit_slots(count)
 

@@ -59,8 +59,6 @@ class AttemptRunner(Protocol):
 
     def cancel(self, key: tuple[int, int, int], token: int) -> None: ...
 
-    def drop_run(self, run_no: int) -> None: ...
-
     def limit_slots(self, count: int | None) -> None: ...
 
     def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]: ...
@@ -344,8 +342,6 @@ class Host:
             observer.run_changed(order)
 
     def _report_ended(self, order: RunEnded) -> None:
-        if self._worker is not None:
-            self._worker.drop_run(order.run)
         self.watchers.ended(order.run)
         for observer in self.observers:
             observer.run_finished(order.run)

@@ -114,9 +114,8 @@ class UnpackingWorker(MemberObserver):
 
     # When nothing needs it
 
-    def drop_run(self, run_no: int) -> None:
-        self._worker.drop_run(run_no)
-        self._release(lambda run: run == run_no)
+    def run_finished(self, number: int) -> None:
+        self._release(lambda run: run == number)
 
     def state_replaced(self) -> None:
         live = {run.no for run in self._host.engine.state.live_runs()}

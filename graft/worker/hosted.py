@@ -118,11 +118,6 @@ class HostedWorker:
             self._must_stop_by(flight, trio.current_time())
             flight.host.cancel(flight)
 
-    def drop_run(self, run_no: int) -> None:
-        """The run has ended. Its nurseries close after its last attempt."""
-        for host in self._hosts:
-            host.drop_run(run_no)
-
     def lease(self, until_boottime_seconds: float | None) -> None:
         """Attempts may run until CLOCK_BOOTTIME (seconds) reaches this; None: no limit.
 

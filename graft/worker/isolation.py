@@ -177,7 +177,6 @@ class IsolatedHost:
         self._news.set()
 
     def _settled(self, flight: Flight, outcome: Outcome) -> None:
-        self.process.drop_run(flight.assignment.key[0])  # nobody tells us when the run ends
         self._outcomes.append(outcome)
         self._news.set()
 

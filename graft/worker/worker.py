@@ -1,4 +1,4 @@
-"""The worker: a nursery per run, a cancel scope per attempt.
+"""The worker: a nursery of tasks that run attempts, and a cancel scope per attempt.
 
 `start` and `cancel` only change tables and schedule tasks, so they never block their caller, which applies the log. An
 attempt settles once: with the outcome of its code, or as cancelled or timed out if its scope ended it. When the worker
@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections import deque
 from collections.abc import AsyncIterator, Callable
+from contextvars import copy_context
 
 import trio
 
@@ -30,19 +30,9 @@ from graft.worker.open_files import allow_many_files
 from graft.worker.pulse import ProgressNote
 from graft.worker.results import encode_result
 from graft.worker.settings import WorkerSettings
+from graft.worker.step_code import current
+from graft.worker.task_pool import TaskPool
 from graft.worker.tools import Tools
-
-
-class _RunAttempts:
-    """The attempts of one run. `nursery` is None until its host task runs, and may be closed once `is_left`."""
-
-    __slots__ = ("ended", "is_left", "nursery", "waiting")
-
-    def __init__(self) -> None:
-        self.nursery: trio.Nursery | None = None
-        self.is_left = False
-        self.waiting: deque[RunningAttempt] = deque()  # one for each task of the nursery that has not begun
-        self.ended = trio.Event()
 
 
 class Worker:
@@ -52,10 +42,11 @@ class Worker:
     """
 
     def __init__(self, nursery: trio.Nursery, tools: Tools, pretend: Executor | None = None) -> None:
-        self._nursery = nursery
+        context = copy_context()
+        context.run(current.set, None)  # as each Python step leaves it
+        self._tasks = TaskPool(nursery, self._run, context)
         self._tools = tools
         self._pretend = pretend
-        self._rooms: dict[int, _RunAttempts] = {}
         self._attempts: dict[tuple[StepKey, int], RunningAttempt] = {}
         self._slots = AttemptSlots()
         self._closing = False
@@ -77,17 +68,9 @@ class Worker:
         identity = (assignment.key, assignment.token)
         if self._closing or identity in self._attempts:
             return
-        room = self._rooms.get(assignment.key[0])
-        if room is None:
-            room = self._rooms[assignment.key[0]] = _RunAttempts()
-            self._nursery.start_soon(self._host, room)
-        if room.is_left:
-            return  # the worker was cancelled, and the caller has not noticed yet
         attempt = self._attempts[identity] = RunningAttempt(assignment, settle, self._tools)
         attempt.watch_pulse(tell)
-        room.waiting.append(attempt)
-        if room.nursery is not None:
-            room.nursery.start_soon(self._run_next, room)
+        self._tasks.add(attempt)
 
     def cancel(self, key: StepKey, token: int) -> None:
         """Stop the attempt. It settles as cancelled when nothing of it runs any more."""
@@ -95,12 +78,6 @@ class Worker:
         if attempt is not None:
             attempt.cancel_requested = True
             attempt.scope.cancel()
-
-    def drop_run(self, run_no: int) -> None:
-        """The run has ended. Its nursery closes after its last attempt."""
-        room = self._rooms.pop(run_no, None)
-        if room is not None:
-            room.ended.set()
 
     def limit_slots(self, count: int | None) -> None:
         """Begin attempts only while fewer than `count` of them run; None: no limit but that of the settings."""
@@ -127,21 +104,8 @@ class Worker:
         for attempt in self._attempts.values():
             attempt.scope.cancel()
 
-    async def _host(self, room: _RunAttempts) -> None:
-        async with trio.open_nursery() as nursery:
-            room.nursery = nursery
-            for _ in room.waiting:
-                nursery.start_soon(self._run_next, room)
-            try:
-                await room.ended.wait()
-            finally:
-                room.is_left = True
-
-    async def _run_next(self, room: _RunAttempts) -> None:
-        """Trio begins new tasks in any order. Attempts begin in theirs, so that the items of a map do."""
-        await self._run(room.waiting.popleft())
-
-    async def _run(self, attempt: RunningAttempt) -> None:
+    async def _run(self, attempt: RunningAttempt) -> bool:
+        """Returns whether it succeeded. One that did not may have left scopes open in its task."""
         assignment = attempt.assignment
         outcome: Outcome | None = None
         try:
@@ -171,6 +135,7 @@ class Worker:
                 self._tools.surroundings.forget()
         if not self._closing:
             attempt.settle(assignment, attempt.with_artifacts(outcome))
+        return outcome.status == "succeeded"
 
     async def _execute(self, attempt: RunningAttempt) -> Outcome:
         a = attempt.assignment

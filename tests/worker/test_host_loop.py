@@ -43,9 +43,6 @@ class Attempts:
     def cancel(self, key: StepKey, token: int) -> None:
         self.cancelled.append(key)
 
-    def drop_run(self, run_no: int) -> None:
-        raise AssertionError("nobody asked for it")
-
     def stop(self, grace_ms: int | None) -> None:
         self.stopped = True
 

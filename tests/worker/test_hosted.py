@@ -394,8 +394,6 @@ async def test_whatever_happens_every_attempt_settles_once(tmp_path: Path) -> No
                     pendings[-1].cancel()
                 case 6 if hosted(bench).host_pids:
                     os.kill(dice.choice(hosted(bench).host_pids), signal.SIGKILL)
-                case 7:
-                    bench.worker.drop_run(dice.choice([1, 2]))
                 case _:
                     pendings.append(begin(bench, "add", a=number, b=0))
             await pause(dice.choice([0, 0, 0.02]))

@@ -12,9 +12,8 @@ import trio
 import trio.testing
 
 from graft.plan import DeclaredSecret
-from graft.plan.actions import PythonAction
 from graft.worker import isolation
-from tests.support.attempts import Bench, const, error, everywhere, value
+from tests.support.attempts import Bench, error, everywhere, value
 from tests.support.processes import gone, marked
 from tests.support.step_functions import STEPS, begin
 from tests.support.waiting import until
@@ -60,16 +59,6 @@ async def test_isolated_secrets_are_redacted(bench: Bench, monkeypatch: pytest.M
     record = error(await bench.call("steps:reveal", isolation="process"))
     assert record.title == "ValueError: ***"
     assert bench.log() == ["out it is ***"]
-
-
-async def test_an_isolated_process_forgets_the_runs_that_it_worked_for(bench: Bench) -> None:
-    code = "import gc\ndef runs(): return sum(type(each).__name__ == '_RunAttempts' for each in gc.get_objects())\n"
-    (bench.base / "looks.py").write_text(code)
-    counts = []
-    for number in range(1, 6):
-        assigned = bench.assign(PythonAction("looks:runs", const({}), "process"), run_no=number)
-        counts.append(value(await bench.start(assigned).wait()))
-    assert max(counts) <= 2, "the last one may be ending"
 
 
 async def test_an_isolated_process_that_is_not_used_ends(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:

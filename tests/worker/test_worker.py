@@ -49,7 +49,6 @@ OPERATIONS = st.lists(
         st.tuples(st.just("start"), st.sampled_from(sorted(WHAT)), st.integers(1, 3), st.sampled_from([None, 700])),
         st.tuples(st.just("again"), st.integers(0, 9)),
         st.tuples(st.just("cancel"), st.integers(0, 9)),
-        st.tuples(st.just("drop"), st.integers(1, 3)),
         st.tuples(st.just("sleep"), st.sampled_from([0.0, 0.4, 0.8])),
     ),
     max_size=25,
@@ -80,8 +79,6 @@ def test_every_attempt_settles_exactly_once(base: Path, operations: list[tuple[o
                     case "cancel", [int(index)] if index < len(started):
                         cancelled.add(index)
                         started[index].cancel()
-                    case "drop", [int(run)]:
-                        worker.drop_run(run)
                     case "sleep", [float(seconds)]:
                         await trio.sleep(seconds)
             for index, pending in enumerate(started):
@@ -103,16 +100,6 @@ async def test_a_cancel_before_the_first_turn_keeps_even_a_step_without_a_checkp
     pending.cancel()
     assert (await pending.wait()).status == "cancelled"
     assert not file.exists()
-
-
-@everywhere
-async def test_a_run_can_go_on_after_it_was_dropped(bench: Bench) -> None:
-    """A retry of a final run opens its next generation."""
-    (bench.base / "dropped.py").write_text("async def one(): return 1\n")
-    for _ in range(3):
-        assert (await bench.call("dropped:one")).status == "succeeded"
-        bench.worker.drop_run(1)
-        bench.worker.drop_run(1)
 
 
 @everywhere

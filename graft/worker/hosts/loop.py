@@ -126,9 +126,6 @@ class HostLoop:
         if take is not None:
             take(None if value is None else KeptResult(value, source))
 
-    def _drop(self, message: list[Any]) -> None:
-        self._worker.drop_run(message[1])
-
     def _limit(self, message: list[Any]) -> None:
         self._worker.limit_slots(message[1])
 
@@ -223,7 +220,6 @@ _HANDLERS = {
     wire.NODE: HostLoop._node,
     wire.FORGET: HostLoop._forget,
     wire.CANCEL: HostLoop._cancel,
-    wire.DROP: HostLoop._drop,
     wire.PING: HostLoop._ping,
     wire.LIMIT: HostLoop._limit,
     wire.STOP: HostLoop._stop,

@@ -110,7 +110,6 @@ class HostProcess:
         self._count = 0
         self._recalled: set[int] = set()  # attempts taken back that it has not read yet
         self._returning: set[int] = set()  # … and not reported as late yet
-        self._runs: set[int] = set()
         self._ping: tuple[int, float] | None = None  # the number of the open ping, and when it was sent
         self._pings = 0
 
@@ -152,7 +151,6 @@ class HostProcess:
         data = wire.start_frame(self._count, node, names, a, begin_by)
         flight.number, flight.host, flight.begin_by, flight.taken = self._count, self, begin_by, False
         self.flights[self._count] = flight
-        self._runs.add(a.key[0])
         self._frames.limit = max(self._frames.limit, a.max_result_bytes + wire.FRAME_MARGIN)
         self._put(data)
 
@@ -172,11 +170,6 @@ class HostProcess:
 
     def cancel(self, flight: Flight) -> None:
         self.say(wire.CANCEL, flight.number)
-
-    def drop_run(self, run_no: int) -> None:
-        if run_no in self._runs:
-            self._runs.discard(run_no)
-            self.say(wire.DROP, run_no)
 
     def retire(self) -> None:
         """Give the host no new attempts, and let it end after its last one."""

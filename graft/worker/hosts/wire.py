@@ -11,7 +11,6 @@ Member to host::
     [FORGET, number]                              that node is not named again
     [START, attempt, node, fields…]               see `start_frame`
     [CANCEL, attempt]
-    [DROP, run_no]                                the run ended
     [PING, number]
     [LEASE, seconds of CLOCK_BOOTTIME or nil]
     [LIMIT, slots or nil]                         see `Worker.limit_slots`
@@ -61,7 +60,7 @@ from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
 from graft.worker.guardian import take_frames, to_frame
 from graft.worker.pulse import MAX_TEXT, ProgressNote
 
-HELLO, NODE, FORGET, START, CANCEL, DROP, PING, LEASE, LIMIT, STOP, KEPT = range(11)
+HELLO, NODE, FORGET, START, CANCEL, PING, LEASE, LIMIT, STOP, KEPT = range(10)
 READY, SETTLED, PONG, TAKEN, LATE, PROGRESS, RECALL = range(7)
 
 STATUSES: Final = frozenset(get_args(OutcomeStatus))

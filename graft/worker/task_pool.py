@@ -1,0 +1,55 @@
+"""The Trio tasks that attempts run in. A task that has finished one takes the next that waits.
+
+Each job that waits for anything still has a task to itself: the pool has no size. But a thousand jobs that return at
+once share a few, and a task costs as much as a tenth of such a step (decision 26).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from operator import is_
+from typing import Generic, TypeVar
+
+import trio
+
+Job = TypeVar("Job")
+
+
+class TaskPool(Generic[Job]):
+    """Begins jobs in the order in which they were added, each with the variables of `context`.
+
+    `run` does a job, and returns whether its task is fit for another one.
+
+    Invariant: while a job waits, a new task is on its way. So no job waits for another one to end.
+    """
+
+    def __init__(self, nursery: trio.Nursery, run: Callable[[Job], Awaitable[bool]], context: Context) -> None:
+        self._nursery, self._run, self._context = nursery, run, context
+        self._values = tuple(context.values())
+        self._waiting: deque[Job] = deque()
+        self._coming = 0  # tasks that have not begun
+
+    def add(self, job: Job) -> None:
+        self._waiting.append(job)
+        if not self._coming:
+            self._spawn()
+
+    def _spawn(self) -> None:
+        self._coming += 1
+        self._context.run(self._nursery.start_soon, self._work)
+
+    async def _work(self) -> None:
+        waiting, context = self._waiting, trio.lowlevel.current_task().context
+        self._coming -= 1
+        # In case its job blocks. With two, a thousand jobs that all block have begun after ten turns of the loop.
+        for _ in range(min(2, len(waiting) - 1 - self._coming)):
+            self._spawn()
+        for _ in range(len(waiting)):  # not for ever: jobs without a checkpoint may add jobs
+            if not (waiting and await self._run(waiting.popleft()) and self._is_unchanged(context)):
+                return
+
+    def _is_unchanged(self, context: Context) -> bool:
+        """Whether no variable was set. A task cannot remove one that it began with, so the keys are the same, too."""
+        return len(context) == len(self._values) and all(map(is_, context.values(), self._values))
