@@ -97,7 +97,7 @@ def enter(s: State, item: tuple[Step, Decision | None]) -> None:
         s.edit(step)
         step.has_share = True
         s.keys.hold(step.shares, key)
-        steps.go_on(s, step, decision)
+        steps.go_on(s, step, s.node_of(step), decision)
         return
     if answer != WAIT:
         step.shares = ""
@@ -133,6 +133,6 @@ def begin(s: State, step: Step) -> None:
     step.has_share, step.due = True, 0
     node = s.node_of(step)
     if is_task(node) or not needs_decision(node, s.level_of(step)):
-        steps.go_on(s, step, None)
+        steps.go_on(s, step, node, None)
     else:
         s.effects.append(steps.decide(s, step))  # what it opens is given, and was not kept

@@ -336,14 +336,14 @@ class FairQueue:
                 of_flow.runs.move(run, number)
                 level.move(flow, number)
 
-    def line_of_one_run(self) -> QueueLine | None:
-        """The line, if all that wait are of one run and in one line, and take of no pool, as the items of a map. Then
-        nobody competes, and nothing else has to be looked at."""
+    def line_of_one_run(self) -> tuple[QueueLine, int] | None:
+        """The line and the run, if all that wait are of one run and in one line, and take of no pool, as the items of a
+        map. Then nobody competes, and nothing else has to be looked at."""
         if len(self._numbers) != 1:
             return None
         ((number, ranks),) = self._ranks.items()
         line = self._lines[number]
-        return None if len(ranks) != 1 or line.uses else line
+        return None if len(ranks) != 1 or line.uses else (line, next(iter(ranks))[2])
 
     def take_of_one_run(self) -> Generator[StepKey]:
         """Take the steps of `line_of_one_run` out, one by one. Nothing may be pushed until the generator is closed."""

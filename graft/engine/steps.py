@@ -27,7 +27,7 @@ from graft.engine.graph import (
 )
 from graft.engine.lifecycle import ENDING
 from graft.engine.placement import Choice, pick
-from graft.engine.records import ARTIFACTS, NONE, OUT, Scope, Step, value_key
+from graft.engine.records import ARTIFACTS, NONE, OUT, Run, Scope, Step, value_key
 from graft.engine.retries import PATIENCE, SHORTAGE, delay_ms, may_have_happened, may_park, may_retry
 from graft.engine.state import State
 from graft.ids import StepKey
@@ -106,7 +106,7 @@ def become_ready(s: State, step: Step) -> None:
         s.effects.append(decide(s, step))
     else:
         step.priority = _priority_of(s, step, node, level)
-        proceed(s, step)
+        proceed(s, step, node)
 
 
 def _priority_of(s: State, step: Step, node: Node, level: int) -> int:
@@ -147,13 +147,12 @@ def decide(s: State, step: Step) -> Decide:
     return Decide(key_of(step), s.run_of(step).generation, s.level_of(step))
 
 
-def proceed(s: State, step: Step, decision: Decision | None = None) -> None:
+def proceed(s: State, step: Step, node: Node, decision: Decision | None = None) -> None:
     """Nothing is left to decide: go on, with a concurrency key if it needs one."""
     assert step.status == "ready", f"{step} is not ready"
-    node = s.node_of(step)
     bound = node.concurrency
     if bound is None or step.has_share or not is_item(node, s.level_of(step)):
-        go_on(s, step, decision)
+        go_on(s, step, node, decision)
         return
     s.edit(step)
     step.shares = _share_key(s, step, constant_key(bound) if decision is None else decision.key)
@@ -165,9 +164,8 @@ def _share_key(s: State, step: Step, key: str) -> str:
     return f"{s.name_of(step)}:{key}" if key else s.name_of(step)
 
 
-def go_on(s: State, step: Step, decision: Decision | None) -> None:
+def go_on(s: State, step: Step, node: Node, decision: Decision | None) -> None:
     """Queue a task, open a group or a loop."""
-    node = s.node_of(step)
     if is_task(node) and node.layer(level_in(s.scope_of(step), node)) is None:
         if node.expands and step.child != NONE:
             s.agenda.append((REGROW, step))
@@ -182,8 +180,8 @@ def decided(s: State, step: Step, decision: Decision) -> None:
         s.edit(step)
         step.priority = decision.priority
     match decision.what:
-        case "go":
-            proceed(s, step, decision)
+        case "go" | "params":
+            proceed(s, step, s.node_of(step), decision)
         case "skip":
             finish(s, step, "skipped", decision.reason)
         case "fail":
@@ -196,8 +194,6 @@ def decided(s: State, step: Step, decision: Decision) -> None:
             _sleep(s, step, decision.number - s.meta.clock_offset)
         case "wait":
             s.agenda.append((WAIT, (step, decision)))
-        case "params":
-            proceed(s, step, decision)
         case "items":
             s.agenda.append((OPEN, (step, decision)))
         case what:
@@ -264,45 +260,43 @@ def _start_where_kept(s: State) -> None:
     for member, line, key in machines.ready(s):
         has_priorities = s.queue.has_priorities
         s.leave_queue(s.steps[key])
-        start(s, s.steps[key], member, line)
-        fairness.charge(s, s.runs[key[0]], has_priorities=has_priorities)
+        _start_on(s, s.runs[key[0]], s.steps[key], member, line, has_priorities=has_priorities)
 
 
 def _start_only(s: State, line: QueueLine, key: StepKey) -> bool:
     """Start the only step that waits, if that can be now."""
     choice = s.placement.choice(line.place, s.members, s.meta.config)
-    if not choice.able or not _has_slot(s, line, choice):
+    run = s.runs[key[0]]
+    if not choice.able or (member := _member_for(s, run, line, choice)) is None:
         return False
     if line.uses and not all(pools.has_room(s, *claim) for claim in line.uses):
         return False
     s.queue.only = None
-    if s.steps[key].keeps:
-        s.let_machine_go(s.steps[key])
-    _start_on(s, line, key, choice, has_priorities=False)
+    _start_on(s, run, s.steps[key], member, line, has_priorities=False)
     return True
 
 
 def _start_of_one_run(s: State) -> bool:
     """Start steps while nobody competes with them. Returns whether nothing is left that could start."""
-    if s.agenda or (line := s.queue.line_of_one_run()) is None:
+    if s.agenda or (found := s.queue.line_of_one_run()) is None:
         return s.queue.is_empty()
+    line, run = found[0], s.runs[found[1]]
     choice = s.placement.choice(line.place, s.members, s.meta.config)
     if not choice.able:
         return False
-    if not _has_slot(s, line, choice):
+    if (member := _member_for(s, run, line, choice)) is None:
         return True
     with closing(s.queue.take_of_one_run()) as keys:
         for key in keys:
-            if s.steps[key].keeps:
-                s.let_machine_go(s.steps[key])
-            _start_on(s, line, key, choice, has_priorities=False)
-            if s.agenda or not _has_slot(s, line, choice):
+            _start_on(s, run, s.steps[key], member, line, has_priorities=False)
+            if s.agenda or (member := _member_for(s, run, line, choice)) is None:
                 break
     return not s.agenda or s.queue.is_empty()
 
 
-def _has_slot(s: State, line: QueueLine, choice: Choice) -> bool:
-    return not s.ledger.free_members(line.place.kind, line.place.needs).isdisjoint(choice.members)
+def _member_for(s: State, run: Run, line: QueueLine, choice: Choice) -> str | None:
+    """Who starts the next step of a run in a line; None when no slot is free."""
+    return pick(line.place, choice, s.ledger, run.near, s.zones)
 
 
 def _open_lines(s: State) -> tuple[set[int], set[int]]:
@@ -340,17 +334,18 @@ def _place(s: State, line: QueueLine, key: StepKey) -> None:
             s.move(s.steps[each], "strand", choice.why)
             s.placement.strand(line.place, each)
         return
-    has_priorities = s.queue.has_priorities
+    has_priorities, run = s.queue.has_priorities, s.runs[key[0]]
     s.leave_queue(s.steps[key])
-    _start_on(s, line, key, choice, has_priorities=has_priorities)
-
-
-def _start_on(s: State, line: QueueLine, key: StepKey, choice: Choice, *, has_priorities: bool) -> None:
-    """Start a step that has left the queue on one of the members that have a slot for it."""
-    run = s.runs[key[0]]
-    member = pick(line.place, choice, s.ledger, run.near if len(choice.members) > 1 else "", s.zones)
+    member = _member_for(s, run, line, choice)
     assert member is not None, f"{line} was open"
-    start(s, s.steps[key], member, line)
+    _start_on(s, run, s.steps[key], member, line, has_priorities=has_priorities)
+
+
+def _start_on(s: State, run: Run, step: Step, member: str, line: QueueLine, *, has_priorities: bool) -> None:
+    """Start a step that has left the queue. Others are next."""
+    if step.keeps:
+        s.let_machine_go(step)
+    start(s, step, member, line)
     fairness.charge(s, run, has_priorities=has_priorities)
 
 
@@ -418,11 +413,11 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     if command.status == "succeeded" and (error := _take_gift(s, step, command.state or b"", graph)) is not None:
         graph, command = None, replace(command, status="failed", value=None, error=error)
     step.deferred = step.deferred + 1 if command.status == "deferred" else 0
-    node, is_doubtful = s.node_of(step), may_have_happened(command.status, command.error, s.meta.rules)
+    is_doubtful = may_have_happened(command.status, command.error, s.meta.rules)
     begins_anew = step.status == "cancelling" and step.ending == AGAIN
     if begins_anew:
         step.ending = ""
-    if is_doubtful and (node.undo is not None or node.effect == "once"):
+    if is_doubtful and ((node := s.node_of(step)).undo is not None or node.effect == "once"):
         step.doubt = True
     if graph is not None:
         _keep_near(s, step, ran_on)
@@ -432,7 +427,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
         finish(s, step, "succeeded", command.reason, value=command.value)
     elif step.status == "cancelling" and not begins_anew:
         finish(s, step, step.ending or "cancelled", step.reason, error=_cause(command))
-    elif is_doubtful and node.effect == "once":
+    elif is_doubtful and s.node_of(step).effect == "once":
         _suspect(s, step, command.error or LOST)
     elif begins_anew:
         step.attempt -= 1

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from graft.engine import Engine, StartAttempt
 from graft.engine.defaults import with_defaults
-from graft.engine.records import NONE, Scope
+from graft.engine.records import NONE, Run, Scope
 from graft.engine_driver.adding import added_plan
 from graft.engine_driver.cached_results import recaller
 from graft.engine_driver.deciding import Decider
@@ -44,16 +44,39 @@ class Assigner:
         self._engine, self._view, self._values, self._paths, self._decider = engine, view, values, paths, decider
         self._max_result_bytes = max_result_bytes
         self._keys = StepKeys(view, values, paths)
+        self._last: tuple[int, Assignment | None] = (0, None)  # and the index of the state that it was made of
 
     def assignment(self, effect: StartAttempt) -> Assignment:
+        """The items of a map that start together share most of theirs, which is looked up once."""
         run_no, scope_no, ordinal = effect.key
         state = self._engine.state
         run, scope = state.runs[run_no], state.scopes[run_no, scope_no]
         path = self._paths.path(run_no, scope_no, ordinal)
-        flow = self._flow_block(scope)
-        is_check = state.graph_of(scope).role == "check"
+        applied, last = self._last
+        if last is None or applied != self._engine.applied or scope.node == NONE or last.key[:2] != (run_no, scope_no):
+            made = self._made(effect, run, scope, path)
+            self._last = self._engine.applied, made if scope.of == NONE else None
+            return made
+        key = self._keys.of_step(run, path, last.node)
+        return replace(
+            last,
+            key=effect.key,
+            token=effect.token,
+            attempt=effect.attempt,
+            path=path,
+            lookup=lookup_of(self._values, self._paths, effect.key, key),
+            idempotency_key=key,
+            recall=recaller(self._view, state, last.node, effect.key, path),
+        )
+
+    def _made(self, effect: StartAttempt, run: Run, scope: Scope, path: str) -> Assignment:
+        state = self._engine.state
+        plan = state.plan_in(scope)
+        graph = plan.blocks[scope.block]
+        flow = self._flow_block(scope, graph.block)
+        is_check = graph.role == "check"
         is_own = scope.of == NONE and not is_check  # else it undoes or checks another one
-        node = self._paths.node(scope, ordinal)
+        node = self._paths.node(scope, effect.key[2])
         subject = self._keys.of_step(run, path, node) if is_own else self._keys.of_subject(run, effect.key)
         lookup = lookup_of(self._values, self._paths, effect.key, subject)
         return Assignment(
@@ -69,16 +92,15 @@ class Assigner:
             idempotency_key=subject if is_check or is_own else self._keys.of_undo(run, path),
             undoes_key=subject if scope.of != NONE else "",
             is_check=is_check,
-            programs=self._decider.programs(state.plan_in(scope)),
+            programs=self._decider.programs(plan),
             max_result_bytes=self._max_result_bytes,
             hidden=lookup.hidden(),
             state=flow.state if is_own else (),
             recall=recaller(self._view, state, node, effect.key, path),
         )
 
-    def _flow_block(self, scope: Scope) -> Block:
-        """The block of the flow around a step: what it declared, and where its file stands."""
-        block = self._values.graph(scope).block
+    def _flow_block(self, scope: Scope, block: Block) -> Block:
+        """The block of the flow around a scope, which runs `block`: what it declared, and where its file stands."""
         while block.kind != "flow":
             scope = self._values.scope(scope.run, scope.parent_scope if scope.of == NONE else scope.of)
             block = self._values.graph(scope).block

@@ -30,10 +30,12 @@ class Overlay:
         self._writing: _Layer = {}
 
     def take(self, changes: Iterable[Change]) -> None:
+        layer, size = self._next, 0
         for table, key, value in changes:
-            self._next[table][key[:8]][key] = value
+            layer[table][key[:8]][key] = value
             if value is not None:
-                self.next_bytes += len(value)
+                size += len(value)
+        self.next_bytes += size
 
     def get(self, table: str, key: bytes) -> tuple[bool, bytes | None]:
         """`(True, value)` for a change under way (None: a deletion), `(False, None)` if the store has the newest

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import math
-
 import trio
 
 
@@ -11,16 +9,16 @@ class AttemptSlots:
     """Entered by each attempt, for as long as it runs. Without a limit nobody waits, not even for a turn of the loop.
 
     Those that waited begin one after the other, a turn of the loop apart: what one returns at once is counted, and may
-    change the limit, before the next one begins.
+    change the limit, before the next one begins. No limit is higher than `most`.
     """
 
-    def __init__(self) -> None:
-        self._limit = math.inf
+    def __init__(self, most: float) -> None:
+        self._limit = self._most = most
         self._running = 0
         self._waiting = trio.lowlevel.ParkingLot()
 
     def limit(self, count: float) -> None:
-        self._limit = count
+        self._limit = min(count, self._most)
         self._wake_next()
 
     async def __aenter__(self) -> None:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import resource
 from typing import Final
-
-import trio
 
 FILES_EACH: Final = 3  # open files of an attempt: two pipes or a connection, and its log
 RESERVED_FILES: Final = 40  # for the store, the sockets, the event loop, and for starting a program
@@ -14,12 +13,12 @@ AMPLE_FILES: Final = 4096  # with this limit there is no need to count
 WANTED_FILES: Final = 65_536
 
 
-def file_slots() -> trio.CapacityLimiter | None:
-    """Slots for as many attempts as the limit of open files allows at once; None when it allows enough."""
+def file_slots() -> float:
+    """How many attempts the limit of open files allows at once; infinite when it allows enough."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     if limit == resource.RLIM_INFINITY or limit >= AMPLE_FILES:
-        return None
-    return trio.CapacityLimiter(max(1, (limit - RESERVED_FILES) // FILES_EACH))
+        return math.inf
+    return max(1, (limit - RESERVED_FILES) // FILES_EACH)
 
 
 def allow_many_files() -> None:

@@ -11,7 +11,6 @@ from graft.worker.file_systems import FileSystems
 from graft.worker.guardian_client import Guardians
 from graft.worker.logs import LogStore
 from graft.worker.loop_watch import LoopWatch
-from graft.worker.open_files import file_slots
 from graft.worker.printing import Printing, name_blocking_step
 from graft.worker.secrets import Vault
 from graft.worker.settings import WorkerSettings
@@ -38,7 +37,6 @@ class Tools:
         self.file_systems = FileSystems()
         self.thread_slots = trio.CapacityLimiter(settings.threads)
         self.process_slots = trio.CapacityLimiter(settings.process_limit)
-        self.file_slots = file_slots()  # None: no limit is needed
         self.processes_running = 0
         self.grace_seconds = settings.stop_grace_ms / 1000
         self.isolated_hosts: IsolatedHosts | None = None  # of `executor = "process"`; made when first needed

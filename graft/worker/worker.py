@@ -26,7 +26,7 @@ from graft.worker.executors import EXECUTORS, PREPARATIONS, Executor
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
 from graft.worker.guardian_client import open_guardians
 from graft.worker.logs import LogStore
-from graft.worker.open_files import allow_many_files
+from graft.worker.open_files import allow_many_files, file_slots
 from graft.worker.pulse import ProgressNote
 from graft.worker.results import encode_result
 from graft.worker.settings import WorkerSettings
@@ -48,7 +48,7 @@ class Worker:
         self._tools = tools
         self._pretend = pretend
         self._attempts: dict[tuple[StepKey, int], RunningAttempt] = {}
-        self._slots = AttemptSlots()
+        self._slots = AttemptSlots(file_slots())
         self._closing = False
 
     @property
@@ -109,8 +109,8 @@ class Worker:
         assignment = attempt.assignment
         outcome: Outcome | None = None
         try:
-            with attempt.scope as scope:
-                if scope.cancel_called:  # before the start: not even a step without a checkpoint may run
+            with attempt.scope:
+                if attempt.cancel_requested or self._closing:  # not even a step without a checkpoint may run
                     await trio.lowlevel.checkpoint()
                 prepare, is_real = PREPARATIONS.get(type(assignment.node.action)), self._pretend is None
                 if prepare is not None and is_real:
@@ -140,7 +140,7 @@ class Worker:
     async def _execute(self, attempt: RunningAttempt) -> Outcome:
         a = attempt.assignment
         action = a.node.action
-        async with self._slots, self._tools.file_slots or contextlib.nullcontext():
+        async with self._slots:
             try:
                 value = await (self._pretend or EXECUTORS[type(action)])(attempt, action)
             except (AttemptLost, StepSkipped, Skip):

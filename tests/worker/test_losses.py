@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
+import math
 import os
 import resource
 import signal
@@ -280,11 +281,11 @@ async def test_time_passes_only_once_the_command_runs(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize(
-    ("limit", "slots"), [(8, 1), (64, 8), (AMPLE_FILES - 1, 1351), (AMPLE_FILES, None), (resource.RLIM_INFINITY, None)]
+    ("limit", "slots"),
+    [(8, 1), (64, 8), (AMPLE_FILES - 1, 1351), (AMPLE_FILES, math.inf), (resource.RLIM_INFINITY, math.inf)],
 )
 def test_attempts_are_counted_only_where_files_are_few(
-    monkeypatch: pytest.MonkeyPatch, limit: int, slots: int | None
+    monkeypatch: pytest.MonkeyPatch, limit: int, slots: float
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (limit, limit))
-    found = file_slots()
-    assert (found and found.total_tokens) == slots
+    assert file_slots() == slots
