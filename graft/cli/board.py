@@ -146,6 +146,8 @@ class Board:
 
     def apply(self, event: EventView) -> Line:
         """Apply one event; returns the line that it changed."""
+        if event.what == "succeeded" and (counted := self._count_only(event.path)) is not None:
+            return counted
         line = self.line(event.path)
         status = STATUS_OF_EVENT.get(event.what, event.what)
         if event.path == "" and event.what in ("paused", "resumed"):
@@ -164,6 +166,16 @@ class Board:
             if status == "succeeded" and _is_one_of_many(line):
                 self._forget(line)
         return line
+
+    def _count_only(self, path: str) -> Line | None:
+        """Count an item whose success is the first news of it, if its map forgets those. The line is not kept."""
+        above = self._lines.get(path.rpartition("[")[0]) if path.endswith("]") and path not in self._lines else None
+        if above is None or not above.forgotten or path in above.forgotten:
+            return None
+        above.forgotten.add(path)
+        above.counts["succeeded"] += 1
+        self.counts["succeeded"] += 1
+        return Line(path, "", above.node, above, status="succeeded")
 
     def _forget(self, line: Line) -> None:
         """Of a round or an item that went well only the count stays: there may be very many."""

@@ -123,10 +123,11 @@ class ClusterConfig:
     min_version: int = 0  # members of a lower one get nothing new
 
 
-class Record(msgspec.Struct, eq=False, kw_only=True):
+class Record(msgspec.Struct, eq=False, kw_only=True, gc=False):
     """`epoch` is the apply that last edited it; `hash` its share in the state hash, 0 while it is not stored.
 
-    These fields stand behind those of the record itself, and are not stored.
+    These fields stand behind those of the record itself, and are not stored. Records name each other by number, so
+    there are no cycles, and the garbage collector need not look at them.
     """
 
     table: ClassVar[str]
