@@ -343,7 +343,8 @@ class FairQueue:
             return None
         ((number, ranks),) = self._ranks.items()
         line = self._lines[number]
-        return None if len(ranks) != 1 or line.uses else (line, next(iter(ranks))[2])
+        run = next(iter(ranks))[2]  # 0 in a log from before, where runs are not told apart
+        return (line, run) if run and len(ranks) == 1 and not line.uses else None
 
     def take_of_one_run(self) -> Generator[StepKey]:
         """Take the steps of `line_of_one_run` out, one by one. Nothing may be pushed until the generator is closed."""

@@ -26,7 +26,7 @@ from graft.plan import Block, Node, Plan
 from graft.plan.actions import SleepAction
 from tests.bench import etcd
 from tests.bench.bench_engine import MODULE, chain, fan
-from tests.bench.floor import commit_seconds, row
+from tests.bench.floor import row, sync_seconds
 from tests.bench.loaded import BYTES
 from tests.bench.members import MemberProcess, Members, open_members, round_trip_seconds
 
@@ -61,7 +61,7 @@ class Bench:
     members: Members
     base: Path
     sizes: Sizes
-    commit: float  # seconds
+    sync: float  # seconds
     round_trip: float
 
 
@@ -207,8 +207,8 @@ async def starts(bench: Bench) -> None:
         row(
             f"run starts, one client of the {where}",
             f"{count / taken:.0f} /s",
-            f"{1 / bench.commit:.0f} commits/s",
-            1 / bench.commit / (count / taken),
+            f"{1 / bench.sync:.0f} syncs/s",
+            1 / bench.sync / (count / taken),
             "2,000 /s",
         )
 
@@ -262,12 +262,12 @@ async def steps(bench: Bench, what: Plan, count: int) -> float:
 async def chained(bench: Bench) -> None:
     length = bench.sizes.length
     link = await steps(bench, chain(length), length) / length
-    aim = 2 * bench.commit * 1000 + 3
+    aim = 2 * bench.sync * 1000 + 2.5
     row(
         f"chain of {length}",
         f"{link * 1000:.2f} ms/step",
-        f"{bench.commit * 1000:.2f} ms",
-        link / bench.commit,
+        f"{bench.sync * 1000:.2f} ms",
+        link / bench.sync,
         f"{aim:.2f} ms",
     )
 
@@ -278,8 +278,8 @@ async def fanned(bench: Bench) -> None:
     row(
         f"fan-out of {width}",
         f"{rate:.0f} steps/s",
-        f"{1 / bench.commit:.0f} commits/s",
-        1 / bench.commit / rate,
+        f"{1 / bench.sync:.0f} syncs/s",
+        1 / bench.sync / rate,
         "3,000 steps/s",
     )
 
@@ -299,11 +299,11 @@ async def measure(sizes: Sizes, parts: list[str]) -> None:
     with tempfile.TemporaryDirectory() as directory:
         base = Path(directory)
         (base / "benchsteps.py").write_text(MODULE)
-        commit, round_trip = commit_seconds(base), round_trip_seconds()
-        print(f"floor: LMDB commit with fsync {commit * 1000:.2f} ms, loopback round trip {round_trip * 1e6:.0f} us")
+        sync, round_trip = sync_seconds(base), round_trip_seconds()
+        print(f"floor: one fdatasync {sync * 1000:.2f} ms, loopback round trip {round_trip * 1e6:.0f} us")
         async with open_members(base / "members") as members:
             for name in parts:
-                await PARTS[name](Bench(members, base, sizes, commit, round_trip))
+                await PARTS[name](Bench(members, base, sizes, sync, round_trip))
 
 
 def main(parts: list[str], sizes: Sizes | None = None) -> None:

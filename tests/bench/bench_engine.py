@@ -15,7 +15,7 @@ from graft.engine_driver.embedded import Embedded, open_embedded
 from graft.plan import Block, ForEach, Node, Plan
 from graft.plan.actions import PythonAction
 from graft.system import tune_memory
-from tests.bench.floor import commit_seconds, row, trio_task_seconds
+from tests.bench.floor import row, sync_seconds, trio_task_seconds
 
 MODULE = "async def nothing():\n    return 1\n\nasync def same(x):\n    return x\n"
 WIDTH, LENGTH, RUNS, REPEATS = 1000, 100, 200, 5
@@ -62,12 +62,12 @@ async def many(graft: Embedded, base: Path) -> float:
     return time.perf_counter() - began
 
 
-async def measure(commit: float, spawn: float) -> None:
+async def measure(sync: float, spawn: float) -> None:
     with tempfile.TemporaryDirectory() as directory:
         base = Path(directory)
         (base / "benchsteps.py").write_text(MODULE)
         sys.path.insert(0, directory)
-        print(f"floor: LMDB commit with fsync {commit * 1000:.2f} ms, Trio task {spawn * 1e6:.1f} us")
+        print(f"floor: one fdatasync {sync * 1000:.2f} ms, Trio task {spawn * 1e6:.1f} us")
         async with open_embedded(base / "data") as graft:
             await once(graft, chain(5), base)  # warm
             fan = statistics.median([await once(graft, FAN, base) for _ in range(REPEATS)])
@@ -79,12 +79,12 @@ async def measure(commit: float, spawn: float) -> None:
                 "10,000 steps/s",
             )
             link = statistics.median([await once(graft, chain(LENGTH), base) for _ in range(REPEATS)]) / LENGTH
-            aim = 2 * commit * 1000 + 0.5
+            aim = sync * 1000 + 0.6
             row(
                 f"chain of {LENGTH}",
                 f"{link * 1000:.2f} ms/step",
-                f"{commit * 1000:.2f} ms",
-                link / commit,
+                f"{sync * 1000:.2f} ms",
+                link / sync,
                 f"{aim:.2f} ms",
             )
             both = statistics.median([await many(graft, base) for _ in range(REPEATS)])
@@ -99,7 +99,7 @@ async def measure(commit: float, spawn: float) -> None:
 
 def main() -> None:
     tune_memory()  # as every command does that runs steps
-    trio.run(measure, commit_seconds(), trio_task_seconds())
+    trio.run(measure, sync_seconds(), trio_task_seconds())
 
 
 if __name__ == "__main__":

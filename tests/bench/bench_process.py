@@ -23,6 +23,7 @@ from tests.bench.floor import row
 HELLO = Path("examples/hello/flow.toml").absolute()
 FINISHED, ITEMS, REPEATS = 100_000, 100_000, 7
 PAYLOAD = 100  # bytes
+TRIO = ("-c", "import trio")
 HEAD = """import os, sys; os.execvp("sh", ["sh", "-c", '"$@" | head', "sh", *sys.argv[1:]])"""
 
 
@@ -35,6 +36,12 @@ def process(*arguments: str, cwd: str) -> tuple[float, float]:
     child.returncode = os.waitstatus_to_exitcode(status)
     assert child.returncode == 0, f"{arguments} exited with {child.returncode}"
     return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024
+
+
+def wall_seconds(arguments: tuple[str, ...], directory: Path) -> float:
+    began = time.perf_counter()
+    process(*arguments, cwd=str(directory))
+    return time.perf_counter() - began
 
 
 def measure(what: str, aim: str, beside: tuple[str, ...], *words: str) -> None:
@@ -60,13 +67,11 @@ def whole_map(directory: Path) -> None:
     """By the clock, with the start of the process, and with results of some size."""
     (directory / "benchsteps.py").write_text(f"async def nothing():\n    return 'x' * {PAYLOAD}\n")
     (directory / "flow.toml").write_text(f'graft = 1\nname = "bench"\n{fan_flow(FAN_LENGTH)}')
-    taken = []
-    for turn in range(5):
-        began = time.perf_counter()
-        process("-m", "graft", "run", "flow.toml", "--data", str(turn), cwd=str(directory))
-        taken.append(time.perf_counter() - began)
-    rate = FAN_LENGTH / statistics.median(taken)
-    row(f"graft run, a map of {FAN_LENGTH}, all included", f"{rate:.0f} steps/s", aim="5,000 in memory")
+    runs = [("-m", "graft", "run", "flow.toml", "--data", str(turn)) for turn in range(5)]
+    taken = [[wall_seconds(each, directory) for each in (run, TRIO)] for run in runs]
+    seconds, floor = map(statistics.median, zip(*taken, strict=True))
+    what, rate = f"graft run, a map of {FAN_LENGTH}, all included", f"{FAN_LENGTH / seconds:.0f} steps/s"
+    row(what, rate, f"{floor:.3f} s, import trio", seconds / floor, "5,000 in memory")
 
 
 def look_into_map(directory: Path) -> None:
@@ -81,7 +86,8 @@ def look_into_map(directory: Path) -> None:
         beside = ("-m", "graft", *words, "--data", few)
         measure(f"graft {' '.join(words)}, in that map", "1.2 times", beside, *words, "--data", many)
     head = ("-c", HEAD, sys.executable, "-m", "graft", "events", "last", "--data")
-    seconds, floor = (min(process(*head, data, cwd=".")[0] for _ in range(REPEATS)) for data in (many, few))
+    taken = [[process(*head, data, cwd=".")[0] for data in (many, few)] for _ in range(REPEATS)]
+    seconds, floor = map(min, zip(*taken, strict=True))
     row("graft events | head, in that map", f"{seconds:.3f} s", f"{floor:.3f} s", seconds / floor, "1.2 times")
 
 
@@ -93,7 +99,7 @@ async def open_once(path: Path) -> float:
 
 def main() -> None:
     measure("graft --help", "3 times", ("-c", "pass"), "--help")
-    measure("graft run examples/hello/flow.toml", "2.5 times, 80 MiB", ("-c", "import trio"), "run", str(HELLO))
+    measure("graft run examples/hello/flow.toml", "2.5 times, 80 MiB", TRIO, "run", str(HELLO))
     for part in (whole_map, look_into_map):
         with tempfile.TemporaryDirectory() as directory:
             part(Path(directory))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import trio
 
-from tests.bench.floor import commit_seconds, row
+from tests.bench.floor import row, sync_seconds
 from tests.raft_driver.members import Member, open_cluster
 
 BYTES, IN_FLIGHT, COMMANDS, SINGLE, REPEATS = 256, 256, 6000, 200, 5
@@ -66,19 +66,19 @@ async def measure() -> None:
             assert len(leader.machine.encode(command(1))) == BYTES
             rates, singles, floors = [], [], []
             for i in range(REPEATS):  # side by side: a shared disk has moods
-                floors.append(await trio.to_thread.run_sync(commit_seconds, Path(directory)))
+                floors.append(await trio.to_thread.run_sync(sync_seconds, Path(directory)))
                 rates.append(await many(leader, 1000 + i * COMMANDS))
                 singles.append(await single(leader))
-            commit, rate, median = map(statistics.median, (floors, rates, singles))
-            print(f"floor: LMDB commit with fsync {commit * 1000:.2f} ms")
+            sync, rate, median = map(statistics.median, (floors, rates, singles))
+            print(f"floor: one fdatasync {sync * 1000:.2f} ms")
             row(
                 f"{IN_FLIGHT} in flight, {BYTES} bytes",
                 f"{rate:.0f} /s",
-                f"{1 / commit:.0f} commits/s",
-                1 / commit / rate,
+                f"{1 / sync:.0f} syncs/s",
+                1 / sync / rate,
                 "6,000 /s",
             )
-            row("one in flight, median", f"{median * 1000:.2f} ms", f"{commit * 1000:.2f} ms", median / commit, "3.00")
+            row("one in flight, median", f"{median * 1000:.2f} ms", f"{sync * 1000:.2f} ms", median / sync)
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""What the store costs, beside the floor of this machine: `python tests/bench/bench_storage.py [--runs 100000]`.
+"""What the store costs, beside the floor of this machine: `python -m tests.bench.bench_storage [--runs 100000]`.
 
 The floor is the disk: one write of 4 KiB into a file that has the room, and one fdatasync. Everything else is printed
 as a multiple of it, because the disk decides more than the code: the same machine gives 0.15 ms in one minute and 8 ms
@@ -21,6 +21,7 @@ import lmdb
 
 from graft.interfaces import Change, LogEntry, Turn
 from graft.storage import DiskStore, open_store, verify
+from tests.bench.floor import sync_times
 
 ROUNDS = 200
 
@@ -50,18 +51,7 @@ def key(*numbers: int) -> bytes:
 
 
 def floor(directory: Path) -> float:
-    """4 KiB into a file that has the room, and one fdatasync."""
-    descriptor = os.open(directory, os.O_RDWR | os.O_CREAT)
-    os.pwrite(descriptor, bytes(ROUNDS * 4096), 0)
-    os.fsync(descriptor)
-
-    def sync(n: int) -> None:
-        os.pwrite(descriptor, b"x" * 4096, (n - 1) * 4096)
-        os.fdatasync(descriptor)
-
-    times = milliseconds(sync)
-    os.close(descriptor)
-    return show("floor: one fdatasync of 4 KiB", times)
+    return show("floor: one fdatasync of 4 KiB", sorted(seconds * 1000 for seconds in sync_times(directory)))
 
 
 def log_turns(directory: Path) -> list[float]:
@@ -207,7 +197,7 @@ def main() -> None:
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="graft-bench-", dir=Path.cwd()) as name:
         directory = Path(name)
-        one = floor(directory / "floor")
+        one = floor(directory)
         show("log: a turn of one entry", log_turns(directory / "log"), one)
         show("  the same by LMDB", lmdb_commits(directory / "lmdb", metasync=True), one)
         show("  by LMDB without syncing its meta page", lmdb_commits(directory / "meta", metasync=False), one)

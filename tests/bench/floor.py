@@ -2,33 +2,38 @@
 
 from __future__ import annotations
 
+import os
 import statistics
 import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
-import lmdb
 import trio
+
+SYNCS = 200
 
 
 def median_of(times: int, measure: Callable[[], float]) -> float:
     return statistics.median(measure() for _ in range(times))
 
 
-def commit_seconds(directory: Path | None = None) -> float:
-    """One LMDB commit of one small record with fsync: the median of 200."""
-    with tempfile.TemporaryDirectory(dir=directory) as path:
-        environment = lmdb.open(path, map_size=1 << 30)
-        taken = []
-        for i in range(200):
+def sync_times(directory: Path | None = None) -> list[float]:
+    """Seconds for each of 200 writes of 4 KiB into a file that has the room, each with one fdatasync."""
+    taken = []
+    with tempfile.TemporaryFile(dir=directory) as file:
+        os.pwrite(file.fileno(), bytes(SYNCS * 4096), 0)
+        os.fsync(file.fileno())
+        for index in range(SYNCS):
             began = time.perf_counter()
-            with environment.begin(write=True) as transaction:
-                transaction.put(i.to_bytes(8, "big"), b"x" * 200)
+            os.pwrite(file.fileno(), b"x" * 4096, index * 4096)
+            os.fdatasync(file.fileno())
             taken.append(time.perf_counter() - began)
-        environment.close()
-    return statistics.median(taken)
+    return taken
+
+
+def sync_seconds(directory: Path | None = None) -> float:
+    return statistics.median(sync_times(directory))
 
 
 def trio_task_seconds(tasks: int = 5000) -> float:
@@ -51,6 +56,3 @@ def row(what: str, value: str, floor: str = "", ratio: float | None = None, aim:
     """One line: the figure, the floor and the ratio between them, the aim."""
     beside = f"  floor {floor}  ratio {ratio:.2f}" if ratio is not None else ""
     print(f"{what:<42} {value:>14}{beside}" + (f"  (aim: {aim})" if aim else ""), flush=True)
-
-
-__all__: list[Any] = ["commit_seconds", "median_of", "row", "trio_task_seconds"]

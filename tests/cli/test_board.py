@@ -110,6 +110,8 @@ def test_a_wide_map_keeps_only_the_items_that_did_not_simply_succeed() -> None:
         board.apply(history.event(f"pick[{item}]", "failed" if item == 7 else "succeeded"))
     assert list(board.line("pick").children) == ["pick[7]"]
     assert label_of(board.line("pick")) == "pick 999/1001, 1 failed"
+    board.apply(history.event("pick[9]", "succeeded"))  # told twice
+    assert (label_of(board.line("pick")), board.counts["succeeded"]) == ("pick 999/1001, 1 failed", 999)
     board.apply(history.event("pick[8]", "running"))  # the run was moved to a changed flow
     assert (label_of(board.line("pick")), board.counts["succeeded"]) == ("pick 998/1001, 1 failed", 998)
 

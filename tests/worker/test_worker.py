@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from graft.plan.actions import PythonAction, RunAction
 from graft.worker import WorkerSettings, open_worker
-from tests.support.attempts import Bench, const, everywhere
+from tests.support.attempts import Bench, const, everywhere, value
 from tests.support.waiting import never
 
 STEPS = """
@@ -114,6 +114,23 @@ async def test_attempts_begin_in_order(bench: Bench) -> None:
         for attempt in [bench.start(replace(each, key=(run_no, 1, i))) for i, each in enumerate(assigned)]:
             await attempt.wait()
         assert [assignment.path for assignment, _ in bench.settled] == [each.path for each in assigned]
+
+
+@everywhere
+async def test_no_step_finds_a_context_variable_of_the_step_before(bench: Bench) -> None:
+    code = "from decimal import getcontext as c\nasync def set(): c().prec = 3\nasync def get(): return c().prec\n"
+    (bench.base / "precision.py").write_text(code)
+    pendings = [bench.start(bench.assign(PythonAction(f"precision:{name}"))) for name in ["set", "get"] * 10]
+    assert {value(await pending.wait()) for pending in pendings} == {None, 28}
+
+
+async def test_a_scope_that_a_step_left_open_does_not_cancel_the_next_step(bench: Bench) -> None:
+    code = (
+        "import trio\nasync def leave():\n    scope = trio.CancelScope()\n    scope.__enter__()\n    scope.cancel()\n"
+    )
+    (bench.base / "leaving.py").write_text(f"{code}async def turn(): await trio.lowlevel.checkpoint()\n")
+    left, later = (bench.start(bench.assign(PythonAction(f"leaving:{name}"))) for name in ("leave", "turn"))
+    assert ((await left.wait()).status, (await later.wait()).status) == ("failed", "succeeded")
 
 
 async def test_an_error_of_the_block_comes_out_as_it_is() -> None:
