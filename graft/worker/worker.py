@@ -110,8 +110,7 @@ class Worker:
         outcome: Outcome | None = None
         try:
             with attempt.scope:
-                if attempt.cancel_requested or self._closing:  # not even a step without a checkpoint may run
-                    await trio.lowlevel.checkpoint()
+                await trio.lowlevel.checkpoint_if_cancelled()  # then not even a step without a checkpoint may run
                 prepare, is_real = PREPARATIONS.get(type(assignment.node.action)), self._pretend is None
                 if prepare is not None and is_real:
                     await prepare(self._tools)

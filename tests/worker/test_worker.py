@@ -118,10 +118,10 @@ async def test_attempts_begin_in_order(bench: Bench) -> None:
 
 @everywhere
 async def test_no_step_finds_a_context_variable_of_the_step_before(bench: Bench) -> None:
-    code = "from decimal import getcontext as c\nasync def set(): c().prec = 3\nasync def get(): return c().prec\n"
-    (bench.base / "precision.py").write_text(code)
-    pendings = [bench.start(bench.assign(PythonAction(f"precision:{name}"))) for name in ["set", "get"] * 10]
-    assert {value(await pending.wait()) for pending in pendings} == {None, 28}
+    code = "import contextvars\nWHO = contextvars.ContextVar('who', default='nobody')\n"
+    (bench.base / "who.py").write_text(f"{code}async def set(): WHO.set('I')\nasync def get(): return WHO.get()\n")
+    pendings = [bench.start(bench.assign(PythonAction(f"who:{name}"))) for name in ["set", "get"] * 10]
+    assert {value(await pending.wait()) for pending in pendings} == {None, "nobody"}
 
 
 async def test_a_scope_that_a_step_left_open_does_not_cancel_the_next_step(bench: Bench) -> None:
@@ -160,7 +160,7 @@ def test_paths_of_many_items_have_logs_of_their_own(tmp_path: Path) -> None:
 
 
 async def test_a_start_between_a_cancel_and_its_notice_is_let_go(base: Path) -> None:
-    """Who applies commands may have its turn after the task that keeps the run's nursery, when both are cancelled."""
+    """Whoever applies commands may have another turn after the worker was cancelled."""
     with trio.CancelScope() as scope:
         async with open_worker(WorkerSettings(capture_print=False)) as worker:
             bench = Bench(worker, base)
