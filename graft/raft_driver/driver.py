@@ -414,7 +414,7 @@ class RaftDriver:
 
     def _look_here(self, *, is_idle: bool = False) -> None:
         """Look in the task that brought something. An error is kept for the pump: that task did not cause it. What
-        begins here, such as the next step, must not find that task's context variables."""
+        begins here must not find that task's context variables."""
         if self._looks or not self._runs:
             self._alarm.set()
             return

@@ -29,6 +29,7 @@ class TaskPool(Generic[Job]):
         self._nursery, self._run, self._context = nursery, run, context
         self._values = tuple(context.values())
         self._waiting: deque[Job] = deque()
+        self._taken = 0  # jobs so far
         self._coming = 0  # tasks that have not begun
 
     def add(self, job: Job) -> None:
@@ -46,8 +47,10 @@ class TaskPool(Generic[Job]):
         # In case its job blocks. With two, a thousand jobs that all block have begun after ten turns of the loop.
         for _ in range(min(2, len(waiting) - 1 - self._coming)):
             self._spawn()
-        for _ in range(len(waiting)):  # not for ever: jobs without a checkpoint may add jobs
-            if not (waiting and await self._run(waiting.popleft()) and self._is_unchanged(context)):
+        last = self._taken + len(waiting)  # later jobs have other tasks: a chain of them must let the loop turn
+        while self._taken < last:
+            self._taken += 1
+            if not (await self._run(waiting.popleft()) and self._is_unchanged(context)):
                 return
 
     def _is_unchanged(self, context: Context) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextvars import ContextVar, copy_context
 
+import pytest
 import trio
 import trio.testing
 from hypothesis import given
@@ -71,18 +72,25 @@ async def test_jobs_that_return_at_once_share_a_task() -> None:
     assert (len(tasks), len(set(tasks))) == (100, 1)
 
 
-async def test_jobs_that_add_jobs_let_other_tasks_run() -> None:
-    done: list[int] = []
+@pytest.mark.parametrize("width", [1, 50])
+async def test_jobs_that_add_jobs_let_other_tasks_run(width: int) -> None:
+    """Also where the chain begins in a task that began when many jobs waited."""
+    done, go = list[int](), trio.Event()
 
     async def run(number: int) -> bool:
-        done.append(number)
-        if number < 100:
+        if number == 0:
+            await go.wait()
+        if 0 <= number < 100:
+            done.append(number)
             pool.add(number + 1)
         return True
 
     async with trio.open_nursery() as nursery:
         pool: TaskPool[int] = TaskPool(nursery, run, copy_context())
-        pool.add(0)
+        for number in range(width):
+            pool.add(-number)
+        await trio.testing.wait_all_tasks_blocked()
+        go.set()
         for _ in range(3):
             await trio.lowlevel.checkpoint()
         assert 0 < len(done) < 10

@@ -116,6 +116,14 @@ async def test_attempts_begin_in_order(bench: Bench) -> None:
         assert [assignment.path for assignment, _ in bench.settled] == [each.path for each in assigned]
 
 
+async def test_attempts_that_wait_for_a_slot_are_not_overtaken(bench: Bench) -> None:
+    code = "import trio\nbegan = []\nasync def turn(n):\n    began.append(n)\n    await trio.lowlevel.checkpoint()\n"
+    (bench.base / "turns.py").write_text(f"{code}    return began.index(n)\n")
+    bench.worker.limit_slots(5)
+    pendings = [bench.start(bench.assign(PythonAction("turns:turn", const({"n": n})))) for n in range(40)]
+    assert [value(await pending.wait()) for pending in pendings] == list(range(40))
+
+
 @everywhere
 async def test_no_step_finds_a_context_variable_of_the_step_before(bench: Bench) -> None:
     code = "import contextvars\nWHO = contextvars.ContextVar('who', default='nobody')\n"

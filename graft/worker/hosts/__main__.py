@@ -1,7 +1,7 @@
 """A worker host: the process in which steps of a member run. `python -m graft.worker.hosts`, with a socket as stdin.
 
-It is the `Worker` of `graft run` behind a socket, with its own Trio loop, a nursery for each run and a cancel scope for
-each attempt. A step can only harm the loop, the interpreter and the process of its host.
+It is the `Worker` of `graft run` behind a socket, with its own Trio loop and a cancel scope for each attempt. A step
+can only harm the loop, the interpreter and the process of its host.
 
 It ends when the member asks for it or the socket closes. A host whose loop is blocked does not notice. Then the
 guardian, its parent, kills it with all its descendants.
