@@ -5,7 +5,7 @@ directory, and loads no Trio.
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Container, Iterable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from itertools import islice
@@ -35,8 +35,8 @@ from graft.engine_driver.loading import Loading
 from graft.engine_driver.paths import Paths
 from graft.engine_driver.run_index import Stretch
 from graft.engine_driver.run_views import (
-    SEQUENCE_BITS,
     event_views,
+    index_before,
     map_view,
     overtaken,
     run_view,
@@ -184,12 +184,13 @@ class Readable:
 
     def events(self, run_id: str, after: int = 0, *, brief: bool = False) -> Iterator[EventView]:
         """History beyond the event `after`, oldest first. `brief`: without the events that are `overtaken`."""
-        index = (after >> SEQUENCE_BITS) - 1 if after else 0
-        history: Iterable[Happened] = self._view.history(self._run(run_id), index)
-        left_out: set[int] = set()
-        if brief:  # else it is read page by page: who wants only its beginning does not pay for the rest
-            history = list(history)
-            left_out = overtaken(history, self._values)
+        history = self._view.history(self._run(run_id), index_before(after))
+        if not brief:  # page by page: who wants only its beginning does not pay for the rest
+            return self._events(history, after)
+        whole = list(history)
+        return self._events(whole, after, overtaken(whole, self._values))
+
+    def _events(self, history: Iterable[Happened], after: int, left_out: Container[int] = ()) -> Iterator[EventView]:
         for happened in history:
             for event in event_views(happened, self._paths, left_out=left_out):
                 if event.seq > after:

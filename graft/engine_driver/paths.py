@@ -32,8 +32,6 @@ class NamedItems(Protocol):
     @property
     def names(self) -> Sequence[str] | None: ...
 
-    def name(self, index: int, /) -> int | str: ...
-
 
 class PathSource(Protocol):
     """What of `graft.engine_driver.values.Values` the paths are made of."""
@@ -81,7 +79,8 @@ class Paths:
     def _item_name(self, scope: Scope, ordinal: int) -> str:
         """Of a step of a map; in one that undoes a loop the number of the round."""
         mapped = scope if scope.of == NONE else self._values.scope(scope.run, scope.of)
-        return str(ordinal) if mapped.kind == "loop" else _shown(self._values.items(scope.run, mapped.no).name(ordinal))
+        names = None if mapped.kind == "loop" else self._values.items(scope.run, mapped.no).names
+        return str(ordinal) if names is None else _shown(names[ordinal])
 
     def _prefix(self, run: int, scope: int) -> tuple[str, Scope]:
         """What stands before a step of the scope (`""`, `"ship/"`, and `"pick"` in a map or a loop), and the scope.
@@ -174,9 +173,7 @@ def item_of(path: str) -> tuple[str, str | None]:
     return name, unquote(rest.removesuffix("]")) if bracket else None
 
 
-def _shown(index: int | str) -> str:
-    if isinstance(index, int):
-        return str(index)
+def _shown(index: str) -> str:
     if index.isprintable() and not _STRUCTURE.search(index):
         return index
     return "".join(quote(each, safe="") if _STRUCTURE.match(each) or not each.isprintable() else each for each in index)

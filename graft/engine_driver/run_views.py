@@ -83,6 +83,11 @@ def event_views(
         yield EventView(seq, happened.run_id, happened.wall, path, what, reason and plain_reason(reason), attempt)
 
 
+def index_before(cursor: int) -> int:
+    """The log index beyond which all events stand that come after a cursor."""
+    return max(0, (cursor >> SEQUENCE_BITS) - 1)
+
+
 def overtaken(history: Sequence[Happened], values: Values) -> set[int]:
     """The cursors of the events that say that an item of a wide map queued or began, where `history` goes on to say
     that its first attempt succeeded. Whoever shows only how the run stands now has no use for them."""

@@ -32,7 +32,7 @@ from graft.engine.commands import (
     UnpauseRun,
     UpgradeRun,
 )
-from graft.engine.effects import Applied
+from graft.engine.effects import Applied, Happened
 from graft.engine.engine import NO_PLAN, request_digest
 from graft.engine.graph import plan_graph
 from graft.engine.records import NONE, Run, Step
@@ -50,7 +50,7 @@ from graft.engine_driver.plan_registry import PlanRegistry
 from graft.engine_driver.reasons import plain_reason
 from graft.engine_driver.removals import removal, removals
 from graft.engine_driver.resolving import DID, checked_result
-from graft.engine_driver.run_views import SEQUENCE_BITS
+from graft.engine_driver.run_views import index_before, overtaken
 from graft.engine_driver.schedule_acts import ScheduleActs
 from graft.engine_driver.site import Offer
 from graft.engine_driver.waits import Waits
@@ -187,24 +187,30 @@ class Runs(Readable):
         """Events of a run as they happen, from the cursor `after` on; ends when the run has ended.
 
         `gather_seconds`: how long events gather before they are looked at together; those of its end are not late.
-        A flood of them gathers `FLOOD_PATIENCE` times as long. For `brief` see `events`.
+        A flood of them is held back `FLOOD_PATIENCE` times as long, so that with `brief` (see `events`) most of it is
+        overtaken by what comes meanwhile.
         """
-        run, is_flood = self._run(run_id), False
+        run, read_to, held = self._run(run_id), index_before(after), list[Happened]()
         while True:
-            is_beyond = after >> SEQUENCE_BITS > self._host.driver.applied  # who only waits for the end asks so
-            batch = [] if is_beyond else list(self.events(run_id, after, brief=brief))
-            is_flood = is_flood or len(batch) > FLOOD
-            for event in batch:
-                after = event.seq
+            is_beyond = read_to >= self._host.driver.applied  # who only waits for the end asks so
+            new = [] if is_beyond else list(self._view.history(self._run(run_id), read_to))
+            read_to = new[-1].index if new else read_to
+            seen, is_flood = held + new, gather_seconds and sum(len(each.events) for each in new) > FLOOD
+            due, held = (held, new) if is_flood else (seen, [])
+            for event in list(self._events(due, after, overtaken(seen, self._values) if brief and due else ())):
                 yield event
-            if not batch:  # nothing was awaited since the look, so nothing can be missed
+            if is_flood:
+                await self._gather(run, gather_seconds * FLOOD_PATIENCE)
+            elif not due:  # nothing was awaited since the look, so nothing can be missed
                 if self._has_ended(run):
                     return
                 await self._host.watchers.wait_changed(run.no)
-                if gather_seconds and not self._has_ended(run):
-                    with trio.move_on_after(gather_seconds * (FLOOD_PATIENCE if is_flood else 1)):
-                        await self._host.watchers.wait_ended(run.no)
-                is_flood = False
+                await self._gather(run, gather_seconds)
+
+    async def _gather(self, run: Run, seconds: float) -> None:
+        if seconds and not self._has_ended(run):
+            with trio.move_on_after(seconds):
+                await self._host.watchers.wait_ended(run.no)
 
     def _has_ended(self, run: Run) -> bool:
         """Costs nothing while the run is alive."""

@@ -61,9 +61,6 @@ class MapItems:
     def index(self, index: int) -> int | str:
         return index if self.keys is None else self.keys[index]
 
-    def name(self, index: int) -> int | str:
-        return index if self.names is None else self.names[index]
-
 
 def encode_items(items: list[Any] | dict[str, Any], names: list[str] | None = None) -> tuple[bytes, int]:
     """The stored form of what a map is over, and how many items it has."""
