@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import math
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
+import trio
 
 from graft.api.starts import Start
 from graft.cli import board
-from graft.engine_driver import run_views
+from graft.engine_driver import run_views, runs
 from graft.engine_driver.embedded import open_embedded
 from graft_dsl import compile_text
 
@@ -55,3 +58,28 @@ async def test_only_what_a_success_has_overtaken_is_left_out(tmp_path: Path, mon
             shown.apply(event)
         counts.append((+shown.counts, board.label_of(shown.line("wide"))))
     assert counts[0] == counts[1]
+
+
+@pytest.mark.parametrize("brief", [False, True])
+async def test_a_flood_that_is_held_back_is_told_whole_and_in_order(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, brief: bool
+) -> None:
+    monkeypatch.setattr(run_views, "WIDE_MAP", 5)
+    monkeypatch.setattr(runs, "FLOOD", 3)
+    (tmp_path / "steps.py").write_text(STEPS)
+    plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
+    async with open_embedded(tmp_path / ".graft") as engine:
+        run_id = await engine.start_run(Start(plan, {}, base=tmp_path))
+        told = [event async for event in engine.watch(run_id, gather_seconds=math.inf, brief=brief)]
+        assert told == list(engine.events(run_id, brief=brief))
+
+
+async def test_a_flood_is_told_although_nothing_follows_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runs, "FLOOD", 3)
+    plan = compile_text('[nodes.naps]\nfor_each = [1, 2, 3, 4]\nsleep = "1h"', filename="flow.toml", base=tmp_path).plan
+    async with open_embedded(tmp_path / ".graft") as engine:
+        run_id = await engine.start_run(Start(plan, {}, base=tmp_path))
+        with trio.fail_after(60):
+            async with aclosing(engine.watch(run_id, gather_seconds=0.001, brief=True)) as events:
+                while ((event := await anext(events)).path, event.what) != ("naps[3]", "waiting"):
+                    pass
