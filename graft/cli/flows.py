@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from graft.cli.guess import closest_flow, flows_in
+from graft.cli.guess import TESTS_SUFFIX, closest_flow, flows_in
 from graft.cli.python_flows import build, flow_builder, process_apart, python_target
 from graft.errors import UsageError
 from graft.files import MAX_BYTES, read_file
@@ -63,6 +63,8 @@ def compile_flow(
     """
     import graft_dsl
 
+    if target.endswith(TESTS_SUFFIX):
+        raise UsageError(f"{target} names tests, not a flow", hint="`graft test` runs them")
     found = python_target(target)
     path = find_flow(target) if found is None else found.base
     with process_apart() as apart:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 LETTERS_A_TYPO = 3  # a word of so many letters may have one typo, one of twice as many two
+TESTS_SUFFIX = ".flowtest.toml"
 
 
 def closest(word: str, known: Iterable[str], *, most: int = 1) -> list[str]:
@@ -35,7 +36,7 @@ def flows_in(directory: Path, suffix: str) -> list[str]:
         names = [each.name for each in directory.glob(f"*{suffix}")]
     except OSError:
         return []
-    return [each for each in names if not each.endswith(".flowtest.toml")]
+    return [each for each in names if not each.endswith(TESTS_SUFFIX)]
 
 
 def _typos(one: str, other: str) -> int:

@@ -21,6 +21,11 @@ def test_items_that_have_not_begun_are_still_to_come() -> None:
     ]
 
 
+def test_a_step_that_only_queued_does_not_start_again() -> None:
+    run = run_of(PLAN, step("a", "queued"), step("b", "queued", member="local"), paused="interrupted")
+    assert intention(run)[1:] == ["  starts again: b", "  still to come: 1 step"]
+
+
 def test_a_map_that_has_not_started_counts_as_its_items() -> None:
     run = run_of(PLAN, step("a"), step("each", "running", map_total=3, map_done=0), paused="interrupted")
     assert intention(run)[0].startswith("resume shop-1 (shop): 1 of 4 steps")

@@ -101,8 +101,9 @@ def test_kill_and_resume(write: Any, tmp_path: Path) -> None:
         program.send(signal.SIGKILL)
         program.end()
     write("go", "")
-    code, _, err = graft_process("resume", cwd=tmp_path)
+    code, _, err = graft_process("resume", "-v", cwd=tmp_path)
     assert code == 0
+    assert re.search(r"long +running\n", err), "a step that starts again is told like any other"
     assert "resume mine (shop): 1 of 3 steps have ended and stay as they are\n  starts again: long\n" in err
     assert lines(tmp_path / "first.txt") == ["once"]
 

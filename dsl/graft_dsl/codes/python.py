@@ -40,6 +40,8 @@ CODES: tuple[Code, ...] = (
         step returns, and what a param holds, is not known yet: it can be handed to other steps, and compared
         and computed with, but Python's own `if`, `for`, `len()` or f-strings cannot look at it. A condition goes
         to the step that depends on it, a loop into `.map()` or `.repeat()`, and everything else into a task.
+
+        The flow function stops there, so other mistakes in it are reported only after this one is mended.
         """,
         """
         from graft import flow, shell

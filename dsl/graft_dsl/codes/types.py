@@ -341,8 +341,8 @@ CODES: tuple[Code, ...] = (
         "GR507",
         "a step that the simulation does not know",
         """
-        `[sim]` names steps by their paths without items: `charge`, `ship/label` for what is in a group or a sub-flow,
-        `charge.undo` for an undo and `charge/check` for a check.
+        `[sim]` and the cases of `graft test` name steps by their paths without items: `charge`, `ship/label` for what
+        is in a group or a sub-flow, `charge.undo` for an undo and `charge/check` for a check.
         """,
         """
         [nodes.charge]

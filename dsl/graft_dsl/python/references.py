@@ -159,7 +159,7 @@ class Reference:
 
     __iter__ = _refuse(
         "Python cannot go through its items",
-        f"{_MAPS}; or `[0]` for one of them",
+        f"{_MAPS}; `[0]` for one of them; `fn.join(…)`, `fn.sum(…)` and the like for all",
     )
     __len__ = _refuse("`len` cannot count it", "`fn.len(…)`")
     __contains__ = _refuse("`in` cannot look into it", _IN)
@@ -168,7 +168,7 @@ class Reference:
     __round__ = _refuse("`round` cannot change it", "`fn.round(…)`")
     __abs__ = _refuse("`abs` cannot change it", "`fn.abs(…)`")
     __str__ = _refuse("`str` cannot write it", "`fn.str(…)`; `template('… {name} …', name=…)` puts it into a text")
-    __format__ = _refuse("an f-string cannot hold it", _TEMPLATE)
+    __format__ = _refuse("an f-string or `format` cannot hold it", _TEMPLATE)
     __hash__ = _refuse("it cannot be in a set, or the key of a table", "a list, or a text as the key")
     __await__ = _refuse("nothing here can wait for it", "remove it: a step that uses the result waits for it")
 

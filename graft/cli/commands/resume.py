@@ -56,7 +56,7 @@ def _resume(
     run: str | None, location: Location, interrupts: Interrupts, *, as_json: bool, wait: bool, verbosity: Verbosity
 ) -> int:
     from graft.cli.holding import with_engine
-    from graft.cli.session import attend, run_in_loop
+    from graft.cli.session import attend, last_event, run_in_loop
 
     if not location.is_remote:
         must_exist(location.data)
@@ -66,16 +66,24 @@ def _resume(
         is_first = not chosen
         if is_first:
             chosen.append(await choose(engine, run))
-        view = await engine.get(chosen[0])
+        view, since = await engine.get(chosen[0]), None
         if view.paused == PERSON and not is_first:
             pass  # it was paused while this command waited
         elif view.status not in FINAL and view.paused:
             verbosity.announce(intention(view))
+            since = await last_event(engine, view.run_id)
             await engine.act("resume", view.run_id)
         elif view.status not in FINAL:
             note(f"run {view.run_id} goes on")
         return await attend(
-            engine, view.run_id, interrupts, as_json=as_json, wait=wait, flags=location.flags, verbosity=verbosity
+            engine,
+            view.run_id,
+            interrupts,
+            as_json=as_json,
+            wait=wait,
+            since=since,
+            flags=location.flags,
+            verbosity=verbosity,
         )
 
     return run_in_loop(lambda: with_engine(location, interrupts, body), interrupts)
@@ -109,7 +117,8 @@ def intention(view: RunView) -> list[str]:
     maps = (step for step in every if step.map_total is not None and step.status not in FINAL)
     items = sum((step.map_total or 0) - len(step.children) for step in maps)  # that have not begun
     done = sum(step.status in FINAL for step in steps)
-    anew = [step.path for step in steps if step.status in ("running", "queued", "cancelling")]
+    begun = (step for step in steps if step.status != "queued" or step.member)
+    anew = [step.path for step in begun if step.status in ("running", "queued", "cancelling")]
     total = len(steps) + items
     lines = [f"resume {view.run_id} ({view.name}): {done} of {total} steps have ended and stay as they are"]
     if view.paused == PERSON:
