@@ -413,11 +413,11 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     if command.status == "succeeded" and (error := _take_gift(s, step, command.state or b"", graph)) is not None:
         graph, command = None, replace(command, status="failed", value=None, error=error)
     step.deferred = step.deferred + 1 if command.status == "deferred" else 0
-    is_doubtful = may_have_happened(command.status, command.error, s.meta.rules)
+    node, is_doubtful = s.node_of(step), may_have_happened(command.status, command.error, s.meta.rules)
     begins_anew = step.status == "cancelling" and step.ending == AGAIN
     if begins_anew:
         step.ending = ""
-    if is_doubtful and ((node := s.node_of(step)).undo is not None or node.effect == "once"):
+    if is_doubtful and (node.undo is not None or node.effect == "once"):
         step.doubt = True
     if graph is not None:
         _keep_near(s, step, ran_on)
@@ -427,7 +427,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
         finish(s, step, "succeeded", command.reason, value=command.value)
     elif step.status == "cancelling" and not begins_anew:
         finish(s, step, step.ending or "cancelled", step.reason, error=_cause(command))
-    elif is_doubtful and s.node_of(step).effect == "once":
+    elif is_doubtful and node.effect == "once":
         _suspect(s, step, command.error or LOST)
     elif begins_anew:
         step.attempt -= 1
