@@ -70,6 +70,8 @@ async def with_engine(location: Location, interrupts: Interrupts, body: Body, *,
         held: StoreHeld
         try:
             async with _own_engine(data) as (engine, calls):
+                # Until a run is followed: its first step may block the loop before that.
+                interrupts.exit_text = f"stopped; `graft resume{location.flags}` continues what had begun\n"
                 code = await body(LocalEngine(engine))
                 if code != exits.INTERRUPTED:
                     await _stay(engine, calls, interrupts)

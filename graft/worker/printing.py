@@ -59,6 +59,8 @@ class Printing:
         if self._enabled:
             if self._proxies is None:
                 self._install()
+            elif self._codes and self._taken is not None:
+                self._taken.restore()  # what was written so far is not of this step
             self._codes[code] = None
 
     def detach(self, code: StepCode) -> None:

@@ -184,7 +184,7 @@ def test_ctrl_c_twice_while_a_step_blocks_the_loop(write: Any, tmp_path: Path) -
         pause_sync(0.1)
         program.send(CTRL_C)
         assert program.end() == 130
-        assert "stopped; `graft resume mine` continues it" in program.err
+        assert re.search("stopped; `graft resume( mine)?` continues", program.err)
 
 
 def test_a_run_whose_reader_went_away_goes_on(write: Any, tmp_path: Path) -> None:

@@ -19,6 +19,7 @@ python = "steps:chatter"
 [nodes.apart]
 python    = "steps:chatter"
 executor = "process"
+needs = ["print"]  # what bypasses Python's streams goes to the step that began last
 [outputs]
 read = "${ print.out + apart.out }"
 """
@@ -48,6 +49,26 @@ def test_standard_output_is_the_result_alone(tmp_path: Path, flags: list[str]) -
         logged = run(tmp_path, "logs", "r1", step).stdout
         for words in ("printed", "written", "a child", "to err", "bytes"):
             assert words in logged, (step, logged)
+
+
+WRITERS = """
+import ctypes, trio
+
+write = ctypes.PyDLL(None).write  # as C code, which keeps the interpreter's lock
+second = trio.Event()
+
+async def each(n):
+    write(1, b"of %d\\n" % n, 5)
+    await second.wait() if n == 0 else second.set()
+"""
+
+
+def test_what_a_step_wrote_past_python_does_not_go_to_one_that_began_later(tmp_path: Path) -> None:
+    flow = '[nodes.a]\nfor_each = [0, 1]\npython = "steps:each"\nwith = { n = "${ item }" }\n'
+    (tmp_path / "flow.toml").write_text(flow)
+    (tmp_path / "steps.py").write_text(WRITERS)
+    assert run(tmp_path, "run", "flow.toml").returncode == 0
+    assert [run(tmp_path, "logs", "last", f"a[{n}]").stdout for n in (0, 1)] == ["of 0\n", "of 1\n"]
 
 
 THREADS = """
