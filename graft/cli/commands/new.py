@@ -10,6 +10,7 @@ import click
 
 from graft.cli import exits
 from graft.cli.files import make_file
+from graft.cli.guess import TESTS_SUFFIX
 from graft.cli.terminal import note, out
 from graft.errors import UsageError
 
@@ -43,6 +44,6 @@ def command(name: str | None, template: str, list_them: bool) -> int:
         make_file(directory / path, text)
         note(f"wrote {directory / path}")
     note(f"run it with `graft run {quote(str(directory / TEMPLATES[template].main))}`")
-    if any(path.endswith(".flowtest.toml") for path in files):
+    if any(path.endswith(TESTS_SUFFIX) for path in files):
         note(f"test it with `graft test {quote(str(directory))}`")
     return exits.SUCCEEDED
