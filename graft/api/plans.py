@@ -17,6 +17,10 @@ from graft.plan.state import StateField
 from graft.plan.types import parse_type, render_type
 
 MAX_NUMBER: Final = 2**62  # the engine adds times to it, and stores 64 bits
+POSITIVE: Final = frozenset(
+    {"timeout_ms", "total_timeout_ms", "queue_timeout_ms", "heartbeat_ms", "ttl_ms", "max_parallel", "max"}
+)
+"""Fields that are at least 1. Any other whole number of a plan is at least 0, but for a priority."""
 
 
 def received_plan(data: bytes) -> Plan:
@@ -49,13 +53,13 @@ def _check(record: Any) -> None:
     if isinstance(record, (Param, StateField)) and record.default is not None:
         read_json(record.default.encode(), f"the default of {record.name[:80]}")
     if isinstance(record, Node) and record.priority is not None and record.priority[:1] == ("const",):
-        _check_number("priority", record.priority[-1])  # the engine takes it as it is
+        _check_number("priority", record.priority[-1], -MAX_NUMBER)  # the engine takes it as it is
     for field in attrs.fields(type(record)):
         value, hint = getattr(record, field.name), str(field.type)
         if value is None and "None" in hint:
             continue
         if hint.startswith("int"):
-            _check_number(field.name, value)
+            _check_number(field.name, value, 1 if field.name in POSITIVE else 0)
         elif hint.startswith("Type"):
             _check_type(value)
         elif "Tree" in hint:
@@ -64,9 +68,11 @@ def _check(record: Any) -> None:
                     free_vars(tree)
 
 
-def _check_number(name: str, value: Any) -> None:
+def _check_number(name: str, value: Any, least: int) -> None:
     if type(value) is not int or abs(value) > MAX_NUMBER:
         raise PlanError(f"not a plan: `{name}` is not a whole number, or is too large")
+    if value < least:
+        raise PlanError(f"not a plan: `{name}` is {value}, and has to be at least {least}")
 
 
 def _check_type(type_: Any) -> None:

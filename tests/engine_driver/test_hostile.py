@@ -70,6 +70,10 @@ BAD_STARTS: dict[str, tuple[dict[str, Any], type[GraftError]]] = {
     "a default that is cut off": (changed(b'"default":"1"', b'"default":"["'), PlanError),
     "a number in the place of a record": (changed(b'"for_each":null', b'"for_each":0'), PlanError),
     "a timeout beyond all time": (changed(b'"timeout_ms":null', b'"timeout_ms":18446744073709551615'), PlanError),
+    "no time at all": (changed(b'"total_timeout_ms":null', b'"total_timeout_ms":0'), PlanError),
+    "less than no time": (changed(b'"total_timeout_ms":null', b'"total_timeout_ms":-9000000000000'), PlanError),
+    "a map that never starts an item": (changed(b'"max_parallel":null', b'"max_parallel":0'), PlanError),
+    "fewer than no items": (changed(b'"tolerate":0', b'"tolerate":-1'), PlanError),
     "a priority that is a text": (changed(b'"returns":null', b'"priority":["const","a"],"returns":null'), PlanError),
     "nothing": ({"plan": b""}, GraftError),
 }
