@@ -64,7 +64,7 @@ def read_list(data: bytes) -> Sequence[BundledFile]:
     """Raises UsageError."""
     try:
         files = msgspec.json.decode(data, type=list[BundledFile])
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise UsageError(f"not a list of files: {error}") from None
     problem = _problem(files)
     if problem is not None:

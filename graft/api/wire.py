@@ -49,15 +49,19 @@ def value_bytes(value: Any) -> bytes:
     return b"" if value is None else msgspec.json.encode(value)
 
 
-def read_value(data: bytes) -> Any:
-    return None if not data else msgspec.json.decode(data)
+def read_value(data: bytes, kind: Any = Any) -> Any:
+    """Raises ValueError."""
+    try:
+        return msgspec.json.decode(data or b"null", type=kind)
+    except RecursionError:
+        raise ValueError("a value is nested too deep") from None
 
 
 _VALUE = Shape("bytes", value_bytes, read_value)
 SPECIAL: Final = {
     Any: _VALUE,
     dict[str, Any]: Shape("bytes", value_bytes, lambda data: read_value(data) or {}),
-    ErrorRecord: Shape("bytes", value_bytes, lambda data: msgspec.json.decode(data, type=ErrorRecord)),  # nests deeply
+    ErrorRecord: Shape("bytes", value_bytes, lambda data: read_value(data, ErrorRecord)),  # nests deeply
     Plan: Shape("bytes", encode, decode),
     Idle: Shape(  # pair after pair
         "repeated uint64",

@@ -105,7 +105,7 @@ def plan_of(directory: Path, members: int) -> DevPlan:
         try:
             fields = json.loads(known)
             plan = DevPlan(tuple(fields["names"]), tuple(fields["ports"]))
-        except (ValueError, KeyError, TypeError) as error:
+        except (ValueError, KeyError, TypeError, RecursionError) as error:
             raise UsageError(f"{path} is damaged: {error}", hint="remove the directory, or name another one") from None
         if len(plan.names) != members:
             raise UsageError(

@@ -110,7 +110,7 @@ def read_workload(name: str) -> tuple[dict[str, Plan], list[WorkRun]]:
             elif record:
                 runs.append(msgspec.convert(record, WorkRun))
                 plans[runs[-1].plan]  # it has to come before
-        except (KeyError, TypeError, ValueError, PlanError) as error:
+        except (KeyError, TypeError, ValueError, PlanError, RecursionError) as error:
             raise UsageError(f"{name}, line {number}: this is not a workload: {error}", hint=MAKE) from None
     if not runs:
         raise UsageError(f"{name} has no runs", hint=MAKE)

@@ -221,7 +221,7 @@ def _refusal(status: Any, message: Any) -> Exception:
 def _parsed(text: bytes) -> Any:
     try:
         made = json.loads(text)
-    except ValueError:
+    except (ValueError, RecursionError):
         made = None
     if not isinstance(made, dict):
         raise DiscoveryError(f"the API server sent something that is not a JSON object: {text[:100]!r}")
@@ -231,7 +231,7 @@ def _parsed(text: bytes) -> Any:
 def _message_of(body: bytes) -> str:
     try:
         return str(json.loads(body)["message"])
-    except (ValueError, KeyError, TypeError):
+    except (ValueError, KeyError, TypeError, RecursionError):
         return body[:200].decode("utf-8", "replace")
 
 

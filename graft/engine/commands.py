@@ -556,7 +556,7 @@ def decode_command(data: bytes) -> Command:
         cls = BY_TAG[tag]
         now, wall, *others = values
         return cls(*_restored(cls, others), now=now, wall=wall)
-    except (ValueError, TypeError, AttributeError) as error:  # the last: an error record that is not a table
+    except (ValueError, TypeError, AttributeError, RecursionError) as error:  # AttributeError: of a wrong error record
         raise ValueError(f"not a command: {error}") from error
 
 

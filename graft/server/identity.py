@@ -74,7 +74,7 @@ def load_identity(directory: Path) -> DirectoryIdentity | None:
         return None
     except OSError as error:
         raise translate(error, path) from error
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         raise StoreCorrupt(
             f"{path} is damaged: {error}",
             hint=LOST_HINT,

@@ -105,7 +105,7 @@ def _head(file: Path, backup: BinaryIO) -> dict[str, Any]:
         version = int(about.get("version", 1))  # older programs did not write it
         files = bool(about.get("files"))  # likewise
         return {"applied": int(about["applied"]), "made_by": str(about["made_by"]), "version": version, "files": files}
-    except (KeyError, TypeError, ValueError) as error:
+    except (KeyError, TypeError, ValueError, RecursionError) as error:
         raise StoreCorrupt(f"its first line cannot be read: {error}") from error
 
 

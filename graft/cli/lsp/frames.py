@@ -31,7 +31,7 @@ class Frames:
             del self._data[: start + size]
             try:
                 yield json.loads(body)
-            except ValueError as error:
+            except (ValueError, RecursionError) as error:
                 raise UsageError(f"a message is not JSON: {error}") from error
         if len(self._data) > MAX_HEAD_BYTES:
             raise _not_a_client()

@@ -1,0 +1,71 @@
+"""A document that nests thousands of levels deep is refused like any other that cannot be read.
+
+The JSON and msgpack libraries raise RecursionError for it, which is no ValueError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from graft.api.bundles import read_list
+from graft.api.runs import RunView
+from graft.api.wire import unpack
+from graft.cli import dev
+from graft.cli.lsp.frames import Frames
+from graft.cli.workloads import read_workload
+from graft.discovery import kubernetes
+from graft.engine.commands import decode_command
+from graft.engine_driver.backup_format import HEAD
+from graft.errors import DiscoveryError, StoreCorrupt, UsageError
+from graft.raft_driver.hard_state import decode_hard_state
+from graft.server import identity
+from graft.server.restoring import restore
+from graft.storage.directory import Layout, read_format
+from graft.storage.lock import read_holder
+from graft.transport.proto import records_pb2
+
+JSON = b"[" * 30_000
+MSGPACK = b"\x91" * 30_000
+
+BYTES: dict[str, tuple[Callable[[], object], type[Exception]]] = {
+    "an entry of the log": (lambda: decode_command(MSGPACK), ValueError),
+    "the hard state": (lambda: decode_hard_state(MSGPACK), StoreCorrupt),
+    "the files of a bundle": (lambda: read_list(b'[{"more":' + JSON), UsageError),
+    "the params in a reply": (lambda: unpack(RunView, records_pb2.RunView(params=JSON)), ValueError),
+    "an answer of Kubernetes": (lambda: kubernetes._parsed(JSON), DiscoveryError),
+    "a message of an editor": (lambda: list(Frames().feed(b"Content-Length: 30000\r\n\r\n" + JSON)), UsageError),
+}
+FILES: dict[str, tuple[bytes, Callable[[Path], object], type[Exception]]] = {
+    identity.FILE: (JSON, lambda file: identity.load_identity(file.parent), StoreCorrupt),
+    dev.FILE: (JSON, lambda file: dev.plan_of(file.parent, 3), UsageError),
+    "format": (JSON, lambda file: read_format(Layout(file.parent)), StoreCorrupt),
+    "workload": (JSON, lambda file: read_workload(str(file)), UsageError),
+    "backup": (HEAD + JSON, lambda file: restore(file, file.with_name("restored")), StoreCorrupt),
+}
+
+
+@pytest.mark.parametrize("name", BYTES)
+def test_deep_bytes(name: str) -> None:
+    read, error = BYTES[name]
+    with pytest.raises(error):
+        read()
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_a_deep_file(tmp_path: Path, name: str) -> None:
+    content, read, error = FILES[name]
+    (tmp_path / name).write_bytes(content)
+    with pytest.raises(error):
+        read(tmp_path / name)
+
+
+def test_a_deep_lock_file_names_no_holder(tmp_path: Path) -> None:
+    (tmp_path / "lock").write_bytes(JSON)
+    assert read_holder(tmp_path / "lock") is None
+
+
+def test_a_deep_refusal_of_kubernetes_is_quoted() -> None:
+    assert kubernetes._message_of(JSON) == "[" * 200
