@@ -16,12 +16,11 @@ from typing import Any, Final
 
 import msgspec
 import tomli
-from google.protobuf.message import DecodeError
 
-from graft.api.wire import RECORDS
+from fuzz.messages import message_bytes, read_message
+from fuzz.requests import NAMES
 from graft.config.syntax import BadSyntax, parse
 from graft.errors import InvalidFlow
-from graft.transport.proto import records_pb2
 from graft_dsl import to_toml
 
 NUMBERS: Final = (0, 1, -1, 2, 7, 255, 2**31, 2**32 - 1, 2**53, 2**63 - 1, -(2**63), 2**64 - 1)
@@ -58,37 +57,43 @@ def places(holder: Any) -> Iterator[tuple[Any, Any]]:
             yield from places(holder[key])
 
 
-def _record(data: bytes, dice: Random) -> bytes:
-    """Set one field of the message behind the first byte, which says its class."""
-    kind = RECORDS[data[0] % len(RECORDS)] if data else RECORDS[0]
-    try:
-        message = getattr(records_pb2, kind.__name__).FromString(data[1:])
-    except DecodeError as error:
-        raise ValueError(error) from None
+_json: Final[Mutator] = partial(_tree, msgspec.json.decode, msgspec.json.encode)
+
+
+def _protobuf(data: bytes, dice: Random) -> bytes:
+    kind, message = read_message(data)
     _set_field(message, dice)
-    return data[:1] + bytes(message.SerializeToString())
+    return message_bytes(kind, message)
 
 
 def _set_field(message: Any, dice: Random) -> None:
-    field = dice.choice(message.DESCRIPTOR.fields)
+    """Half of the time it is one that is set: most fields of a request refuse each other."""
+    given = [field for field, _ in message.ListFields()]
+    field = dice.choice(given if given and dice.random() < 0.5 else message.DESCRIPTOR.fields)
     held = getattr(message, field.name)
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
-        held[dice.choice(TEXTS)] = dice.choice(VALUES)
+        held[dice.choice((*TEXTS, *NAMES))] = _value_of(field.message_type.fields_by_name["value"], b"", dice)
     elif field.message_type is not None:
         _set_field(held.add() if field.is_repeated else held, dice)
     elif field.is_repeated:
-        held.append(dice.choice(VALUES))
+        held.append(_value_of(field, held.pop() if held and dice.random() < 0.5 else b"", dice))
     else:
-        odd = dice.choice(VALUES)
-        setattr(message, field.name, msgspec.json.encode(odd) if isinstance(held, bytes) else odd)
+        setattr(message, field.name, _value_of(field, held, dice))
+
+
+def _value_of(field: Any, before: Any, dice: Random) -> Any:
+    """Bytes are JSON in every message."""
+    if field.type == field.TYPE_BYTES:
+        return _json(before or b"null", dice)
+    return dice.choice((*TEXTS, *NAMES) if field.type == field.TYPE_STRING else NUMBERS)
 
 
 MUTATORS: Final[dict[str, Mutator]] = {
     "flow_file": partial(_tree, lambda data: tomli.loads(data.decode()), lambda tree: to_toml(tree).encode()),
     "log_entry": partial(_tree, msgspec.msgpack.decode, msgspec.msgpack.encode),
     "message": partial(_tree, msgspec.msgpack.decode, msgspec.msgpack.encode),
-    "plan": partial(_tree, msgspec.json.decode, msgspec.json.encode),
-    "record": _record,
+    "plan": _json,
+    "protobuf": _protobuf,
     "workflow": partial(_tree, lambda data: parse(data.decode(), "yaml").tree, msgspec.json.encode),  # JSON is YAML
 }
 

@@ -12,11 +12,14 @@ from typing import Final
 
 import msgspec
 
+from fuzz.messages import KINDS, message_bytes
+from fuzz.requests import right_requests
 from graft.api.runs import EventView
-from graft.api.wire import RECORDS, pack
+from graft.api.wire import pack
 from graft.engine.commands import RegisterPlan, decode_command
 from graft.interfaces import LogEntry
 from graft.storage.frames import pack_frame
+from graft.transport.proto.graft_pb2 import StartRequest
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 TESTS: Final = ROOT / "tests"
@@ -96,11 +99,11 @@ def frames() -> Iterator[bytes]:
         yield pack_frame(b"saltsalt", 0, (3, 7, 1, 1, 2, 1), hard_state, entries)[0]
 
 
-def records() -> Iterator[bytes]:
-    """Each with the number of its class before it."""
-    yield from (bytes([number]) for number in range(len(RECORDS)))
-    event = EventView(1, "run", 2, "a", "started", "", 1)
-    yield bytes([RECORDS.index(EventView)]) + pack(event).SerializeToString()
+def protobufs() -> Iterator[bytes]:
+    yield from (bytes([number]) for number in range(len(KINDS)))
+    yield message_bytes(EventView, pack(EventView(1, "run", 2, "a", "started", "", 1)))
+    yield from (message_bytes(*each) for each in right_requests())
+    yield from (message_bytes("Start", StartRequest(plan=plan, base="/")) for plan in plans())
 
 
 SEEDS: Final[dict[str, Callable[[], Iterator[bytes]]]] = {
@@ -114,7 +117,7 @@ SEEDS: Final[dict[str, Callable[[], Iterator[bytes]]]] = {
     "pattern": lambda: iter([b"^ord_[a-z0-9]+$\0ord_7", rb"(a|b)*\d{2,3}" + b"\0ab12", b"[^x]?.+\0y"]),
     "plan": plans,
     "program": lambda: (bytes(range(start, start + 48)) for start in range(0, 200, 7)),
-    "record": records,
+    "protobuf": protobufs,
     "right_flow": lambda: (bytes(range(start, start + 64)) for start in range(0, 190, 5)),
     "template": templates,
     "type_text": types,

@@ -14,17 +14,17 @@ from tempfile import TemporaryDirectory
 from types import ModuleType
 from typing import Any
 
-from google.protobuf.message import DecodeError
-
 from fuzz.flows import edited, flow_of
+from fuzz.messages import read_message
 from fuzz.programs import program_of
+from fuzz.requests import send
 from graft.api.plans import received_plan
-from graft.api.wire import RECORDS, pack, unpack
+from graft.api.wire import pack, unpack
 from graft.cli.python_flows import inspection
 from graft.config.syntax import BadSyntax, parse
 from graft.engine.commands import decode_command, encode_command
 from graft.engine.graph import plan_graph
-from graft.errors import AbsentValue, ExpressionError, InvalidFlow, PlanError, UsageError
+from graft.errors import AbsentValue, ExpressionError, GraftError, InvalidFlow, PlanError, UsageError
 from graft.expressions import Budget, compile_tree, free_vars, render
 from graft.plan import decode, encode
 from graft.plan.error_types import WrongErrorType, canonical_pattern, matches
@@ -32,7 +32,6 @@ from graft.plan.patterns import PatternError, TooMuchWork, compile_pattern
 from graft.plan.types import assignable, parse_type, problems, render_type
 from graft.storage.frames import SALT_BYTES, find_frame, is_whole, read_frame
 from graft.transport import wire
-from graft.transport.proto import records_pb2
 from graft.worker.inputs import trees_of
 from graft_dsl import compile_documents, compile_file, compile_text, format_text, render_graph, to_toml
 from graft_dsl import render as render_diagnostics
@@ -218,13 +217,24 @@ def frame(data: bytes) -> None:
             assert not is_whole(data, found) or found.end <= len(data)
 
 
-def record(data: bytes) -> None:
-    """A message about a run or a member is refused, or it is a record that arrives again as it is."""
-    kind = RECORDS[data[0] % len(RECORDS)] if data else RECORDS[0]
-    message = getattr(records_pb2, kind.__name__)
+def protobuf(data: bytes) -> None:
+    """A message is refused, or it is a record that arrives again as it is, or a request that a member answers; no
+    request harms the member."""
     try:
-        found = unpack(kind, message.FromString(data[1:]))
-    except (DecodeError, ValueError, PlanError):
+        kind, found = read_message(data)
+    except ValueError:
+        return
+    if isinstance(kind, str):
+        with suppress(GraftError):
+            send(kind, found)
+    else:
+        _check_record(kind, found)
+
+
+def _check_record(kind: type, message: Any) -> None:
+    try:
+        found: Any = unpack(kind, message)
+    except (ValueError, PlanError):
         return
     again = message.FromString(pack(found).SerializeToString())
     assert repr(unpack(kind, again)) == repr(found)
@@ -269,7 +279,7 @@ TARGETS: dict[str, Callable[[bytes], None]] = {
     "pattern": pattern,
     "plan": plan,
     "program": program,
-    "record": record,
+    "protobuf": protobuf,
     "right_flow": right_flow,
     "template": template,
     "type_text": type_text,

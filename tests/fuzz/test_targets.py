@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from fuzz.__main__ import figures
 from fuzz.mutators import MUTATORS, mutated, places
+from fuzz.requests import ASKED, right_requests, send
 from fuzz.seeds import SEEDS, TESTS, flows
 from fuzz.targets import TARGETS
 from graft.api.plans import received_plan
@@ -53,6 +54,13 @@ def test_seeds_with_other_values(name: str) -> None:
     assert len(changed) > 30
     for data in filter(None, changed):
         TARGETS[name](data)
+
+
+def test_the_member_answers_the_requests_that_the_fuzzer_begins_with() -> None:
+    """Else the fuzzer would try nothing but refusals. The member keeps no file to ask for."""
+    for method, request in right_requests():
+        send(method, request)
+    assert ASKED.keys() - {method for method, _ in right_requests()} == {"File"}
 
 
 def test_the_figures_of_a_log() -> None:

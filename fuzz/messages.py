@@ -1,0 +1,28 @@
+"""A protobuf message as the input of a fuzzer: a byte that says its kind, and then the message."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+
+from fuzz.requests import ASKED
+from graft.api.wire import RECORDS
+from graft.transport.proto import records_pb2
+
+KINDS: Final[tuple[type | str, ...]] = (*RECORDS, *ASKED)
+"""The class of a record, or the name of the method that takes a request."""
+
+
+def read_message(data: bytes) -> tuple[type | str, Any]:
+    """The kind and the message. Raises ValueError for bytes that are none."""
+    kind = KINDS[data[0] % len(KINDS) if data else 0]
+    message: Any = ASKED[kind].request if isinstance(kind, str) else getattr(records_pb2, kind.__name__)
+    try:
+        return kind, message.FromString(data[1:])
+    except DecodeError as error:
+        raise ValueError(error) from None
+
+
+def message_bytes(kind: type | str, message: Any) -> bytes:
+    return bytes([KINDS.index(kind)]) + bytes(message.SerializeToString())

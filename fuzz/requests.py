@@ -1,0 +1,208 @@
+"""A member in memory that is sent one request, as if by a stranger.
+
+It has runs in the states that a person acts on, and a schedule. Its worker runs nothing, so a plan that the fuzzer makes
+up cannot touch the machine.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator
+from contextlib import aclosing, suppress
+from functools import cache
+from typing import Any, Final
+
+import trio
+import trio.testing
+
+from graft.api.acts import ACTS
+from graft.api.starts import Start
+from graft.blobs.memory import MemoryBlobs
+from graft.engine.commands import CLUSTER_VERSION
+from graft.engine_driver.host import Host
+from graft.engine_driver.runs import Runs
+from graft.engine_driver.services import Workflows
+from graft.engine_driver.site import Offer, Site
+from graft.errors import GraftError
+from graft.ids import LOCAL_MEMBER, StepKey
+from graft.plan import ErrorRecord, encode
+from graft.plan.schedules import encode_schedule
+from graft.raft_driver import Founding
+from graft.raft_driver.syncing import Syncer
+from graft.sim.entropy import SplitMix
+from graft.sim.replacing import replacing
+from graft.storage import MemoryStore
+from graft.transport.calls import anybody
+from graft.transport.methods import METHODS
+from graft.transport.proto import graft_pb2 as pb
+from graft.worker import Assignment, Outcome
+from graft_dsl import Compiled, compile_text
+
+ASKED: Final = {each.name: each for each in METHODS.values() if each.service == "Workflows" and not each.takes_stream}
+CALLER: Final = anybody("fuzzer", "ann")
+PATIENCE_SECONDS: Final = 2.0  # of virtual time
+EPOCH_MS: Final = 1_800_000_000_000
+
+FLOW: Final = """
+graft = 1
+name = "f"
+[params]
+n = { type = "int", default = 2, min = 0, max = 9 }
+broken = { type = "bool", default = false }
+[[schedules]]
+name = "nightly"
+cron = "0 3 * * *"
+params = { n = 1 }
+[nodes.each]
+value = "${ item }"
+for_each = "${ range(params.n) }"
+[nodes.work]
+run = "true"
+[nodes.doubt]
+run = "true"
+effect = "once"
+returns = "int"
+output = "json"
+[nodes.ask]
+wait = "approval"
+[nodes.hear]
+wait = "signal"
+signal = "go"
+[nodes.break]
+fail = "no"
+when = "${ params.broken }"
+"""
+NAMES: Final = ("live", "failed", "f", "f:nightly", "each", "each[1]", "work", "doubt", "ask", "hear", "break", *ACTS)
+"""What a request can name at the member."""
+
+
+@cache
+def _compiled() -> Compiled:
+    return compile_text(FLOW)
+
+
+def right_requests() -> Iterator[tuple[str, Any]]:
+    """Requests that the member answers, each with the name of its method."""
+    plan, schedules = encode(_compiled().plan), list(map(encode_schedule, _compiled().schedules))
+    yield "Start", pb.StartRequest(plan=plan, params=b'{"n":3}', run_id="new", base="/")
+    yield "Start", pb.StartRequest(plan=plan, base="/", given={"doubt": b"1"}, excluded=["work"], retention={"keep": 1})
+    yield "Start", pb.StartRequest(plan=plan, base="/", schedule="f:nightly", moment=EPOCH_MS + 1)
+    yield "SetSchedules", pb.SetSchedulesRequest(plan=plan, base="/", schedules=schedules)
+    yield "PauseSchedule", pb.PauseScheduleRequest(schedule="f:nightly", reason="why")
+    yield "TriggerSchedule", pb.TriggerScheduleRequest(schedule="f:nightly", run_id="new")
+    yield "RemoveSchedules", pb.RemoveSchedulesRequest(schedules=["f:nightly"])
+    yield "Remove", pb.RemoveRequest(run_ids=["failed"], reason="why")
+    yield "Uncache", pb.UncacheRequest(node="work")
+    yield "Act", pb.ActRequest(act="retry", run_id="failed", path="break")
+    yield "Act", pb.ActRequest(act="upgrade", run_id="failed", plan=plan.replace(b'"no"', b'"never"'), base="/")
+    yield "Act", pb.ActRequest(act="resolve", run_id="live", path="doubt", answer="did", result="1")
+    yield "Act", pb.ActRequest(act="approve", run_id="live", path="ask", id="1")
+    yield "Act", pb.ActRequest(act="reject", run_id="live", path="ask", reason="why", id="1")
+    yield "Act", pb.ActRequest(act="signal", run_id="live", name="go", data=b'{"a":[1]}', id="1")
+    yield "Act", pb.ActRequest(act="cancel", run_id="live", path="work")
+    yield "Act", pb.ActRequest(act="pause", run_id="live")
+    yield "List", pb.ListRequest(where=b'["compare",["var","status"],[["==",["const","failed"]]]]', search="no")
+    yield "Step", pb.StepRequest(run_id="live", path="each[1]")
+    yield "Get", pb.GetRequest(run_id="live", around="each[1]")
+    for name in ("Summary", "Progress", "Events", "Watch", "Logs", "Artifacts"):
+        yield name, ASKED[name].request(run_id="failed")
+    for name in ("Resources", "Inbox", "Cached", "Schedules"):
+        yield name, ASKED[name].request()
+
+
+def send(method: str, request: Any) -> None:
+    """Raises GraftError when the request is refused, and anything else when the member is wrong."""
+    # No threads: virtual time would pass while one works.
+    with replacing([(Syncer, "is_fast", True), (trio.to_thread, "run_sync", _run_here)]):
+        refusal = trio.run(_send, method, request, clock=trio.testing.MockClock(autojump_threshold=0))
+    if refusal is not None:
+        raise refusal
+
+
+async def _run_here(function: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
+    await trio.lowlevel.checkpoint()
+    return function(*arguments)
+
+
+async def _send(method: str, request: Any) -> GraftError | None:
+    founding, clock = Founding(LOCAL_MEMBER, version=CLUSTER_VERSION), _VirtualClock()
+    site = Site(founding, MemoryStore(), clock, SplitMix(0), blobs=MemoryBlobs(lambda: clock.wall() / 1000))
+    host, refusal = Host(site, Offer((("*", 64),), version=CLUSTER_VERSION), strict=True), None
+    async with trio.open_nursery() as nursery:
+        await nursery.start(host.driver.run)
+        await host.serve_alone(_IdleWorker())
+        nursery.start_soon(host.lead)
+        runs = Runs(host)
+        await _begin_runs(runs)
+        handlers = Workflows(runs).handlers()
+        try:
+            await _read_answer(handlers[method](request, CALLER))
+        except GraftError as error:
+            refusal = error
+        await trio.testing.wait_all_tasks_blocked()
+        await _look(handlers)
+        nursery.cancel_scope.cancel()
+    return refusal
+
+
+async def _begin_runs(runs: Runs) -> None:
+    flow = _compiled()
+    await runs.schedule_acts.declare(flow.plan, flow.schedules, base="/", retention=None)
+    for run_id, broken in (("live", False), ("failed", True)):
+        await runs.start_run(Start(flow.plan, {"n": 2, "broken": broken}, "/", run_id))
+    await trio.testing.wait_all_tasks_blocked()
+
+
+async def _read_answer(answer: Any) -> None:
+    """A stream may follow a run for ever; any other call has to end."""
+    if not inspect.isasyncgen(answer):
+        with trio.fail_after(PATIENCE_SECONDS):
+            await answer
+        return
+    with trio.move_on_after(PATIENCE_SECONDS):
+        async with aclosing(answer):
+            async for _ in answer:
+                pass
+
+
+async def _look(handlers: Any) -> None:
+    """No request leaves something behind that others cannot read."""
+    await handlers["Schedules"](pb.SchedulesRequest(), CALLER)
+    await handlers["Inbox"](pb.InboxRequest(), CALLER)
+    for run in (await handlers["List"](pb.ListRequest(), CALLER)).runs:
+        await handlers["Get"](pb.GetRequest(run_id=run.run_id), CALLER)
+        await handlers["Events"](pb.EventsRequest(run_id=run.run_id), CALLER)
+
+
+class _VirtualClock:
+    def monotonic(self) -> float:
+        return trio.current_time()
+
+    boottime = monotonic
+
+    def wall(self) -> int:
+        return EPOCH_MS + round(trio.current_time() * 1000)
+
+
+class _IdleWorker:
+    """An attempt lasts until it is cancelled. One that may happen only once is lost, which leaves its step in doubt."""
+
+    def __init__(self) -> None:
+        self._cancel: dict[tuple[StepKey, int], Callable[[], None]] = {}
+
+    def start(self, assignment: Assignment, settle: Callable[[Assignment, Outcome], None]) -> None:
+        later = trio.lowlevel.current_trio_token().run_sync_soon
+        if assignment.node.effect == "once":
+            later(settle, assignment, Outcome("lost", error=ErrorRecord("lost", "gone", "", assignment.path, 1)))
+        else:
+            self._cancel[assignment.key, assignment.token] = lambda: later(settle, assignment, Outcome("cancelled"))
+
+    def cancel(self, key: StepKey, token: int) -> None:
+        with suppress(KeyError):
+            self._cancel.pop((key, token))()
+
+    def limit_slots(self, count: int | None) -> None:
+        pass
+
+    def progress(self, run_no: int) -> tuple[()]:
+        return ()
