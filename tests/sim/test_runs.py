@@ -100,10 +100,11 @@ def test_each_fault_alone_strikes_and_is_survived(kind: str) -> None:
 
 
 def test_a_program_that_is_too_old_for_the_cluster_stops_and_its_successor_goes_on() -> None:
-    """The operator takes one program back while the new version is being enabled."""
-    for seed in range(200):
-        faults = [Fault("version.enable", SECOND, 0, seed), Fault("version.downgrade", SECOND, 20_000, seed)]
-        result = run(SimulationPlan(seed, safety_us=3 * SECOND, programs="2", faults=tuple(faults)))
+    """The operator takes one program back while the new version is being enabled. One fault does both: two that are
+    drawn apart met in none of 20,000 seeds."""
+    for seed in range(30):
+        fault = Fault("version.downgrade", SECOND, 20_000, seed)
+        result = run(SimulationPlan(seed, safety_us=3 * SECOND, programs="2", faults=(fault,)))
         assert result.ok, f"{result.rule}: {result.text}\n{replay_line(result.plan)}"
         if result.fired.get("stopped.version"):
             return

@@ -9,6 +9,8 @@ from graft.sim.faults import Fault
 from graft.sim.member import SimulatedMember
 from graft.sim.world import World
 
+AT_THE_SAME_TIME = 500  # downgrades of a thousand, at which the new version is asked for
+
 
 def _replace_program(world: World, member: SimulatedMember, program: int, outage_us: int) -> None:
     member.crash()
@@ -30,6 +32,8 @@ def _downgrade(world: World, fault: Fault, dice: SplitMix) -> Undo | None:
     victim = victim_of(world, dice)
     if victim is not None and victim.program == 2 and world.context.newest_version() == 1:
         world.fired["version.downgrade"] += 1
+        if dice.chance(AT_THE_SAME_TIME):
+            _enable(world, fault, dice)
         _replace_program(world, victim, 1, fault.for_us)
     return None
 
