@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from graft.cli.board import Board, Line, Row, label_of, row_pieces
 from graft.cli.looks import Piece
-from graft.statuses import ACTIVE, BAD, FINAL
+from graft.statuses import ACTIVE, BAD, FINAL, INTERRUPTED
 
 SMALL_MAP = 12
 MAX_ITEMS = 50
@@ -43,12 +43,17 @@ def _below(scope: Line, depth: int, everything: bool) -> Iterator[Row]:
         return
     worth = [line for line in lines if line.status in BAD or line.status in ACTIVE][:MAX_ITEMS]
     yield from (Row(depth, line) for line in worth)
-    hidden = Counter(line.status for line in lines)
+    hidden = Counter(map(_counted_as, lines))
     hidden["succeeded"] = scope.counts["succeeded"]  # not all of them have lines
-    hidden.subtract(Counter(line.status for line in worth))
+    hidden.subtract(map(_counted_as, worth))
     if not scope.is_map:
         del hidden["succeeded"], hidden["skipped"]  # the label counts the rounds
     elif scope.status not in FINAL:
         hidden["pending"] += (scope.total or 0) - sum(scope.counts.values())  # they are no steps yet
     if more := tuple((status, number) for status, number in hidden.items() if number > 0):
         yield Row(depth, None, more)
+
+
+def _counted_as(line: Line) -> str:
+    """A step of a killed run is still `running` in the state, and nothing runs it."""
+    return INTERRUPTED if line.status in ACTIVE and line.reason == INTERRUPTED else line.status

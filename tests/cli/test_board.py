@@ -14,10 +14,10 @@ from graft.api.runs import WIDE_MAP, MapView, StepProgress
 from graft.cli.board import Board, Row, label_of, row_pieces
 from graft.cli.data import find_step
 from graft.cli.plain import PlainLines
-from graft.cli.tree import tree_lines
+from graft.cli.tree import MAX_ITEMS, tree_lines
 from graft.errors import UsageError
 from graft.plan import Block, Plan, Repeat
-from graft.statuses import BETWEEN_ROUNDS
+from graft.statuses import BETWEEN_ROUNDS, INTERRUPTED
 from tests.support.plans import START, History, error, flow_node, group, mapped, plan_of, run_of, sleep, step, task
 
 BLOCKS = (Block("group", "ship", (task("label"), task("handover", "label"))),)
@@ -260,6 +260,13 @@ def test_a_large_map_is_folded_in_the_tree_unless_all_is_asked_for() -> None:
     lines = ["".join(piece for piece, _ in line) for line in tree_lines(Board.of(view), START)]
     assert lines == ["✓ fetch", "✗ pick 19/20, 1 failed", "  ✗ pick[7]", "  … 19 succeeded", "✓ ship"]
     assert len(tree_lines(Board.of(view), START, everything=True)) == 23
+
+
+def test_items_of_a_killed_run_are_not_counted_as_running() -> None:
+    items = tuple(step(f"pick[{i}]", "running") for i in range(MAX_ITEMS + 10))
+    view = run_of(PLAN, step("pick", "running", children=items, map_total=len(items)), status="running")
+    lines = tree_lines(Board.of(attrs.evolve(view, paused=INTERRUPTED)), START)
+    assert "  … 10 interrupted" in ["".join(piece for piece, _ in line) for line in lines]
 
 
 def test_label_of_a_map_that_has_not_begun() -> None:
