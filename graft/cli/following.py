@@ -276,7 +276,6 @@ class _Follower:
     async def run(self, after: int, interrupts: Interrupts) -> bool:
         """Returns whether it was interrupted for good."""
         later = trio.lowlevel.current_trio_token().run_sync_soon
-        interrupts.exit_text = detached_text(self._engine, self._run_id) + "\n"
         interrupts.listen(lambda: later(self._cancel_wanted.set), lambda: later(self._stop.cancel))
         if interrupts.count:
             self._cancel_wanted.set()

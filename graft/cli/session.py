@@ -81,6 +81,7 @@ async def attend(
     a run goes on before it is looked at. `kept`: it can be asked for later. `flags`: what a command needs to find the
     same place.
     """
+    interrupts.exit_text = detached_text(engine, run_id, flags, kept=kept) + "\n"
     with _losing_sight_of(run_id, flags):
         known = 0 if fresh else since
         after = await last_event(engine, run_id) if known is None else known

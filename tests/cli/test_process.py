@@ -166,7 +166,17 @@ def test_ctrl_c_while_a_module_swallows_it(write: Any, tmp_path: Path) -> None:
         assert program.end() == 130
 
 
-def test_ctrl_c_twice_while_a_step_blocks_the_loop(write: Any, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [
+        ((), "stopped; `graft resume mine` continues it\n"),
+        (("--data", "there"), "stopped; `graft resume mine --data there` continues it\n"),
+        (("--ephemeral",), "stopped\n"),
+    ],
+)
+def test_ctrl_c_twice_while_a_step_blocks_the_loop(
+    write: Any, tmp_path: Path, options: tuple[str, ...], said: str
+) -> None:
     write("flow.toml", PYTHON_STEP)
     write(
         "slow.py",
@@ -178,13 +188,13 @@ def test_ctrl_c_twice_while_a_step_blocks_the_loop(write: Any, tmp_path: Path) -
         """,
     )
     os.mkfifo(tmp_path / "blocking")
-    with Program("run", "flow.toml", "--id", "mine", cwd=tmp_path) as program:
+    with Program("run", "flow.toml", "--id", "mine", *options, cwd=tmp_path) as program:
         (tmp_path / "blocking").read_bytes()  # once the step opens it
         program.send(CTRL_C)
         pause_sync(0.1)
         program.send(CTRL_C)
         assert program.end() == 130
-        assert re.search("stopped; `graft resume( mine)?` continues", program.err)
+        assert said in program.err
 
 
 def test_a_run_whose_reader_went_away_goes_on(write: Any, tmp_path: Path) -> None:

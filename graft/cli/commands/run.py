@@ -160,6 +160,7 @@ def _start(
 
     from graft.api.run_ids import new_run_id
     from graft.api.starts import Start
+    from graft.cli.following import detached_text
     from graft.cli.holding import with_detached, with_engine
     from graft.cli.session import go_on_with, run_in_loop
 
@@ -205,6 +206,8 @@ def _start(
         return exits.SUCCEEDED
 
     async def body(engine: RunEngine) -> int:
+        # Its first step may block the loop before the run is followed.
+        interrupts.exit_text = detached_text(engine, run_id, location.flags, kept=not options["ephemeral"]) + "\n"
         await start(engine)
         if not options["ui"]:
             return await _until_its_end(engine, run_id, plan, options, interrupts)
