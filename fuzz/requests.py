@@ -1,7 +1,7 @@
 """A member in memory that is sent one request, as if by a stranger.
 
-It has runs in the states that a person acts on, and a schedule. Its worker runs nothing, so a plan that the fuzzer makes
-up cannot touch the machine.
+It has runs in the states that a person acts on, and a schedule. Its worker runs nothing, so a plan that the fuzzer
+makes up cannot touch the machine.
 """
 
 from __future__ import annotations

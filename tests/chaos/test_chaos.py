@@ -38,6 +38,8 @@ async def test_a_member_that_comes_back_is_dialled_at_once(tmp_path: Path) -> No
     """The member with the smaller id dials, with growing pauses. So the other one announces that it is back."""
     patience: Any = {"transport.reconnect_min": "60s", "transport.reconnect_max": "300s"}
     async with open_fleet(tmp_path, **patience) as fleet:
+        with trio.fail_after(25):  # the leader may know it before it does
+            await until(lambda: "takes part in the cluster" in fleet.log("c"))
         fleet.kill("c")
         await trio.sleep(0.5)
         fleet.start("c")

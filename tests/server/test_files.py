@@ -56,6 +56,11 @@ def holders(field: Field, names: Sequence[str]) -> list[str]:
     return [name for name in names if BlobDirectory(field.base / name / "files").hashes()]
 
 
+def is_founded(members: dict[str, Serving]) -> bool:
+    """A new cluster gets its version a moment after its members take part, and files need it."""
+    return all(each.takes_part and each.member.host.driver.version == CLUSTER_VERSION for each in members.values())
+
+
 @pytest.mark.slow
 async def test_a_file_travels(tmp_path: Path) -> None:
     field = Field(tmp_path, "abc")
@@ -64,7 +69,7 @@ async def test_a_file_travels(tmp_path: Path) -> None:
             members: dict[str, Serving] = serving
             plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
             async with field.client() as client:
-                await until(lambda: all(each.takes_part for each in members.values()))
+                await until(lambda: is_founded(members))
                 run_id = await client.start(plan, base=tmp_path)
                 view = await client.wait(run_id)
                 assert view.status == "succeeded", view
@@ -89,7 +94,7 @@ async def test_an_example_hands_200_mb_from_member_to_member(tmp_path: Path) -> 
     field = Field(tmp_path, "abc")
     with trio.fail_after(600):
         async with field.together("abc") as members, field.client() as client:
-            await until(lambda: all(each.takes_part for each in members.values()))
+            await until(lambda: is_founded(members))
             view = await client.wait(await client.start(plan, {"megabytes": 200}, bundle=example))
             assert view.outputs["bytes"] == 200_000_000, view.error
             assert sum(view.outputs["pages"].values()) == 1_000_000
@@ -111,8 +116,7 @@ async def test_what_a_flow_reads_is_on_no_member_before(tmp_path: Path) -> None:
     with trio.fail_after(120):
         async with field.together("abc") as members:
             async with field.client("a") as client:
-                await until(lambda: all(each.takes_part for each in members.values()))
-                await until(lambda: members["a"].member.host.driver.version == CLUSTER_VERSION)
+                await until(lambda: is_founded(members))
                 sent = await client.send_bundle(plan, flow)
                 assert len(holders(field, "abc")) >= 2, "a majority has it before any run names it"
                 flow.rename(tmp_path / "away")
@@ -135,7 +139,7 @@ async def test_files_in_a_directory_that_all_members_reach(tmp_path: Path) -> No
         async with field.together("abc", **{"storage.files": str(place)}) as members:
             plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
             async with field.client() as client:
-                await until(lambda: all(each.takes_part for each in members.values()))
+                await until(lambda: is_founded(members))
                 view = await client.wait(await client.start(plan, base=tmp_path))
                 assert view.outputs["read"] == view.outputs["made"], view.error
                 made = str(view.outputs["made"])
