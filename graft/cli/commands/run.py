@@ -209,13 +209,8 @@ def _start(
         # Its first step may block the loop before the run is followed.
         interrupts.exit_text = detached_text(engine, run_id, location.flags, kept=not options["ephemeral"]) + "\n"
         await start(engine)
-        if not options["ui"]:
-            return await _until_its_end(engine, run_id, plan, options, interrupts)
-        from graft.cli.dashboard import ANY_PORT, open_dashboard
-
-        async with open_dashboard(lambda: nullcontext(engine), location.flags, ANY_PORT) as address:
-            note(f"{address}run/{run_id}")
-            return await _until_its_end(engine, run_id, plan, options, interrupts)
+        attend = _with_dashboard if options["ui"] else _until_its_end
+        return await attend(engine, run_id, plan, options, interrupts)
 
     if options["detach"]:
         return run_in_loop(lambda: with_detached(location, leave), interrupts)
@@ -278,6 +273,16 @@ async def _warn_of_lacks(engine: RunEngine, plan: Plan) -> None:
         paint = Paint.of(sys.stderr)
         for line in warning(lacks):
             note(looks.paint_line(line, paint))
+
+
+async def _with_dashboard(
+    engine: RunEngine, run_id: str, plan: Plan, options: dict[str, Any], interrupts: Interrupts
+) -> int:
+    from graft.cli.dashboard import ANY_PORT, open_dashboard
+
+    async with open_dashboard(lambda: nullcontext(engine), options["location"].flags, ANY_PORT) as address:
+        note(f"{address}run/{run_id}")
+        return await _until_its_end(engine, run_id, plan, options, interrupts)
 
 
 async def _until_its_end(
