@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+from collections import deque
 from pathlib import Path
 
 import trio
 
 from tests.support.waiting import PATIENCE_SECONDS, until
+
+LOOKS = 3  # in a row that find nothing: one misses a process during `exec`, when it has no environment
 
 
 def marked(marker: str) -> dict[int, str]:
@@ -32,6 +35,12 @@ def state(pid: int) -> str:
 
 async def gone(marker: str) -> dict[int, str]:
     """Wait until no process holds `marker`; what is left when patience ends. What is to be ended must outlast that."""
+    looks: deque[dict[int, str]] = deque(maxlen=LOOKS)
+
+    def is_gone() -> bool:
+        looks.append(marked(marker))
+        return len(looks) == LOOKS and not any(looks)
+
     with trio.move_on_after(PATIENCE_SECONDS):
-        await until(lambda: not marked(marker), 2 * PATIENCE_SECONDS)
-    return marked(marker)
+        await until(is_gone, 2 * PATIENCE_SECONDS)
+    return max(looks, key=len)
