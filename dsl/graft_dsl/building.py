@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from graft.plan import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
-from graft.plan.joins import DEFAULT_JOIN
 from graft_dsl.caching import cache_of
 from graft_dsl.commands import EMPTY, tree
 from graft_dsl.declarations import MISSING, BlockDecl, FlowDecl, NodeDecl, ParamDecl
@@ -68,44 +68,22 @@ def _param(param: ParamDecl) -> Any:
 
 
 def _node(node: NodeDecl, numbers: dict[int, int]) -> Node:
-    get = node.keys.get
-    attached: dict[str, Any] = {key: _node(each, numbers) for key, each in node.attached.items()}
-    retry, catch = get("retry"), get("catch")
-    return Node(
-        name=node.name,
-        action=KINDS[node.kind].build(node, numbers),
-        needs=tuple(node.needs) if node.of is None else (),
-        after=tuple(node.after),
-        join=get("join", DEFAULT_JOIN),
-        when=tree(get("when")),
-        for_each=_for_each(node) if "for_each" in node.keys else None,
-        on_failure=get("on_failure", "fail"),
-        catch=tuple(Catch(tuple(each["on"]), each["to"]) for each in catch) if catch else (),
-        ends=get("ends"),
-        retry=_retry(retry) if retry is not None else None,
-        timeout_ms=get("timeout"),
-        total_timeout_ms=get("total_timeout"),
-        returns=get("returns"),
-        doc=get("doc", ""),
-        labels=_labels(get("labels")),
-        runs_on=_labels(get("runs_on", {} if node.of is None else node.of.keys.get("runs_on"))),
-        repeat=_repeat(get("repeat")),
-        queue_timeout_ms=get("queue_timeout"),
-        heartbeat_ms=get("heartbeat"),
-        uses=tuple(sorted(get("uses", {}).items())),
-        priority=priority_of(get("priority")),
-        concurrency=concurrency_of(get("concurrency")),
-        effect=get("effect", "idempotent"),
-        cache=cache_of(get("cache")),
-        artifacts=tuple(get("artifacts", ())),
-        expands=get("expands", False),
-        resources=tuple(sorted(each for each in get("resources", {}).items() if each[1])),
-        **attached,
-    )
+    fields: dict[str, Any] = {key: _node(each, numbers) for key, each in node.attached.items()}
+    if node.of is None:
+        fields["needs"] = tuple(node.needs)
+    elif "runs_on" in node.of.keys:
+        fields["runs_on"] = _pairs(node.of.keys["runs_on"])
+    if "for_each" in node.keys:
+        fields["for_each"] = _for_each(node)
+    for key, value in node.keys.items():
+        if key in _FIELDS:
+            name, convert = _FIELDS[key]
+            fields[name] = value if convert is None else convert(value)
+    return Node(node.name, KINDS[node.kind].build(node, numbers), after=tuple(node.after), **fields)
 
 
-def _labels(given: dict[str, str] | None) -> tuple[tuple[str, str], ...]:
-    return tuple(sorted(given.items())) if given else ()
+def _pairs(given: dict[str, Any]) -> tuple[tuple[str, Any], ...]:
+    return tuple(sorted(given.items()))
 
 
 def _for_each(node: NodeDecl) -> ForEach:
@@ -120,8 +98,8 @@ def _for_each(node: NodeDecl) -> ForEach:
     )
 
 
-def _repeat(given: dict[str, Any] | None) -> Repeat | None:
-    return None if given is None else Repeat(given["until"].tree, given["max"], given.get("every", 0))
+def _repeat(given: dict[str, Any]) -> Repeat:
+    return Repeat(given["until"].tree, given["max"], given.get("every", 0))
 
 
 def _retry(given: dict[str, Any]) -> Retry:
@@ -133,3 +111,20 @@ def _retry(given: dict[str, Any]) -> Retry:
     if fields.get("then") == "pause":
         fields["then"] = "pause_on"
     return Retry(**fields)
+
+
+_FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
+    **{key: (key, None) for key in ("join", "on_failure", "ends", "returns", "doc", "effect", "expands")},
+    **{key: (f"{key}_ms", None) for key in ("timeout", "total_timeout", "queue_timeout", "heartbeat")},
+    **{key: (key, _pairs) for key in ("labels", "runs_on", "uses")},
+    "when": ("when", tree),
+    "catch": ("catch", lambda given: tuple(Catch(tuple(each["on"]), each["to"]) for each in given)),
+    "retry": ("retry", _retry),
+    "repeat": ("repeat", _repeat),
+    "priority": ("priority", priority_of),
+    "concurrency": ("concurrency", concurrency_of),
+    "cache": ("cache", cache_of),
+    "artifacts": ("artifacts", tuple),
+    "resources": ("resources", lambda given: tuple(each for each in _pairs(given) if each[1])),
+}
+"""A key of a node -> the field of `Node` that it fills, and what converts its value."""

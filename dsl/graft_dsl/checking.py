@@ -84,7 +84,8 @@ class _Checker:
             check_until(self.typing, block, node, out)
         if "each_key" in keys:
             check_each_key(self.typing, block, node)
-        self.patterns(node)
+        if "retry" in node.written or "catch" in node.written:
+            self.patterns(node)
         check_node_sharing(self.flow, self.typing, block, node)
         node.each = out
         node.out = out if items is None else self.mapped(node, items, out)
@@ -96,7 +97,7 @@ class _Checker:
 
     def attached(self, block: BlockDecl, node: NodeDecl, attached: NodeDecl) -> None:
         """An `undo` or a `check`: what it reads is there as if it needed its node."""
-        attached.needs, attached.index = [node.name], node.index + 1
+        attached.needs, attached.needed, attached.index = [node.name], [node], node.index + 1
         self.node(block, attached)
         if is_check(attached):
             inherit(self.flow, node, attached)

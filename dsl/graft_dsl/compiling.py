@@ -234,10 +234,10 @@ class _Compiler:
     def compile(
         self, source: TomlSource | PythonSource, report: DiagnosticReport, key: str, base: Path, stem: str
     ) -> Compiled:
-        _, diagnostics = self.read(source, report, key, base, stem)
-        if any(each.severity == "error" for each in diagnostics):
-            raise InvalidFlow(render(diagnostics), tuple(diagnostics))
         with _without_collector():
+            _, diagnostics = self.read(source, report, key, base, stem)
+            if any(each.severity == "error" for each in diagnostics):
+                raise InvalidFlow(render(diagnostics), tuple(diagnostics))
             return Compiled(build_plan(self.done[::-1]), base, self.done[-1], tuple(diagnostics))
 
     def read(

@@ -60,13 +60,19 @@ class NodeDecl:
     attached: dict[str, NodeDecl] = field(factory=dict, init=False)
     each: Any = field(default=None, init=False)  # type of `.out` of one item
     needs: list[str] = field(factory=list, init=False)
+    needed: list[NodeDecl] = field(factory=list, init=False)  # the nodes that `needs` names
     after: list[str] = field(factory=list, init=False)
     caught: list[NodeDecl] = field(factory=list, init=False)  # the nodes whose `catch` starts this one
     out: Any = field(default=None, init=False)  # type of `.out` for those who read it
     index: int = field(default=0, init=False)  # place in a topological order of its block
     skippable: bool = field(default=False, init=False)
-    partial: bool = field(default=False, init=False)  # `.out` may be absent although the scope goes on
+    contained: bool = field(default=False, init=False)  # its failure does not end its scope
     fate: NodeDecl | None = field(default=None, init=False)  # the node that starts exactly when this one does
+
+    @property
+    def partial(self) -> bool:
+        """Whether `.out` may be absent although the scope goes on."""
+        return self.skippable or self.contained
 
     @property
     def is_mapped(self) -> bool:

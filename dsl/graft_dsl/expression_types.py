@@ -10,7 +10,8 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from attrs import define, evolve, field
+from attrs import define, field
+from msgspec.structs import replace
 
 from graft.expressions.trees import Tree, free_vars, walk
 from graft.plan.kept_files import FILE, as_handed
@@ -75,7 +76,10 @@ class Visible:
     quiet: bool = False
 
     def __contains__(self, name: object) -> bool:
-        return any(name in block.nodes or name in block.finals for block in self._blocks())
+        block = self.block
+        while block is not None and name not in block.nodes and name not in block.finals:
+            block = block.parent
+        return block is not None
 
     def __iter__(self) -> Iterator[str]:
         for block in () if self.quiet else self._blocks():
@@ -207,7 +211,8 @@ class Typing:
         for problem in checked.problems:
             self.problem(block, node, expr, problem, what)
         if block is not None and node is not None and not checked.problems:
-            self.void_defaults(block, node, expr, {name: each for name, each in types.items() if name not in absent})
+            if "default" in parsed.text and not parsed.refs <= absent:
+                self.void_defaults(block, node, expr, {name: types[name] for name in types.keys() - absent})
             self.missing_result(node, expr, scope)
         return checked.type
 
@@ -216,9 +221,9 @@ class Typing:
         group around it. The state may have changed since, and in a group other nodes and items may have these names."""
         found: set[Tree] = set()
         begun = None if node is None else node.of or node
-        if begun is not None and "when" in begun.keys and (key != "when" or node is not begun):
+        if begun is not None and (key != "when" or node is not begun) and (held := _held(begun)):
             hidden = {"state", "index", begun.keys.get("as", "item") if begun.is_mapped else ""}
-            found |= {each for each in _held(begun) if hidden.isdisjoint(free_vars(each))}
+            found |= {each for each in held if hidden.isdisjoint(free_vars(each))}
         around = block
         while block is not None and around is not None and node is not None and (owner := around.owner) is not None:
             around = around.parent
@@ -279,7 +284,7 @@ class Typing:
         step = node.of
         if step is None or node.name != "undo" or not is_undone_after_timeout(step):
             return
-        without = evolve(scope, maybe_absent={*scope.maybe_absent, f"{step.name}.out"})
+        without = replace(scope, maybe_absent={*scope.maybe_absent, f"{step.name}.out"})
         for problem in check(expr.parsed, without, None).problems[:1]:
             self.flow.report.warning(
                 "GR219",
@@ -358,7 +363,7 @@ class Typing:
             types |= {f"secrets.{each}": "string" for each in self.flow.secrets}
         elif what in FIELDS and block is not None:
             self.node_variable(block, node, expr, ref, types, absent)
-            if what == "out" and node is not None:
+            if what == "out" and node is not None and (block.owner is not None or "repeat" in node.written):
                 self.last_round(block, node, expr, name, types, absent)
         elif ref == "run":
             types[ref] = self.run(block, node)
@@ -431,7 +436,7 @@ class Typing:
         elif waiting.final and not source.final:
             sure = False
         else:
-            sure = self.presence.sure(_block_of(block, source), waiting, source)
+            sure = self.presence.sure(waiting, source)
         if not sure:
             absent.add(ref)
 
@@ -504,14 +509,6 @@ def _constant_tree(value: Any) -> tuple[Any, ...]:
     if isinstance(value, dict):
         return ("dict", *((("const", key), _constant_tree(each)) for key, each in value.items()))
     return ("const", value)
-
-
-def _block_of(block: BlockDecl, source: NodeDecl) -> BlockDecl:
-    inside: BlockDecl | None = block
-    while inside is not None and inside.find(source.name) is not source:
-        inside = inside.parent
-    assert inside is not None, "reader() found it in one of these blocks"
-    return inside
 
 
 def _in_finally(block: BlockDecl | None, node: NodeDecl) -> bool:

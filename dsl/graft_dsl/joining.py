@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from functools import cache
+from functools import cache, lru_cache
 from itertools import product
 from typing import Literal
 
@@ -23,17 +23,23 @@ Counts = tuple[int, int, int]
 
 def may_start(join: Join, needs: Iterable[Ends]) -> bool:
     """Whether a node can start while each of its needs stands in one of these ways."""
-    return _answers(join, frozenset(Counter(needs).items()))[0]
+    return _answers(join, tuple(needs))[0]
 
 
 def may_not_start(join: Join, needs: Iterable[Ends]) -> bool:
     """Whether its needs can stand in these ways and the node does not start."""
-    return _answers(join, frozenset(Counter(needs).items()))[1]
+    return _answers(join, tuple(needs))[1]
+
+
+@lru_cache(maxsize=256)  # counting takes longer than the rest of most checks
+def _answers(join: Join, needs: tuple[Ends, ...]) -> tuple[bool, bool]:
+    """Whether the rule may say READY, and whether it may say else."""
+    return _answers_by_count(join, frozenset(Counter(needs).items()))
 
 
 @cache
-def _answers(join: Join, groups: frozenset[tuple[Ends, int]]) -> tuple[bool, bool]:
-    """Whether the rule may say READY, and whether it may say else. `groups`: how many needs have which ends."""
+def _answers_by_count(join: Join, groups: frozenset[tuple[Ends, int]]) -> tuple[bool, bool]:
+    """`groups`: how many needs have which ends."""
     needs = sum(count for _, count in groups)
     said = set()
     for parts in product(*(tuple(_spreads(ends, count)) for ends, count in groups)):

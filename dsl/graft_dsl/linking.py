@@ -7,7 +7,7 @@ the node that is read, it is the group that waits. `catch` starts its target; fo
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from typing import Literal
@@ -40,11 +40,11 @@ class Links:
     """The edges that enter each node of a flow, by the name of the node that comes first."""
 
     flow: FlowDecl
-    entering: dict[int, dict[str, Dependency]] = field(factory=dict)
+    entering: defaultdict[NodeDecl, dict[str, Dependency]] = field(factory=lambda: defaultdict(dict))
 
     def edges(self, node: NodeDecl) -> dict[str, Dependency]:
         """Edges into `node`, by the name of their source in the same block."""
-        return self.entering.setdefault(id(node), {})
+        return self.entering[node]
 
 
 def link(flow: FlowDecl) -> bool:
@@ -267,8 +267,8 @@ def _order(links: Links, block: BlockDecl) -> bool:
     for group in (block.nodes, block.finals):
         nodes = list(group.values())
         for node in nodes:
-            _fill(links, node)
-        ordered = _sorted(links, nodes, group)
+            _fill(links, node, group)
+        ordered = _sorted(links, nodes)
         if len(ordered) < len(nodes):
             acyclic = False
             done = set(map(id, ordered))
@@ -282,32 +282,36 @@ def _order(links: Links, block: BlockDecl) -> bool:
     return acyclic
 
 
-def _fill(links: Links, node: NodeDecl) -> None:
+def _fill(links: Links, node: NodeDecl, group: dict[str, NodeDecl]) -> None:
     edges = links.edges(node)
     if not edges:
         return
     if node.caught:  # started by the catch alone: what it reads only orders
         node.after = sorted(edges)
         return
-    node.needs = sorted(name for name, edge in edges.items() if edge.kind == "need")
-    node.after = sorted(name for name, edge in edges.items() if edge.kind == "after")
+    for name in sorted(edges):
+        if edges[name].kind == "need":
+            node.needs.append(name)
+            node.needed.append(group[name])
+        else:
+            node.after.append(name)
 
 
-def _sorted(links: Links, nodes: list[NodeDecl], group: dict[str, NodeDecl]) -> list[NodeDecl]:
+def _sorted(links: Links, nodes: list[NodeDecl]) -> list[NodeDecl]:
     """Kahn's algorithm; among those that could come next, the one declared first."""
-    waiting = {id(node): len(links.edges(node)) for node in nodes}
+    waiting = {node: len(links.edges(node)) for node in nodes}
     followers: dict[str, list[NodeDecl]] = {}
     for node in nodes:
         for name in links.edges(node):
             followers.setdefault(name, []).append(node)
-    free = deque(node for node in nodes if not waiting[id(node)])
+    free = deque(node for node in nodes if not waiting[node])
     ordered = []
     while free:
         node = free.popleft()
         ordered.append(node)
         for follower in followers.get(node.name, ()):
-            waiting[id(follower)] -= 1
-            if not waiting[id(follower)]:
+            waiting[follower] -= 1
+            if not waiting[follower]:
                 free.append(follower)
     return ordered
 

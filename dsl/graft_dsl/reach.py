@@ -6,6 +6,8 @@ chain behind a conditional node needs no `default()`, while a node that joins it
 
 from __future__ import annotations
 
+from functools import cache
+
 from attrs import define, field
 
 from graft.plan.joins import DEFAULT_JOIN, Join
@@ -22,27 +24,25 @@ _ANY_END: Ends = frozenset({"ok", "bad", "skipped", "open"})
 def mark(block: BlockDecl) -> None:
     """Fill in `skippable` and `partial` of the nodes of a block, which must be in order."""
     for node in block.order:
-        keys = node.keys
-        contained = keys.get("on_failure") == "continue" or bool(keys.get("catch"))
-        node.skippable = has_own_skip(node) or _may_not_join(block, node)
-        node.partial = node.skippable or contained
-        node.fate = _fate(block, node)
+        node.contained = node.keys.get("on_failure") == "continue" or bool(node.keys.get("catch"))
+        node.skippable = has_own_skip(node) or _may_not_join(node)
+        node.fate = _fate(node)
 
 
 def has_own_skip(node: NodeDecl) -> bool:
     """Whether a node has reasons of its own to be skipped. The items of a map skip themselves, and not the map."""
-    skips_itself = node.skips_itself and not node.is_mapped
-    return bool(node.caught) or "when" in node.written or skips_itself
+    return bool(node.caught) or "when" in node.written or (node.skips_itself and not node.is_mapped)
 
 
-def _ends(node: NodeDecl, *more: End, succeeds: bool = True) -> Ends:
-    """How a node may end while its scope goes on."""
-    ends: set[End] = {*more, "ok"} if succeeds and node.kind != "fail" else {*more}
-    if node.skippable:
-        ends.add("skipped")
-    if _contains(node):
-        ends.add("bad")
-    return frozenset(ends)
+def _ends(node: NodeDecl, *, ok: bool | None = None, is_open: bool = False) -> Ends:
+    """How a node may stand while its scope goes on. `ok`: whether it may succeed; by default its kind tells."""
+    return _some_ends(node.kind != "fail" if ok is None else ok, node.contained, node.skippable, is_open)
+
+
+@cache
+def _some_ends(ok: bool, bad: bool, skipped: bool, is_open: bool) -> Ends:
+    possible: dict[End, bool] = {"ok": ok, "bad": bad, "skipped": skipped, "open": is_open}
+    return frozenset(end for end in possible if possible[end])
 
 
 def _join_of(node: NodeDecl) -> Join:
@@ -50,32 +50,23 @@ def _join_of(node: NodeDecl) -> Join:
     return join
 
 
-def _needs(block: BlockDecl, node: NodeDecl) -> list[NodeDecl]:
-    return [found for name in node.needs if (found := block.find(name)) is not None]
-
-
-def _may_not_join(block: BlockDecl, node: NodeDecl) -> bool:
+def _may_not_join(node: NodeDecl) -> bool:
     """Whether the needs of a node can end so that its join is not met, while the scope goes on."""
-    needs = _needs(block, node)
-    return bool(needs) and may_not_start(_join_of(node), [_ends(need, "ok") for need in needs])
+    return bool(node.needed) and may_not_start(_join_of(node), [_ends(need, ok=True) for need in node.needed])
 
 
-def _fate(block: BlockDecl, node: NodeDecl) -> NodeDecl:
+def _fate(node: NodeDecl) -> NodeDecl:
     """The first node that is skipped exactly when `node` is; itself when it has reasons of its own."""
     if not node.skippable or has_own_skip(node):
         return node
-    needs, join = _needs(block, node), _join_of(node)
+    needs, join = node.needed, _join_of(node)
     fates = {id(need.fate): need.fate for need in needs if need.skippable}
-    if any(map(_contains, needs)) or len(fates) != 1 or not waits_for_all(join):
+    if any(need.contained for need in needs) or len(fates) != 1 or not waits_for_all(join):
         return node
     skipped = [frozenset[End]({"skipped" if need.skippable else "ok"}) for need in needs]
     succeeded = [frozenset[End]({"ok"})] * len(needs)
     together = not may_start(join, skipped) and not may_not_start(join, succeeded)
     return next(iter(fates.values())) or node if together else node
-
-
-def _contains(node: NodeDecl) -> bool:
-    return node.keys.get("on_failure") == "continue" or bool(node.keys.get("catch"))
 
 
 @define(eq=False)
@@ -84,48 +75,46 @@ class Presence:
 
     visits: int = field(default=0)
 
-    def sure(self, block: BlockDecl, reader: NodeDecl, source: NodeDecl) -> bool:
+    def sure(self, reader: NodeDecl, source: NodeDecl) -> bool:
         """Whether `source` (of the same block) has succeeded whenever `reader` starts."""
         if not source.partial:
             return True
         if reader.caught:
-            return all(catcher is not source and self._before(block, catcher, source) for catcher in reader.caught)
-        return self._before(block, reader, source)
+            return all(catcher is not source and self._before(catcher, source) for catcher in reader.caught)
+        return self._before(reader, source)
 
-    def _before(self, block: BlockDecl, node: NodeDecl, source: NodeDecl) -> bool:
-        budget = [MAX_VISITS]
-        memo: dict[int, bool] = {}
+    def _before(self, node: NodeDecl, source: NodeDecl) -> bool:
+        limit = min(self.visits + MAX_VISITS, MAX_TOTAL_VISITS)
+        first = (source.fate or source).index
+        implies: dict[NodeDecl, bool] = {}  # whether its success means that of `source`
         stack = [node]
         while stack:  # depth first without recursion: a node is decided when its needs are
             current = stack[-1]
-            budget[0] -= 1
             self.visits += 1
-            if budget[0] < 0 or self.visits > MAX_TOTAL_VISITS:
+            if self.visits > limit:
                 return True
-            needs = _needs(block, current)
-            first = source.index if source.fate is None else source.fate.index
-            open_needs = [
-                each for each in needs if id(each) not in memo and not _same(each, source) and each.index > first
-            ]
-            if open_needs:
-                stack += open_needs
-                continue
-            stack.pop()
-            memo[id(current)] = self._implied(current, needs, source, memo)
-        return memo[id(node)]
+            for need in current.needed:
+                if need not in implies:
+                    if (same := _same(need, source)) or need.index <= first:
+                        implies[need] = same
+                    else:
+                        stack.append(need)
+            if stack[-1] is current:
+                implies[stack.pop()] = _implied(current, implies)
+        return implies[node]
 
-    def _implied(self, node: NodeDecl, needs: list[NodeDecl], source: NodeDecl, memo: dict[int, bool]) -> bool:
-        """Whether `node` having started implies that `source` succeeded. A need that succeeded had started."""
-        known = [_same(each, source) or memo.get(id(each), False) for each in needs]
-        if not any(known):
-            return False
-        ends = [_ends(each, "open", succeeds=not k) for k, each in zip(known, needs, strict=True)]
-        return not may_start(_join_of(node), ends)
+
+def _implied(node: NodeDecl, implies: dict[NodeDecl, bool]) -> bool:
+    """Whether `node` starts only after one of the needs that `implies` marks has succeeded."""
+    if not any(map(implies.get, node.needed)):
+        return False
+    ends = [_ends(need, ok=False if implies[need] else None, is_open=True) for need in node.needed]
+    return not may_start(_join_of(node), ends)
 
 
 def _same(node: NodeDecl, source: NodeDecl) -> bool:
     """Whether `node` having succeeded means that `source` has."""
-    return node is source or (node.fate is source.fate and source.skippable and not _contains(source))
+    return node is source or (node.fate is source.fate and source.skippable and not source.contained)
 
 
 def report_unreachable(flow: FlowDecl, block: BlockDecl) -> None:
@@ -133,7 +122,7 @@ def report_unreachable(flow: FlowDecl, block: BlockDecl) -> None:
     for node in block.order:
         at, report = node.at, flow.report
         _catch_target_keys(flow, node)
-        needs, join = _needs(block, node), _join_of(node)
+        needs, join = node.needed, _join_of(node)
         stuck = _blocking(needs, join)
         if stuck:
             what = listed([each.name for each in stuck], "and")
@@ -144,7 +133,7 @@ def report_unreachable(flow: FlowDecl, block: BlockDecl) -> None:
                 part="key",
                 suggestion='`join = "any_failed"` starts a node after a failure that `on_failure` or `catch` contains',
             )
-        elif needs and not may_start(join, [_ends(need, "ok", "open") for need in needs]):
+        elif needs and not may_start(join, [_ends(need, ok=True, is_open=True) for need in needs]):
             report.error(
                 "GR204",
                 f"{quoted(node.name)} can never start: a failure of what it needs ends the scope first",
@@ -162,26 +151,26 @@ def _blocking(needs: list[NodeDecl], join: Join) -> list[NodeDecl]:
     failing = [need for need in needs if need.kind == "fail"]
     if not failing or not may_start(join, [frozenset[End]({"ok"})] * len(needs)):
         return []
-    if len(failing) == len(needs) and not may_start(join, [_ends(need, "open") for need in needs]):
+    if len(failing) == len(needs) and not may_start(join, [_ends(need, is_open=True) for need in needs]):
         return failing
     others = [_ANY_END] * (len(needs) - 1)
-    return [need for need in failing if not may_start(join, [_ends(need, "open"), *others])]
+    return [need for need in failing if not may_start(join, [_ends(need, is_open=True), *others])]
 
 
 def _both_ways(flow: FlowDecl, node: NodeDecl, needs: list[NodeDecl], join: Join) -> None:
     """A node and the handler of its failure never both succeed: one is skipped, or the other has failed."""
+    names = set(node.needs)
+    handlers = [need for need in needs if len(need.caught) == 1 and need.caught[0].name in names]
+    if not handlers:
+        return
     others = [frozenset[End]({"ok"})] * (len(needs) - 1)
     if any(may_start(join, [frozenset[End]({end}), *others]) for end in ("bad", "skipped")):
         return
-    names = {id(need) for need in needs}
-    for handler in needs:
-        blocked = [each for each in handler.caught if id(each) in names]
-        if len(handler.caught) != 1 or not blocked:
-            continue
+    for handler in handlers:
         flow.report.error(
             "GR204",
             f"{quoted(node.name)} can never start: {quoted(handler.name)} runs only when "
-            f"{quoted(blocked[0].name)} has failed",
+            f"{quoted(handler.caught[0].name)} has failed",
             node.at,
             part="key",
             suggestion='join = "any_succeeded"',

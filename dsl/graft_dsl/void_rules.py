@@ -18,6 +18,7 @@ from graft_dsl.suggest import quoted
 
 _ANY_END: Ends = frozenset({"ok", "bad", "skipped", "open"})
 _BAD = frozenset({"failed", "timed_out", "cancelled"})
+_DEADLINES = ("timeout", "total_timeout", "queue_timeout", "heartbeat")
 
 Found = tuple[tuple[str | int, ...], str, str | None]
 """The path of a rule from its node, what makes it void, and what to do."""
@@ -32,13 +33,19 @@ def report_void_rules(flow: FlowDecl) -> None:
 
 
 def _void(flow: FlowDecl, block: BlockDecl, node: NodeDecl) -> Iterator[Found]:
-    yield from _retry(node)
-    yield from _catches(node)
-    yield from _skips(node)
-    yield from _tolerance(node)
-    yield from _condition(block, node)
-    yield from _deadlines(flow, block, node)
-    yield from void_rounds(block, node)
+    written = node.written
+    if "retry" in written or "catch" in written:
+        yield from _retry(node)
+        yield from _catches(node)
+        yield from _skips(node)
+    if "tolerate" in written:
+        yield from _tolerance(node)
+    if "when" in node.keys:
+        yield from _condition(block, node)
+    if not written.keys().isdisjoint(_DEADLINES):
+        yield from _deadlines(flow, block, node)
+    if "repeat" in node.keys:
+        yield from void_rounds(block, node)
 
 
 def _retry(node: NodeDecl) -> Iterator[Found]:
@@ -115,7 +122,7 @@ def _failed_need(tree: Any) -> str | None:
 def _tolerance(node: NodeDecl) -> Iterator[Found]:
     count, percent = node.keys.get("tolerate", (0, False))
     items: Expr | None = node.keys.get("for_each")
-    if "tolerate" not in node.written or items is None or items.items is None or not items.items:
+    if items is None or items.items is None or not items.items:
         return
     total = len(items.items)
     if percent and count and not total * count // 100:
@@ -131,7 +138,7 @@ def _tolerance(node: NodeDecl) -> Iterator[Found]:
 def _deadlines(flow: FlowDecl, block: BlockDecl, node: NodeDecl) -> Iterator[Found]:
     """A time that is over later than one around it ends nothing."""
     around = _times_around(flow, block, node)
-    for key in ("timeout", "total_timeout", "queue_timeout", "heartbeat"):
+    for key in _DEADLINES:
         if key not in node.written or key not in node.keys:
             continue
         limits = [*around, *_own_limits(node, key)]

@@ -10,6 +10,7 @@ argument does, and the other reads a variable.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import Any
 
 from attrs import evolve, frozen
@@ -67,18 +68,22 @@ class Function:
             shown.insert(named[0], "*")
         return f"{self.name}({', '.join(shown)}) -> {gives}"
 
+    @cached_property
+    def arity(self) -> tuple[int, int | None]:
+        """How many positional arguments it takes at least and at most; None: any number."""
+        places = [each for each in self.params if not each.keyword]
+        return sum(each.required for each in places), None if any(each.many for each in places) else len(places)
+
     def type_of(self, arguments: Sequence[Type]) -> Type:
         return self.result(arguments) if callable(self.result) else self.result
 
     def misuse(self, positional: int, keywords: Sequence[str]) -> str | None:
         """What is wrong with the number of arguments or their names."""
-        places = [each for each in self.params if not each.keyword]
-        least = sum(each.required for each in places)
-        most = None if any(each.many for each in places) else len(places)
+        least, most = self.arity
         if positional < least or (most is not None and positional > most):
             return f"{self.name}() takes {_count(least, most)}, got {positional}"
-        known = [each.name for each in self.params if each.keyword]
         for index, name in enumerate(keywords):
+            known = [each.name for each in self.params if each.keyword]
             if name not in known:
                 return f"{self.name}() takes no keyword `{name}`" + (
                     f"; it takes `{'`, `'.join(known)}`" if known else ""

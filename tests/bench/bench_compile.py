@@ -56,12 +56,9 @@ def conditional(nodes: int) -> str:
 
 def seconds(work: Callable[[], object]) -> float:
     gc.collect()
-    gc.disable()
     start = time.process_time()
     work()
-    taken = time.process_time() - start
-    gc.enable()
-    return taken
+    return time.process_time() - start
 
 
 def main() -> None:

@@ -329,10 +329,12 @@ def test_a_broken_part_is_null_and_compiles() -> None:
     assert compile_tree(parsed.tree)(dict[str, Any]().__getitem__) == [1, None]
 
 
-def test_python_warns_about_nothing() -> None:
-    """Tests turn warnings into errors: these would raise."""
-    for text in ("1or 2", "'\\d'", "1 is 1", "(1)(2)", "[1][2, 3]", "'a' is 'a'", "0x1for x in y"):
-        assert parse_expression(text).problems
+@pytest.mark.parametrize(
+    "text", ["1or 2", "1.or 2", "'\\d'", "1 is 1", "(1)(2)", "[1][2, 3]", "'a' is 'a'", "0x1for x in y"]
+)
+def test_python_warns_about_nothing(text: str, recwarn: pytest.WarningsRecorder) -> None:
+    assert parse_expression(text).problems
+    assert not recwarn
 
 
 def test_a_field_of_an_f_string_is_not_that_of_a_node() -> None:

@@ -14,6 +14,7 @@ from graft.errors import ExpressionError
 from graft.expressions import Budget, Tree, compile_tree, free_vars, render, walk
 from graft.plan.types import head, problems, required
 from graft_dsl.expressions import ExpressionScope, Parsed, check, parse_bare, parse_expression, parse_template
+from graft_dsl.expressions.scanning import is_simple, scan
 from tests.support.trees import NODES, TYPES, absent, as_json, environments, trees
 
 SCOPE = ExpressionScope(TYPES, {"gone.out"}, NODES)
@@ -201,3 +202,16 @@ def test_optional_types_are_dealt_with() -> None:
         checked = check(parse_expression(text), SCOPE)
         assert (not checked.problems) is fine, (text, checked)
         assert head(required(checked.type)) in ("int", "list", "bool", "string"), (text, checked.type)
+
+
+@settings(max_examples=500)
+@given(st.lists(st.sampled_from([*"()[]{}'\"#\\\n f1,", "'a'", "''", "(a)", "[1]"]), max_size=8).map("".join))
+def test_what_is_not_scanned_has_nothing_to_find(text: str) -> None:
+    if is_simple(text, 0, len(text)):
+        assert scan(text, 0, len(text)) == (len(text), [])
+
+
+@pytest.mark.parametrize("text", ["a > 1", "default(a.out[0], 0)", "a.status == 'failed'", "len(x) in [1, 2]"])
+def test_usual_expressions_are_not_scanned(text: str) -> None:
+    """In Python 3.11.2 a possessive group with a lookahead matches nothing, and only the speed would tell."""
+    assert is_simple(text, 0, len(text))

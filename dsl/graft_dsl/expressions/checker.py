@@ -12,14 +12,14 @@ A sound type is promised: a value that the evaluator gives has the type that the
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from attrs import frozen
+from msgspec import Struct
 
 from graft.expressions.functions import FUNCTIONS, FunctionParameter, column_type, element
-from graft.expressions.trees import brief, walk
+from graft.expressions.trees import FORMS, brief, walk
 from graft.plan.types import (
     Type,
     assignable,
@@ -36,14 +36,13 @@ from graft.plan.types import (
 )
 from graft_dsl.expressions import names, operands
 from graft_dsl.expressions.names import Complaint, shown
-from graft_dsl.expressions.parsed import Parsed, Problem, Tree
+from graft_dsl.expressions.parsed import Parsed, Problem, Tree, in_order
 from graft_dsl.expressions.scope import ExpressionScope
 
 _PATHS = frozenset({"var", "local", "attr", "index"})
 
 
-@frozen
-class Checked:
+class Checked(Struct, frozen=True):
     """What is known of an expression: its type, and the problems that `check` found beside those of parsing."""
 
     type: Type
@@ -54,8 +53,7 @@ def check(parsed: Parsed, scope: ExpressionScope, expected: Type | None = None) 
     """Check `parsed` at a place with `scope`, where a value of type `expected` is wanted (None: any will do)."""
     checker = _Checker(parsed, scope)
     type_ = checker.expect(parsed.tree, "any" if expected is None else expected)
-    found = sorted(checker.problems, key=lambda each: (each.start, each.end))
-    return Checked("any" if checker.problems and type_ is None else type_, tuple(found))
+    return Checked("any" if checker.problems and type_ is None else type_, in_order(checker.problems))
 
 
 class _Checker:
@@ -97,7 +95,7 @@ class _Checker:
         if id(tree) in self.parsed.broken:
             return "any"
         form = tree[0]
-        type_ = getattr(self, f"_{form}")(tree)
+        type_ = _FORMS[form](self, tree)
         if self.not_null and form in _PATHS and tree in self.not_null:
             return required(type_)
         return type_
@@ -127,9 +125,9 @@ class _Checker:
 
     def expect(self, tree: Tree, expected: Type) -> Type:
         """The type of `tree`, which goes where `expected` is wanted. Literals are checked part by part."""
-        wanted = required(expected)
         if expected == "any" or id(tree) in self.parsed.broken:
             return self.of(tree)
+        wanted = required(expected)
         if tree[0] == "const":
             if found := problems(expected, tree[1]):
                 self.mismatch(tree, expected, infer(tree[1]), found[0])
@@ -205,14 +203,14 @@ class _Checker:
         if root[0] != "var" or root[1] not in self.scope.maybe_absent or self.guarded:
             return self.present(inner)
         self.variable(root, tree)
-        with self.guard():
-            return self.present(inner)
+        return self.guard(self.present, inner)
 
-    @contextmanager
-    def guard(self) -> Iterator[None]:
+    def guard(self, type_of: Callable[[Tree], Type], tree: Tree) -> Type:
+        """The type of `tree` where it may be absent or null."""
         self.guarded += 1
-        yield
+        type_ = type_of(tree)
         self.guarded -= 1
+        return type_
 
     def _attr(self, tree: Tree) -> Type:
         _, inner, name = tree
@@ -436,11 +434,9 @@ class _Checker:
 
     def _call(self, tree: Tree) -> Type:
         _, name, arguments, keywords = tree
-        function = FUNCTIONS[name]
         if name == "default":
-            with self.guard():
-                first = self.of(arguments[0])
-            return join(required(first), self.of(arguments[1]))
+            return join(required(self.guard(self.of, arguments[0])), self.of(arguments[1]))
+        function = FUNCTIONS[name]
         types = [self.argument(name, each, function.parameter(index)) for index, each in enumerate(arguments)]
         for key, value in keywords:
             types_of_keyword = self.argument(name, value, next(each for each in function.params if each.name == key))
@@ -474,6 +470,9 @@ class _Checker:
         if reason := self.scope.reason("run"):
             self.complain(Complaint("GR124", f"`run` may not be read here: {reason}"), tree)
         return field_type(self.scope.types.get("run", "any"), "started_at") or "datetime"
+
+
+_FORMS: dict[str, Callable[[_Checker, Tree], Type]] = {form: getattr(_Checker, f"_{form}") for form in FORMS}
 
 
 def _is_for_text(spec: str) -> bool:

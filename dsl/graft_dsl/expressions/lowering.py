@@ -16,13 +16,13 @@ from graft.expressions.trees import CONSTANTS, NODE_FIELDS, WORDS, node_text
 from graft.plan.quantities import MAX_INT_BITS
 from graft.plan.simulated import KEY, StepMeasure, measured
 from graft_dsl.expressions import refusals
-from graft_dsl.expressions.parsed import Parsed, Problem, Span, Tree
+from graft_dsl.expressions.parsed import Parsed, Problem, Span, Tree, in_order
 from graft_dsl.expressions.scanning import (
     Field,
     FString,
     ScanError,
     fstring_pieces,
-    is_flat,
+    is_simple,
     literal_source,
     scan,
     texts,
@@ -34,9 +34,8 @@ MAX_DEPTH = 80
 """Levels of one expression; the tables and texts around it may add some more."""
 
 _PATH = re.compile(r"\s*([A-Za-z][A-Za-z0-9_]*(?:\.[A-Za-z][A-Za-z0-9_]*)*)\s*")
-_RISKY = re.compile(
-    r"\\|\d[A-Za-z_]"
-)  # Python warns about odd escapes and about `1or 2`: an error here, in every version
+# Python warns about odd escapes and about `1or 2`: an error here, in every version.
+_RISKY = re.compile(r"\\|\d(?:[A-Za-z_]|\.(?:and|else|for|i[fns]|not|or))")
 SURROGATE = re.compile("[\ud800-\udfff]")
 _FIXED_NAMES = frozenset({"params", "run", "secrets"})
 _LINE = re.compile(r"[^\r\n]*(?:\r\n|\r|\n)|[^\r\n]+\Z")  # as Python counts lines; str.splitlines knows more ends
@@ -87,23 +86,23 @@ class Lowering:
         self.measures = measures or {}
         self.refs: set[str] = set()
         self.problems: list[Problem] = []
-        self.spans: dict[int, Span] = {}
         self.broken: set[int] = set()
-        self.kept: list[Tree] = []  # every tree made here, so that identities stay theirs
+        self.parts: list[Tree] = []  # every tree made here
+        self.offsets: list[int] = []
         self.scopes: list[frozenset[str]] = []  # variables of the comprehensions around
         self.depth = 0
         self.fstring_depth = 0
-        self.source = _Source(text, "", 0, len(text), [])
+        self.source = _NO_SOURCE
 
     # Results
 
     def parsed(self, tree: Tree) -> Parsed:
-        problems = tuple(sorted(self.problems, key=lambda each: (each.start, each.end)))
-        return Parsed(self.text, tree, frozenset(self.refs), problems, self.spans, frozenset(self.broken))
+        parts, offsets, broken = tuple(self.parts), tuple(self.offsets), self.broken or ()
+        return Parsed(self.text, tree, frozenset(self.refs), in_order(self.problems), parts, offsets, broken)
 
     def made(self, tree: Tree, start: int, end: int) -> Tree:
-        self.kept.append(tree)
-        self.spans[id(tree)] = (start, max(end, start + 1))
+        self.parts.append(tree)
+        self.offsets += (start, end)
         return tree
 
     def constant(self, value: Any, start: int, end: int) -> Tree:
@@ -162,14 +161,14 @@ class Lowering:
             self.source, self.depth = outer, depth
 
     def read(self, start: int, end: int) -> _Source:
-        fstrings: list[FString] = []
-        if not is_flat(self.text, start, end):
-            _, fstrings = scan(self.text, start, end, depth=self.fstring_depth)
         code = self.text[start:end]
+        if is_simple(self.text, start, end):
+            return _Source(code, start, end, [])
+        _, fstrings = scan(self.text, start, end, depth=self.fstring_depth)
         for index, each in enumerate(fstrings):
             length = each.end - each.start
             code = code[: each.start - start] + _placeholder(index, length) + code[each.end - start :]
-        return _Source(self.text, code, start, end, fstrings)
+        return _Source(code, start, end, fstrings)
 
     def path(self, path: str, start: int) -> Tree:
         """`name.field.field` without the help of Python's parser: most expressions are just that."""
@@ -186,17 +185,14 @@ class Lowering:
         for field in fields:
             end += 1 + len(field)
             tree = self.made(("attr", tree, field), start, end)
-            self.check_depth(tree, len(fields))
+            if self.depth + len(fields) > MAX_DEPTH:
+                raise TooDeep(start, end)
         return tree
-
-    def check_depth(self, tree: Tree, levels: int) -> None:
-        if self.depth + levels > MAX_DEPTH:
-            raise TooDeep(*self.spans[id(tree)])
 
     # Names
 
     def is_local(self, name: str) -> bool:
-        return any(name in scope for scope in self.scopes)
+        return bool(self.scopes) and any(name in scope for scope in self.scopes)
 
     def local(self, name: str, start: int, end: int) -> Tree:
         return self.made(("local", name), start, end)
@@ -260,18 +256,16 @@ class Lowering:
             return self.problem(
                 "GR107", f"`{field}`: fields that begin with `_` are read as `x['{field}']`", start, end
             )
-        if not field.isascii() or not self.text[:end].endswith(field):
+        if not field.isascii() or not self.text.endswith(field, 0, end):
             return self.problem("GR101", "names are made of ASCII letters, digits and `_`", start, end)
-        if (named := self.named_node(node.value)) is not None:
+        inner = node.value
+        if isinstance(inner, ast.Name):
+            is_name = inner.id not in CONSTANTS and inner.id[0] != "_"  # `_`: an f-string, or no name
+            if is_name and (owner := self.owner(inner.id, field)):
+                return self.variable(owner, start, end)
+        elif (named := self.named_node(inner)) is not None:
             return self.field_of_node(named, field, start, end)
-        if (
-            isinstance(node.value, ast.Name)
-            and node.value.id not in CONSTANTS
-            and not node.value.id.startswith("_")  # an f-string, or no name
-            and (owner := self.owner(node.value.id, field))
-        ):
-            return self.variable(owner, start, end)
-        return self.made(("attr", self.lower(node.value), field), start, end)
+        return self.made(("attr", self.lower(inner), field), start, end)
 
     def named_node(self, node: ast.expr) -> ast.expr | None:
         """What stands between the brackets of `nodes[…]`, if `node` is that."""
@@ -316,10 +310,10 @@ class Lowering:
         return self.made(("unary", op, operand), start, end)
 
     def binary(self, node: ast.BinOp, start: int, end: int) -> Tree:
-        if (refusal := refusals.piped(node, self.written)) is not None:
+        op = _BINARY.get(type(node.op))
+        if op is None and (refusal := refusals.piped(node, self.written)) is not None:
             return self.refuse("GR109", refusal, start, end)
         left, right = self.lower(node.left), self.lower(node.right)
-        op = _BINARY.get(type(node.op))
         if op is None:
             return self.refuse("GR109", refusals.operator(node.op), start, end)
         return self.made(("binary", op, left, right), start, end)
@@ -472,13 +466,13 @@ def _is_text(tree: Tree) -> bool:
 
 
 def _literal_problem(value: Any) -> str | None:
+    if isinstance(value, int):
+        return None if value.bit_length() <= MAX_INT_BITS else f"this integer has more than {MAX_INT_BITS} bits"
     if isinstance(value, str):
         return "a text cannot contain surrogates" if SURROGATE.search(value) else None
     if isinstance(value, float):
         return None if math.isfinite(value) else "this number is too large for a float"
-    if isinstance(value, int) and not isinstance(value, bool):
-        return None if value.bit_length() <= MAX_INT_BITS else f"this integer has more than {MAX_INT_BITS} bits"
-    if value is None or isinstance(value, bool):
+    if value is None:
         return None
     kinds: dict[type, str] = {bytes: "bytes", complex: "complex numbers"}
     return f"there are no {kinds.get(type(value), '`...`')}"
@@ -510,13 +504,12 @@ class _Source:
     A name takes exactly the place of its f-string, so positions stay those of the text.
     """
 
-    def __init__(self, text: str, code: str, start: int, end: int, fstrings: list[FString]) -> None:
-        self.text = text
+    def __init__(self, code: str, start: int, end: int, fstrings: list[FString]) -> None:
         self.code = code
         self.start = start
         self.end = end
         self.fstrings = fstrings
-        self.lines: list[tuple[int, str]] = []  # offset of a line in `text`, the line
+        self.lines: list[tuple[int, str]] = []  # offset of a line in the text, the line
         if "\n" in code or "\r" in code or not code.isascii():
             at = start - 1
             for line in _LINE.findall(f"({code})"):
@@ -525,12 +518,8 @@ class _Source:
 
     def span(self, node: Any) -> Span:
         if not self.lines:
-            start, end = self.start - 1 + node.col_offset, self.start - 1 + node.end_col_offset
-        else:
-            start = self.offset(node.lineno, node.col_offset)
-            end = self.offset(node.end_lineno, node.end_col_offset)
-        # A tuple or a generator without parentheses of its own has those that were put around the text.
-        return max(start, self.start), max(min(end, self.end), start + 1)
+            return self.start - 1 + node.col_offset, self.start - 1 + node.end_col_offset
+        return self.offset(node.lineno, node.col_offset), self.offset(node.end_lineno, node.end_col_offset)
 
     def offset(self, line: int, column: int) -> int:
         """The offset in the text of a position that `ast` gives: lines from 1, columns in bytes of UTF-8."""
@@ -547,6 +536,9 @@ class _Source:
             if each.start == start and name == _placeholder(index, each.end - each.start):
                 return index
         return None
+
+
+_NO_SOURCE = _Source("", 0, 0, [])
 
 
 def _placeholder(index: int, length: int) -> str:

@@ -10,10 +10,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from graft.plan.simulated import MEASURES
 from graft_dsl.expressions.lowering import SURROGATE, Lowering, TooDeep
 from graft_dsl.expressions.parsed import Parsed, Problem, Span
-from graft_dsl.expressions.scanning import Field, ScanError, template_pieces
+from graft_dsl.expressions.scanning import Field, ScanError, open_end, template_pieces
 
 MAX_EXPRESSION = 10_000
 MAX_TEMPLATE = 1_000_000
@@ -48,10 +50,12 @@ def parse_template(text: str, names: Iterable[str] = ()) -> Parsed:
     if "${" not in text:
         return lowering.parsed(lowering.constant(text, 0, len(text)))
     try:
+        if text.startswith("${") and open_end(text, 2) == len(text) - 1:  # most are just that
+            return lowering.parsed(lowering.expression(2, len(text) - 1, MAX_EXPRESSION))
         if len(text) > MAX_TEMPLATE:
             raise ScanError("GR102", f"the text has more than {MAX_TEMPLATE:,} characters", 0, len(text))
         pieces = list(template_pieces(text))
-    except ScanError as error:
+    except (ScanError, TooDeep) as error:
         return lowering.parsed(lowering.failed(error))
     return lowering.parsed(_template(lowering, pieces))
 
@@ -108,5 +112,4 @@ def _moved(parsed: Parsed, text: str, by: int) -> Parsed:
         Problem(each.code, each.message, each.start + by, each.end + by, each.wanted, each.got, each.suggestion)
         for each in parsed.problems
     )
-    spans = {key: (start + by, end + by) for key, (start, end) in parsed.spans.items()}
-    return Parsed(text, parsed.tree, parsed.refs, problems, spans, parsed.broken)
+    return replace(parsed, text=text, problems=problems, offsets=[each + by for each in parsed.offsets])

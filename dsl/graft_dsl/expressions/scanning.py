@@ -38,10 +38,14 @@ _REST = {
 _PREFIXES = frozenset({"", "r", "u", "b", "br", "rb", "f", "fr", "rf"})
 
 
-# Most expressions hold no text, no braces and no comment: then nothing can hide the end of a `${…}`. Without brackets
-# there is nothing to balance either, and a short one cannot be deep.
+# Most expressions hold no text, no braces and no comment: then nothing can hide the end of a `${…}`.
 _OPEN = re.compile(r"[^'\"{}#]*")
-_FLAT = re.compile(r"[^'\"{}#()\[\]]{0,200}")
+
+# Most are also short, so that they cannot be deep, and have at most two levels of brackets and only simple texts.
+_MAX_SIMPLE = 200
+_FLAT = r"""[^'"{}#()\[\]]++|(?<![A-Za-z'])'[^'\\\n]*+'(?!')"""
+_NESTED = rf"{_FLAT}|\((?:{_FLAT})*\)|\[(?:{_FLAT})*\]"
+_SIMPLE = re.compile(rf"(?:{_FLAT}|\((?:{_NESTED})*\)|\[(?:{_NESTED})*\])*")
 
 
 class ScanError(Exception):
@@ -121,9 +125,9 @@ def scan(
     return end, fstrings
 
 
-def is_flat(text: str, start: int, end: int) -> bool:
+def is_simple(text: str, start: int, end: int) -> bool:
     """Whether `scan` would find nothing at all between these offsets."""
-    return _FLAT.fullmatch(text, start, end) is not None
+    return end - start <= _MAX_SIMPLE and _SIMPLE.fullmatch(text, start, end) is not None
 
 
 def open_end(text: str, start: int) -> int | None:

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from attrs import frozen
+from msgspec import Struct
 
 from graft.expressions.trees import Tree
 from graft.plan.types import Type
 
 
-@frozen
-class ExpressionScope:
+class ExpressionScope(Struct, frozen=True):
     """The variables of one place.
 
     `types`: full name of a variable -> its type: `params`, `run`, `fetch.out`, `secrets.TOKEN`, an `as` name.
