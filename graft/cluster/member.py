@@ -43,6 +43,7 @@ READ_SECONDS: Final = 4.0  # shorter than clients wait for an answer: they hear 
 AGAIN_SECONDS: Final = 0.05
 LET_GO_SECONDS: Final = 1.0  # between two looks for members that are none any more
 FOUNDING_SECONDS: Final = 0.25  # between two tries to give a new cluster its version
+FOUNDING_LIMIT_SECONDS: Final = 2.0  # that a founder waits for it: an older founder keeps the cluster from having it
 
 
 class ClusterRuns(Runs):
@@ -146,6 +147,12 @@ class ClusterMember:
             for member in sorted(set(host.engine.state.members) - known):
                 await self._let_go(member)
             await trio.sleep(FOUNDING_SECONDS if is_founding else LET_GO_SECONDS)
+
+    async def wait_founded(self) -> None:
+        """Return when a new cluster has its version, or in a short while. Until then it refuses newer commands."""
+        with trio.move_on_after(FOUNDING_LIMIT_SECONDS):
+            while self.host.driver.version < self._version:  # noqa: ASYNC110 - once in the life of a cluster
+                await trio.sleep(AGAIN_SECONDS)
 
     async def _declare_pools(self) -> None:
         """An older cluster has no pools of the operator yet."""

@@ -170,7 +170,8 @@ async def _open_member(parts: _Parts, peers: Peers) -> AsyncIterator[None]:
     known = KnownCluster(parts.hub)
     prober = _prober(parts, known)
     serving.dispatch.handlers["Cluster"] = {"Probe": prober.probe}
-    if not serving.identity.cluster:
+    is_new = not serving.identity.cluster
+    if is_new:
         role = "voter" if "voter" in settings.resources.roles else "executor"
         serving.identity, addresses = await prober.settle(peers, role, serving.tell_waiting)
         serving.dispatch.waits_for = ""
@@ -201,6 +202,8 @@ async def _open_member(parts: _Parts, peers: Peers) -> AsyncIterator[None]:
             starting.cancel_scope.cancel()
         nursery.start_soon(files.run)  # noqa: ASYNC113 - nobody waits for its first turn
         nursery.start_soon(collector.run)  # noqa: ASYNC113
+        if is_new and serving.identity.founders:
+            await member.wait_founded()
         serving.takes_part = True
         serving.health.set(True)
         tell(INFO, f"{member.id} takes part in the cluster {serving.identity.cluster}")

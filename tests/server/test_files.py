@@ -6,18 +6,21 @@ import shutil
 from collections.abc import Sequence
 from contextlib import aclosing
 from hashlib import sha256
+from itertools import count
 from pathlib import Path
 
 import pytest
 import trio
 
 from graft.blobs import BlobDirectory
+from graft.cluster import member
 from graft.engine.commands import CLUSTER_VERSION
+from graft.raft_driver.driver import RaftDriver
 from graft.server.restoring import restore
 from graft.server.serving import Serving
 from graft_dsl import compile_file, compile_text
 from tests.server.field import Field
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 SIZE = 3_000_000  # several pieces
@@ -56,9 +59,24 @@ def holders(field: Field, names: Sequence[str]) -> list[str]:
     return [name for name in names if BlobDirectory(field.base / name / "files").hashes()]
 
 
-def is_founded(members: dict[str, Serving]) -> bool:
-    """A new cluster gets its version a moment after its members take part, and files need it."""
-    return all(each.takes_part and each.member.host.driver.version == CLUSTER_VERSION for each in members.values())
+def take_part(members: dict[str, Serving]) -> bool:
+    return all(each.takes_part for each in members.values())
+
+
+async def test_a_founder_takes_part_when_the_cluster_can_keep_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    raise_version, tries = RaftDriver.raise_version, count()
+
+    async def late(driver: RaftDriver, version: int) -> None:
+        if next(tries) > 1:  # until then the leader has not heard every founder
+            await raise_version(driver, version)
+
+    monkeypatch.setattr(RaftDriver, "raise_version", late)
+    monkeypatch.setattr(member, "FOUNDING_LIMIT_SECONDS", PATIENCE_SECONDS)
+    async with Field(tmp_path, "a").together("a") as members:
+        await until(lambda: take_part(members))
+        assert members["a"].member.host.driver.version == CLUSTER_VERSION
 
 
 @pytest.mark.slow
@@ -69,7 +87,7 @@ async def test_a_file_travels(tmp_path: Path) -> None:
             members: dict[str, Serving] = serving
             plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
             async with field.client() as client:
-                await until(lambda: is_founded(members))
+                await until(lambda: take_part(members))
                 run_id = await client.start(plan, base=tmp_path)
                 view = await client.wait(run_id)
                 assert view.status == "succeeded", view
@@ -94,7 +112,7 @@ async def test_an_example_hands_200_mb_from_member_to_member(tmp_path: Path) -> 
     field = Field(tmp_path, "abc")
     with trio.fail_after(600):
         async with field.together("abc") as members, field.client() as client:
-            await until(lambda: is_founded(members))
+            await until(lambda: take_part(members))
             view = await client.wait(await client.start(plan, {"megabytes": 200}, bundle=example))
             assert view.outputs["bytes"] == 200_000_000, view.error
             assert sum(view.outputs["pages"].values()) == 1_000_000
@@ -116,7 +134,7 @@ async def test_what_a_flow_reads_is_on_no_member_before(tmp_path: Path) -> None:
     with trio.fail_after(120):
         async with field.together("abc") as members:
             async with field.client("a") as client:
-                await until(lambda: is_founded(members))
+                await until(lambda: take_part(members))
                 sent = await client.send_bundle(plan, flow)
                 assert len(holders(field, "abc")) >= 2, "a majority has it before any run names it"
                 flow.rename(tmp_path / "away")
@@ -139,7 +157,7 @@ async def test_files_in_a_directory_that_all_members_reach(tmp_path: Path) -> No
         async with field.together("abc", **{"storage.files": str(place)}) as members:
             plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
             async with field.client() as client:
-                await until(lambda: is_founded(members))
+                await until(lambda: take_part(members))
                 view = await client.wait(await client.start(plan, base=tmp_path))
                 assert view.outputs["read"] == view.outputs["made"], view.error
                 made = str(view.outputs["made"])
