@@ -18,6 +18,8 @@ from graft_dsl.diagnostics import At, DiagnosticReport, SourceText
 MISSING: Any = ("missing",)
 BROKEN: Final = "broken"
 """The kind of a node whose kind could not be read."""
+TODO: Final = "todo"
+"""The error type of a `fail` node that stands for a step which is not written yet."""
 MAPPING: Final = frozenset({"for_each", "matrix"})
 """The keys that map a node."""
 
@@ -73,6 +75,11 @@ class NodeDecl:
     def partial(self) -> bool:
         """Whether `.out` may be absent although the scope goes on."""
         return self.skippable or self.contained
+
+    @property
+    def never_succeeds(self) -> bool:
+        """Whether it is there to fail, so that no other node can need it."""
+        return self.kind == "fail" and self.keys.get("fail", {}).get("type") != TODO
 
     @property
     def is_mapped(self) -> bool:

@@ -36,7 +36,7 @@ def has_own_skip(node: NodeDecl) -> bool:
 
 def _ends(node: NodeDecl, *, ok: bool | None = None, is_open: bool = False) -> Ends:
     """How a node may stand while its scope goes on. `ok`: whether it may succeed; by default its kind tells."""
-    return _some_ends(node.kind != "fail" if ok is None else ok, node.contained, node.skippable, is_open)
+    return _some_ends(not node.never_succeeds if ok is None else ok, node.contained, node.skippable, is_open)
 
 
 @cache
@@ -148,7 +148,7 @@ def report_unreachable(flow: FlowDecl, block: BlockDecl) -> None:
 
 def _blocking(needs: list[NodeDecl], join: Join) -> list[NodeDecl]:
     """The `fail` nodes among `needs` that keep a node with this join from ever starting."""
-    failing = [need for need in needs if need.kind == "fail"]
+    failing = [need for need in needs if need.never_succeeds]
     if not failing or not may_start(join, [frozenset[End]({"ok"})] * len(needs)):
         return []
     if len(failing) == len(needs) and not may_start(join, [_ends(need, is_open=True) for need in needs]):

@@ -8,6 +8,8 @@ from textwrap import dedent
 from typing import Any
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from graft.config.syntax import parse
 from graft.errors import UsageError
@@ -38,7 +40,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - name: Install
-        run: echo "installing ${{ matrix.python }}"
+        run: echo "${{ matrix.python }}"
       - id: t
         run: make "$LEVEL"
         env: { LEVEL: "${{ inputs.level }}" }
@@ -82,7 +84,7 @@ def test_a_workflow_becomes_a_flow_that_compiles() -> None:
     assert draft.document["concurrency"]["when_full"] == "cancel_running"
     assert nodes["test"]["matrix"]["exclude"] == [{"python": "3.11", "os": "mac"}]
     first, second = nodes["test"]["nodes"].values()
-    assert (first["run"], first["env"]) == ('echo "installing ${PYTHON}"', {"PYTHON": "${ item.python }"})
+    assert (first["run"], first["env"]) == ('echo "${MATRIX_PYTHON}"', {"MATRIX_PYTHON": "${ item.python }"})
     assert (second["needs"], second["timeout"]) == (["install"], "10m")
     assert nodes["lint"] == {"nodes": {"make-lint": {"on_failure": "continue", "run": "make lint"}}}
     assert nodes["deploy"]["when"] == "params.github_ref == 'refs/heads/main' and lint.status == 'succeeded'"
@@ -92,7 +94,7 @@ def test_a_workflow_becomes_a_flow_that_compiles() -> None:
 def test_what_cannot_be_carried_over_fails_and_says_so_above_its_table() -> None:
     draft = imported(WORKFLOW)
     (fails,) = (node for node in draft.document["nodes"]["deploy"]["nodes"].values() if "fail" in node)
-    assert fails["fail"] == "other/notify@v1 is not translated"
+    assert fails["fail"] == {"type": "todo", "message": "other/notify@v1 is not translated"}
     lines = draft.text().splitlines()
     at = lines.index("# DECIDE: other/notify@v1 has to be written as a command")
     assert lines[at + 1] == "[nodes.deploy.nodes.other-notify-v1]"
@@ -289,16 +291,61 @@ def test_only_what_github_reads_is_an_expression() -> None:
     assert draft.document["nodes"]["a"]["env"] == {"WHERE": "$${HOME}/${ params.github_ref }"}
 
 
-def test_two_values_with_the_same_last_word_get_variables_of_their_own() -> None:
+def test_the_variable_for_a_value_hides_no_other_one() -> None:
     draft = imported("""\
-        on: { workflow_dispatch: { inputs: { version: {} } } }
+        on: { workflow_dispatch: { inputs: { path: {}, a: {}, b: {} } } }
+        env: { INPUTS_A: mine }
         jobs:
           a:
-            steps: [{ run: "echo ${{ github.version }} ${{ inputs.version }}" }]
+            steps: [{ run: "INPUTS_B=1; echo ${{ inputs.path }} ${{ inputs.a }} ${{ inputs.b }}" }]
         """)
-    node = draft.document["nodes"]["a"]
-    assert node["run"] == "echo ${VERSION} ${VERSION_2}"
-    assert node["env"] == {"VERSION": "${ params.github_version }", "VERSION_2": "${ params.version }"}
+    assert draft.document["nodes"]["a"]["run"] == "INPUTS_B=1; echo ${INPUTS_PATH} ${INPUTS_A_2} ${INPUTS_B_2}"
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "rm -rf $GITHUB_WORKSPACE/build",
+        "rm -rf ${RUNNER_TEMP}/build",
+        "echo x=1 >> $GITHUB_OUTPUT",
+        "deploy '${{ github.ref }}'",
+        "cat <<'EOF'\n${{ github.ref }}\nEOF",
+        "deploy ${{ hashFiles('x') }}",
+    ],
+)
+def test_a_command_that_would_lack_a_value_does_not_run(command: str) -> None:
+    draft = import_workflow({"jobs": {"a": {"steps": [{"run": command}]}}}, "ci")
+    assert draft.document["nodes"]["a"]["run"].partition("\n")[0].endswith("exit 1")
+    assert draft.open_points
+
+
+def test_a_variable_of_github_that_the_workflow_sets_is_there() -> None:
+    draft = imported("""
+        env: { GITHUB_TOKEN: "${{ secrets.TOKEN }}" }
+        jobs: { a: { steps: [{ run: 'gh --token "$GITHUB_TOKEN" ${GITHUB_SHA:-HEAD}' }] } }
+    """)
+    assert not draft.open_points
+
+
+_EXTRAS = {"if": st.just("github.ref == 'main'"), "continue-on-error": st.booleans(), "timeout-minutes": st.just(5)}
+_STEPS = st.one_of(
+    st.fixed_dictionaries({key: st.just(value)}, optional=_EXTRAS)
+    for key, value in (("run", "make"), ("uses", "other/action@v1"), ("uses", "actions/checkout@v4"))
+)
+_JOBS = st.one_of(
+    st.fixed_dictionaries(
+        {key: value},
+        optional={**_EXTRAS, "concurrency": st.just("one"), "strategy": st.just({"matrix": {"os": ["a", "b"]}})},
+    )
+    for key, value in (("steps", st.lists(_STEPS, min_size=1, max_size=3)), ("uses", st.just("./other.yml")))
+)
+
+
+@settings(max_examples=200)
+@given(st.lists(_JOBS, min_size=1, max_size=3))
+def test_every_workflow_of_usual_parts_compiles(jobs: list[dict[str, Any]]) -> None:
+    chained = {f"j{n}": job | {"needs": [f"j{each}" for each in range(n)]} for n, job in enumerate(jobs)}
+    compile_text(import_workflow({"jobs": chained}, "ci").text())
 
 
 @pytest.mark.parametrize(

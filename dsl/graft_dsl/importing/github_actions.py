@@ -14,9 +14,11 @@ from typing import Any, Final
 from attrs import define, evolve, field
 
 from graft.expressions.trees import is_plain, node_text
+from graft_dsl.declarations import TODO
 from graft_dsl.importing.draft import MARK, Draft, Path
 from graft_dsl.importing.github_expressions import Untranslatable, translated
 from graft_dsl.importing.github_workflow import check_shape
+from graft_dsl.keys import keys_of
 from graft_dsl.matrix import MAX_COMBINATIONS
 from graft_dsl.names import flow_name, free_name, repaired
 
@@ -41,6 +43,8 @@ _LATER: Final = {
     "environment": 'its rules are not known here: a node with `wait = "approval"` asks a person first',
 }
 _QUOTED_HERE: Final = re.compile(r"""(?<!<)<<-?[ \t]*['"\\](\w+)""")
+_OF_RUNNER: Final = re.compile(r"\$\{?((?:GITHUB|RUNNER)_\w++)(?!:?-)")
+"""Variables that only GitHub sets, where the command names no default."""
 _LEFT_OUT: Final = f"{MARK}: a value of this step is not translated. Write it, then remove this line"
 _USUAL_MACHINE: Final = re.compile(r"ubuntu-[\w.-]+")
 
@@ -165,14 +169,17 @@ class _Importer:
         if machine is not None and not (isinstance(machine, str) and _USUAL_MACHINE.fullmatch(machine)):
             self._draft.decide(table, f"`runs-on: {machine}`: steps run here, or where `runs_on` says in a cluster")
         if "uses" in job:
-            return node | {"fail": f"{job['uses']}: write what this workflow does, or `flow` and its file"}
-        steps = self._steps(job, place) or {"nothing": {"value": ""}}
+            steps = {"workflow": _todo(f"{job['uses']}: write what this workflow does, or `flow` and its file")}
+            self._draft.decide(table, f"the workflow {job['uses']} has to be imported, too")
+        else:
+            steps = self._steps(job, place) or {"nothing": {"value": ""}}
         if is_tolerated:  # GitHub takes a job for a success then: so does who needs the group around it
             return node | {"nodes": {"steps": {"on_failure": "continue", "nodes": steps}}}
         if len(steps) == 1 and not node.keys() & {"concurrency", "timeout"}:
             name, only = next(iter(steps.items()))
             # For the jobs that need it, a job is a success, too, when its step was skipped or was allowed to fail.
-            if not only.keys() & {*node, *({"when", "on_failure"} if key in self._needed else ())}:
+            clashing = {*node, *({"when", "on_failure"} if key in self._needed else ())}
+            if not only.keys() & clashing and ("fail" not in only or node.keys() <= set(keys_of("fail"))):
                 self._move(table, name)
                 return node | only
         return node | {"nodes": steps}
@@ -247,15 +254,15 @@ class _Importer:
         self._when(step.get("if"), node, place)
         if self._is_on(step, "continue-on-error", place.table):
             node["on_failure"] = "continue"
-        self._limits(step, node, place.table)
         if "run" not in step:
             self._draft.decide(place.table, f"{step.get('uses')} has to be written as a command")
-            return node | {"fail": f"{step.get('uses', 'a step without a command')} is not translated"}
+            return node | _todo(f"{step.get('uses', 'a step without a command')} is not translated")
+        self._limits(step, node, place.table)
         env = self._env({**place.env, **_table(step.get("env"))}, place)
         shell = str(step.get("shell", ""))
         node["run"] = self._command(str(step["run"]), env, place)
         if shell == "python" and node["run"] != step["run"]:
-            self._draft.decide(place.table, "`${…}` is of a shell: Python reads a variable with `os.environ`")
+            self._leave_out(place, "`${…}` is of a shell: Python reads a variable with `os.environ`")
         if shell and shell not in _SHELLS:
             self._draft.decide(place.table, f"the shell is {shell}")
         elif shell:
@@ -271,26 +278,33 @@ class _Importer:
 
     def _command(self, text: str, env: dict[str, Any], place: _Place) -> str:
         """The text of a command, in which values are variables: it is never templated."""
+        given = {*env, *_table(self._workflow.get("env"))}
         if "GITHUB_OUTPUT" in text or "GITHUB_ENV" in text:
-            self._draft.decide(
-                place.table, "print what others need, and read it as `NODE.out`: there is no $GITHUB_OUTPUT"
-            )
+            self._leave_out(place, "print what others need, and read it as `NODE.out`: there is no $GITHUB_OUTPUT")
+        for name in _OF_RUNNER.findall(text):
+            if name not in given and name not in ("GITHUB_OUTPUT", "GITHUB_ENV"):
+                self._leave_out(place, f"only GitHub sets ${name}: give it a value in `env`")
+        taken = given | set(re.findall(r"\w+", text))
 
         def variable(found: re.Match[str]) -> str:
             own = re.fullmatch(r"\s*env\.(\w+)\s*", found[1])
             if own is None:
                 value = self._text(found[0], place)
-                name = next((key for key, each in env.items() if each == value), None) or _variable(found[1], env)
+                known = (key for key, each in env.items() if each == value)
+                name = next(known, None) or _variable(found[1], {*taken, *env})
                 env[name] = value
             if text.count("'", text.rfind("\n", 0, found.start()) + 1, found.start()) % 2:
-                self._draft.decide(place.table, "between single quotes a shell does not put in the value of a variable")
+                self._leave_out(place, "between single quotes a shell does not put in the value of a variable")
             if _is_in_quoted_here(text[: found.start()]):
-                self._draft.decide(
-                    place.table, "in a quoted here-document a shell does not put in the value of a variable"
-                )
+                self._leave_out(place, "in a quoted here-document a shell does not put in the value of a variable")
             return f"${{{own[1] if own else name}}}"
 
         return _EXPRESSION.sub(variable, text)
+
+    def _leave_out(self, place: _Place, why: str) -> None:
+        """A command would lack a value, so it must not run as it is."""
+        self._draft.decide(place.table, why)
+        self._left_out += 1
 
     # Values
 
@@ -346,7 +360,8 @@ class _Importer:
                 return given if is_text else f"str({given})"  # it is always a text there
             case "github" if rest:
                 param = repaired(name.replace(".", "_"), "param")
-                self._params.setdefault(param, {"type": "string", "default": "", "doc": f"`{name}` on GitHub"})
+                default = "." if rest == "workspace" else ""
+                self._params.setdefault(param, {"type": "string", "default": default, "doc": f"`{name}` on GitHub"})
                 return f"params.{param}"
             case "secrets" if rest:
                 self._secrets.setdefault(rest, {"env": rest})
@@ -457,8 +472,12 @@ def _unique(names: Iterable[str]) -> dict[str, str]:
     return made
 
 
-def _variable(expression: str, taken: Mapping[str, Any]) -> str:
-    """The name of a variable for the value of an expression."""
-    last = re.findall(r"\w+", expression)[-1:] or ["VALUE"]
-    name = last[0].upper() if not last[0][0].isdigit() else f"VALUE_{last[0]}"
-    return free_name(name, taken, "_")
+def _variable(expression: str, taken: set[str]) -> str:
+    """The name of a variable for the value of an expression. It has two words or more, so it is never `PATH`."""
+    words = re.findall(r"[A-Z0-9]+", expression.upper())[:4]
+    is_name = len(words) > 1 and not words[0][0].isdigit()
+    return free_name("_".join(words if is_name else ["VALUE", *words]), taken, "_")
+
+
+def _todo(message: str) -> dict[str, Any]:
+    return {"fail": {"type": TODO, "message": message.replace("${", "$${")}}

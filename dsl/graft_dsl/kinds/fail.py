@@ -6,7 +6,7 @@ from typing import Any
 
 from graft.plan.actions import FailAction
 from graft.plan.error_types import own_type_problem
-from graft_dsl.declarations import BlockDecl, NodeDecl
+from graft_dsl.declarations import TODO, BlockDecl, NodeDecl
 from graft_dsl.node_kind import KindChecks, NodeKind
 from graft_dsl.shapes import Fields, KnownKey, TemplateText, Text
 from graft_dsl.suggest import quoted
@@ -37,7 +37,11 @@ KIND = NodeKind(
     Fields(
         {
             "message": KnownKey(TemplateText("a message"), "what went wrong", required=True),
-            "type": KnownKey(Text("an error type such as `out_of_stock`"), "the error's type, for `catch` and `retry`"),
+            "type": KnownKey(
+                Text("an error type such as `out_of_stock`"),
+                f"the error's type, for `catch` and `retry`; other nodes can need one of the type `{TODO}`, "
+                "which stands for a step that is not written yet",
+            ),
         },
         shorthand="message",
         example='"no stock left"',
