@@ -79,6 +79,8 @@ def check_command(checks: KindChecks, block: BlockDecl, node: NodeDecl) -> Any:
 def is_json(returns: Any) -> bool:
     """Whether a command that prints a value of this type prints JSON. A date it prints as it is, texts line by line."""
     plain = required(returns)
+    if head(plain) == "union":
+        return any(map(is_json, plain[1:]))
     return head(plain) in JSON_TYPES and plain != LINES
 
 

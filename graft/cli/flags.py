@@ -156,6 +156,8 @@ def enum_values(tree: Any) -> tuple[Any, ...]:
 def metavar(tree: Any) -> str:
     if values := enum_values(tree):
         return "|".join(map(_as_text, values))
+    if isinstance(tree, tuple) and tree[0] == "union":
+        return "|".join(dict.fromkeys(map(metavar, tree[1:])))
     return (tree if isinstance(tree, str) else "json" if tree[0] != "optional" else metavar(tree[1])).upper()
 
 

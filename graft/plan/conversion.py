@@ -11,6 +11,7 @@ import math
 import re
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from typing import Any
 
@@ -93,6 +94,8 @@ def _converted(type_: Type, value: Any, from_text: bool, depth: int) -> Any:
         if value is None or (from_text and value in ("null", "")):
             return None
         return _converted(type_[1], value, from_text, depth)
+    if name == "union":
+        return _as_member(type_, value, from_text, depth)
     if isinstance(value, str):
         return _from_text(type_, value, from_text, depth)
     if name == "list" and isinstance(value, list):
@@ -103,6 +106,17 @@ def _converted(type_: Type, value: Any, from_text: bool, depth: int) -> Any:
         fields = dict(type_[1])
         return {key: _converted(fields.get(key, "any"), each, False, depth + 1) for key, each in value.items()}
     return value
+
+
+def _as_member(union: Type, value: Any, from_text: bool, depth: int) -> Any:
+    """What a person typed as JSON, else the value as it is, else as the first member that can read it."""
+    tries = [("any", from_text), ("any", False), *((each, from_text) for each in union[1:])]
+    for type_, is_typed in tries:
+        with suppress(ValueError):
+            made = _converted(type_, value, is_typed, depth)
+            if not problems(union, made):
+                return made
+    return _converted("any", value, from_text, depth)
 
 
 def _from_text(type_: Type, text: str, from_text: bool, depth: int) -> Any:

@@ -2,7 +2,8 @@
 
 ::
 
-    type   = name | list[type] | table[type] | optional[type] | type "?" | enum[json, …] | record[name: type, …]
+    type   = member | member "|" type
+    member = name | list[type] | table[type] | optional[type] | member "?" | enum[json, …] | record[name: type, …]
 
 In TOML a table is a record and an array with one element is a list: `{ lines = [{ sku = "string", count = "int" }] }`.
 """
@@ -14,7 +15,7 @@ import re
 from typing import Any, NoReturn
 
 from graft.plan.quantities import number_problem
-from graft.plan.type_trees import MAX_TYPE_DEPTH, PLAIN, Type, kind, optional
+from graft.plan.type_trees import MAX_TYPE_DEPTH, PLAIN, Type, is_union, kind, one_of, optional
 
 _TOKEN = re.compile(
     r"""\s*(?: (?P<name>[A-Za-z_][\w-]*) | (?P<string>"(?:[^"\\\n]|\\.)*"|'[^'\n]*')
@@ -116,6 +117,13 @@ class _Reader:
         return type_
 
     def type(self) -> Type:
+        members = [self.member()]
+        while self.token == "|":
+            self.advance()
+            members.append(self.member())
+        return one_of(members) if len(members) > 1 else members[0]
+
+    def member(self) -> Type:
         self.depth += 1
         _check_depth(self.depth)
         if self.kind != "name":
@@ -210,7 +218,9 @@ def render_type(type_: Type) -> str:
         return type_
     match type_[0]:
         case "optional":
-            return f"{render_type(type_[1])}?"
+            return render_type(type_[1]) + (" | none" if is_union(type_) else "?")
+        case "union":
+            return " | ".join(map(render_type, type_[1:]))
         case "enum":
             return f"enum[{', '.join(json.dumps(value, ensure_ascii=False) for value in type_[1])}]"
         case "record":

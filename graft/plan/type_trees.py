@@ -4,6 +4,7 @@
 
     "string" "int" "float" "bool" "date" "datetime" "duration" "bytes" "record" "any" "none"
     ("list", T)   ("table", T)   ("optional", T)   ("enum", (value, …))   ("record", ((name, T), …))
+    ("union", T, T, …)
 
 A value is a JSON value. Some names say more about it than JSON does: a `date` and a `datetime` are ISO 8601 text, a
 `duration` is a number of seconds, `bytes` is an int. A `float` takes an int too; nothing takes a bool but `bool`.
@@ -13,7 +14,7 @@ of an optional type, or of `any`, may be missing. `"record"` alone is a record o
 the same type for every key.
 
 The types are gradual. `any` goes everywhere and takes everything, and so does `"record"` among records: what cannot be
-known is checked when it is there, by `problems`.
+known is checked when it is there, by `problems`. A union goes wherever one of its members may.
 """
 
 from __future__ import annotations
@@ -87,10 +88,26 @@ def optional(type_: Type) -> Type:
     return type_ if type_ in ("any", "none") or head(type_) == "optional" else ("optional", type_)
 
 
+def one_of(types: Iterable[Type]) -> Type:
+    """The type that takes the values of `types`: no member of a union is a union, optional, or repeated."""
+    given = list(types)
+    plain = [member for each in map(required, given) for member in (each[1:] if head(each) == "union" else (each,))]
+    members = {repr(each): each for each in plain if each != "none" and (each != "int" or "float" not in plain)}
+    if not members or "any" in plain:
+        return "any" if members else "none"
+    found = ("union", *members.values()) if len(members) > 1 else next(iter(members.values()))
+    return optional(found) if any(head(each) in ("optional", "none") for each in given) else found
+
+
+def is_union(type_: Type) -> bool:
+    """Whether it is one, with or without null."""
+    return not isinstance(type_, str) and head(required(type_)) == "union"
+
+
 def field_type(type_: Type, name: str) -> Type | None:
     """The type of field `name`: None when there is no such field, or when such values have no fields at all."""
     match head(type_):
-        case "any":
+        case "any" | "union":
             return "any"
         case "optional" | "table":
             return type_[1] if type_[0] == "table" else field_type(type_[1], name)
@@ -107,7 +124,7 @@ def element_type(type_: Type) -> Type | None:
     None when there is nothing to map over.
     """
     match head(type_):
-        case "any":
+        case "any" | "union":
             return "any"
         case "list" | "table":
             return type_[1]
@@ -194,6 +211,8 @@ def assignable(source: Type, target: Type) -> bool:
         return source == "none" or assignable(required(source), target[1])
     if source_head == "optional":
         return False
+    if "union" in (source_head, target_head):
+        return any(_may_be(one, other) for one in _members(source) for other in _members(target))
     if source_head == target_head == "enum":
         return len(_distinct([*target[1], *source[1]])) == len(_distinct(target[1]))
     if source_head == "enum":
@@ -203,6 +222,16 @@ def assignable(source: Type, target: Type) -> bool:
     if source_head in ("record", "table") and target_head in ("record", "table"):
         return _assignable_fields(source, target)
     return target in _WIDER.get(source, ())
+
+
+def _members(type_: Type) -> tuple[Type, ...]:
+    return type_[1:] if head(type_) == "union" else (type_,)
+
+
+def _may_be(source: Type, target: Type) -> bool:
+    """Nothing tells which member a literal is meant for, so what is inside of a list or a record is checked later."""
+    heads = {head(source), head(target)}
+    return heads == {"list"} or heads <= {"record", "table"} or assignable(source, target)
 
 
 _WIDER: dict[Any, tuple[str, ...]] = {
@@ -265,11 +294,23 @@ def _problems(type_: Type, value: Any, path: str, depth: int) -> Iterator[str]:
         case "enum":
             if not any(type(each) is type(value) and each == value for each in type_[1]):
                 yield f"{where}expected one of {_listed(type_[1])}, got {_shown(value)}"
+        case "union":
+            yield from _union_problems(type_[1:], value, path, depth)
         case "list" | "table" | "record":
             yield f"{where}expected {head(type_)}, got {kind(value)}"
         case _:
             if problem := _scalar_problem(type_, value):
                 yield where + problem
+
+
+def _union_problems(members: tuple[Type, ...], value: Any, path: str, depth: int) -> Iterator[str]:
+    """Of a value that is no member: what is wrong for the members of its kind, or that there is none."""
+    firsts = [next(_problems(each, value, path, depth), None) for each in members]
+    if None not in firsts:
+        heads = {list: ("list",), dict: ("record", "table"), str: ("enum", "date", "datetime")}.get(type(value), ())
+        near = [text for each, text in zip(members, firsts, strict=True) if text and head(each) in heads]
+        wanted = " or ".join(dict.fromkeys(map(head, members)))
+        yield "; or ".join(near[:3]) or f"{f'`{path}`: ' if path else ''}expected {wanted}, got {_shown(value)}"
 
 
 def _field_problems(

@@ -21,6 +21,7 @@ from typing import Any, Literal, Union
 import attrs
 import msgspec
 
+from graft.plan.type_trees import one_of, optional
 from graft.targets.secret import Secret
 
 _SCALARS: dict[Any, Any] = {
@@ -78,7 +79,7 @@ def _tree(annotation: Any, argument: bool, seen: tuple[Any, ...]) -> Any:
     if origin is Literal:
         return ("enum", tuple(arguments)) if all(isinstance(each, (str, int)) for each in arguments) else "any"
     if origin in (Union, types.UnionType):
-        return _union(arguments, argument, seen)
+        return one_of(_tree(each, argument, seen) for each in arguments)
     if origin is tuple:
         return ("list", _tree(arguments[0], argument, seen) if len(set(arguments) - {...}) == 1 else "any")
     if origin in _LISTS:
@@ -88,14 +89,6 @@ def _tree(annotation: Any, argument: bool, seen: tuple[Any, ...]) -> Any:
     if isinstance(annotation, typing.NewType):
         return _tree(annotation.__supertype__, argument, seen)
     return _class(annotation, argument, seen) if isinstance(annotation, type) else "any"
-
-
-def _union(members: tuple[Any, ...], argument: bool, seen: tuple[Any, ...]) -> Any:
-    rest = [each for each in members if each is not type(None)]
-    inner = _tree(rest[0], argument, seen) if len(rest) == 1 else "any"
-    if len(rest) == len(members) or inner in ("any", "none"):
-        return inner
-    return inner if isinstance(inner, tuple) and inner[0] == "optional" else ("optional", inner)
 
 
 def _class(cls: type[Any], argument: bool, seen: tuple[Any, ...]) -> Any:
@@ -116,9 +109,7 @@ def _class(cls: type[Any], argument: bool, seen: tuple[Any, ...]) -> Any:
 def _field(hint: Any, may_lack: Literal["never", "argument", "always"], argument: bool, seen: tuple[Any, ...]) -> Any:
     tree = _tree(hint, argument, seen)
     absent = may_lack == "always" or (argument and may_lack == "argument")
-    if not absent or tree in ("any", "none") or (isinstance(tree, tuple) and tree[0] == "optional"):
-        return tree
-    return ("optional", tree)
+    return optional(tree) if absent else tree
 
 
 Field = tuple[str, Any, Literal["never", "argument", "always"]]

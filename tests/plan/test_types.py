@@ -18,6 +18,7 @@ from graft.plan.types import (
     field_type,
     infer,
     join,
+    one_of,
     parse_duration,
     parse_size,
     parse_type,
@@ -41,6 +42,7 @@ types: st.SearchStrategy[Type] = st.recursive(
     | st.lists(enum_values, min_size=1, max_size=3).map(lambda v: ("enum", _distinct(v))),
     lambda inner: st.one_of(
         st.tuples(st.sampled_from(["list", "table"]), inner),
+        st.lists(inner, min_size=2, max_size=3).map(one_of),
         inner.map(lambda type_: type_ if type_ in ("any", "none") or type_[0] == "optional" else ("optional", type_)),
         st.dictionaries(st.sampled_from(["a", "b-c", "d e", "'"]), inner, max_size=3).map(
             lambda f: ("record", tuple(f.items()))
@@ -67,9 +69,9 @@ def test_a_value_of_a_type_has_no_problems(data: st.DataObject, type_: Type) -> 
 @settings(max_examples=300)
 @given(st.data(), types, types)
 def test_what_is_assignable_fits(data: st.DataObject, source: Type, target: Type) -> None:
-    """Where nothing is left to run time, that is: `any`, `record`, and text for a date."""
+    """Where nothing is left to run time, that is: `any`, `record`, a union, and text for a date."""
     value = data.draw(values_of(source))
-    unknown = any(word in repr((source, target)) for word in ("any", "'record'", "date"))
+    unknown = any(word in repr((source, target)) for word in ("any", "'record'", "union", "date"))
     if assignable(source, target) and not unknown:
         assert problems(target, value) == []
 
@@ -386,3 +388,34 @@ def test_enums_tell_numbers_and_bools_apart() -> None:
     assert not assignable(ones, trues)
     assert repr(join(ones, trues)) == repr(("enum", (0, 1, False, True)))
     assert repr(join(("list", ones), ("list", trues))) == repr(("list", ("enum", (0, 1, False, True))))
+
+
+@given(st.data(), st.lists(types, min_size=1, max_size=3))
+def test_a_union_takes_the_values_of_its_members_and_no_others(data: st.DataObject, members: list[Type]) -> None:
+    value = data.draw(st.one_of(json_values, *map(values_of, members)))
+    assert bool(problems(one_of(members), value)) == all(problems(each, value) for each in members)
+    assert all(assignable(each, one_of(members)) for each in members)
+
+
+@pytest.mark.parametrize(
+    ("text", "typed", "made"),
+    [
+        ("string | int", "3", 3),
+        ("int | string", "abc", "abc"),
+        ("int | string", "[1]", "[1]"),
+        ("list[string] | string", "a,b", "a,b"),
+        ("list[int] | bool", "1,2", [1, 2]),
+        ("bool | duration", "15m", 900),
+        ("int | bool | none", "null", None),
+    ],
+)
+def test_what_a_person_types_for_a_union(text: str, typed: str, made: Any) -> None:
+    assert convert(parse_type(text), typed, from_text=True) == made
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [(1.5, "expected int or record, got 1.5"), ({}, "`a`: missing; expected int; or `b`: missing; expected bool")],
+)
+def test_what_is_no_member_of_a_union(value: Any, message: str) -> None:
+    assert problems(parse_type("int | record[a: int] | record[b: bool]"), value) == [message]

@@ -34,6 +34,7 @@ from graft.plan.actions import (
     WaitAction,
 )
 from graft.plan.joins import JOINS
+from graft.plan.types import one_of
 from tests.support.trees import json_values, short_texts, trees
 
 names = st.from_regex(r"[a-z][a-z0-9_]{0,6}", fullmatch=True)
@@ -46,6 +47,7 @@ types: st.SearchStrategy[Any] = st.recursive(
     ),
     lambda inner: st.one_of(
         st.tuples(st.sampled_from(["list", "table", "optional"]), inner),
+        st.lists(inner, min_size=2, max_size=3).map(one_of),
         st.lists(st.tuples(names, inner), max_size=2).map(lambda fields: ("record", tuple(fields))),
         st.lists(short_texts | st.integers(), min_size=1, max_size=2).map(lambda values: ("enum", tuple(values))),
     ),

@@ -27,6 +27,8 @@ TYPES: dict[str, Type] = {
             "rows": [{"sku": "string", "count": "int", "note": "string?"}],
             "limits": "table[int]",
             "maybe": "int?",
+            "either": "int | string",
+            "mixed": "list[string | list[int] | none]",
             "env": 'enum["dev", "prod"]',
             "day": "date",
             "wait": "duration",
@@ -61,6 +63,8 @@ def values_of(type_: Type) -> st.SearchStrategy[Any]:
             return st.dictionaries(short_texts, values_of(type_[1]), max_size=3)
         case "optional":
             return st.none() | values_of(type_[1])
+        case "union":
+            return st.one_of(*map(values_of, type_[1:]))
         case "enum":
             return st.sampled_from(type_[1])
         case "record" if not isinstance(type_, str):

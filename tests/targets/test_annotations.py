@@ -101,7 +101,10 @@ UserId = NewType("UserId", str)
         (dict[int, str], "record"),
         (Optional[int], ("optional", "int")),  # noqa: UP045
         (int | None, ("optional", "int")),
-        (Union[int, str], "any"),  # noqa: UP007
+        (Union[int, str], ("union", "int", "string")),  # noqa: UP007
+        (int | float | None, ("optional", "float")),
+        (str | bytes, "string"),
+        (int | object, "any"),
         (Any | None, "any"),
         (Literal["a", "b"], ("enum", ("a", "b"))),
         (Literal[1, 2], ("enum", (1, 2))),

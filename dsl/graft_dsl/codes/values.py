@@ -416,7 +416,7 @@ CODES: tuple[Code, ...] = (
         "not a type",
         """
         Types are `string int float bool date datetime duration bytes record any`, `list[T]`, `table[T]`,
-        `T?` for what may be null, `enum["a", "b"]`, and tables of fields.
+        `T?` for what may be null, `int | string` for either, `enum["a", "b"]`, and tables of fields.
         """,
         """
         [nodes.a]

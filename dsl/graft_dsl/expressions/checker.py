@@ -29,6 +29,7 @@ from graft.plan.types import (
     is_integer,
     is_number,
     is_text,
+    is_union,
     join,
     problems,
     required,
@@ -91,7 +92,12 @@ class _Checker:
     # Types
 
     def of(self, tree: Tree) -> Type:
-        """The type of `tree`."""
+        """The type of `tree`. No test tells the members of a union apart, so nothing is known of one."""
+        type_ = self.declared(tree)
+        return "any" if is_union(type_) else type_
+
+    def declared(self, tree: Tree) -> Type:
+        """The type of `tree`, which may be a union."""
         if id(tree) in self.parsed.broken:
             return "any"
         form = tree[0]
@@ -138,10 +144,10 @@ class _Checker:
             return self.expect_fields(tree, wanted)
         if tree[0] == "if":
             return self.branches(tree, expected)
-        type_ = self.of(tree)
+        type_ = self.declared(tree)
         if not assignable(type_, expected):
             self.mismatch(tree, expected, type_)
-        return type_
+        return "any" if is_union(type_) else type_
 
     def expect_fields(self, tree: Tree, wanted: Type) -> Type:
         for key, value in tree[1:]:
@@ -403,8 +409,10 @@ class _Checker:
         )
 
     def unpacked(self, items: Tree, inner: Type, count: int) -> Type:
-        if count == 1 or inner == "any":
+        if count == 1:
             return inner
+        if inner == "any" or is_union(inner):
+            return "any"
         if head(inner) == "list":
             return inner[1]
         complaint = Complaint(

@@ -182,7 +182,7 @@ def items(function: str, types: Sequence[Type]) -> Complaint | None:
     if function not in _WANTS or not types:
         return None
     inner = element(types[0]) if len(types) == 1 else types[0]
-    if inner in ("any", "bool") or is_number(inner) or head(inner) == "enum":
+    if inner in ("any", "bool") or is_number(inner) or head(inner) in ("enum", "union"):
         return None
     if function != "sum" and (is_text(inner) or head(inner) == "list"):
         return None
@@ -203,6 +203,6 @@ def conversion(text: str, expected: Type, got: Type) -> str | None:
         return f"`{wanted}({text})`"
     if wanted == "bool" and (is_number(got) or is_text(got) or head(got) in ("list", "record", "table")):
         return f"`bool({text})`, or a comparison"
-    if head(wanted) == "list" and assignable(got, wanted[1]):
+    if head(wanted) == "list" and head(got) != "union" and assignable(got, wanted[1]):
         return f"`[{text}]`"
     return None

@@ -43,7 +43,7 @@ def example_of(type_: Type, read: ReadValue | None = None, *, number: int = 1, l
     if read.suits is not None and not problems(type_, read.suits):
         return read.suits
     match head(type_):
-        case "optional":
+        case "optional" | "union":
             return part(type_[1], read)
         case "list":
             return [part(type_[1], read.items, each) for each in (1, 2)]
