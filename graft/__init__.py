@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from graft_dsl.python import http as http
     from graft_dsl.python import index as index
     from graft_dsl.python import item as item
+    from graft_dsl.python import repeat as repeat
     from graft_dsl.python import scope as scope
     from graft_dsl.python import secret as secret
     from graft_dsl.python import shell as shell
@@ -50,8 +51,8 @@ if TYPE_CHECKING:
     from graft_dsl.python import value as value
 
 _FLOWS = """
-    Param Planned Retry approval error_of errors_of exec_ expression fail finally_ flow fn http index item scope secret
-    shell signal sleep state status_of task template until value
+    Param Planned Retry approval error_of errors_of exec_ expression fail finally_ flow fn http index item repeat scope
+    secret shell signal sleep state status_of task template until value
 """
 _HOMES = {
     "Client": "graft.client.client",

@@ -21,13 +21,13 @@ def check_cache(flow: FlowDecl, typing: Typing, block: BlockDecl, node: NodeDecl
             typing.type_of(block, node, part)
     why = None
     if node.keys.get("effect") == "once":
-        why = "it may run only once, because its effect counts, and an earlier result has none"
+        why = 'it has `effect = "once"`, and a cached result would skip the effect'
     elif "undo" in node.attached:
-        why = "it has an `undo`, and an earlier result leaves nothing to undo"
+        why = "it has an `undo`, and a cached result leaves nothing to undo"
     elif "artifacts" in node.keys:
-        why = "it has `artifacts`, which an earlier result does not leave again"
+        why = "it has `artifacts`, which a cached result does not bring back"
     if why is not None:
-        text = f"{quoted(node.name)} cannot take an earlier result: {why}"
+        text = f"{quoted(node.name)} cannot be cached: {why}"
         flow.report.error("GR034", text, (*node.at, "cache"), suggestion="remove `cache`")
         return
     if flow.report.errors > before:

@@ -192,7 +192,7 @@ class _Checker:
         if name is None:
             return
         if name == "state" and self.flow.state:
-            text = "`state` is what the steps of this flow keep together, so an item needs another name"
+            text = "`state` is the `[state]` of this flow, so an item needs another name"
             self.flow.report.error("GR018", text, (*node.at, "as"))
         found = reader(block, node, name)[0]
         if found is not None:
@@ -210,11 +210,10 @@ class _Checker:
             return declared
         output = node.keys.get("output", "text")
         has_output = "output" in keys_of(node.kind)
+        given = f'`output = "{output}"`' if "output" in node.keys else "without `output`, this step"
         self.flow.report.error(
             "GR305",
-            f'`output = "{output}"` gives {a(render_type(out))}'
-            if has_output
-            else f"this step returns {a(render_type(out))}",
+            f"{given if has_output else 'this step'} gives {a(render_type(out))}",
             (*node.at, "returns"),
             wanted=render_type(declared),
             got=render_type(out),

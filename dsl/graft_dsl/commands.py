@@ -94,16 +94,16 @@ def check_patterns(checks: KindChecks, node: NodeDecl, key: str, patterns: Seque
         if pattern.startswith("/") or ".." in pattern.split("/"):
             checks.flow.report.error(
                 "GR014",
-                f"{quoted(pattern)} leads out of the directory that `{key}` is about",
+                f"{quoted(pattern)} is outside of the directory in which the step runs",
                 (*node.at, key) if node.keys[key] == pattern else (*node.at, key, number),
-                suggestion="let the step copy the file there",
+                suggestion="let the step copy the file into that directory",
             )
 
 
 def _check_names(checks: KindChecks, env: Expr) -> None:
     for name, each in env.items.items() if isinstance(env.items, dict) else ():
         if not name or not name.isprintable() or any(c in name for c in "= "):
-            text, wanted = f"{quoted(name)} cannot be the name of a variable", "letters, digits and `_`, a letter first"
+            text, wanted = f"{quoted(name)} cannot be the name of a variable", "a name without `=` and spaces"
             checks.flow.report.error("GR017", text, each.at, part="key", wanted=wanted)
 
 

@@ -262,7 +262,7 @@ class _Compiler:
         document = parse_document(source, report) if isinstance(source, TomlSource) else source.read(report)
         if document is None:
             return None
-        if self.splice is not None and len(self.opened) == 1:
+        if self.splice is not None and report is self.reports[0]:
             document = {**document, SIM: self.splice.in_place_of(document.get(SIM))}
         includes = Includes(self.reports, self.shared, source, report, base, self.border)
         document = includes.merged_into(document)

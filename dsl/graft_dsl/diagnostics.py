@@ -143,7 +143,10 @@ class DiagnosticReport:
     def diagnostics(self) -> list[Diagnostic]:
         """The problems by place, repeats left out: the first MAX_TOLD of them, and one that says how many there are."""
         made = {self._diagnostic(found): None for found in self.found}
-        by_place = sorted(made, key=lambda each: (each.line, each.column, each.code, each.message))
+        name = self.source.name
+        by_place = sorted(
+            made, key=lambda each: (each.file != name, each.file, each.line, each.column, each.code, each.message)
+        )
         hidden = len(by_place) - MAX_TOLD + self.uncounted
         if hidden <= 0:
             return by_place

@@ -13,7 +13,7 @@ from typing import Any
 from attrs import define, field
 from msgspec.structs import replace
 
-from graft.expressions.trees import Tree, free_vars, walk
+from graft.expressions.trees import Tree, free_vars, node_text, walk
 from graft.plan.kept_files import FILE, as_handed
 from graft.plan.types import (
     assignable,
@@ -33,6 +33,7 @@ from graft_dsl.effects import is_undone_after_timeout
 from graft_dsl.expressions import ExpressionScope, Problem, check, facts
 from graft_dsl.linking import FIELDS, counted, item_names, reader, reads_last_round, ref_span
 from graft_dsl.reach import Presence
+from graft_dsl.reading import shown
 from graft_dsl.secret_keys import NO_SECRETS, may_be_secret
 from graft_dsl.suggest import a, listed, quoted
 
@@ -62,6 +63,10 @@ RUN_IN_HOOK: Any = {
 """What hooks know of the run beside `status`; one for `success` also its `outputs`."""
 RUN_IN_FINALLY: Any = ("record", (*RUN[1], ("status", RUN_STATUS), ("error", ("optional", ERROR))))
 TEXT_HEADS = frozenset({"string", "int", "float", "bool", "date", "datetime", "duration", "bytes", "enum", "any"})
+_IN_HOOKS = (
+    "a hook can read `params` and `run`, and no node; `run.outputs` is there for `success`, "
+    "`run.error` for `failure` and `give_up`"
+)
 _NAMED_NODE = re.compile(r"nodes\[\s*['\"]([^'\"]*)")
 
 
@@ -125,7 +130,7 @@ class Typing:
             if head(found) not in TEXT_HEADS and not (or_file and found == FILE):
                 self.flow.report.error(
                     "GR304",
-                    f"{what} is a text, and {_noun(found)} has no obvious one",
+                    f"{what} must be text, and {_noun(found)} is not converted automatically",
                     expr.at,
                     wanted="a text, a number or a boolean",
                     got=render_type(found),
@@ -157,6 +162,8 @@ class Typing:
             wanted, _, got = str(error).removeprefix("expected ").partition(", got ")
             if got and assignable(found, expected):
                 self.mismatch(expr, wanted, got, what)
+            elif head(required(expected)) == "enum":
+                self.mismatch(expr, render_type(expected), shown(value), what)
             else:
                 self.mismatch(expr, render_type(expected), render_type(found), what)
             return expected
@@ -174,7 +181,8 @@ class Typing:
             found = []
             for name, each in expr.items.items():
                 inner = field_type(plain, name) if plain not in ("any", "record") else None
-                found.append((name, self.type_of(block, node, each, inner, what)))
+                inside = f"the field {quoted(name)} of {what}" if what else ""
+                found.append((name, self.type_of(block, node, each, inner, inside)))
             made = ("record", tuple(found))
             expr.tree = ("dict", *((("const", name), each.tree) for name, each in expr.items.items()))
         if expected is not None and self.flow.report.errors == before and not assignable(made, expected):
@@ -185,7 +193,7 @@ class Typing:
     def mismatch(self, expr: Expr, wanted: str, got: str, what: str, notes: Iterable[str] = ()) -> None:
         self.flow.report.error(
             "GR303",
-            f"{what or quoted(expr.key)} takes another type",
+            f"wrong type for {what or quoted(expr.key)}",
             expr.at,
             wanted=wanted,
             got=got,
@@ -236,12 +244,12 @@ class Typing:
         if expected is not None and not assignable(found, expected):
             self.flow.report.error(
                 "GR303",
-                f"{what or quoted(expr.key)} takes another type",
+                f"wrong type for {what or quoted(expr.key)}",
                 expr.at,
                 wanted=render_type(expected),
                 span=expr.parsed.span(expr.parsed.tree),
                 got=render_type(found),
-                suggestion="a function is handed the path of a file: its parameter is a `Path`",
+                suggestion="a function gets a file as its path, so the parameter has to be a `Path`",
             )
         return found
 
@@ -252,7 +260,7 @@ class Typing:
             if part[0] == "var" and types.get(part[1]) == FILE:
                 self.flow.report.error(
                     "GR304",
-                    "a file cannot be a part of a text: a step is handed it where it is the whole value",
+                    "a file cannot be a part of a text: it has to be the whole value",
                     expr.at,
                     span=ref_span(expr, part[1]),
                     suggestion=f'"${{ {part[1]} }}" alone, or "${{ {part[1]}.path }}" for its path where it was made',
@@ -299,14 +307,17 @@ class Typing:
         """Report a problem of an expression, with what only the flow around it knows."""
         code, message = problem.code, problem.message
         notes: list[NoteAt] = []
+        is_hook = node is not None and self.flow.hooks.get(node.name) is node
         if code == "GR132" and what:
-            code, message = "GR303", f"{what} takes another type"
+            code, message = "GR303", f"wrong type for {what}"
         if code == "GR123" and block is not None:
             notes = self.absence(block, node, expr.parsed.text[problem.start : problem.end])
         if code == "GR120" and self.only is not None:
             notes = [f"here only {listed(self.only, 'and')} can be read"]
-        elif code == "GR120" and node is not None and self.flow.hooks.get(node.name) is node:
-            notes = ["a hook sees `params` and `run`, and no node; one for `success` has `run.outputs`, too"]
+        elif is_hook and (code == "GR120" or message.startswith("`run` has no field")):
+            notes = [_IN_HOOKS]
+        elif code == "GR120" and expr in self.flow.default_leaves:
+            notes = ["a default is for many nodes, so it can read no node"]
         self.flow.report.error(
             code,
             message,
@@ -331,6 +342,8 @@ class Typing:
             return ["in its first round there is no result of the round before"]
         if waiting is not None and waiting.final and not source.final:
             return [f"`finally` also runs when {quoted(name)} has failed or was never started"]
+        if waiting is not None and source in waiting.caught:
+            return [f"{quoted(waiting.name)} runs after {quoted(name)} has failed: read `{node_text(name)}.error`"]
         cause = source.fate or source
         if "when" in cause.written:
             return [(f"{quoted(cause.name)} is skipped when this is false", (*cause.at, "when"), "value", None)]
@@ -345,7 +358,7 @@ class Typing:
             return [f"{quoted(cause.name)} is skipped when it exits with a code that the default of `skip_on` names"]
         for key in ("catch", "on_failure"):
             if key in cause.written:
-                return [(f"a failure of {quoted(cause.name)} is contained", (*cause.at, key), "key", None)]
+                return [(f"the run goes on when {quoted(cause.name)} fails", (*cause.at, key), "key", None)]
         return [f"{quoted(cause.name)} is skipped when not all of what it needs succeeds"]
 
     def variable(
@@ -522,12 +535,16 @@ def _in_finally(block: BlockDecl | None, node: NodeDecl) -> bool:
 
 
 def _noun(found: Any) -> str:
+    if found == FILE:
+        return "a file"
     return "a value that may be null" if head(found) == "optional" else a(head(found))
 
 
 def _text_help(expr: Expr, found: Any) -> str:
     if found == "none":
         return '"" is an empty text'
+    if found == FILE:
+        return "a step gets a file as a whole argument, or as the whole value of a variable in `env`"
     inside = expr.parsed.text.strip() if expr.parsed is not None else ""
     inside = inside[2:-1].strip() if inside.startswith("${") and inside.endswith("}") else "…"
     if head(found) == "optional" and found[1] == ERROR:

@@ -140,9 +140,9 @@ def _unknown_need(report: DiagnosticReport, block: BlockDecl, node: NodeDecl, na
     found, waiting = reader(block, node, name)
     if found is not None and found.final != node.final and waiting is node:
         text = (
-            "is a `finally` node: nothing of the body can wait for it"
+            "is a `finally` node, so only another one can wait for it"
             if found.final
-            else "is not a `finally` node; those start when all others have ended, so they need none"
+            else "is not a `finally` node, and has ended before any of those starts"
         )
         report.error("GR207", f"{quoted(name)} {text}", at, suggestion="remove it")
         return
@@ -154,7 +154,7 @@ def _unknown_need(report: DiagnosticReport, block: BlockDecl, node: NodeDecl, na
         return
     group = None if report.errors > MAX_SUGGESTIONS else _group_with(block, name)
     if group is not None:
-        hint = f"need the group: `{group.name}`"
+        hint = "remove it: a group waits for its own nodes" if group is node else f"need the group: `{group.name}`"
         report.error("GR207", f"{quoted(name)} is inside the group {quoted(group.name)}", at, suggestion=hint)
         return
     known = block.finals if node.final else block.nodes
@@ -191,8 +191,10 @@ def _catch_edges(links: Links, block: BlockDecl, node: NodeDecl) -> None:
         elif target is None:
             guess = report.closest(name, block.nodes)
             elsewhere = reader(block, node, name)[0]
-            text = "which is in another block" if elsewhere else "but there is no such node"
-            hint = "a failure is handled by a node beside the one that fails" if elsewhere else None
+            text = "which is not beside it" if elsewhere else "but there is no such node"
+            hint = (
+                "the handler has to be in the same group, and in `finally` only if the node is" if elsewhere else None
+            )
             report.error(
                 "GR205",
                 f"a failure of {quoted(node.name)} goes to {quoted(name)}, {text}",
@@ -222,6 +224,7 @@ def _reference_edges(links: Links, block: BlockDecl, node: NodeDecl, leaf: Expr,
                 f"{quoted(name)} is a `finally` node: it runs when all others have ended",
                 leaf.at,
                 span=ref_span(leaf, ref),
+                suggestion="only another `finally` node can read it",
             )
         elif source.final == waiting.final:
             _join_edge(links.edges(waiting), name, "need" if what == "out" else "after", leaf.at)
@@ -238,6 +241,10 @@ def _self_reference(report: DiagnosticReport, node: NodeDecl, waiting: NodeDecl,
     if node is waiting:
         text = f"{quoted(node.name)} reads its own {quoted(ref)}, which is there only when it has ended"
         hint = "read it in another node; with `repeat` a node reads the result of its round before"
+        if "repeat" in node.written:
+            hint = (
+                "a round can read the `out` of the round before; `when` and `for_each` are evaluated before the first"
+            )
     else:
         text = f"{quoted(node.name)} is inside the group {quoted(waiting.name)} and cannot read its {quoted(ref)}"
         hint = "read the nodes of the group by their own names"

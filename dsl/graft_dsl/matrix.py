@@ -16,7 +16,7 @@ from graft_dsl.declarations import Expr
 from graft_dsl.diagnostics import At
 from graft_dsl.names import name_problem, repaired
 from graft_dsl.reading import BAD, ValueReader, shown
-from graft_dsl.shapes import Anything, Combinations, wanted
+from graft_dsl.shapes import Anything, Combinations, ListOf, wanted
 from graft_dsl.suggest import listed, quoted
 
 MAX_COMBINATIONS: Final = 1000
@@ -84,11 +84,11 @@ def _values_of(values: ValueReader, name: str, value: Any, at: At) -> Any:
         )
         return BAD
     if value == []:
-        values.report.error("GR012", f"{quoted(values.named(at))} is an empty list", at, wanted="its values")
+        values.report.error("GR012", f"{quoted(values.named(at))} is an empty list", at, wanted="one value or more")
         return BAD
     if not isinstance(value, list):
         single = type(value) in (int, float, str)
-        return values.wrong(Combinations(), value, at, f"{name} = [{json.dumps(value)}]" if single else None)
+        return values.wrong(ListOf(Anything()), value, at, f"{name} = [{json.dumps(value)}]" if single else None)
     found = [values.read(Anything(), each, (*at, i)) for i, each in enumerate(value)]
     return BAD if BAD in found else found
 

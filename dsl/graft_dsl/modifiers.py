@@ -331,7 +331,7 @@ COMMON: tuple[Modifier, ...] = (
         'resources = { cpu = 2, memory = "4GiB" }',
         "every",
         is_inner=True,
-        instead="only what a member runs needs a machine: say it of those steps",
+        instead="set it on the steps that run a command, a function or a request",
     ),
     Modifier("returns", TypeText(), "tasks", "of the kind", "the type of the result", 'returns = { total = "int" }'),
     Modifier(

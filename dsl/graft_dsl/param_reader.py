@@ -13,7 +13,7 @@ from graft_dsl.declarations import MISSING, ParamDecl
 from graft_dsl.diagnostics import At
 from graft_dsl.keys import PARAM
 from graft_dsl.reading import BAD, ValueReader
-from graft_dsl.suggest import a, quoted
+from graft_dsl.suggest import a, closest, quoted
 
 NULL = "${ null }"
 """How a file writes a default of null, which TOML lacks."""
@@ -25,7 +25,7 @@ _SIZED = ("list", "table", "record")
 def read_param(values: ValueReader, name: str, table: dict[str, Any], at: At) -> ParamDecl | None:
     """The declaration of one param; of a param whose type is wrong, one of type `any`; None when even that fails."""
     bare_enum = table.get("type") == "enum"
-    read = {key: values.read(PARAM.keys[key].shape, table[key], (*at, key)) for key in _known(values, name, table, at)}
+    read = {key: values.read(PARAM.keys[key].shape, table[key], (*at, key)) for key in _known(values, table, at)}
     values.leaves.clear()
     for key in ("default", "values"):
         if read.get(key, BAD) is not BAD:
@@ -43,7 +43,7 @@ def read_param(values: ValueReader, name: str, table: dict[str, Any], at: At) ->
     return param
 
 
-def _known(values: ValueReader, name: str, table: dict[str, Any], at: At) -> list[str]:
+def _known(values: ValueReader, table: dict[str, Any], at: At) -> list[str]:
     found = []
     for key in table:
         if key in PARAM.keys:
@@ -57,7 +57,7 @@ def _known(values: ValueReader, name: str, table: dict[str, Any], at: At) -> lis
                 "choices": "values",
                 "regex": "pattern",
             }.get(key)
-            values.unknown(key, PARAM.keys, (*at, key), f"of the param {quoted(name)}", guess)
+            values.unknown(key, PARAM.keys, (*at, key), f"of {_called(at)}", guess)
     return found
 
 
@@ -80,7 +80,7 @@ def _literal(values: ValueReader, value: Any, at: At) -> Any:
     made = plain(value)
     if computed:
         hint = "write the value itself, or compute it in a `value` node"
-        values.report.error("GR026", "a param's default and values cannot be computed", at, suggestion=hint)
+        values.report.error("GR026", "`default` and `values` cannot be computed", at, suggestion=hint)
     return made
 
 
@@ -110,11 +110,15 @@ def _type(values: ValueReader, read: dict[str, Any], table: dict[str, Any], at: 
         return infer(convert("any", table["default"]))
     if "values" in table and read["values"] is not BAD:
         return _enum(values, table["values"], at)
-    if "default" not in table and "values" not in table:
-        values.report.error(
-            "GR019", f"the param {quoted(at[-1])} has no type", at, part="key", suggestion='type = "string"'
-        )
+    is_misspelt = any(key not in PARAM.keys and closest(key, PARAM.keys) == "type" for key in table)
+    if "default" not in table and "values" not in table and not is_misspelt:
+        values.report.error("GR019", f"{_called(at)} has no type", at, part="key", suggestion='type = "string"')
     return BAD
+
+
+def _called(at: At) -> str:
+    """The fields of a form are read as params are."""
+    return f"the {'param' if at[0] == 'params' else 'field'} {quoted(at[-1])}"
 
 
 def _limits(values: ValueReader, param: ParamDecl, read: dict[str, Any], table: dict[str, Any]) -> None:
@@ -126,9 +130,8 @@ def _limits(values: ValueReader, param: ParamDecl, read: dict[str, Any], table: 
             continue
         measure: Any = type_ if is_number(type_) else "int"
         if not (is_number(type_) or type_ == "string" or type_[0] in _SIZED):
-            report.error(
-                "GR502", f"`{key}` does not apply to {a(text)}", (*param.at, key), wanted="a number, string or list"
-            )
+            hint = "it is for numbers, strings and lists"
+            report.error("GR502", f"`{key}` does not apply to {a(text)}", (*param.at, key), part="key", suggestion=hint)
             continue
         try:
             setattr(param, key, convert(measure, read[key]))
@@ -143,7 +146,8 @@ def _limits(values: ValueReader, param: ParamDecl, read: dict[str, Any], table: 
 def _pattern(values: ValueReader, param: ParamDecl, pattern: str) -> str | None:
     at = (*param.at, "pattern")
     if param.type not in ("string", "any", ("optional", "string")):
-        values.report.error("GR502", f"`pattern` does not apply to {a(render_type(param.type))}", at, wanted="a string")
+        text = f"`pattern` does not apply to {a(render_type(param.type))}"
+        values.report.error("GR502", text, at, part="key", suggestion="it is for strings")
         return None
     try:
         compile_pattern(pattern)

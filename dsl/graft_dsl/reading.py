@@ -155,8 +155,9 @@ class ValueReader:
 
     def text(self, shape: Text, value: Any, at: At) -> Any:
         if not isinstance(value, str):
+            is_number = type(value) in (int, float)
             program = "`exec` takes a program and its arguments" if type(value) is list and at[-1] == "run" else None
-            return self.wrong(shape, value, at, f'"{value}"' if type(value) in (int, float) else program)
+            return self.wrong(shape, value, at, f'"{value}"' if is_number and at[0] != "include" else program)
         if shape.plain and self.computed(value, at):
             return BAD
         if not value.strip() and not shape.empty:
@@ -222,7 +223,7 @@ class ValueReader:
                 return self.no_time(value, at)
             return millis
         except ValueError as error:
-            guess = suggest_duration(str(value))
+            guess = suggest_duration(str(value), "d" if at[:1] == ("retention",) else "s")
             self.report.error(
                 "GR015",
                 f"{quoted(self.named(at))} has no unit" if number else f"{quoted(self.named(at))} is {error}",
@@ -253,12 +254,16 @@ class ValueReader:
         if isinstance(value, str) and "${" in value:
             return self.template(TemplateText(), value, at)
         found = parse_moment("datetime", value) if isinstance(value, str) else value
+        if found is None and isinstance(value, str):
+            text = f"{quoted(self.named(at))} is not a date with a time"
+            self.report.error("GR012", text, at, wanted=wanted(shape), got=shown(value))
+            return BAD
         if not isinstance(found, datetime):
             return self.wrong(shape, value, at)
         if found.tzinfo is None:
             self.report.error(
                 "GR012",
-                f"{quoted(self.named(at))} has no time zone, and members may be anywhere",
+                f"{quoted(self.named(at))} has no time zone",
                 at,
                 wanted=wanted(shape),
                 suggestion=f"{found.isoformat()}Z for UTC",
@@ -292,7 +297,8 @@ class ValueReader:
     def shares(self, shape: Shares, value: Any, at: At) -> Any:
         """The operator's pools may be written as TOML reads `cluster.gpu = 1`, too."""
         if not isinstance(value, dict):
-            return self.wrong(shape, value, at, f"{{ {value} = 1 }}" if isinstance(value, str) else None)
+            name = value[0] if isinstance(value, list) and value else value
+            return self.wrong(shape, value, at, f"{{ {name} = 1 }}" if isinstance(name, str) else None)
         found: dict[str, Any] = {}
         for name, each in value.items():
             if name == "cluster" and isinstance(each, dict):
@@ -312,7 +318,8 @@ class ValueReader:
             if (meant := OF_MACHINES.get(normal(name))) is not None:
                 self.unknown(name, (CPU, MEMORY), here, "of `resources`", meant)
             elif isinstance(each, dict):
-                self.wrong(shape, each, here, "`uses` takes from pools")
+                text = f"{quoted(self.named(here))} cannot be a table"
+                self.report.error("GR012", text, here, suggestion="for a pool, write `uses` in place of `resources`")
             elif not self.computed(each, here):
                 try:
                     found[name] = parse_amount(name, each)
@@ -557,6 +564,8 @@ class ValueReader:
             if type(value) is int and isinstance(shape.element, ErrorType):
                 meant = self.numbered(value)
                 example = meant and f'["{meant}"]'
+            if isinstance(value, dict) and isinstance(shape.element, Fields):
+                example = "put it into a list: `[{ … }]`"
             if single and shape.is_command:
                 example = json.dumps(with_text_option(value.split()))
             return self.wrong(shape, value, at, f'["{value}"]' if single and not example else example)

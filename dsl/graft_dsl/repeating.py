@@ -50,7 +50,7 @@ def void_rounds(block: BlockDecl, node: NodeDecl) -> Iterator[tuple[tuple[str | 
     """What makes a second round useless or impossible; see `graft_dsl.void_rules`."""
     repeat = node.keys.get("repeat", {})
     until, every, total = repeat.get("until"), repeat.get("every", 0), node.keys.get("total_timeout")
-    if until is not None and not {f"{node.name}.out", "index", "state"}.intersection(_refs(until)):
+    if until is not None and {node.name, "index", "state"}.isdisjoint(each.partition(".")[0] for each in _refs(until)):
         yield (
             ("repeat", "until"),
             f"this never changes from one round to the next: it reads neither {quoted(node.name + '.out')} nor `index`",

@@ -146,6 +146,7 @@ def with_template(
             ("templates", name),
             part="key",
             wanted="a table of keys that nodes have",
+            suggestion="a template cannot have `use`: copy the keys" if isinstance(template, dict) else None,
         )
         return table
     fill(made, template, source, at, source, ("templates", name))

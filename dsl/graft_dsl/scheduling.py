@@ -104,7 +104,7 @@ def _check_params(flow: FlowDecl, typing: Typing, schedule: ScheduleDecl) -> Non
         elif param.secret:
             flow.report.error(
                 "GR520",
-                f"a schedule cannot give {quoted(name)}, which is secret: schedules can be read",
+                f"a schedule cannot give {quoted(name)}, which is secret: all who list schedules would see it",
                 expr.at,
                 part="key",
                 suggestion="declare it in `[secrets]` instead",

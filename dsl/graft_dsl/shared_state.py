@@ -23,7 +23,7 @@ def read_state(values: ValueReader, flow: FlowDecl, value: Any) -> None:
         return
     for name, table in value.items():
         at = ("state", name)
-        problem = "is what every node has" if name in NODE_FIELDS else name_problem(name)
+        problem = f"is reserved, because every node has `.{name}`" if name in NODE_FIELDS else name_problem(name)
         if problem is not None:
             values.report.error("GR017", f"{quoted(name)} cannot be the name of a field: it {problem}", at, part="key")
             continue

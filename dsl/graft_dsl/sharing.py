@@ -37,6 +37,7 @@ def read_pools(values: ValueReader, flow: FlowDecl, value: Any) -> None:
             continue
         read = values.read(POOL, each, at)
         if read is BAD:
+            flow.pools[name] = DeclaredPool(name, 0, 0, 0)  # its users have made no mistake
             continue
         if not each:
             values.report.error("GR019", f"the pool {quoted(name)} limits nothing", at, suggestion=f"{name} = 2")

@@ -135,7 +135,7 @@ def check_simulation(flow: FlowDecl) -> None:
 
 
 def _unknown(flow: FlowDecl, name: str, steps: dict[str, SimulatedStep], at: At, **more: Any) -> None:
-    guess = flow.report.closest(name, steps)
+    guess = next((each for each in steps if each.endswith(f"/{name}")), None) or flow.report.closest(name, steps)
     hint = f"did you mean {quoted(guess)}?" if guess else None
     flow.report.error("GR507", f"there is no step {quoted(name)}", at, suggestion=hint, **more)
 
@@ -149,9 +149,7 @@ def _check_mock(flow: FlowDecl, typing: Typing, steps: dict[str, SimulatedStep],
     if node.kind == BROKEN:  # its own mistake is reported
         return
     if node.kind not in (*TASK_KINDS, "wait"):
-        text = (
-            f"{quoted(name)} is a `{node.kind}` node, which is simulated as it is: only what a worker runs is pretended"
-        )
+        text = f"{quoted(name)} is a `{node.kind}` node, which cannot be mocked: it does nothing outside of Graft"
         flow.report.error("GR022", text, at, part="key")
         return
     if "returns" in mock:
@@ -168,7 +166,7 @@ def _check_mock(flow: FlowDecl, typing: Typing, steps: dict[str, SimulatedStep],
     if mock.get("real") and node.kind != "python":
         flow.report.error("GR023", "`real` works only for a `python` step", (*at, "real"), part="key")
     if "model" in mock and node.kind == "wait":
-        flow.report.error("GR023", "`model` is for what a worker runs", (*at, "model"), part="key")
+        flow.report.error("GR023", "`model` does not work for a `wait` step", (*at, "model"), part="key")
     _check_failures(flow, node, mock, (*at, "fails"))
 
 

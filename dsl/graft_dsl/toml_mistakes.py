@@ -21,7 +21,7 @@ _WORD = re.compile(r"[^\W\d][\w-]*|[$/.~]")  # what begins a text whose quotes a
 _NUMBER_FIRST = re.compile(r"[^=#\"']*=\s*\d[^=#\"']*(#|$)")  # 10m, 1.2.0
 _NO_TEXTS = {
     **dict.fromkeys(("true", "false", "yes", "no"), "booleans are written `true` and `false`"),
-    **dict.fromkeys(("null", "none", "nil"), 'TOML has no null: `"${ null }"` is one'),
+    **dict.fromkeys(("null", "none", "nil"), 'TOML has no null: write `"${ null }"`'),
 }
 _BRACKET = re.compile(rf"{_SKIPPED}|[\[\]{{}}]")
 
@@ -95,7 +95,8 @@ def _value_help(text: str, start: int) -> str | None:
 
 def _syntax_help(message: str, line: str) -> str | None:
     if "after a statement" in message and _NUMBER_FIRST.match(line):
-        return "put a text in quotes"
+        key, _, value = line.partition("#")[0].partition("=")
+        return f'put a text in quotes: {key.strip()} = "{value.strip()}"'
     if "Expected '='" in message and ":" in line:
         return "TOML writes `key = value`"
     if "Expected '='" in message and not line.partition("=")[0].isascii():

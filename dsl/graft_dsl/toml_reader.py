@@ -258,7 +258,7 @@ class _FlowReader:
             self.report.error("GR024", text, at, part="key", suggestion=None if allowed else hint)
             return None
         elif kind is not None and kind not in modifier.kinds:
-            return self.misplaced(modifier, f"a `{kind}` node", at)
+            return self.misplaced(modifier, _a_node(kind), at)
         else:
             shape = modifier.shape
         read = self.values.read(shape, value, at)
@@ -285,9 +285,10 @@ class _FlowReader:
         if not isinstance(table, dict):
             self.report.error(
                 "GR012",
-                f"{quoted(name)} is the name of a node, so it cannot be {shown(table)}",
+                f"{quoted(name)} stands where a node is named, so it has to be a table",
                 at,
                 wanted="a table of the node's keys",
+                got=shown(table),
                 suggestion=f"[{'.'.join(map(str, at[:-1]))}.NAME] above the keys of a node",
             )
             return None
@@ -336,7 +337,7 @@ class _FlowReader:
                 (*at, found[1]),
                 part="key",
                 wanted="exactly one",
-                suggestion="make it two nodes, one with `needs` on the other",
+                suggestion="make one node of each, and order them with `needs`",
                 notes=[("the first one is here", (*at, found[0]), "key", None)],
             )
         elif "use" not in table and not any(self.meant_as_kind(key) for key in table):
@@ -389,7 +390,7 @@ class _FlowReader:
                 f"{quoted(key)} cannot be used in {'an' if node.name == 'undo' else 'a'} {where}",
                 at,
                 part="key",
-                wanted=f"{quoted(kind)} and, beside it, {listed(known)}",
+                wanted=f"only {listed([kind, *known], 'and', limit=30)}",
             )
         elif kind in modifier.kinds or kind == BROKEN:
             if key == "finally":
@@ -411,7 +412,7 @@ class _FlowReader:
                 if modifier.wants is not None and not self.has_partner(node, modifier.wants):
                     self.report.error("GR023", f"{quoted(key)} works only with `{modifier.wants}`", at, part="key")
         else:
-            self.misplaced(modifier, f"a `{kind}` node", at)
+            self.misplaced(modifier, _a_node(kind), at)
 
     def has_partner(self, node: NodeDecl, key: str) -> bool:
         return node.is_mapped if key in MAPPING else key in node.written
@@ -448,7 +449,7 @@ class _FlowReader:
         if made.kind in KINDS and made.kind not in TASKS:
             self.report.error(
                 "GR022",
-                f"{quoted(key)} cannot be a `{made.kind}` node",
+                f"{quoted(self.values.named(at))} cannot be {_a_node(made.kind)}",
                 (*at, made.kind),
                 part="key",
                 wanted=f"one of {listed(TASKS)}",
@@ -461,7 +462,7 @@ class _FlowReader:
             return  # told as "two kinds"
         known = (*keys_of(node.kind), node.kind) if node.kind in KINDS else (*KINDS, *MODIFIERS)
         guess = _synonym(key, known) or self.report.closest(key, known)
-        where = f"of a `{node.kind}` node" if node.kind in KINDS else f"of the node {quoted(node.name)}"
+        where = f"of {_a_node(node.kind)}" if node.kind in KINDS else f"of the node {quoted(node.name)}"
         self.values.unknown(key, known, at, where, guess, _habit(key, guess, node.written[key]))
 
     def misplaced(self, modifier: Modifier, where: str, at: At) -> None:
@@ -470,7 +471,7 @@ class _FlowReader:
             f"{quoted(modifier.name)} cannot be used on {where}",
             at,
             part="key",
-            wanted=f"{quoted(modifier.name)} ({modifier.doc}) goes with {listed(modifier.kinds, 'and')} nodes",
+            wanted=f"{quoted(modifier.name)} ({modifier.doc}) goes with {listed(modifier.kinds, limit=20)}",
             suggestion=modifier.instead,
         )
 
@@ -502,6 +503,10 @@ def _merged(shape: Shape, own: Any, default: Any) -> Any:
         return {**default, **own}
     items = {**default.items, **own.items}  # type: ignore[dict-item]
     return Expr(("dict", *((("const", k), each.tree) for k, each in items.items())), own.at, own.key, items=items)
+
+
+def _a_node(kind: str) -> str:
+    return "a group" if kind == "nodes" else f"{'an' if kind in ('exec', 'http', 'until') else 'a'} `{kind}` node"
 
 
 def _synonym(key: str, known: Iterable[str]) -> str | None:

@@ -15,8 +15,8 @@ _NODES, _COMMAND, _CONDITION, _OPPOSITE = '["NODE"]', '"COMMAND"', '"CONDITION"'
 
 _STATUS_FUNCTION = re.compile(r"(?:\$\{\{)?\s*(always|failure|success|cancelled)\(\)\s*(?:\}\})?")
 STATUS_FUNCTIONS: dict[str, str] = {
-    "always": 'a node in `[finally]` runs in any case; `join = "all_done"` starts one after needs that end '
-    'in any way, a failure included where `on_failure = "continue"` contains it',
+    "always": 'a node in `[finally]` runs in any case; so does one with `join = "all_done"`, '
+    'if its needs have `on_failure = "continue"`',
     "failure": "`catch` on a node starts another one after its failure; a node in `[finally]` can look at `run.status`",
     "success": "leave it out: a node starts only if none of its needs failed",
     "cancelled": "a `[finally]` node with `when = \"run.status == 'cancelled'\"`",

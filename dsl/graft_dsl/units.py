@@ -22,16 +22,15 @@ def parse_duration(text: str) -> int:
     return round(duration_ms(text))
 
 
-def suggest_duration(text: str) -> str | None:
-    """What the author may have meant by a text that is not a duration."""
+def suggest_duration(text: str, unit: str = "s") -> str | None:
+    """What the author may have meant by a text that is not a duration. `unit`: the likeliest one."""
     if re.fullmatch(_NUMBER, text):
-        return f"{text.strip()}s"
+        return f"{text.strip()}{unit}"
     spelled = re.fullmatch(_SPELLED, text)
     if spelled is None:
         return None
     word = spelled[2].lower()
-    unit = "ms" if word.startswith(("mil", "ms")) else word[0]
-    return f"{spelled[1]}{unit}"
+    return spelled[1] + ("ms" if word.startswith(("mil", "ms")) else word[0])
 
 
 def parse_percent(text: str) -> int | None:

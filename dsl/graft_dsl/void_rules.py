@@ -71,7 +71,11 @@ def _catches(node: NodeDecl) -> Iterator[Found]:
         for earlier in catches[:number] if on else ():
             if all(any(matches(one, each) for one in earlier.get("on", ())) for each in on):
                 to = quoted(earlier.get("to", "?"))
-                yield ("catch", number, "on"), f"all of these go to {to}: the first catch that matches is taken", None
+                yield (
+                    ("catch", number, "on"),
+                    f"this catch is never used: an earlier one sends these errors to {to}",
+                    None,
+                )
                 break
 
 
@@ -102,7 +106,11 @@ def _condition(block: BlockDecl, node: NodeDecl) -> Iterator[Found]:
                 ("when",),
                 f"this is never true: {quoted(node.name)} is skipped when {quoted(name)} has failed",
                 '`join = "all_done"` here'
-                + ("" if contained else f', and `on_failure = "continue"` on {quoted(name)}: its failure ends the run'),
+                + (
+                    ""
+                    if contained
+                    else f', and `on_failure = "continue"` on {quoted(name)}, or its failure ends the run'
+                ),
             )
             return
 

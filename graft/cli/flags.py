@@ -100,6 +100,15 @@ def given(ctx: click.Context, flags: Flags) -> dict[str, Any]:
     return found
 
 
+def taken_flags(ctx: click.Context, flags: Flags) -> list[Param]:
+    """The parameters whose flag stands on the command line, where it is an option of the command."""
+    used = (
+        each for each in ctx.command.params if ctx.get_parameter_source(each.name or "") is ParameterSource.COMMANDLINE
+    )
+    spellings = {spelling for each in used for spelling in each.opts}
+    return [param for param in flags.only_in_file if flag_of(param.name) in spellings]
+
+
 def read_params_file(name: str) -> dict[str, Any]:
     """The table in a `.toml` or JSON file; `-` is JSON on standard input. Raises UsageError."""
     if name == "-":

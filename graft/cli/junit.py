@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, tostring
 
-from graft.cli.files import replace_file
+from graft.cli.files import make_file
 from graft.cli.stories import SweepSummary
 from graft.cli.terminal import Paint
 from graft.plan.simulated import Simulation
@@ -44,4 +44,4 @@ def write_suite(file: str, name: str, failures: Mapping[tuple[str, str], str], s
             SubElement(case, "failure", message=plain_text(text.splitlines()[0])).text = plain_text(text)
     if said:
         SubElement(suite, "system-out").text = plain_text(said)
-    replace_file(Path(file), tostring(suite, encoding="unicode", xml_declaration=True) + "\n")
+    make_file(Path(file), tostring(suite, encoding="unicode", xml_declaration=True) + "\n")

@@ -10,6 +10,7 @@ from attrs import frozen
 
 from graft.cli.flows import compile_flow
 from graft_dsl.diagnostics import At, Part, SourcePlace
+from graft_dsl.python.references import fields_of, simplified
 from graft_dsl.splicing import SIM, Splice
 
 if TYPE_CHECKING:
@@ -36,7 +37,9 @@ def compile_mocked(flow: str, params: Mapping[str, Any], mock: Mapping[str, Any]
 
 
 def _as_in_file(value: Any) -> Any:
-    """Keys are texts, and tuples lists, as JSON has them, too."""
-    if isinstance(value, Mapping):
-        return {str(key): _as_in_file(each) for key, each in value.items()}
-    return list(map(_as_in_file, value)) if isinstance(value, (list, tuple)) else value
+    """Python's values as a flow in Python takes them: enums, paths, objects with fields, classes of exceptions."""
+    if isinstance(value, type) and issubclass(value, BaseException):
+        return f"python.{value.__name__}"
+    if (fields := fields_of(value)) is not None:
+        return {str(simplified(key)): _as_in_file(each) for key, each in fields}
+    return list(map(_as_in_file, value)) if isinstance(value, (list, tuple)) else simplified(value)

@@ -54,6 +54,7 @@ def outline_records(plan: Plan, selection: Selection | None = None) -> Iterator[
             "kind": node.kind,
             "needs": list(node.needs),
             "finally": is_final,
+            "conditional": node.when is not None,
             "mapped": node.for_each is not None,
             "repeated": node.repeat is not None,
             "fate": fate_of(path, selection),
@@ -166,7 +167,8 @@ def summary(node: Node) -> str:
     text = " ".join(node.action.summary().removeprefix(f"{node.kind} ").split())
     each = "once an item" if node.for_each is not None else ""
     until = "" if node.repeat is None else clip(f"until {render(node.repeat.until)}", MAX_DETAIL)
-    return "  ".join(part for part in (clip(text, MAX_DETAIL), each, until) if part)
+    when = "" if node.when is None else clip(f"only when {render(node.when)}", MAX_DETAIL)
+    return "  ".join(part for part in (clip(text, MAX_DETAIL), when, each, until) if part)
 
 
 def shown_params(plan: Plan, params: dict[str, Any]) -> Iterator[tuple[str, str]]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from attrs import field, frozen
@@ -17,6 +16,7 @@ from graft.plan.simulated import Expectation
 from graft.sim.flow.cases import play_case
 from graft.sim.flow.rules import planned_steps
 from graft.sim.flow.steps import Deeds
+from graft.testing.texts import NamedFlow
 
 
 @frozen
@@ -56,7 +56,7 @@ class PlayedRun:
 
 
 def play(
-    flow: str | Path, *, params: Mapping[str, Any] | None = None, mock: Mapping[str, Mapping[str, Any]] | None = None
+    flow: NamedFlow, *, params: Mapping[str, Any] | None = None, mock: Mapping[str, Mapping[str, Any]] | None = None
 ) -> PlayedRun:
     """Run a flow once. `mock` says of steps what `[sim.mock]` does in a flow file: `{"charge": {"returns": "ch_1"}}`.
 

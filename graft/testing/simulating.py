@@ -21,6 +21,7 @@ from graft.sim.flow.stories import plain_story, replaying
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep, play_seeds
 from graft.sim.flow.world import FlowResult
 from graft.sim.tiers import CORE, make_tier
+from graft.testing.texts import NamedFlow
 
 
 @frozen(eq=False)
@@ -36,7 +37,7 @@ class TestedFlow:
     simulator: FlowSimulator
 
     @classmethod
-    def of(cls, flow: str | Path, members: int | None, faults: Sequence[str], tier: str | None) -> TestedFlow:
+    def of(cls, flow: NamedFlow, members: int | None, faults: Sequence[str], tier: str | None) -> TestedFlow:
         """Raises InvalidFlow and UsageError."""
         faults = faults.split(",") if isinstance(faults, str) else faults
         compiled = compile_flow(str(flow), allow_outside=True)
@@ -76,7 +77,7 @@ class simulate:
     tried. `flow`, `faults`, `members` and `tier` are those of `graft sim`.
     """
 
-    flow: str | Path
+    flow: NamedFlow
     seeds: int | Iterable[int] = field(default=200, kw_only=True)
     faults: Sequence[str] = field(default=(), kw_only=True)
     members: int | None = field(default=None, kw_only=True)

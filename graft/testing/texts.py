@@ -6,9 +6,13 @@ from pathlib import Path
 
 from graft.cli.flows import compile_flow
 from graft.cli.plan_changes import plan_lines
+from graft_dsl.python.steps import FlowFunction
+
+NamedFlow = str | Path | FlowFunction
+"""FLOW as on the command line, or a function with `@flow`."""
 
 
-def plan_text(flow: str | Path) -> str:
+def plan_text(flow: NamedFlow) -> str:
     """What a flow comes to, a line for each thing that is said of it, in the words of a flow file. Includes, templates
     and defaults are worked in. It is the same for a flow in Python and for its export.
 

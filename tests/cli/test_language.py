@@ -374,6 +374,18 @@ def test_completion(graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch) -
     assert complete(graft, monkeypatch, "graft logs none-1 ", kind="file") == [""]
     assert complete(graft, monkeypatch, "graft run bad.toml --js") == ["--json"]
     assert complete(graft, monkeypatch, "graft graph --format m") == ["mermaid"]
+    assert complete(graft, monkeypatch, "graft new x --template n") == ["nightly"]
+
+
+@pytest.mark.parametrize(("shell", "word", "said"), [("zsh", "4", "plain\nsmall\n_\n"), ("fish", "s", "plain,small\n")])
+def test_other_shells_are_answered(
+    graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch, shell: str, word: str, said: str
+) -> None:
+    write("good.toml", GOOD + '    [params.size]\n    values = ["small", "large"]\n')
+    monkeypatch.setenv("_GRAFT_COMPLETE", f"{shell}_complete")
+    monkeypatch.setenv("COMP_WORDS", "graft run good.toml --size s")
+    monkeypatch.setenv("COMP_CWORD", word)
+    assert graft().out == said
 
 
 PARAMS = """
@@ -484,6 +496,14 @@ def test_wrong_params_are_reported_all_at_once(graft: Graft, write: Any) -> None
     for part in ("`order_id` is missing", "`count`: expected int", "`size`: "):
         assert part in ended.err
     assert ended.err.endswith("\n  `graft run flow.toml --help` lists them\n")
+
+
+def test_an_option_that_looks_like_a_param_is_pointed_out(graft: Graft, write: Any) -> None:
+    write("flow.toml", "[params.data]\ndefault = 'a.csv'\n[nodes.a]\nvalue = 1\nwhen = \"params.data != ''\"\n")
+    ended = graft("run", "flow.toml", "--data", "b.csv", "--dry-run")
+    assert "--data is an option of `graft run`, and does not set the param `data`" in ended.err
+    assert "only when params.data != ''" in ended.out
+    assert graft("run", "flow.toml", "--dry-run").err == ""
 
 
 def test_a_flag_that_is_not_there(graft: Graft, write: Any) -> None:

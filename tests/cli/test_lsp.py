@@ -40,15 +40,13 @@ def asked(path: Path, text: str, questions: Callable[[LanguageClient, str], Awai
         await client.initialize_async(lsp.InitializeParams(capabilities=lsp.ClientCapabilities()))
         client.initialized(lsp.InitializedParams())
         item = lsp.TextDocumentItem(path.as_uri(), "toml", 1, text)
-        told: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        told = client.told = asyncio.Queue[Any]()  # type: ignore[attr-defined]
 
         @client.feature(lsp.TEXT_DOCUMENT_PUBLISH_DIAGNOSTICS)
         def _(params: lsp.PublishDiagnosticsParams) -> None:
-            if not told.done():
-                told.set_result(params.diagnostics)
+            told.put_nowait(params.diagnostics)
 
         client.text_document_did_open(lsp.DidOpenTextDocumentParams(item))
-        client.told = await told  # type: ignore[attr-defined]
         await questions(client, path.as_uri())
         await client.shutdown_async(None)
         client.exit(None)
@@ -62,7 +60,7 @@ def test_a_client_finds_everything(tmp_path: Path) -> None:
     text = TEXT.replace("[nodes.größe]", '[nodes."größe"]')
 
     async def questions(client: LanguageClient, uri: str) -> None:
-        name, wrong = client.told  # type: ignore[attr-defined]
+        name, wrong = await client.told.get()  # type: ignore[attr-defined]
         assert name.code == "GR017"
         assert (wrong.code, wrong.range.start) == ("GR010", lsp.Position(5, 0))
         here = lsp.TextDocumentIdentifier(uri)
@@ -87,6 +85,31 @@ def test_a_client_finds_everything(tmp_path: Path) -> None:
         assert await client.text_document_formatting_async(lsp.DocumentFormattingParams(here, options))
 
     asked(path, text, questions)
+
+
+def test_a_client_is_answered_as_it_types(tmp_path: Path) -> None:
+    head = '[nodes.fetch]\nrun = "a"\nreturns = { total = "int" }\n[nodes.b]\n'
+
+    async def questions(client: LanguageClient, uri: str) -> None:
+        assert not await client.told.get()  # type: ignore[attr-defined]
+        here = lsp.TextDocumentIdentifier(uri)
+        found = await client.text_document_references_async(
+            lsp.ReferenceParams(context=lsp.ReferenceContext(True), text_document=here, position=lsp.Position(0, 8))
+        )
+        assert [each.range.start.line for each in found or ()] == [0, 4]
+        for version, (typed, meant) in enumerate(
+            {"fe": "fetch", "fetch.out.t": "total", "start": "starts_with"}.items(), 2
+        ):
+            change = lsp.TextDocumentContentChangeWholeDocument(f'{head}value = "${{ {typed} }}"\n')
+            document = lsp.VersionedTextDocumentIdentifier(version, uri)
+            client.text_document_did_change(lsp.DidChangeTextDocumentParams(document, [change]))
+            (wrong,) = await client.told.get()  # type: ignore[attr-defined]
+            at = lsp.Position(4, len('value = "${ ') + len(typed))
+            assert wrong.range.end == at
+            offered = await client.text_document_completion_async(lsp.CompletionParams(here, at))
+            assert meant in [each.label for each in offered]
+
+    asked(tmp_path / "flow.toml", head + 'value = "${ fetch.out }"\n', questions)
 
 
 def test_what_is_no_client_is_told_so() -> None:

@@ -1,4 +1,4 @@
-"""Flows that stand as a file and in Python have one plan, and between them they show every rule of the language."""
+"""Flows that stand as a file and in Python have one plan, and the golden ones show every rule of the language."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ RULES: Final[dict[str, set[str]]] = {
     "Runs keep their plan": {"version"},
     "Schedules": {"schedules", "cron", "tz", "overlap", "catch_up", "${ schedule.date }"},
     "Nodes that are added": {"expands"},
-    "Class nodes": {"agent:Agent"},
+    "Class nodes": {"steps:Planner"},
     "Retention": {"retention", "age"},
     "Flows in Python": TOP.keys() - IN_FILES,
     "Simulation": {"sim", "mock", "invariant"},
@@ -71,6 +71,12 @@ def test_both_forms_have_one_plan(directory: Path, monkeypatch: pytest.MonkeyPat
     assert in_python.plan == in_toml.plan
     assert (in_python.schedules, in_python.retention) == (in_toml.schedules, in_toml.retention)
     assert plan_hash(in_python.plan) == plan_hash(in_toml.plan)
+
+
+def test_the_long_example_has_one_plan(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(ROOT / "examples/orders")
+    forget(*(file.stem for file in Path().glob("*.py")))
+    assert compile_python("fulfil.py").plan == compile_file(Path("fulfil.toml"), python=signature).plan
 
 
 def test_what_is_exported_has_the_same_plan(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -98,6 +104,6 @@ def words(value: Any) -> Iterator[str]:
 def test_they_show_every_rule() -> None:
     page = (ROOT / "docs/internals/language.md").read_text().partition("## Where each rule is seen\n")[0]
     assert set(re.findall("^## (.+)$", page, re.MULTILINE)) == RULES.keys()
-    files = [each / "flow.toml" for each in (*GOLDEN, *EXAMPLES)]
+    files = [each / "flow.toml" for each in GOLDEN]
     shown = {word for file in files for word in words(tomllib.loads(file.read_text()))}
     assert {rule: missing for rule, wanted in RULES.items() if (missing := wanted - shown)} == {}

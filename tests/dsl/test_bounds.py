@@ -116,14 +116,14 @@ def test_limits_are_diagnostics(name: str) -> None:
 
 
 MANY = {
-    "keys": "[nodes.a.value]\n" + "".join(f"k{number}=1\n" for number in range(MAX_ENTRIES + 1)),
-    "items": "[nodes.a]\nvalue = [" + "1," * MAX_ENTRIES + "]",
+    "keys": lambda: "[nodes.a.value]\n" + "".join(f"k{number}=1\n" for number in range(1_000_000)),
+    "items": lambda: "[nodes.a]\nvalue = [" + "1," * MAX_ENTRIES + "]",
 }
 
 
 @pytest.mark.parametrize("name", MANY)
 def test_too_many_of_them_are_refused_before_much_is_made_of_them(name: str) -> None:
-    (found,) = told(MANY[name])
+    (found,) = told(MANY[name]())
     assert (found.code, found.line) == ("GR005", 1)
 
 

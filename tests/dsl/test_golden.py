@@ -60,6 +60,7 @@ def test_golden(name: str, rewrite: bool, monkeypatch: pytest.MonkeyPatch) -> No
         document = without_blanks(json.loads(encode(compiled.plan))["plan"])
         files["plan.json"] = pretty({"hash": plan_hash(compiled.plan), **document}) + "\n"
         assert compiled.warnings == ()
+    assert bool(files["diagnostics.txt"]) == name.startswith("bad_"), files["diagnostics.txt"]
     for file, content in files.items():
         path = Path(file)
         if rewrite:

@@ -329,15 +329,19 @@ def test_a_variable_of_github_that_the_workflow_sets_is_there() -> None:
 
 _EXTRAS = {"if": st.just("github.ref == 'main'"), "continue-on-error": st.booleans(), "timeout-minutes": st.just(5)}
 _STEPS = st.one_of(
-    st.fixed_dictionaries({key: st.just(value)}, optional=_EXTRAS)
-    for key, value in (("run", "make"), ("uses", "other/action@v1"), ("uses", "actions/checkout@v4"))
+    [
+        st.fixed_dictionaries({key: st.just(value)}, optional=_EXTRAS)
+        for key, value in (("run", "make"), ("uses", "other/action@v1"), ("uses", "actions/checkout@v4"))
+    ]
 )
 _JOBS = st.one_of(
-    st.fixed_dictionaries(
-        {key: value},
-        optional={**_EXTRAS, "concurrency": st.just("one"), "strategy": st.just({"matrix": {"os": ["a", "b"]}})},
-    )
-    for key, value in (("steps", st.lists(_STEPS, min_size=1, max_size=3)), ("uses", st.just("./other.yml")))
+    [
+        st.fixed_dictionaries(
+            {key: value},
+            optional={**_EXTRAS, "concurrency": st.just("one"), "strategy": st.just({"matrix": {"os": ["a", "b"]}})},
+        )
+        for key, value in (("steps", st.lists(_STEPS, min_size=1, max_size=3)), ("uses", st.just("./other.yml")))
+    ]
 )
 
 

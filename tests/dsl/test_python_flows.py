@@ -54,6 +54,37 @@ def test_a_step_is_called_as_the_reader_knows_it() -> None:
     assert table["outputs"] == outputs
 
 
+def test_a_step_of_a_mapped_scope_is_a_list_outside() -> None:
+    def mapped(numbers: list[int]) -> Any:
+        with scope("each", for_each=numbers):
+            twice = value("twice", item * 2)
+        return fn.sum(twice)
+
+    assert document_of(mapped)["outputs"] == {"result": "${ sum(column(each.out, 'twice')) }"}
+
+
+class Declined(LookupError): ...
+
+
+class Expired(Declined): ...
+
+
+@pytest.mark.parametrize(
+    ("cls", "types"),
+    [
+        (Exception, ["python"]),
+        (Declined, ["python.Declined", "python.Expired"]),
+        (LookupError, [f"python.{each}" for each in ("LookupError", "Declined", "Expired", "IndexError", "KeyError")]),
+    ],
+)
+def test_a_class_of_errors_stands_for_its_subclasses(cls: type[Exception], types: list[str]) -> None:
+    def caught() -> None:
+        join_all(["a"], retry={"on": [cls]}).catch(cls, to=shell("true"))
+
+    node = document_of(caught)["nodes"]["join_all"]
+    assert node["retry"]["on"] == node["catch"][0]["on"] == types
+
+
 def test_names_are_numbered_unless_they_are_given() -> None:
     def named() -> None:
         join_all(["a"])
@@ -181,7 +212,7 @@ def test_annotations_are_the_types_of_params() -> None:
         "mode": {"type": 'enum["a", "b"]'},
         "size": {"type": "enum[3]"},
         "who": {"type": "string?", "default": "${ null }"},
-        "either": {"type": "any", "default": 3},
+        "either": {"type": "int | string", "default": 3},
         "plain": {"default": 3},
         "count": {"type": "int", "default": 2, "doc": "how many", "min": 1},
     }
@@ -260,7 +291,7 @@ def test_a_file_inside_of_a_result_is_handed_as_a_path(tmp_path: Path, monkeypat
     Path("boxes_of_paths.py").write_text(BOXES % "Path")
     assert compile_python("boxes_of_paths.py").warnings == ()
     Path("boxes_of_files.py").write_text(BOXES % "KeptFile")
-    with pytest.raises(InvalidFlow, match="its parameter is a `Path`"):
+    with pytest.raises(InvalidFlow, match="the parameter has to be a `Path`"):
         compile_python("boxes_of_files.py")
 
 

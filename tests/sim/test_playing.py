@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import runpy
 from datetime import date
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -35,6 +37,40 @@ def test_a_month_takes_no_time(tmp_path: Path) -> None:
     assert run.seconds >= 30 * 24 * 3600
 
 
+SHOP = """
+import dataclasses, enum
+from graft import flow, task
+
+class Tier(enum.Enum):
+    PRO = "pro"
+
+class Declined(Exception): ...
+
+@dataclasses.dataclass
+class Price:
+    cents: int
+
+@task
+def quote(tier: Tier) -> Price: ...
+
+@flow
+def pricing(of: Tier):
+    return quote(of, retry={})
+
+@flow
+def shop(tier: Tier):
+    return {"first": quote(tier).cents, "second": pricing(tier).cents}
+"""
+
+
+def test_a_flow_in_python_is_played_with_its_own_objects_and_its_sub_flows(tmp_path: Path) -> None:
+    (tmp_path / "played_shop.py").write_text(SHOP)
+    own = SimpleNamespace(**runpy.run_path(str(tmp_path / "played_shop.py"), run_name="played_shop"))
+    mock = {"quote": {"returns": own.Price(3)}, "pricing/quote": {"errors": [own.Declined], "returns": own.Price(4)}}
+    run = play(own.shop, params={"tier": own.Tier.PRO}, mock=mock)
+    assert (run.outputs, run.attempts("pricing/quote")) == ({"first": 3, "second": 4}, 2)
+
+
 def test_a_mistake_is_told_where_it_was_called() -> None:
     with pytest.raises(InvalidFlow, match="there is no step `pya`") as caught:
         play(TRIP / "flow.toml", mock={"pya": {"returns": 1}})
@@ -45,7 +81,8 @@ ANY = '[params.x]\ntype = "any"\n[nodes.a]\nhttp = "http://a"\n[outputs]\nx = "$
 
 
 @pytest.mark.parametrize(
-    ("value", "known"), [(None, None), ((1, (2, None)), [1, [2, None]]), ({1: date(2026, 3, 1)}, {"1": "2026-03-01"})]
+    ("value", "known"),
+    [(None, None), (Path("x"), "x"), ((1, (2, None)), [1, [2, None]]), ({1: date(2026, 3, 1)}, {"1": "2026-03-01"})],
 )
 def test_values_of_python_are_taken_as_json_has_them(tmp_path: Path, value: Any, known: Any) -> None:
     """No flow file can say `null`, so nobody had thought of None."""
@@ -54,7 +91,7 @@ def test_values_of_python_are_taken_as_json_has_them(tmp_path: Path, value: Any,
     assert run.outputs == {"x": [known, known]}
 
 
-@pytest.mark.parametrize("value", [Path("x"), {1}, b"x", object()], ids=lambda value: type(value).__name__)
+@pytest.mark.parametrize("value", [{1}, b"x", object()], ids=lambda value: type(value).__name__)
 def test_what_json_has_not_is_refused(tmp_path: Path, value: Any) -> None:
     (tmp_path / "flow.toml").write_text(ANY)
     with pytest.raises(InvalidFlow, match="cannot be written as JSON"):

@@ -277,7 +277,9 @@ class Lowering:
         """`nodes['build-wheel'].out`: a node by a name that an expression could not write otherwise."""
         if not (isinstance(name, ast.Constant) and isinstance(name.value, str)):
             where = self.source.span(name)
-            return self.problem("GR101", "a node is named by a text", *where, "nodes['build-wheel'].out")
+            return self.problem(
+                "GR101", "the name in `nodes[…]` has to be in quotes", *where, "nodes['build-wheel'].out"
+            )
         if name.value in TAKEN:
             return self.problem("GR120", f"no node is called `{name.value}`: the name is reserved", start, end)
         if field not in NODE_FIELDS:

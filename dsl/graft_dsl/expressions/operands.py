@@ -86,6 +86,8 @@ def _refused(op: str, left: Type, right: Type) -> Complaint:
     suggestion = None
     if op == "+" and (is_text(left) or is_text(right)):
         suggestion = "`str(…)` makes text of a value, f'{a}{b}' writes several"
+    elif op == "/" and is_text(left) and is_text(right):
+        suggestion = "f'{a}/{b}' joins the parts of a path"
     elif is_text(left) or is_text(right):
         suggestion = "`int(…)` or `float(…)` makes a number of text"
     elif "bool" in (left, right):

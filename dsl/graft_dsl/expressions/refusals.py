@@ -147,13 +147,10 @@ def method(name: str, texts: Sequence[str]) -> Refusal:
 
 
 _FIELDS = "|".join(NODE_FIELDS)
-_DASHED = "a name with a dash is read as nodes['build-wheel'].out"
+_BY_NAME = r"write `nodes['\1'].\2`"
 _HINTS: tuple[tuple[str, str], ...] = (
-    (rf"[A-Za-z]\w*(?:-\w+)+\.(?:{_FIELDS})\b", _DASHED),
-    (
-        rf"\b(?:{'|'.join(keyword.kwlist)})\.(?:{_FIELDS})\b",
-        "write nodes['import'].out for a node `import`",
-    ),
+    (rf"([A-Za-z]\w*(?:-\w+)+)\.({_FIELDS})\b", _BY_NAME),
+    (rf"\b({'|'.join(keyword.kwlist)})\.({_FIELDS})\b", _BY_NAME),
     (r"&&", "`and`"),
     (r"\|\|", "`or`"),
     (r"\$", "an expression is already inside `${…}`: names stand for themselves"),
@@ -191,5 +188,5 @@ def syntax(code: str, reason: str) -> tuple[str, str | None, tuple[int, int] | N
         return f"something is missing after `{operator}`", None, (found.start(), found.start() + len(operator))
     for pattern, hint in _HINTS:
         if found := re.search(pattern, plain):
-            return "this is not an expression", hint, found.span()
+            return "this is not an expression", found.expand(hint), found.span()
     return "this is not an expression", None, None

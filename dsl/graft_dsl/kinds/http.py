@@ -33,7 +33,7 @@ def check(checks: KindChecks, block: BlockDecl, node: NodeDecl) -> Any:
                 "GR020", "a request has one body: `json` or `body`", (*node.at, "http", "body"), part="key"
             )
     if node.keys.get("output") == "files":
-        title = "an answer is one file, not several"
+        title = "an HTTP response is one file, not several"
         checks.flow.report.error("GR013", title, (*node.at, "output"), suggestion='output = "file"')
     return check_output(checks, block, node, "json")
 

@@ -51,7 +51,7 @@ def check(checks: KindChecks, block: BlockDecl, node: NodeDecl) -> Any:
             report.error("GR022", "a field cannot be secret: what is answered is kept as a result", at)
     late = node.keys.get("on_timeout", {})
     if "then" in late and "value" in late:
-        report.error("GR020", "`on_timeout` has one of `then` and `value`", (*node.at, "on_timeout"), part="key")
+        report.error("GR020", "`on_timeout` takes `then` or `value`, not both", (*node.at, "on_timeout"), part="key")
     if "value" in late:
         checks.typing.type_of(block, node, late["value"], _late_type(node), "`on_timeout`")
     return ("record", tuple(_answer(node))) if what == APPROVAL else "any"
@@ -60,13 +60,15 @@ def check(checks: KindChecks, block: BlockDecl, node: NodeDecl) -> Any:
 def _check_who(checks: KindChecks, node: NodeDecl, number: int, who: str) -> None:
     kind, _, name = who.partition(":")
     if kind == "role" and name not in ROLES:
-        guess = checks.flow.report.closest(name, ROLES)
-        text = f"no {quoted(name)} may answer: only those who may act on runs can"
+        role = checks.flow.report.closest(name, ROLES)
+        guess = role and f"role:{role}"
+        text = f"{quoted(name)} is not a role that may answer"
     elif kind not in ("role", "name") or not _NAME.fullmatch(name):
-        guess, text = None, f"{quoted(who)} names nobody"
+        guess = f"{'role' if who in ROLES else 'name'}:{who}" if _NAME.fullmatch(who) and ":" not in who else None
+        text = f"{quoted(who)} names nobody"
     else:
         return
-    suggestion = guess and f'did you mean "role:{guess}"?'
+    suggestion = guess and f'did you mean "{guess}"?'
     wanted = '"role:operator", "role:author" or "name:ann"'
     checks.flow.report.error("GR013", text, (*node.at, "by", number), wanted=wanted, suggestion=suggestion)
 

@@ -11,7 +11,7 @@ from there on both are one.
 """
 
 from graft_dsl.python.references import expression, fn, index, item, state, template
-from graft_dsl.python.steps import Planned, error_of, errors_of, flow, status_of, task
+from graft_dsl.python.steps import Planned, error_of, errors_of, flow, repeat, status_of, task
 from graft_dsl.python.verbs import (
     Param,
     Retry,
@@ -45,6 +45,7 @@ __all__ = [
     "http",
     "index",
     "item",
+    "repeat",
     "scope",
     "secret",
     "shell",

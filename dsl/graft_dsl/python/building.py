@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 import signal
-import sysconfig
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,13 +17,13 @@ from typing import Any, Final, NoReturn
 from graft_dsl.python.documents import Inspection, every_node, write_documents
 from graft_dsl.python.places import WHOLE, Positions, WrittenDocument, WrittenPlace, WrittenProblem
 from graft_dsl.python.recording import CallSite, Recording
-from graft_dsl.python.references import Misuse, Reference
+from graft_dsl.python.references import EARLY, Misuse, Reference
+from graft_dsl.python.sources import is_of_author
 from graft_dsl.python.steps import FlowFunction, Planned, PlannedScope
 from graft_dsl.suggest import closest, listed, quoted
 
 MAX_CALLERS: Final = 3
 REFERENCES: Final = tuple(each.__name__ for each in (Reference, Planned, PlannedScope))
-_INSTALLED: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib"))
 
 
 class _TookTooLong(BaseException):
@@ -118,18 +117,21 @@ def _told(error: BaseException, seconds: float) -> tuple[str, str, str | None]:
     if isinstance(error, Misuse):
         return error.code, str(error), error.suggestion
     if isinstance(error, _TookTooLong):
-        instead = "is there a loop without an end? Work belongs into a task, which runs later"
+        instead = "is there a loop without an end? Work belongs in a task, which runs later"
         return "GR603", f"building the flow takes more than {seconds:g} s", instead
     if isinstance(error, SyntaxError):
         return "GR601", f"not valid Python: {error.msg}", None
     if isinstance(error, RecursionError):
         return "GR603", "the functions call each other without an end", None
+    if isinstance(error, TypeError) and re.search(
+        rf"type ({'|'.join(REFERENCES)}|_FieldOfStep) is not JSON", str(error)
+    ):
+        return "GR602", f"{EARLY}: `json` cannot write it", "`fn.json(…)`"
     text = str(error).replace("_FieldOfStep", Reference.__name__)
     text = re.sub(rf"\b({'|'.join(REFERENCES)})\.(?=\w+\()", "", text)
     hint: str | None = None
     if isinstance(error, (TypeError, AttributeError)) and any(name in text for name in REFERENCES):
-        hint = "a result is known only when the flow runs: what needs it belongs into a `@task`"
-        hint += "; `fn.json(…)` is its JSON" if "JSON serializable" in text else ""
+        hint = "a result is known only when the flow runs: what needs it belongs in a `@task`"
     if isinstance(error, ImportError) and "relative import" in text:
         hint = "name a module of a package as Python does: `package.module:flow`, from the directory of the package"
     return "GR601", f"{type(error).__name__}{': ' if text else ''}{text}", hint
@@ -146,9 +148,8 @@ def _author_sites(error: BaseException) -> list[CallSite]:
     found: dict[tuple[str, int], CallSite] = {}
     at = error.__traceback__
     while at is not None:
-        code, name = at.tb_frame.f_code, str(at.tb_frame.f_globals.get("__name__", ""))
-        is_library = code.co_filename.startswith(("<", *_INSTALLED)) or name.partition(".")[0] in ("graft", "graft_dsl")
-        if not is_library:
+        code = at.tb_frame.f_code
+        if is_of_author(at.tb_frame):
             found[code.co_filename, at.tb_lineno] = CallSite(code, at.tb_lasti)
         at = at.tb_next
     return list(found.values())[::-1]

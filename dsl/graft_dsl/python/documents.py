@@ -27,13 +27,14 @@ from graft.expressions.trees import is_plain, walk
 from graft.plan.quantities import render_duration
 from graft.plan.signature import Signature
 from graft.plan.types import problems, render_type
+from graft_dsl.declarations import MAPPING
 from graft_dsl.keys import MODIFIERS, PARAM, TOP
 from graft_dsl.kinds import KINDS
 from graft_dsl.names import flow_name
 from graft_dsl.param_reader import NULL
 from graft_dsl.places import Path as KeyPath
 from graft_dsl.python.early_calls import early_calls
-from graft_dsl.python.none_checks import none_checks
+from graft_dsl.python.exceptions import error_pattern, with_subclasses
 from graft_dsl.python.places import WHOLE, Positions, WrittenDocument, WrittenPlace, WrittenProblem
 from graft_dsl.python.recording import (
     AttachedCall,
@@ -44,6 +45,7 @@ from graft_dsl.python.recording import (
     Recording,
 )
 from graft_dsl.python.references import Misuse, Reference, fields_of, simplified, tree_of
+from graft_dsl.python.silent_mistakes import silent_mistakes
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task, is_table
 from graft_dsl.python.verbs import ParamKeys
 from graft_dsl.shapes import (
@@ -161,17 +163,15 @@ class _Writer:
 
     def hint(self, function: FlowFunction, where: WrittenPlace) -> None:
         """Report what Python does without a word, and what would be the same in every run."""
-        for written, position in none_checks(function.function):
-            at = ("none", len(self.places))
+        for mistake, position in silent_mistakes(function.function):
+            at = ("silent", len(self.places))
             self.places[at] = WrittenPlace(where.file, position, WHOLE)
-            text = f"this is known only when the flow runs: `{written}` has the same answer in every run"
-            hint = "`== None` in a `when=…`, or `fn.default(…, …)`"
-            self.problems.append(WrittenProblem("GR602", text, at, hint))
+            self.problem(mistake, at)
         for called, position in early_calls(function.function):
             at = ("early", len(self.places))
             self.places[at] = WrittenPlace(where.file, position, WHOLE)
             text = f"`{called}` is called once, when the flow is compiled: every run has its answer of that moment"
-            hint = "call it in a task; what a run is for can be a param, which a schedule gives"
+            hint = "call it in a `@task`, or make it a param"
             self.problems.append(WrittenProblem("GR606", text, at, hint, severity="warning"))
 
     # Params
@@ -215,7 +215,8 @@ class _Writer:
             if node.name in found:
                 self.places[again := (*here, "again", len(self.places))] = self._positions.of(node.site)
                 text = f"two nodes have the name `{node.name}`"
-                self.problems.append(WrittenProblem("GR018", text, again, None, (("the other one is here", here),)))
+                hint, other = "give one of them another name", ("the other one is here", here)
+                self.problems.append(WrittenProblem("GR018", text, again, hint, (other,)))
             else:
                 found[node.name] = self.node(node, here)
         return found
@@ -300,10 +301,10 @@ class _Writer:
         own = name.rpartition(".")[2]
         is_method = "." in name and next(iter(getattr(function, "_params", ())), "") == "self"
         if "<" in name or is_method:
-            where = "is inside of another function, where no worker finds it"
-            why = "has no name, by which a worker finds it" if own == "<lambda>" else where
-            text = f"`{own}` {'needs an object, which no worker has' if is_method else why}"
-            self.problem(Misuse(text, "define the task at the top of the file", code="GR604"), at)
+            what = "a method" if is_method else "inside of another function"
+            text = "this task is a lambda" if own == "<lambda>" else f"the task `{own}` is {what}"
+            hint = "a worker finds a task by its name: put `@task` above a `def` at the top level of the file"
+            self.problem(Misuse(text, hint, code="GR604"), at)
         return f"{function.__module__}:{name}"
 
     def arguments(
@@ -386,6 +387,8 @@ class _Writer:
             case Fields() if shape.shorthand is not None:
                 return self._value(shape.keys[shape.shorthand].shape, given, at)
             case ListOf() if isinstance(given, (list, tuple)):
+                if isinstance(shape.element, ErrorType):
+                    given = with_subclasses(given, self.flow.flow.function.__module__)
                 return [self.value(shape.element, each, (*at, number)) for number, each in enumerate(given)]
             case TableOf() if isinstance(given, Mapping):
                 return {str(key): self.value(shape.element, each, (*at, key)) for key, each in given.items()}
@@ -396,7 +399,7 @@ class _Writer:
             case TypeText() if not isinstance(given, (str, list)):
                 return _type_value(self.inspection.type_of(given))
             case ErrorType() if isinstance(given, type):
-                return f"python.{given.__name__}"
+                return error_pattern(given)
             case AttachedNode():
                 return self.attached(given, at)
             case Duration() | Pause() if isinstance(given, timedelta):
@@ -473,9 +476,13 @@ class _Writer:
             way.append(owner)
         tree: Tree = ("var", f"{way.pop().name}.{'out' if way else name}")
         if way and name != "out":
-            raise Misuse(f"the `{name}` of `{node.name}` can be read only in its `scope`", code="GR604")
+            hint = "read it inside of the `with`, or read that of the `scope`"
+            raise Misuse(f"the `{name}` of `{node.name}` can be read only in its `scope`", hint, code="GR604")
         for each in reversed(way):
-            tree = ("attr", tree, each.name) if is_plain(each.name) else ("index", tree, ("const", each.name))
+            if each.block.owner is not None and not MAPPING.isdisjoint(each.block.owner.kwargs):
+                tree = ("call", "column", (tree, ("const", each.name)), ())
+            else:
+                tree = ("attr", tree, each.name) if is_plain(each.name) else ("index", tree, ("const", each.name))
         return tree
 
 
@@ -575,7 +582,7 @@ def _instead_of(given: Any) -> str:
         return f"`{name}(…)` plans it and gives its result; `.catch(…, to={name})` calls it after a failure"
     if isinstance(getattr(given, "__self__", None), Reference):
         return f'the field of that name is `step["{given.__name__}"]`'
-    return "numbers, texts, lists, tables, and classes with fields; make the others in the task"
+    return "pass numbers, strings, lists, dicts or dataclasses; make other objects inside of a task"
 
 
 def every_node(block: RecordedBlock) -> Iterator[RecordedNode]:

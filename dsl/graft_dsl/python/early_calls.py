@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from types import ModuleType
 from typing import Any, Final
 
-from graft_dsl.python.sources import nodes_of, span_of
+from graft_dsl.python.sources import Position, nodes_of, span_of
 
 ALL: Final = frozenset({"*"})
 CHANGING: Final[dict[str, frozenset[str]]] = {
@@ -27,8 +27,8 @@ CHANGING: Final[dict[str, frozenset[str]]] = {
 _NAMES: Final = frozenset(CHANGING).union(*CHANGING.values())
 
 
-def early_calls(function: Callable[..., Any]) -> Iterator[tuple[str, tuple[int, int, int, int]]]:
-    """What is called, as the author has written it, and its place: line, end line, column, end column."""
+def early_calls(function: Callable[..., Any]) -> Iterator[tuple[str, Position]]:
+    """What is called, as the author has written it, and its place."""
     code = function.__code__
     if _NAMES.isdisjoint(code.co_names) and not any(
         _is_changing(function.__globals__.get(each)) for each in code.co_names

@@ -20,11 +20,11 @@ from graft_dsl.diagnostics import DiagnosticReport, Part, Severity, SourcePlace
 from graft_dsl.large_integers import report_large_integers
 from graft_dsl.places import DocumentSource, Path
 from graft_dsl.python.recording import CallSite
+from graft_dsl.python.sources import Position
 
 WHOLE: Final = "*"
 """The argument of a place that means the whole expression."""
 
-Position = tuple[int, int, int, int]  # line, end line, column, end column; columns count bytes from 0
 _NOWHERE: Final = (0, 0, 0, 0)
 
 
@@ -241,7 +241,7 @@ def _argument(call: ast.Call, argument: int | str, rest: Path, part: Part) -> Po
     for keyword in call.keywords:
         if keyword.arg == argument:
             if not rest and part == "key":
-                return keyword.lineno, keyword.lineno, keyword.col_offset, keyword.col_offset + len(argument.encode())
+                return _name_of(keyword)
             return _inside(keyword.value, rest, part)
     return None
 
@@ -249,10 +249,10 @@ def _argument(call: ast.Call, argument: int | str, rest: Path, part: Part) -> Po
 def _inside(node: Any, rest: Path, part: Part) -> Position:
     """The value at `rest` in a literal, as far as it is one; with `part == "key"` its key."""
     for number, key in enumerate(rest, 1):
-        for name, value in _items(node):
-            if (name.value if isinstance(name, ast.Constant) else name) == key:
-                if number == len(rest) and part == "key" and isinstance(name, ast.Constant):
-                    return _span(name)
+        for name, place, value in _items(node):
+            if name == key:
+                if number == len(rest) and part == "key":
+                    return place
                 node = value
                 break
         else:
@@ -260,11 +260,16 @@ def _inside(node: Any, rest: Path, part: Part) -> Position:
     return _span(node)
 
 
-def _items(node: Any) -> Iterator[tuple[Any, Any]]:
-    """The keys and values of a literal; the keywords of a call that makes a table, such as `Retry(…)`."""
+def _items(node: Any) -> Iterator[tuple[Any, Position, Any]]:
+    """The keys of a literal, their places and values; the keywords of a call that makes a table, such as `Retry(…)`."""
     if isinstance(node, ast.Dict):
-        yield from zip(node.keys, node.values, strict=True)
+        pairs = zip(node.keys, node.values, strict=True)
+        yield from ((key.value, _span(key), each) for key, each in pairs if isinstance(key, ast.Constant))
     elif isinstance(node, (ast.List, ast.Tuple)):
-        yield from enumerate(node.elts)
+        yield from ((number, _span(each), each) for number, each in enumerate(node.elts))
     elif isinstance(node, ast.Call):
-        yield from ((each.arg, each.value) for each in node.keywords)
+        yield from ((each.arg, _name_of(each), each.value) for each in node.keywords)
+
+
+def _name_of(keyword: ast.keyword) -> Position:
+    return keyword.lineno, keyword.lineno, keyword.col_offset, keyword.col_offset + len((keyword.arg or "").encode())

@@ -40,11 +40,12 @@ class Misuse(Exception):
 refused: ContextVar[list[Misuse] | None] = ContextVar("refused", default=None)
 """What the flow function that runs has been refused. An `except Exception` around it must not hide that."""
 
-_EARLY: Final = "this is known only when the flow runs"
+EARLY: Final = "this is known only when the flow runs"
 _REPR: Final = "<a value that is known when the flow runs>"
 _TEMPLATE: Final = "`template('… {name} …', name=…)`"
+AS_VARIABLE: Final = """pass it as a variable: `shell('echo "$NAME"', env={"NAME": name})`"""
 _IN: Final = "`expression('x in y', x=…, y=…)`"
-_LOGIC: Final = "; `&`, `|` and `~` are `and`, `or` and `not`"
+_IN_TASK: Final = "a function that needs the number belongs in a `@task`"
 _STATEMENTS: Final[dict[str, str]] = {
     "if": "`when=…` on the steps that depend on it",
     "elif": "`when=…` on the steps that depend on it",
@@ -56,20 +57,33 @@ _MAPS: Final = "`.map(items)` on a task, `for_each=items` on a `scope` or a comm
 _DECIDING: Final = re.compile(r"(?<![\w.])(all|any|max|min|sorted)\(")
 """Functions of Python that compare values, or ask whether they are true. Expressions have them, too."""
 _MEMBERSHIP: Final = re.compile(r" in [\[(]")
+_LOGIC: Final = re.compile(r"\b(and|or|not)\b")
+_UNGROUPED: Final = re.compile(r"(?:[<>]=?|[=!]=)\s*[^\s(),]+\s*[&|]|[&|]\s*[^\s(),]+\s*(?:[<>]|[=!]=)")
+"""`a > 1 & b > 1`, which Python reads as `a > (1 & b) > 1`."""
+_COLUMN: Final = re.compile(r"\[(\w+)(?:\.(\w+)|\[['\"](\w+)['\"]\]) for \1 in ([^\[\] ]+)\]")
 
 
 def _too_early(why: str, instead: str) -> Misuse:
-    error = Misuse(f"{_EARLY}: {why}", instead)
+    error = Misuse(f"{EARLY}: {why}", instead)
     if (found := refused.get()) is not None:
         found.append(error)
     return error
 
 
-def _refuse(why: str, instead: str) -> Any:
-    """A special method that no reference can have."""
+def _line() -> str:
+    """The line that has asked for something. It tells what the author meant."""
+    frame = sys._getframe(1)
+    while frame.f_back is not None and is_ours(frame.f_globals):
+        frame = frame.f_back
+    return linecache.getline(frame.f_code.co_filename, frame.f_lineno)
+
+
+def _refuse(why: str, instead: str, **in_call: str) -> Any:
+    """A special method that no reference can have. `in_call`: other advice where the line calls one of these."""
 
     def refuse(self: Reference, *_: Any) -> NoReturn:
-        raise _too_early(why, instead)
+        line = _line()
+        raise _too_early(why, next((text for name, text in in_call.items() if f"{name}(" in line), instead))
 
     return refuse
 
@@ -127,9 +141,10 @@ class Reference:
 
     def __call__(self, *_: Any, **__: Any) -> NoReturn:
         name = self._tree[2] if self._tree[0] == "attr" else ""
-        if name in FUNCTIONS:
-            raise Misuse(f"a result has no methods, so there is no `.{name}()`", f"`fn.{name}(…)`", code="GR104")
-        raise Misuse(f"a result has no method `{name}`", self._meant(name), code="GR104")
+        if name == "keys" and "**" in _line():
+            raise _too_early("`**` cannot unpack it", "pass it as one argument, or each field by its name")
+        instead = f"`fn.{name}(…)`" if name in FUNCTIONS else self._meant(name)
+        raise Misuse(f"there is no method `.{name}()` here", instead, code="GR104")
 
     def _meant(self, name: str) -> str | None:
         """What to write for the method `name`, which is not there."""
@@ -139,37 +154,55 @@ class Reference:
         return near and f"did you mean `.{near}()`?"
 
     def __bool__(self) -> NoReturn:
-        frame = sys._getframe(1)
-        while frame.f_back is not None and is_ours(frame.f_globals):
-            frame = frame.f_back
-        line = linecache.getline(frame.f_code.co_filename, frame.f_lineno)
+        line = _line()
         word = next(iter(line.split()), "")
         if word in _STATEMENTS:
-            raise _too_early(f"`{word}` cannot look at it", _STATEMENTS[word] + _LOGIC)
+            raise _too_early(f"`{word}` cannot look at it", _STATEMENTS[word])
+        if _UNGROUPED.search(line):
+            raise _too_early("`&` and `|` bind tighter than a comparison", "add parentheses: `(a > 1) & (b > 1)`")
         if _MEMBERSHIP.search(line) and " for " not in line:
             raise _too_early("`in` cannot look for it", _IN)
+        if (logic := _LOGIC.search(line)) and " if " not in line:
+            instead = "`(a > 1) & (b)` for `and`, `(a > 1) | (b)` for `or`, `~(a > 1)` for `not`, with the parentheses"
+            raise _too_early(f"`{logic[1]}` cannot look at it", instead)
         called = _DECIDING.search(line)
-        instead = f"`fn.{called[1]}(…)`, " if called else ""
-        raise _too_early(
-            "Python cannot decide on it", f"{instead}`when=…`, or `expression('x if y else z', …)`{_LOGIC}"
-        )
+        instead = f"`fn.{called[1]}(…)`" if called else "`when=…`, or `expression('x if y else z', …)`"
+        raise _too_early("Python cannot decide on it", instead)
+
+    def __iter__(self) -> NoReturn:
+        instead = f"{_MAPS}; `[0]` for one of them; `fn.join(…)`, `fn.sum(…)` and the like for all"
+        if found := _COLUMN.search(_line()):
+            instead = f'`{found[4]}.column("{found[2] or found[3]}")`'
+        raise _too_early("Python cannot go through its items", instead)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type[Any]:
+        """`isinstance` asks for it before it says no."""
+        frame = sys._getframe(1)
+        if refused.get() is not None and not is_ours(frame.f_globals):
+            from graft_dsl.python.sources import is_of_author  # steps import this module, and need no parser
+
+            if is_of_author(frame.f_back if frame.f_back and frame.f_globals.get("__name__") == "abc" else frame):
+                instead = "do that in a `@task`; `type(x) is list` tells a list of steps from one step"
+                raise _too_early("`isinstance` cannot tell its type", instead)
+        return type(self)
 
     def __repr__(self) -> str:
         return _REPR  # debuggers need one; `simplified` keeps it out of a flow
 
-    __iter__ = _refuse(
-        "Python cannot go through its items",
-        f"{_MAPS}; `[0]` for one of them; `fn.join(…)`, `fn.sum(…)` and the like for all",
-    )
     __len__ = _refuse("`len` cannot count it", "`fn.len(…)`")
     __contains__ = _refuse("`in` cannot look into it", _IN)
-    __int__ = __index__ = _refuse("it is not a number yet", "`fn.int(…)`")
-    __float__ = _refuse("it is not a number yet", "`fn.float(…)`")
+    __int__ = _refuse("it is not a number yet", "`fn.int(…)`")
+    __index__ = _refuse("it is not a number yet", _IN_TASK, range="`fn.range(…)`; `work.map(fn.range(…))` for a loop")
+    __float__ = _refuse("it is not a number yet", _IN_TASK, float="`fn.float(…)`")
     __round__ = _refuse("`round` cannot change it", "`fn.round(…)`")
     __abs__ = _refuse("`abs` cannot change it", "`fn.abs(…)`")
     __str__ = _refuse("`str` cannot write it", "`fn.str(…)`; `template('… {name} …', name=…)` puts it into a text")
-    __format__ = _refuse("an f-string or `format` cannot hold it", _TEMPLATE)
-    __hash__ = _refuse("it cannot be in a set, or the key of a table", "a list, or a text as the key")
+    __format__ = _refuse("an f-string or `format` cannot hold it", _TEMPLATE, shell=AS_VARIABLE)
+    __hash__ = _refuse(
+        "a set or a dict cannot hold it, or look for it",
+        "`expression('x in y', …)`, `expression('y[x]', …)` or `expression('{x: y}', …)`",
+    )
     __await__ = _refuse("nothing here can wait for it", "remove it: a step that uses the result waits for it")
 
     __add__, __radd__ = _binary("+"), _binary("+", is_swapped=True)
@@ -183,6 +216,11 @@ class Reference:
     __lt__, __le__, __gt__, __ge__ = _compare("<"), _compare("<="), _compare(">"), _compare(">=")
     __and__, __rand__ = _logic("and"), _logic("and", is_swapped=True)
     __or__, __ror__ = _logic("or"), _logic("or", is_swapped=True)
+
+    def __rshift__(self, other: Any) -> NoReturn:
+        raise Misuse("there is no operator `>>` or `<<`", "`second.after(first)` orders two steps", code="GR109")
+
+    __rrshift__ = __lshift__ = __rlshift__ = __rshift__
 
     def __invert__(self) -> Any:
         return Reference(("unary", "not", self._tree))
@@ -202,7 +240,7 @@ def simplified(value: Any) -> Any:
         value = value.value
     if isinstance(value, (str, PurePath)):
         if _REPR in str(value):
-            raise Misuse(f"{_EARLY}: `repr` cannot write it, nor a list or a table that holds it", _TEMPLATE)
+            raise Misuse(f"{EARLY}: `repr` cannot write it, nor a list or a table that holds it", _TEMPLATE)
         return str(value)
     if isinstance(value, (int, float)) and not isinstance(value, bool):
         return int(value) if isinstance(value, int) else float(value)  # of a class of the author's, maybe
@@ -322,6 +360,7 @@ def template(text: str, /, *values: Any, **named: Any) -> Any:
             tree = tree_of(formatter.get_field(field, values, named)[0])
         except (LookupError, ValueError):
             text = f"the template names `{{{field}}}`, and there is no such value"
-            raise Misuse(text, code="GR120") from None
+            near = closest(field, named) or next(iter(named), None)
+            raise Misuse(text, near and f"did you mean `{{{near}}}`?", code="GR120") from None
         parts.append(("fmt", tree, spec) if spec else tree)
     return Reference(("format", *(part for part in parts if part != ("const", ""))))

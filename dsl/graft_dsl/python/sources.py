@@ -4,9 +4,21 @@ from __future__ import annotations
 
 import ast
 import linecache
+import sysconfig
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any
+from types import FrameType
+from typing import Any, Final
+
+Position = tuple[int, int, int, int]  # line, end line, column, end column; columns count bytes from 0
+
+_INSTALLED: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib"))
+
+
+def is_of_author(frame: FrameType) -> bool:
+    """Whether the code of a frame is neither Graft's nor that of a library."""
+    package = str(frame.f_globals.get("__name__", "")).partition(".")[0]
+    return package not in ("graft", "graft_dsl") and not frame.f_code.co_filename.startswith(("<", *_INSTALLED))
 
 
 def text_of(function: Callable[..., Any]) -> str:
@@ -32,6 +44,5 @@ def nodes_of(function: Callable[..., Any]) -> list[ast.AST]:
     return []
 
 
-def span_of(node: ast.expr) -> tuple[int, int, int, int]:
-    """Line, end line, column, end column."""
+def span_of(node: ast.expr) -> Position:
     return node.lineno, node.end_lineno or node.lineno, node.col_offset, node.end_col_offset or 0

@@ -102,6 +102,9 @@ class Planned(Reference, Generic[R]):
 
     def on_failure(self, what: str = "continue") -> Self:
         """Record a failure, and go on."""
+        if isinstance(what, (Task, Planned)):
+            instead = "`.catch(to=handler)` runs a step after a failure"
+            raise Misuse('`.on_failure()` takes "continue" or "fail"', instead, code="GR604")
         return self._set("on_failure", what, 0)
 
     def _refuse_second(self, key: str, instead: str) -> None:
@@ -146,6 +149,11 @@ class PlannedScope(Planned[Any]):
         flow.block, flow.is_final = self._outer
 
 
+def repeat(step: Planned[R], /, until: Any, *, max: int, every: Any = None) -> Planned[R]:
+    """`step.repeat(…)` as a function."""
+    return step.repeat(until, max=max, every=every)
+
+
 def error_of(step: Planned[Any]) -> Any:
     """The error of a step that failed: `type`, `title`, `detail` and more."""
     return _field_of_step(step, "error")
@@ -163,7 +171,7 @@ def status_of(step: Planned[Any]) -> Any:
 
 def _field_of_step(step: Any, name: str) -> Any:
     if not isinstance(step, Planned):
-        hint = "what a call of a task, or `shell(…)`, gave"
+        hint = "pass a step: the result of a task, of `shell(…)` or of another call that plans one"
         raise Misuse(f"only a step has {name if name == 'errors' else a(name)}", hint, code="GR604")
     return field_of(step._node, name)
 
@@ -274,6 +282,11 @@ class FlowFunction:
         """A run of the flow for each of `items`, which is its first param, or `item` where the others read it."""
         found = _map_arguments(items, args, kwargs)
         return self._plan(found.pop("args"), found.pop("kwargs"), **found)
+
+    def __str__(self) -> str:
+        """What the command line calls it."""
+        module = self.function.__module__
+        return f"{module if '.' in module else self.function.__code__.co_filename}:{self.function.__name__}"
 
     def _plan(self, args: tuple[Any, ...], kwargs: dict[str, Any], **more: Any) -> Planned[Any]:
         outer, own = current(f"the flow `{self.function.__name__}`"), self.function.__name__

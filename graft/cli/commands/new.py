@@ -17,9 +17,22 @@ from graft.errors import UsageError
 NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 
 
+def _templates(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
+    from graft_dsl import TEMPLATES
+
+    return [name for name in TEMPLATES if name.startswith(incomplete)]
+
+
 @click.command("new")
 @click.argument("name", required=False)
-@click.option("--template", metavar="NAME", default="hello", show_default=True, help="Which one to begin with.")
+@click.option(
+    "--template",
+    metavar="NAME",
+    default="hello",
+    show_default=True,
+    shell_complete=_templates,
+    help="Which one to begin with.",
+)
 @click.option("--list", "list_them", is_flag=True, help="List the templates.")
 def command(name: str | None, template: str, list_them: bool) -> int:
     """Make the directory NAME with a flow in it that runs as it is."""

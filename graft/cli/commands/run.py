@@ -13,7 +13,7 @@ from graft.cli import exits, looks
 from graft.cli.bundling import base_there, bundle_option
 from graft.cli.clock import now_ms
 from graft.cli.data import check_id
-from graft.cli.flags import Flags, given, read_params_file
+from graft.cli.flags import Flags, flag_of, given, read_params_file, taken_flags
 from graft.cli.flows import outside_option, too_short_secrets
 from graft.cli.interrupts import Interrupts
 from graft.cli.location import Location, location_options
@@ -98,7 +98,7 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         paint = Paint.of(sys.stderr)
         note(paint.adopt(render((warning,), color=paint.on)))
     for text in too_short_secrets(compiled.plan, compiled.base, params):
-        note(f"{Paint.of(sys.stderr)('warning:', 'yellow', 'bold')} {text}")
+        _warn(text)
     selection = _select(compiled, params, options)
     if options["dry_run"]:
         print_dry_run(compiled, params, selection, as_json=options["as_json"])
@@ -106,11 +106,17 @@ def command(ctx: click.Context, /, **options: Any) -> int:
     return _start(compiled, params, selection, options, ctx.meta[INTERRUPTS])
 
 
+def _warn(text: str) -> None:
+    note(f"{Paint.of(sys.stderr)('warning:', 'yellow', 'bold')} {text}")
+
+
 def _params(ctx: click.Context, compiled: Compiled, flags: Flags, params_file: str | None) -> dict[str, Any]:
     """All parameters, converted and checked. The command line wins over the file."""
     from graft_dsl import coerce_params
 
     values = read_params_file(params_file) if params_file is not None else {}
+    for name in (each.name for each in taken_flags(ctx, flags) if each.name not in values):
+        _warn(f"{flag_of(name)} is an option of `graft run`, and does not set the param `{name}`: use --params-file")
     try:
         return coerce_params(compiled.plan, values | given(ctx, flags))
     except InvalidParams as error:

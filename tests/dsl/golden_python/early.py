@@ -2,6 +2,8 @@
 
 import json
 import math
+from collections.abc import Sequence
+from pathlib import Path
 from typing import TypedDict
 
 from graft import flow, fn, shell, task
@@ -119,3 +121,61 @@ def compare_with_none(id: str | None = None, size: int | None = None, lines: lis
 @flow
 def choose_the_largest(id: str):
     return {"total": max(fetch(id).total, fetch("other").total)}
+
+
+@flow
+def compare_a_field_with_none(id: str):
+    order = fetch(id)
+    first = order.lines[0]
+    shell("make", when=order.total is not None, env={"A": first is None, "B": fetch(id).total is None})
+
+
+def as_list(given):
+    return given if isinstance(given, Sequence) else [given]
+
+
+@flow
+def ask_for_the_type(ids: list[str]):
+    fetch.map(as_list(ids))
+
+
+@flow
+def try_a_step(id: str):
+    try:
+        limit = int("many")
+    except ValueError:
+        limit = 3
+    try:
+        fetch(id, retry={"attempts": limit})
+    finally:
+        shell("make clean")
+
+
+@flow
+def leave_out_parentheses(id: str, size: int):
+    shell("make", when=size > 1 & fetch(id).total > 1)
+
+
+@flow
+def count_up_to(size: int):
+    fetch.map(range(size))
+
+
+@flow
+def take_a_field_of_each(orders: list[Order]):
+    return {"totals": [order["total"] for order in orders]}
+
+
+@flow
+def unpack_keywords(order: Order):
+    fetch(**order)
+
+
+@flow
+def order_as_in_airflow(id: str):
+    fetch(id) >> shell("make")
+
+
+@flow
+def join_a_path(id: str):
+    fetch(Path("orders") / id)

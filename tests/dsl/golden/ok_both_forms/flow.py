@@ -1,6 +1,6 @@
 """The flow of `flow.toml` in Python: both have the same plan."""
 
-from datetime import datetime
+from datetime import date, datetime
 from typing import Annotated
 
 import steps
@@ -9,11 +9,13 @@ from graft import (
     Param,
     approval,
     error_of,
+    exec_,
     expression,
     fail,
     flow,
     fn,
     item,
+    repeat,
     shell,
     signal,
     status_of,
@@ -24,6 +26,7 @@ from graft import (
 )
 
 count = task(executor="process")(steps.count)
+plan = task(expands=True)(steps.Planner)
 
 STATE = {
     "seen": {"type": list[str], "reduce": "append"},
@@ -33,12 +36,15 @@ STATE = {
     "least": {"type": float, "reduce": "min", "default": 1.5},
 }
 PYTHONS = {"py": ["3.11", "3.12"], "os": ["linux", "mac"], "exclude": [{"py": "3.11", "os": "mac"}]}
+HOOKS = {"failure": {"run": 'echo "$WHY"', "env": {"WHY": expression("run.error.title")}, "output": "none"}}
+DAILY = {"cron": "@daily", "catch_up": "last", "params": {"day": expression("schedule.date")}}
 
 
-@flow(name="the-rest", labels={"team": "shop"}, state=STATE)
+@flow(name="the-rest", labels={"team": "shop"}, state=STATE, on=HOOKS, schedules=[DAILY], retention={"age": "30d"})
 def rest(
     rows: Annotated[list, Param(type="list[record[id: string]]")] = [],
     name: Annotated[str, Param(values=["ada", "bob"])] = "ada",
+    day: date = date(2026, 12, 24),
 ):
     tests = shell(
         "tests",
@@ -69,3 +75,7 @@ def rest(
     review = approval("review", template("Go on with {}?", name), by=["role:operator"], fields=note)
     until("late", datetime.fromisoformat("2026-12-24T18:00:00+01:00"))
     fail("refuse", template("refused by {}", review.by), type="refused").when(review.note == "no")
+    packed = {"cwd": "data", "output": "file", "output_path": "out.tar", "effect": "idempotent"}
+    exec_("pack", ["tar", "-cf", "out.tar", "-T", "-"], stdin=name, priority=5, retry={"on": ["exit.75"]}, **packed)
+    repeat(shell("poll", "cat state", output="text"), until=lambda out: out == "done", every="30s", max=10)
+    plan(name="plan")
