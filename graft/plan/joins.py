@@ -71,6 +71,10 @@ RULES: Final[dict[Join, Rule]] = {
     "none_failed": Rule(none_failed, "all have ended, none failed, and at least one succeeded"),
     "all_succeeded": Rule(all_succeeded, "all succeeded"),
     "all_done": Rule(all_done, "all have ended, however they did"),
-    "any_succeeded": Rule(any_succeeded, "the first one succeeded; the others are cancelled", is_race=True),
+    "any_succeeded": Rule(
+        any_succeeded,
+        "the first one succeeded; the others are cancelled, unless another node waits for them",
+        is_race=True,
+    ),
     "any_failed": Rule(any_failed, "the first one failed"),
 }

@@ -122,6 +122,15 @@ def test_each_past_moment_has_one_run(graft: Graft) -> None:
     assert len(Path("days").read_text().split()) == 6
 
 
+def test_past_moments_begin_with_the_oldest(graft: Graft) -> None:
+    Path("turns.toml").write_text(
+        'concurrency = { limit = 1 }\nschedules = [{ cron = "@daily", params = { day = "${ schedule.date }" } }]\n'
+        'params.day.type = "date"\nnodes.a = { run = "echo $DAY >> turns", env = { DAY = "${ params.day }" } }\n'
+    )
+    assert graft("backfill", "turns.toml", "--from", "2026-03-01", "--to", "2026-03-20", "--parallel", "20").code == 0
+    assert Path("turns").read_text().split() == [f"2026-03-{day:02}" for day in range(1, 21)]
+
+
 def test_schedules_of_a_server(graft: Graft, tmp_path: Path) -> None:
     with background_server(tmp_path / "server") as address:
         at = ("--server", address)

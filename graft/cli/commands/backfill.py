@@ -127,9 +127,11 @@ class Backfill:
 
         room = trio.Semaphore(parallel)
 
-        async def one(moment: int) -> None:
+        async def one(moment: int, started: trio.Event) -> None:
             try:
-                await self._run_one(moment, base)
+                run_id, there = await self._start(moment, base)
+                started.set()
+                await self._follow(run_id, there)
             except GraftError as error:
                 self._errors.append(error)
                 nursery.cancel_scope.cancel()
@@ -139,14 +141,16 @@ class Backfill:
         async with trio.open_nursery() as nursery:
             for moment in moments:
                 await room.acquire()
-                nursery.start_soon(one, moment)
+                nursery.start_soon(one, moment, started := trio.Event())
+                await started.wait()  # runs that take turns do so in the order of their starts
         if self._errors:
             raise self._errors[0]
         bad = f", {self._bad} did not succeed" if self._bad else ""
         note(f"{len(moments)} moment{'s' * (len(moments) != 1)}{bad}")
         return exits.FAILED if self._bad else exits.SUCCEEDED
 
-    async def _run_one(self, moment: int, base: Path) -> None:
+    async def _start(self, moment: int, base: Path) -> tuple[str, RunSummary | None]:
+        """The id of the moment's run, and the run as it was before, if there was one."""
         from graft.api.starting import moment_params
         from graft.api.starts import Start
 
@@ -160,6 +164,9 @@ class Backfill:
             )
         elif there.status not in FINAL and there.is_interrupted:
             await self._engine.act("resume", run_id)
+        return run_id, there
+
+    async def _follow(self, run_id: str, there: RunSummary | None) -> None:
         if there is None or there.status not in FINAL:
             async for _ in self._engine.watch(run_id):
                 pass
