@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import linecache
 from collections.abc import Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
@@ -11,10 +12,14 @@ from attrs import frozen
 from graft.cli.flows import compile_flow
 from graft_dsl.diagnostics import At, Part, SourcePlace
 from graft_dsl.python.references import fields_of, simplified
+from graft_dsl.python.steps import FlowFunction
 from graft_dsl.splicing import SIM, Splice
 
 if TYPE_CHECKING:
     from graft_dsl import Compiled
+
+NamedFlow = str | Path | FlowFunction
+"""FLOW as on the command line, or a function with `@flow`."""
 
 
 @frozen

@@ -14,6 +14,7 @@ from typing import Any, Final
 from attrs import define, evolve, field, frozen
 
 from graft.cli.flows import compile_flow
+from graft.cli.mocked_flows import NamedFlow
 from graft.errors import UsageError
 from graft.sim.flow.exploring import explore
 from graft.sim.flow.rules import Finding
@@ -21,7 +22,6 @@ from graft.sim.flow.stories import plain_story, replaying
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep, play_seeds
 from graft.sim.flow.world import FlowResult
 from graft.sim.tiers import CORE, make_tier
-from graft.testing.texts import NamedFlow
 
 
 @frozen(eq=False)

@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from graft.cli.flows import compile_flow
+from graft.cli.mocked_flows import NamedFlow
 from graft.cli.plan_changes import plan_lines
-from graft_dsl.python.steps import FlowFunction
-
-NamedFlow = str | Path | FlowFunction
-"""FLOW as on the command line, or a function with `@flow`."""
 
 
 def plan_text(flow: NamedFlow) -> str:
