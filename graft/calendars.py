@@ -47,7 +47,7 @@ _SOME_DAY: Final = datetime(2024, 1, 1)  # noqa: DTZ001 - a local time
 def check_cron(text: str) -> None:
     """Raises ValueError that says what is wrong with a cron expression."""
     if text.startswith("@") and text not in NICKNAMES:
-        raise ValueError(f"the words with @ are {', '.join(NICKNAMES)}")
+        raise ValueError(f"no such word: there are {', '.join(NICKNAMES)}")
     fields = NICKNAMES.get(text, text).split()
     if len(fields) != 5:
         raise ValueError(f"{len(fields)} fields, and not 5")
@@ -66,7 +66,7 @@ def check_zone(name: str) -> None:
     try:
         _zone(name)
     except (OSError, ValueError, KeyError):
-        raise ValueError("the time zone database does not have it") from None
+        raise ValueError("no such time zone") from None
 
 
 def _zone(name: str) -> ZoneInfo:

@@ -327,7 +327,7 @@ class State:
         self.known_ids[key] = number
 
     def write_value(self, run: int, scope: int, ordinal: int, slot: int, value: bytes) -> int:
-        """Store a value; its digest belongs into the record that owns it."""
+        """Store a value; its digest belongs in the record that owns it."""
         self._writes.append(("values", value_key(run, scope, ordinal, slot), value))
         return digest(value)
 

@@ -7,7 +7,7 @@
         await cluster.operators.drain("b")
 
 The thread that runs it sends heartbeats. A program that keeps it busy for a third of a second leads no more, and one
-that does so for seconds loses its steps to others: such work belongs into steps, which run in processes of their own.
+that does so for seconds loses its steps to others: such work belongs in steps, which run in processes of their own.
 """
 
 from __future__ import annotations

@@ -27,4 +27,10 @@ def test_a_template_compiles_and_is_formatted(name: str, tmp_path: Path) -> None
 
 
 def test_only_files_of_the_flow_are_given_out() -> None:
-    assert set(TEMPLATES["etl"].files("x")) == {"flow.toml", "graft.schema.json", "pipeline.py", "sales.csv"}
+    assert set(TEMPLATES["etl"].files("x")) == {
+        "flow.toml",
+        "flow.flowtest.toml",
+        "graft.schema.json",
+        "pipeline.py",
+        "sales.csv",
+    }

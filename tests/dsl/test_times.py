@@ -37,7 +37,7 @@ def test_they_stand_on_what_a_worker_runs(kind: str) -> None:
     assert compiled(f"[nodes.a]\n{TASKS[kind]}\nqueue_timeout = '1m30s'")[0] == {"a": (90_000, None)}
     if kind == "http":
         assert refused(f"[nodes.a]\n{TASKS[kind]}\nheartbeat = '1s'") == [
-            "GR022 `heartbeat` cannot be used on a `http` node"
+            "GR022 `heartbeat` cannot be used on an `http` node"
         ]
     else:
         assert compiled(f"[nodes.a]\n{TASKS[kind]}\nheartbeat = '1s'")[0] == {"a": (None, 1000)}

@@ -69,7 +69,7 @@ CODES: tuple[Code, ...] = (
         "building the flow takes too long",
         """
         A flow function has a few seconds (`GRAFT_IMPORT_SECONDS`, 5), and plans at most 20,000 steps. It should
-        only plan: what takes long belongs into a task. Repeated work is one step, with `.map()` or `.repeat()`.
+        only plan: what takes long belongs in a task. Repeated work is one step, with `.map()` or `.repeat()`.
         """,
         """
         from graft import flow, shell

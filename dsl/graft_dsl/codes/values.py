@@ -94,7 +94,7 @@ CODES: tuple[Code, ...] = (
         "GR007",
         "nested too deep",
         """
-        Values nest at most 32 levels deep, groups 16. Deeper structures belong into sub-flows, or into
+        Values nest at most 32 levels deep, groups 16. Deeper structures belong in sub-flows, or into
         files of data.
         """,
         "[nodes.x]\nvalue = " + "[" * 40 + "]" * 40,
