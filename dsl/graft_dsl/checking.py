@@ -113,9 +113,11 @@ class _Checker:
 
     def patterns(self, node: NodeDecl) -> None:
         """Warn of error types that the node names itself, and can never fail with."""
+        told = set[tuple[Any, ...]]()  # a class in Python stands for many patterns
         for at, pattern in _written_patterns(node.written):
             why = self.never_given(node, pattern)
-            if why is not None:
+            if why is not None and (family := (at[:-1], pattern.partition(".")[0])) not in told:
+                told.add(family)
                 guess = self.flow.report.closest(pattern, PLAIN)
                 self.flow.report.warning(
                     "GR210",

@@ -7,7 +7,7 @@ from typing import Any
 
 from graft.plan import Tree
 from graft.plan.kept_files import FILE
-from graft.plan.types import head, required
+from graft.plan.types import head, members_of, required
 from graft_dsl.declarations import BlockDecl, Expr, NodeDecl
 from graft_dsl.modifiers import ARTIFACTS, CWD, ENV, HEARTBEAT, OUTPUT, OUTPUT_PATH, SKIP_ON, STDIN
 from graft_dsl.node_kind import KindChecks
@@ -79,9 +79,7 @@ def check_command(checks: KindChecks, block: BlockDecl, node: NodeDecl) -> Any:
 def is_json(returns: Any) -> bool:
     """Whether a command that prints a value of this type prints JSON. A date it prints as it is, texts line by line."""
     plain = required(returns)
-    if head(plain) == "union":
-        return any(map(is_json, plain[1:]))
-    return head(plain) in JSON_TYPES and plain != LINES
+    return all(head(each) in JSON_TYPES for each in members_of(plain)) and plain != LINES
 
 
 def check_artifacts(checks: KindChecks, node: NodeDecl) -> None:

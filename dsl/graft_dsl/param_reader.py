@@ -8,7 +8,7 @@ from typing import Any
 
 from graft.plan.limits import limit_problems
 from graft.plan.patterns import PatternError, compile_pattern
-from graft.plan.types import convert, head, infer, is_number, render_type, required
+from graft.plan.types import convert, head, infer, is_number, members_of, render_type, required
 from graft_dsl.declarations import MISSING, ParamDecl
 from graft_dsl.diagnostics import At
 from graft_dsl.keys import PARAM
@@ -128,8 +128,9 @@ def _limits(values: ValueReader, param: ParamDecl, read: dict[str, Any], table: 
     for key in ("min", "max"):
         if read.get(key, BAD) is BAD:
             continue
-        measure: Any = type_ if is_number(type_) else "int"
-        if not (is_number(type_) or type_ == "string" or type_[0] in _SIZED):
+        are_numbers = all(map(is_number, members_of(type_)))
+        measure: Any = type_ if are_numbers else "int"
+        if not (are_numbers or type_ == "string" or type_[0] in _SIZED):
             hint = "it is for numbers, strings and lists"
             report.error("GR502", f"`{key}` does not apply to {a(text)}", (*param.at, key), part="key", suggestion=hint)
             continue
@@ -145,7 +146,7 @@ def _limits(values: ValueReader, param: ParamDecl, read: dict[str, Any], table: 
 
 def _pattern(values: ValueReader, param: ParamDecl, pattern: str) -> str | None:
     at = (*param.at, "pattern")
-    if param.type not in ("string", "any", ("optional", "string")):
+    if param.type != "any" and "string" not in members_of(required(param.type)):
         text = f"`pattern` does not apply to {a(render_type(param.type))}"
         values.report.error("GR502", text, at, part="key", suggestion="it is for strings")
         return None

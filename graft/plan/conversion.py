@@ -110,13 +110,15 @@ def _converted(type_: Type, value: Any, from_text: bool, depth: int) -> Any:
 
 def _as_member(union: Type, value: Any, from_text: bool, depth: int) -> Any:
     """What a person typed as JSON, else the value as it is, else as the first member that can read it."""
-    tries = [("any", from_text), ("any", False), *((each, from_text) for each in union[1:])]
-    for type_, is_typed in tries:
+    as_json = _converted("any", value, from_text, depth)
+    for made in (as_json, value):
+        if not problems(union, made):
+            return made
+    for member in union[1:]:
         with suppress(ValueError):
-            made = _converted(type_, value, is_typed, depth)
-            if not problems(union, made):
+            if not problems(member, made := _converted(member, value, from_text, depth)):
                 return made
-    return _converted("any", value, from_text, depth)
+    return as_json
 
 
 def _from_text(type_: Type, text: str, from_text: bool, depth: int) -> Any:

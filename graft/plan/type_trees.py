@@ -91,12 +91,17 @@ def optional(type_: Type) -> Type:
 def one_of(types: Iterable[Type]) -> Type:
     """The type that takes the values of `types`: no member of a union is a union, optional, or repeated."""
     given = list(types)
-    plain = [member for each in map(required, given) for member in (each[1:] if head(each) == "union" else (each,))]
-    members = {repr(each): each for each in plain if each != "none" and (each != "int" or "float" not in plain)}
+    plain = [member for each in given for member in members_of(required(each))]
+    members = {repr(each): each for each in plain if each != "none"}
     if not members or "any" in plain:
         return "any" if members else "none"
     found = ("union", *members.values()) if len(members) > 1 else next(iter(members.values()))
     return optional(found) if any(head(each) in ("optional", "none") for each in given) else found
+
+
+def members_of(type_: Type) -> tuple[Type, ...]:
+    """Of a union; any other type is its only member."""
+    return type_[1:] if head(type_) == "union" else (type_,)
 
 
 def is_union(type_: Type) -> bool:
@@ -211,21 +216,17 @@ def assignable(source: Type, target: Type) -> bool:
         return source == "none" or assignable(required(source), target[1])
     if source_head == "optional":
         return False
-    if "union" in (source_head, target_head):
-        return any(_may_be(one, other) for one in _members(source) for other in _members(target))
     if source_head == target_head == "enum":
         return len(_distinct([*target[1], *source[1]])) == len(_distinct(target[1]))
     if source_head == "enum":
         return all(not problems(target, value) for value in source[1])
+    if "union" in (source_head, target_head):
+        return any(_may_be(one, other) for one in members_of(source) for other in members_of(target))
     if source_head == target_head == "list":
         return assignable(source[1], target[1])
     if source_head in ("record", "table") and target_head in ("record", "table"):
         return _assignable_fields(source, target)
     return target in _WIDER.get(source, ())
-
-
-def _members(type_: Type) -> tuple[Type, ...]:
-    return type_[1:] if head(type_) == "union" else (type_,)
 
 
 def _may_be(source: Type, target: Type) -> bool:

@@ -309,6 +309,7 @@ def test_the_variable_for_a_value_hides_no_other_one() -> None:
         "rm -rf ${RUNNER_TEMP}/build",
         "echo x=1 >> $GITHUB_OUTPUT",
         "deploy '${{ github.ref }}'",
+        """echo "$(deploy '${{ github.ref }}')" """,
         "cat <<'EOF'\n${{ github.ref }}\nEOF",
         "deploy ${{ hashFiles('x') }}",
     ],
@@ -319,12 +320,25 @@ def test_a_command_that_would_lack_a_value_does_not_run(command: str) -> None:
     assert draft.open_points
 
 
-def test_a_variable_of_github_that_the_workflow_sets_is_there() -> None:
+@pytest.mark.parametrize(
+    "command",
+    [
+        'gh --token "$GITHUB_TOKEN" ${GITHUB_SHA:-HEAD}',
+        "GITHUB_REF=main; echo $GITHUB_REF $GITHUB_ACTIONS",
+        """echo "it's ${{ secrets.TOKEN }}" 'a' ${{ secrets.TOKEN }}""",
+    ],
+)
+def test_a_command_that_has_all_its_values_runs(command: str) -> None:
+    workflow = {"env": {"GITHUB_TOKEN": "none"}, "jobs": {"a": {"steps": [{"run": command}]}}}
+    assert not import_workflow(workflow, "ci").open_points
+
+
+def test_python_gets_no_variables_of_a_shell_wherever_it_is_chosen() -> None:
     draft = imported("""
-        env: { GITHUB_TOKEN: "${{ secrets.TOKEN }}" }
-        jobs: { a: { steps: [{ run: 'gh --token "$GITHUB_TOKEN" ${GITHUB_SHA:-HEAD}' }] } }
+        defaults: { run: { shell: python } }
+        jobs: { a: { steps: [{ run: 'print("${{ secrets.TOKEN }}")' }] } }
     """)
-    assert not draft.open_points
+    assert draft.document["nodes"]["a"]["run"].startswith("raise SystemExit")
 
 
 _EXTRAS = {"if": st.just("github.ref == 'main'"), "continue-on-error": st.booleans(), "timeout-minutes": st.just(5)}
@@ -474,5 +488,5 @@ def test_a_value_in_a_quoted_here_document_has_to_be_decided(word: str, is_open:
     def points(text: str) -> list[Any]:
         return import_workflow({"jobs": {"a": {"steps": [{"run": text}]}}}, "ci").open_points
 
-    assert bool(points(f"cat <<{word}\n${{{{ github.ref }}}}\nEOF\n")) is is_open
-    assert not points(f"cat <<{word}\nplain\nEOF\necho ${{{{ github.ref }}}}\n")
+    assert bool(points(f"cat <<{word}\n${{{{ secrets.KEY }}}}\nEOF\n")) is is_open
+    assert not points(f"cat <<{word}\nplain\nEOF\necho ${{{{ secrets.KEY }}}}\n")

@@ -189,3 +189,14 @@ def test_an_enum_has_plain_values(type_: str, value: str) -> None:
 def test_days_are_allowed_values_of_a_date() -> None:
     plan = compile_text("[params.x]\ntype = 'date'\nvalues = [2026-03-01]\n[nodes.a]\nvalue = 1\n").plan
     assert coerce_params(plan, {"x": "2026-03-01"}) == {"x": "2026-03-01"}
+
+
+@pytest.mark.parametrize(
+    ("keys", "good", "bad"),
+    [("type = 'int | float'\nmin = 0.5", 1, 0), ("type = 'int | string'\npattern = 'a+'", 3, "b")],
+)
+def test_limits_of_a_union(keys: str, good: Any, bad: Any) -> None:
+    plan = compile_text(f"[params.x]\n{keys}\n[nodes.a]\nvalue = 1").plan
+    assert coerce_params(plan, {"x": good}) == {"x": good}
+    with pytest.raises(InvalidParams):
+        coerce_params(plan, {"x": bad})

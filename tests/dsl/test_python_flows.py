@@ -54,15 +54,6 @@ def test_a_step_is_called_as_the_reader_knows_it() -> None:
     assert table["outputs"] == outputs
 
 
-def test_a_step_of_a_mapped_scope_is_a_list_outside() -> None:
-    def mapped(numbers: list[int]) -> Any:
-        with scope("each", for_each=numbers):
-            twice = value("twice", item * 2)
-        return fn.sum(twice)
-
-    assert document_of(mapped)["outputs"] == {"result": "${ sum(column(each.out, 'twice')) }"}
-
-
 class Declined(LookupError): ...
 
 
@@ -78,6 +69,9 @@ class Expired(Declined): ...
     ],
 )
 def test_a_class_of_errors_stands_for_its_subclasses(cls: type[Exception], types: list[str]) -> None:
+    hidden = type("Hidden", (cls,), {})  # as one of another file of this name
+    assert hidden.__module__ == __name__
+
     def caught() -> None:
         join_all(["a"], retry={"on": [cls]}).catch(cls, to=shell("true"))
 

@@ -397,6 +397,10 @@ def test_a_union_takes_the_values_of_its_members_and_no_others(data: st.DataObje
     assert all(assignable(each, one_of(members)) for each in members)
 
 
+def test_the_values_of_an_enum_may_be_of_several_members() -> None:
+    assert assignable(parse_type('enum["auto", 1]'), parse_type('enum["auto"] | int'))
+
+
 @pytest.mark.parametrize(
     ("text", "typed", "made"),
     [
@@ -405,6 +409,7 @@ def test_a_union_takes_the_values_of_its_members_and_no_others(data: st.DataObje
         ("int | string", "[1]", "[1]"),
         ("list[string] | string", "a,b", "a,b"),
         ("list[int] | bool", "1,2", [1, 2]),
+        ("float | int", "9007199254740993", 9007199254740993),
         ("bool | duration", "15m", 900),
         ("int | bool | none", "null", None),
     ],

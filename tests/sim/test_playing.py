@@ -71,6 +71,19 @@ def test_a_flow_in_python_is_played_with_its_own_objects_and_its_sub_flows(tmp_p
     assert (run.outputs, run.attempts("pricing/quote")) == ({"first": 3, "second": 4}, 2)
 
 
+@pytest.mark.parametrize(
+    ("returns", "reader"),
+    [
+        ("int | list[int]", 'for_each = "a.out"\nvalue = 1'),
+        ("record[why: string] | record[url: string]", 'value = "${ a.out.url }"'),
+        ("string | int", 'value = "${ a.out - 1 }"'),
+    ],
+)
+def test_a_step_gives_the_member_of_its_union_that_is_read(tmp_path: Path, returns: str, reader: str) -> None:
+    (tmp_path / "flow.toml").write_text(f'[nodes.a]\nhttp = "http://a"\nreturns = "{returns}"\n[nodes.b]\n{reader}\n')
+    assert play(tmp_path / "flow.toml").status == "succeeded"
+
+
 def test_a_mistake_is_told_where_it_was_called() -> None:
     with pytest.raises(InvalidFlow, match="there is no step `pya`") as caught:
         play(TRIP / "flow.toml", mock={"pya": {"returns": 1}})

@@ -102,7 +102,7 @@ UserId = NewType("UserId", str)
         (Optional[int], ("optional", "int")),  # noqa: UP045
         (int | None, ("optional", "int")),
         (Union[int, str], ("union", "int", "string")),  # noqa: UP007
-        (int | float | None, ("optional", "float")),
+        (int | float | None, ("optional", ("union", "int", "float"))),
         (str | bytes, "string"),
         (int | object, "any"),
         (Any | None, "any"),

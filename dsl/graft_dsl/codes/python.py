@@ -185,4 +185,35 @@ CODES: tuple[Code, ...] = (
         """,
         language="python",
     ),
+    code(
+        "GR607",
+        "`try` around steps",
+        """
+        A flow function only plans its steps, so none of them fails inside of a `try`. The `except` is never entered
+        for one, and the steps of a `finally` start at once, beside the others. If the `try` is for other code, move
+        the steps out of it.
+        """,
+        """
+        from graft import flow, shell
+
+
+        @flow
+        def build():
+            try:
+                shell("make")
+            finally:
+                shell("make clean")
+        """,
+        """
+        from graft import finally_, flow, shell
+
+
+        @flow
+        def build():
+            shell("make")
+            with finally_():
+                shell("make clean")
+        """,
+        language="python",
+    ),
 )

@@ -43,8 +43,10 @@ _LATER: Final = {
     "environment": 'its rules are not known here: a node with `wait = "approval"` asks a person first',
 }
 _QUOTED_HERE: Final = re.compile(r"""(?<!<)<<-?[ \t]*['"\\](\w+)""")
-_OF_RUNNER: Final = re.compile(r"\$\{?((?:GITHUB|RUNNER)_\w++)(?!:?-)")
+_OF_RUNNER: Final = re.compile(r"\$\{?((?:GITHUB|RUNNER)_\w++)(?!:?[-+=])")
 """Variables that only GitHub sets, where the command names no default."""
+_IN_SINGLE_QUOTES: Final = re.compile(r"""(?:[^'"\\]|\\.|"(?:[^"\\]|\\.)*"|'[^']*')*'[^']*""")
+"""The start of a line at whose end a single quote is open."""
 _LEFT_OUT: Final = f"{MARK}: a value of this step is not translated. Write it, then remove this line"
 _USUAL_MACHINE: Final = re.compile(r"ubuntu-[\w.-]+")
 
@@ -261,19 +263,21 @@ class _Importer:
         env = self._env({**place.env, **_table(step.get("env"))}, place)
         shell = str(step.get("shell", ""))
         node["run"] = self._command(str(step["run"]), env, place)
-        if shell == "python" and node["run"] != step["run"]:
-            self._leave_out(place, "`${…}` is of a shell: Python reads a variable with `os.environ`")
         if shell and shell not in _SHELLS:
             self._draft.decide(place.table, f"the shell is {shell}")
         elif shell:
             node["shell"] = _SHELLS[shell]
         node |= {key: value for key, value in run.items() if key not in node} | self._cwd(step, place)
+        if self._is_python(node) and node["run"] != step["run"]:
+            self._leave_out(place, "`${…}` is of a shell: Python reads a variable with `os.environ`")
         return node | ({"env": env} if env else {})
+
+    def _is_python(self, node: dict[str, Any]) -> bool:
+        return bool((node.get("shell") or self._defaults["shell"]) == _SHELLS["python"])
 
     def _stopped(self, node: dict[str, Any]) -> str:
         """The command behind a line that fails: with an empty value in it, it would do something else."""
-        shell = node.get("shell") or self._defaults["shell"]
-        stop = f"raise SystemExit('{_LEFT_OUT}')" if shell == _SHELLS["python"] else f"echo '{_LEFT_OUT}' >&2; exit 1"
+        stop = f"raise SystemExit('{_LEFT_OUT}')" if self._is_python(node) else f"echo '{_LEFT_OUT}' >&2; exit 1"
         return f"{stop}\n{node['run']}"
 
     def _command(self, text: str, env: dict[str, Any], place: _Place) -> str:
@@ -282,7 +286,7 @@ class _Importer:
         if "GITHUB_OUTPUT" in text or "GITHUB_ENV" in text:
             self._leave_out(place, "print what others need, and read it as `NODE.out`: there is no $GITHUB_OUTPUT")
         for name in _OF_RUNNER.findall(text):
-            if name not in given and name not in ("GITHUB_OUTPUT", "GITHUB_ENV"):
+            if name not in (*given, "GITHUB_ACTIONS", "GITHUB_OUTPUT", "GITHUB_ENV") and f"{name}=" not in text:
                 self._leave_out(place, f"only GitHub sets ${name}: give it a value in `env`")
         taken = given | set(re.findall(r"\w+", text))
 
@@ -293,7 +297,7 @@ class _Importer:
                 known = (key for key, each in env.items() if each == value)
                 name = next(known, None) or _variable(found[1], {*taken, *env})
                 env[name] = value
-            if text.count("'", text.rfind("\n", 0, found.start()) + 1, found.start()) % 2:
+            if _is_in_single_quotes(text[: found.start()]):
                 self._leave_out(place, "between single quotes a shell does not put in the value of a variable")
             if _is_in_quoted_here(text[: found.start()]):
                 self._leave_out(place, "in a quoted here-document a shell does not put in the value of a variable")
@@ -361,6 +365,9 @@ class _Importer:
             case "github" if rest:
                 param = repaired(name.replace(".", "_"), "param")
                 default = "." if rest == "workspace" else ""
+                self._draft.decide(
+                    ("params", param), f'GitHub sets `{name}`; here it is "{default}" unless it is given'
+                )
                 self._params.setdefault(param, {"type": "string", "default": default, "doc": f"`{name}` on GitHub"})
                 return f"params.{param}"
             case "secrets" if rest:
@@ -379,6 +386,12 @@ class _Importer:
                 if step in place.steps and asked in ("outcome", *(["conclusion"] * (step not in place.tolerated))):
                     return f"{node_text(place.steps[step])}.status"
         raise Untranslatable(f"`{name}`")
+
+
+def _is_in_single_quotes(before: str) -> bool:
+    """Whether one is open at the end of a part of a command. Quotes count anew after a `$(`."""
+    line = before.rpartition("\n")[2]
+    return any(_IN_SINGLE_QUOTES.fullmatch(each) for each in (line, line.rpartition("$(")[2]))
 
 
 def _is_in_quoted_here(before: str) -> bool:

@@ -24,7 +24,7 @@ def check(checks: KindChecks, block: BlockDecl, node: NodeDecl) -> Any:
             (*node.at, "fail", "type"),
             wanted="a name such as `out_of_stock`, by which `catch` can find it",
         )
-    return "none"
+    return "none" if node.never_succeeds else "any"
 
 
 def build(node: NodeDecl, numbers: dict[int, int]) -> FailAction:

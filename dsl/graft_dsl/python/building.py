@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import signal
+import sysconfig
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,12 +19,12 @@ from graft_dsl.python.documents import Inspection, every_node, write_documents
 from graft_dsl.python.places import WHOLE, Positions, WrittenDocument, WrittenPlace, WrittenProblem
 from graft_dsl.python.recording import CallSite, Recording
 from graft_dsl.python.references import EARLY, Misuse, Reference
-from graft_dsl.python.sources import is_of_author
 from graft_dsl.python.steps import FlowFunction, Planned, PlannedScope
 from graft_dsl.suggest import closest, listed, quoted
 
 MAX_CALLERS: Final = 3
 REFERENCES: Final = tuple(each.__name__ for each in (Reference, Planned, PlannedScope))
+_INSTALLED: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib"))
 
 
 class _TookTooLong(BaseException):
@@ -148,8 +149,9 @@ def _author_sites(error: BaseException) -> list[CallSite]:
     found: dict[tuple[str, int], CallSite] = {}
     at = error.__traceback__
     while at is not None:
-        code = at.tb_frame.f_code
-        if is_of_author(at.tb_frame):
+        code, name = at.tb_frame.f_code, str(at.tb_frame.f_globals.get("__name__", ""))
+        is_library = code.co_filename.startswith(("<", *_INSTALLED)) or name.partition(".")[0] in ("graft", "graft_dsl")
+        if not is_library:
             found[code.co_filename, at.tb_lineno] = CallSite(code, at.tb_lasti)
         at = at.tb_next
     return list(found.values())[::-1]

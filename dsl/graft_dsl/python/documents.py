@@ -28,6 +28,7 @@ from graft.plan.quantities import render_duration
 from graft.plan.signature import Signature
 from graft.plan.types import problems, render_type
 from graft_dsl.declarations import MAPPING
+from graft_dsl.diagnostics import Severity
 from graft_dsl.keys import MODIFIERS, PARAM, TOP
 from graft_dsl.kinds import KINDS
 from graft_dsl.names import flow_name
@@ -45,7 +46,7 @@ from graft_dsl.python.recording import (
     Recording,
 )
 from graft_dsl.python.references import Misuse, Reference, fields_of, simplified, tree_of
-from graft_dsl.python.silent_mistakes import silent_mistakes
+from graft_dsl.python.silent_mistakes import TRY, silent_mistakes
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task, is_table
 from graft_dsl.python.verbs import ParamKeys
 from graft_dsl.shapes import (
@@ -159,7 +160,8 @@ class _Writer:
         return WrittenDocument(table, self.places, tuple(self.problems))
 
     def problem(self, error: Misuse, at: KeyPath) -> None:
-        self.problems.append(WrittenProblem(error.code, str(error), at, error.suggestion))
+        severity: Severity = "warning" if error.code == TRY else "error"
+        self.problems.append(WrittenProblem(error.code, str(error), at, error.suggestion, severity=severity))
 
     def hint(self, function: FlowFunction, where: WrittenPlace) -> None:
         """Report what Python does without a word, and what would be the same in every run."""
@@ -388,7 +390,7 @@ class _Writer:
                 return self._value(shape.keys[shape.shorthand].shape, given, at)
             case ListOf() if isinstance(given, (list, tuple)):
                 if isinstance(shape.element, ErrorType):
-                    given = with_subclasses(given, self.flow.flow.function.__module__)
+                    given = with_subclasses(given, self.flow.flow.function.__globals__)
                 return [self.value(shape.element, each, (*at, number)) for number, each in enumerate(given)]
             case TableOf() if isinstance(given, Mapping):
                 return {str(key): self.value(shape.element, each, (*at, key)) for key, each in given.items()}
@@ -480,9 +482,10 @@ class _Writer:
             raise Misuse(f"the `{name}` of `{node.name}` can be read only in its `scope`", hint, code="GR604")
         for each in reversed(way):
             if each.block.owner is not None and not MAPPING.isdisjoint(each.block.owner.kwargs):
-                tree = ("call", "column", (tree, ("const", each.name)), ())
-            else:
-                tree = ("attr", tree, each.name) if is_plain(each.name) else ("index", tree, ("const", each.name))
+                text = f"`{node.name}` runs once for each item of the scope `{each.block.owner.name}`"
+                hint = f'`with scope(…) as each:` gives the results of all items: `each.column("{each.name}")`'
+                raise Misuse(text, hint, code="GR604")
+            tree = ("attr", tree, each.name) if is_plain(each.name) else ("index", tree, ("const", each.name))
         return tree
 
 

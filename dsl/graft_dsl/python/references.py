@@ -175,18 +175,6 @@ class Reference:
             instead = f'`{found[4]}.column("{found[2] or found[3]}")`'
         raise _too_early("Python cannot go through its items", instead)
 
-    @property  # type: ignore[misc]
-    def __class__(self) -> type[Any]:
-        """`isinstance` asks for it before it says no."""
-        frame = sys._getframe(1)
-        if refused.get() is not None and not is_ours(frame.f_globals):
-            from graft_dsl.python.sources import is_of_author  # steps import this module, and need no parser
-
-            if is_of_author(frame.f_back if frame.f_back and frame.f_globals.get("__name__") == "abc" else frame):
-                instead = "do that in a `@task`; `type(x) is list` tells a list of steps from one step"
-                raise _too_early("`isinstance` cannot tell its type", instead)
-        return type(self)
-
     def __repr__(self) -> str:
         return _REPR  # debuggers need one; `simplified` keeps it out of a flow
 

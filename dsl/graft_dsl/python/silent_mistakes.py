@@ -1,4 +1,4 @@
-"""What Python does in a flow function without asking a reference: `order is None`, and `try` around steps.
+"""What Python does in a flow function without asking a reference: `order is None`, `isinstance`, `try` around steps.
 
 Only the source shows these, so functions that the flow function calls are not looked at.
 """
@@ -13,8 +13,11 @@ from typing import Any, Final
 from graft_dsl.python.references import PACKAGE, Misuse
 from graft_dsl.python.sources import Position, nodes_of, span_of, text_of
 
-_WORDS: Final = ("is None", "is not None", "try:")
+_WORDS: Final = ("is None", "is not None", "isinstance(", "try:")
 _PLANNING: Final = (f"{PACKAGE}.steps", f"{PACKAGE}.verbs")
+_NO_STEPS: Final = ("Param", "Retry", "flow", "secret", "task")
+TRY: Final = "GR607"
+"""Only a warning: the `try` may be for other code beside the steps."""
 _TRY: Final = "`step.catch(Error, to=handler)` for `except`, `with finally_():` for `finally`"
 
 
@@ -30,16 +33,22 @@ def silent_mistakes(function: Callable[..., Any]) -> Iterator[tuple[Misuse, Posi
             case ast.Compare(left, [ast.Is() | ast.IsNot() as op], [ast.Constant(None)]):
                 if _is_later(left, later, function):
                     yield _none_check(ast.unparse(left), "==" if isinstance(op, ast.Is) else "!="), span_of(node)
+            case ast.Call(ast.Name("isinstance"), [asked, _]) if _is_later(asked, later, function):
+                yield Misuse(f"`isinstance` {_early(ast.unparse(asked))}", "do that in a `@task`"), span_of(node)
             case ast.Try(body) | ast.TryStar(body):
                 calls = (each for line in body for each in ast.walk(line) if isinstance(each, ast.Call))
                 if any(_plans(each, function) for each in calls):
                     word = (node.lineno, node.lineno, node.col_offset, node.col_offset + len("try"))
-                    yield Misuse("`try` cannot see a step fail: steps are only planned here, and run later", _TRY), word
+                    yield Misuse("`try` cannot see a step fail: steps only run later", _TRY, code=TRY), word
+
+
+def _early(value: str) -> str:
+    return f"is evaluated when the flow is compiled, before `{value}` has a value"
 
 
 def _none_check(value: str, operator: str) -> Misuse:
     return Misuse(
-        f"`is` is evaluated when the flow is compiled, before `{value}` has a value",
+        f"`is` {_early(value)}",
         f"`{value} {operator} None` in a `when=…`, or `fn.default({value}, …)`",
     )
 
@@ -72,5 +81,7 @@ def _plans(call: ast.Call, function: Callable[..., Any]) -> bool:
         if isinstance(node, ast.Attribute) and node.attr == "function":  # of a task: it runs now
             return False
         node = node.func if isinstance(node, ast.Call) else node.value
-    found = function.__globals__.get(node.id) if isinstance(node, ast.Name) else None
+    if not isinstance(node, ast.Name) or node.id in (*_NO_STEPS, *function.__code__.co_varnames):
+        return False
+    found = function.__globals__.get(node.id)
     return any(getattr(each, "__module__", "") in _PLANNING for each in (found, type(found)))

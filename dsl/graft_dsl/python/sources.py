@@ -4,21 +4,11 @@ from __future__ import annotations
 
 import ast
 import linecache
-import sysconfig
 from collections.abc import Callable
 from functools import lru_cache
-from types import FrameType
-from typing import Any, Final
+from typing import Any
 
 Position = tuple[int, int, int, int]  # line, end line, column, end column; columns count bytes from 0
-
-_INSTALLED: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib"))
-
-
-def is_of_author(frame: FrameType) -> bool:
-    """Whether the code of a frame is neither Graft's nor that of a library."""
-    package = str(frame.f_globals.get("__name__", "")).partition(".")[0]
-    return package not in ("graft", "graft_dsl") and not frame.f_code.co_filename.startswith(("<", *_INSTALLED))
 
 
 def text_of(function: Callable[..., Any]) -> str:

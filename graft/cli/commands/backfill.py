@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from itertools import islice, takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
 
 import click
@@ -125,11 +125,14 @@ class Backfill:
     async def run(self, moments: Sequence[int], parallel: int, base: Path) -> int:
         import trio
 
+        from graft.api.starting import moment_params
+
+        params = {each: moment_params(self._schedule, self._compiled.plan, each) for each in moments}  # before any run
         room = trio.Semaphore(parallel)
 
         async def one(moment: int, started: trio.Event) -> None:
             try:
-                run_id, there = await self._start(moment, base)
+                run_id, there = await self._start(moment, params[moment], base)
                 started.set()
                 await self._follow(run_id, there)
             except GraftError as error:
@@ -149,15 +152,13 @@ class Backfill:
         note(f"{len(moments)} moment{'s' * (len(moments) != 1)}{bad}")
         return exits.FAILED if self._bad else exits.SUCCEEDED
 
-    async def _start(self, moment: int, base: Path) -> tuple[str, RunSummary | None]:
+    async def _start(self, moment: int, params: dict[str, Any], base: Path) -> tuple[str, RunSummary | None]:
         """The id of the moment's run, and the run as it was before, if there was one."""
-        from graft.api.starting import moment_params
         from graft.api.starts import Start
 
         run_id, there = await self._find(moment)
         if there is None:
             plan = self._compiled.plan
-            params = moment_params(self._schedule, plan, moment)
             name, retention = self._schedule.name, self._compiled.retention
             await self._engine.start(
                 Start(plan, params, base, run_id, schedule=name, moment=moment, retention=retention)

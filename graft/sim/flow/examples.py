@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from graft.plan import Param
-from graft.plan.types import Type, head, problems
+from graft.plan.types import Type, field_type, head, is_number, problems
 from graft.sim.flow.reading import ReadValue
 
 SCALARS: Final[dict[str, Any]] = {
@@ -43,8 +43,10 @@ def example_of(type_: Type, read: ReadValue | None = None, *, number: int = 1, l
     if read.suits is not None and not problems(type_, read.suits):
         return read.suits
     match head(type_):
-        case "optional" | "union":
+        case "optional":
             return part(type_[1], read)
+        case "union":
+            return part(next((each for each in type_[1:] if _can_be_read(each, read)), "any"), read)
         case "list":
             return [part(type_[1], read.items, each) for each in (1, 2)]
         case "table":
@@ -64,6 +66,13 @@ def example_of(type_: Type, read: ReadValue | None = None, *, number: int = 1, l
         case "int":
             return number
     return SCALARS[head(type_)]
+
+
+def _can_be_read(type_: Type, read: ReadValue) -> bool:
+    """Whether a value of a type has what the expressions want of it."""
+    if read.fields:
+        return all(field_type(type_, name) is not None for name in read.fields)
+    return head(type_) in ("list", "table") if read.items is not None else is_number(type_) or not read.is_number
 
 
 def is_open(type_: Type) -> bool:

@@ -2,11 +2,10 @@
 
 import json
 import math
-from collections.abc import Sequence
 from pathlib import Path
 from typing import TypedDict
 
-from graft import flow, fn, shell, task
+from graft import Retry, flow, fn, item, scope, shell, task
 
 
 class Order(TypedDict):
@@ -130,23 +129,19 @@ def compare_a_field_with_none(id: str):
     shell("make", when=order.total is not None, env={"A": first is None, "B": fetch(id).total is None})
 
 
-def as_list(given):
-    return given if isinstance(given, Sequence) else [given]
-
-
 @flow
 def ask_for_the_type(ids: list[str]):
-    fetch.map(as_list(ids))
+    fetch.map(ids if isinstance(ids, list) else [ids])
 
 
 @flow
 def try_a_step(id: str):
     try:
-        limit = int("many")
+        retry = Retry(int("many"))
     except ValueError:
-        limit = 3
+        retry = Retry(3)
     try:
-        fetch(id, retry={"attempts": limit})
+        fetch(id, retry=retry)
     finally:
         shell("make clean")
 
@@ -179,3 +174,15 @@ def order_as_in_airflow(id: str):
 @flow
 def join_a_path(id: str):
     fetch(Path("orders") / id)
+
+
+@flow
+def read_a_step_of_a_mapped_scope(ids: list[str]):
+    with scope("each", for_each=ids):
+        order = fetch(item)
+    return order.total
+
+
+@flow
+def catch_a_class_from_a_command():
+    shell("make").catch(OSError, to=shell("make clean"))
