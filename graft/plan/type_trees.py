@@ -304,11 +304,15 @@ def _problems(type_: Type, value: Any, path: str, depth: int) -> Iterator[str]:
                 yield where + problem
 
 
+_NEAR = {"list": ("list",), "record": ("record", "table"), "string": ("enum", "date", "datetime")}
+"""The kind of a value -> the types that take some values of that kind."""
+
+
 def _union_problems(members: tuple[Type, ...], value: Any, path: str, depth: int) -> Iterator[str]:
     """Of a value that is no member: what is wrong for the members of its kind, or that there is none."""
     firsts = [next(_problems(each, value, path, depth), None) for each in members]
     if None not in firsts:
-        heads = {list: ("list",), dict: ("record", "table"), str: ("enum", "date", "datetime")}.get(type(value), ())
+        heads = _NEAR.get(kind(value), ())
         near = [text for each, text in zip(members, firsts, strict=True) if text and head(each) in heads]
         wanted = " or ".join(dict.fromkeys(map(head, members)))
         yield "; or ".join(near[:3]) or f"{f'`{path}`: ' if path else ''}expected {wanted}, got {_shown(value)}"
