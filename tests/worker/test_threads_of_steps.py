@@ -30,16 +30,15 @@ def prints():
 def runs():
     at_once(lambda number: subprocess.run(["true"], stdout=sys.stdout, check=True))
 
-may_go_on = threading.Event()
-left = []
-
 def leaves_a_thread(ctx):
-    left.append(threading.Thread(target=lambda: (may_go_on.wait(), ctx.log("late")), daemon=True))
-    left[0].start()
+    left = threading.Thread(target=lambda: (left.may_go_on.wait(), ctx.log("late")), name="left", daemon=True)
+    left.may_go_on = threading.Event()  # not in this module: one that was just written may be loaded twice
+    left.start()
 
 def lets_it_go_on():
-    may_go_on.set()
-    left[0].join()
+    (left,) = (each for each in threading.enumerate() if each.name == "left")
+    left.may_go_on.set()
+    left.join()
 
 def forks():
     is_over = threading.Event()
