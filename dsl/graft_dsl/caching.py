@@ -74,8 +74,6 @@ def _secrets_in(flow: FlowDecl, tree: Tree) -> Iterator[str]:
         yield from (f"params.{name}" for name in sorted(secret))
 
 
-def cache_of(given: dict[str, Any] | None) -> Cache | None:
-    if given is None:
-        return None
+def cache_of(given: dict[str, Any]) -> Cache:
     key = given.get("key", WORDS)
     return Cache(given["ttl"], tuple(part.tree if isinstance(part, Expr) else part for part in key))

@@ -177,7 +177,6 @@ def concurrency_of(given: dict[str, Any] | None) -> Concurrency | None:
     return None if given is None else Concurrency(**{**given, "key": tree(given.get("key"))})
 
 
-def priority_of(given: Expr | None) -> Any:
+def priority_of(given: Expr) -> Any:
     """The tree of a priority; None where it is the default."""
-    found = tree(given)
-    return None if found == ("const", 0) else found
+    return None if given.tree == ("const", 0) else given.tree
