@@ -335,7 +335,7 @@ class ClusterSubmitter:
         except ValueError as error:
             self._rpc.reply(ask, refused="not_a_command", text=str(error))
             return
-        gathering = _Gathering(len(commands), lambda fates: self._rpc.reply(ask, _encode(fates)))
+        gathering = _Gathering(len(commands), partial(self._answer, ask))
         for i, command in enumerate(commands):
             if isinstance(command, RegisterMember) and not self._is_member(command.member):
                 gathering.refused(i, Rejected(f"{command.member} is no member", reason="not_a_member"))
@@ -343,6 +343,10 @@ class ClusterSubmitter:
                 self._driver.propose(
                     self._stamped(command), partial(gathering.applied, i), partial(gathering.refused, i)
                 )
+
+    def _answer(self, ask: RpcRequest, fates: list[Fate]) -> None:
+        self._rpc.reply(ask, _encode(fates))
+        self._driver.tell_commit(ask.source)  # it answers its own callers when it has applied their commands
 
     def _is_member(self, member: str) -> bool:
         """One that was removed and does not know it yet must get no work."""

@@ -70,6 +70,7 @@ class StartRun(Command):
     `given` holds results of root nodes that are taken over instead of running them; `excluded` are root nodes that are
     skipped. `given_items` holds results for items of mapped root nodes: a JSON table by the keys of `each_key`.
     `decided` is what the expressions of its first steps gave, as far as the params told it: the rest is asked for.
+    `leader` led the cluster when the run was asked for: see `Run.home`.
     """
 
     tag = 2
@@ -85,6 +86,7 @@ class StartRun(Command):
     moment: int = 0
     no_cache: bool = False  # its steps take no cached results
     decided: tuple[Decision, ...] = ()
+    leader: str = ""
 
 
 class RegisterMember(Command):
@@ -460,7 +462,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     UpgradeRun,
     SucceedAttempts,
 )
-CLUSTER_VERSION: Final = 9
+CLUSTER_VERSION: Final = 10
 """The newest cluster version that this program understands (`graft.raft.versions`)."""
 
 SINCE: Final[dict[type[Command], int]] = {
@@ -497,6 +499,9 @@ DECIDED_SINCE: Final = 6
 """The cluster version from which on starts bring the first decisions along."""
 
 
+LEADER_SINCE: Final = 10
+"""The cluster version from which on starts say who leads."""
+
 FIELDS_SINCE: Final = 3
 """The cluster version that first added fields to older commands. Older programs drop them."""
 _NEW_FIELDS: Final = {
@@ -513,6 +518,7 @@ _NEW_FIELDS: Final = {
     "unused_flows": RETENTION_SINCE,
     "resources": RESOURCES_SINCE,
     "decided": DECIDED_SINCE,
+    "leader": LEADER_SINCE,
 }
 """Fields that were added to older commands, each with the cluster version that did it. Older programs drop them."""
 

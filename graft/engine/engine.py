@@ -230,7 +230,7 @@ class Engine:
         run = admission.add(s, command.run_id, graph, command.base)
         run.request = request_digest(command)
         run.schedule, run.moment = command.schedule, command.moment
-        run.no_cache = command.no_cache
+        run.no_cache, run.home = command.no_cache, command.leader
         for ordinal, results in command.given_items:
             s.write_value(run.no, 0, ordinal, GIVEN, results)
         admission.start(s, run, command, overlap)

@@ -7,7 +7,9 @@ apply then costs what it starts, not what waits.
 
 Among the members with a free slot the least loaded one is chosen. Locality decides between loads that differ by no
 more than `SLACK`: first the member that ran the run's last step (it made the inputs of what follows), then one of its
-zone. A stronger preference was rejected: the items of a map would pile up on one member while others idle.
+zone. A stronger preference was rejected: the items of a map would pile up on one member while others idle. Before
+any step of a run has ended, the member that led when it started is the first of those with equal loads: its outcomes
+reach the log without a round trip.
 
 Steps that no live member could ever run are `stranded`: they wait, with the reason, until the members change. A
 draining member is one that could.
@@ -149,10 +151,13 @@ def _some(members: Sequence[str]) -> str:
     return ", ".join(members[:MAX_NAMED]) + (f" and {more} more" if more > 0 else "")
 
 
-def pick(place: StepPlace, choice: Choice, ledger: Ledger, near: str, zones: dict[str, str]) -> str | None:
+def pick(
+    place: StepPlace, choice: Choice, ledger: Ledger, near: str, zones: dict[str, str], home: str = ""
+) -> str | None:
     """The member of `choice` that starts the next attempt of a step of `place`; None when no slot is free.
 
-    `near` is the member that ran the run's last step, "" if there is none; `zones` is zone by member.
+    `near` is the member that ran the run's last step, "" if there is none; `zones` is zone by member. `home`: see
+    `Run.home`.
     """
     assert choice.able, "a stranded line is not in the queue"
     kind, _, needs = place
@@ -163,9 +168,12 @@ def pick(place: StepPlace, choice: Choice, ledger: Ledger, near: str, zones: dic
         (only,) = members
         return only if ledger.has_slot(only, kind) else None
     offers = [(ledger.used(member), member) for member in members if ledger.has_slot(member, kind)]
-    if len(offers) < 2 or not near:
-        return min(offers)[1] if offers else None
-    most = min(offers)[0] + SLACK
+    if not offers:
+        return None
+    least, first = min(offers)
+    if not near:
+        return home if (least, home) in offers else first
+    most = least + SLACK
     zone = zones.get(near, "")
     _, _, best = min(
         (0 if member == near else 1 if zone and zones.get(member) == zone else 2, used, member)

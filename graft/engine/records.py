@@ -191,6 +191,7 @@ class Run(Record):
     no_cache: bool = False  # its steps take no cached results
     added: int = 0  # nodes that its steps have added
     before: tuple[str, ...] = ()  # hashes of the plans that it has had, the first one first
+    home: str = ""  # among members that are equally idle, this one gets its first step
 
     def plan_at(self, number: int) -> str:
         """The hash of a plan that it has had, or of the one that it has."""

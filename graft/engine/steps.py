@@ -296,7 +296,7 @@ def _start_of_one_run(s: State) -> bool:
 
 def _member_for(s: State, run: Run, line: QueueLine, choice: Choice) -> str | None:
     """Who starts the next step of a run in a line; None when no slot is free."""
-    return pick(line.place, choice, s.ledger, run.near, s.zones)
+    return pick(line.place, choice, s.ledger, run.near, s.zones, run.home)
 
 
 def _open_lines(s: State) -> tuple[set[int], set[int]]:

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from graft.engine import Applied, Change, Happened, RunEnded, RunRemoved
+from graft.engine import Applied, CancelAttempt, Change, Happened, RunEnded, RunRemoved, StartAttempt
 from graft.engine.commands import (
     CLUSTER_VERSION,
     SINCE,
@@ -277,9 +277,23 @@ class Host:
 
     def dispatch(self, turn: list[Applied]) -> None:
         self._carry_out(self.orchestrator.dispatch(turn))
+        if self.driver.leads and not self.driver.is_alone:
+            for member in self._concerned(turn):
+                self.driver.tell_commit(member)
         self._recorded.set()
         self._bound_results()
         self._ring()
+
+    def _concerned(self, turn: list[Applied]) -> list[str]:
+        """The members that have an attempt to begin or to stop. All of them when a run ends: its client may be anywhere."""
+        members: set[str] = set()
+        for applied in turn:
+            for effect in applied.effects:
+                if isinstance(effect, (StartAttempt, CancelAttempt)):
+                    members.add(effect.member)
+                elif isinstance(effect, RunEnded):
+                    return [member.id for member in self.driver.configuration.members]
+        return sorted(members)
 
     def reset(self) -> None:
         self.snapshots_installed += 1

@@ -19,6 +19,7 @@ from graft.api.starts import Start
 from graft.engine.admission import EXISTS
 from graft.engine.commands import (
     DECIDED_SINCE,
+    LEADER_SINCE,
     SINCE,
     WHY_SINCE,
     AnswerWait,
@@ -156,6 +157,7 @@ class Runs(Readable):
             start.moment,
             start.no_cache and has_cache(plan),
             host.orchestrator.decider.decide_first(graph, run_id, params) if graph is not None else (),
+            (host.driver.leader or "") if host.driver.version >= LEADER_SINCE and not host.driver.is_alone else "",
             **host.stamp(),
         )
 

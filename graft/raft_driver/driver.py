@@ -31,6 +31,7 @@ from graft.observability.instruments import UNMEASURED
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft.messages import Message
+from graft.raft_driver.commit_news import CommitNews
 from graft.raft_driver.founding import Founding, open_member
 from graft.raft_driver.lateness import Lateness
 from graft.raft_driver.orders import BlockingCall, Order, ReportStarved, SendMessages
@@ -126,6 +127,7 @@ class RaftDriver:
         self._log = Writer(self._replica.log_turns, Syncer(store, clock), self._log_synced)
         self._state = Writer(self._replica.state_turns, Syncer(store, clock, aside=True), self._state_synced)
         self._scrub = Scrub(store, self.report_damage, lambda: self.is_alone)
+        self._news = CommitNews(clock)
         self._looks = self._runs = False
         self._context = copy_context()
         self._problem: BaseException | None = None  # what a look met in somebody else's task
@@ -243,6 +245,11 @@ class RaftDriver:
         self._replica.receive(messages)
         self._look_here()
 
+    def tell_commit(self, member: str) -> None:
+        """`member` waits for what this one has just applied. A leader lets it know at once (`commit_news`)."""
+        if self.leads and member != self._core.state.id:
+            self._transmit(self._news.hurry(member, self._replica.applied))
+
     def _post(self, event: ev.Event) -> None:
         self._replica.post(event)
         self._alarm.set()
@@ -319,6 +326,7 @@ class RaftDriver:
                 await self._log.run()
         finally:
             self._runs = False
+            self._transmit(self._news.release())
             self._replica.stop()
             with trio.move_on_after(CLOSE_SECONDS, shield=True):
                 await self._write_last()
@@ -344,8 +352,11 @@ class RaftDriver:
             self._earlier.set()
 
     def _send(self, order: SendMessages) -> None:
-        if self._transport is not None:
-            self._transport.send(*order.messages)
+        self._transmit(self._news.pass_on(order.messages))
+
+    def _transmit(self, messages: Sequence[Message]) -> None:
+        if messages and self._transport is not None:
+            self._transport.send(*messages)
 
     def _call_soon(self, order: BlockingCall) -> None:
         self._nursery.start_soon(self._call, order)
@@ -360,6 +371,7 @@ class RaftDriver:
         self._alarm.set()
 
     def _report_role(self, order: fx.ReportRole) -> None:
+        self._transmit(self._news.release())
         self._role_changed.set()
         self._role_changed = trio.Event()
 
@@ -375,13 +387,18 @@ class RaftDriver:
     # Looking
 
     def _look(self, *, is_idle: bool = False) -> None:
-        """Process everything that arrived, apply committed entries, and write if the disk is fast."""
+        """Process everything that arrived, apply committed entries, and write if the disk is fast.
+
+        A leader applies first, so that what follows shares the write. A follower writes first: its leader waits.
+        """
         self._looks = True
         try:
             self._carry_out(self._replica.look())
-            self._apply()
-            if self._replica.log_turns.writes.is_due:
-                self._log.write_here(is_idle=is_idle)
+            if self._replica.leads:
+                self._apply()
+            is_written = self._replica.log_turns.writes.is_due and self._log.write_here(is_idle=is_idle)
+            if not (is_written or self._replica.leads):  # a write is followed by an apply
+                self._apply()
         finally:
             self._looks = False
         self._go_on()
@@ -444,6 +461,8 @@ class RaftDriver:
         """Look when the core's deadline has come, and measure now and then how late this loop is: the first look after
         a delay reports it to the core. Most deadlines move away before they come, which costs nothing here."""
         while True:
+            if self._news.due <= self._clock.monotonic():
+                self._transmit(self._news.release())
             if self.lateness.is_starved or self._deadline <= self._clock.monotonic():
                 self._look_here()
             self.lateness.beat()
@@ -457,9 +476,9 @@ class RaftDriver:
 
     @property
     def _deadline(self) -> float:
-        """Of the core, by the clock."""
+        """Of the core, or of news that is held; by the clock."""
         deadline = self._core.next_deadline()
-        return math.inf if deadline is None else deadline
+        return self._news.due if deadline is None else min(deadline, self._news.due)
 
     # The state
 

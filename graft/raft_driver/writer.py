@@ -48,15 +48,16 @@ class Writer:
         else:
             self._synced(transaction)
 
-    def write_here(self, *, is_idle: bool = False) -> None:
+    def write_here(self, *, is_idle: bool = False) -> bool:
         """Write a turn in this thread, if the disk is so fast that another one would cost more. `is_idle`: this one has
-        nothing else to do, so an ordinary disk is fast enough."""
+        nothing else to do, so an ordinary disk is fast enough. Returns whether a turn was written."""
         is_quick = self._syncer.is_steady if is_idle else self._syncer.is_fast
         if not (self._lane.is_free and is_quick) or (transaction := self._lane.begin()) is None:
-            return
+            return False
         try:
             self._syncer.commit_here(transaction.turn)
         except StorageError as error:
             self._lane.failed(error)
-        else:
-            self._synced(transaction)
+            return False
+        self._synced(transaction)
+        return True

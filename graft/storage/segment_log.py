@@ -377,12 +377,17 @@ class SegmentLog:
         return found
 
     def damaged(self, first: int, last: int) -> list[int]:
+        """Good entries are read many at a time: each call of the kernel takes the interpreter from the Trio thread."""
         found: list[int] = []
-        for index in range(max(first, self.first), min(last, self.last) + 1):
+        index, most = max(first, self.first), READ_AHEAD
+        while index <= min(last, self.last):
             try:
-                self.entries(index, index, 0)
+                index += len(self.entries(index, last if most else index, most)) or 1
             except StoreCorrupt:
-                found.append(index)
+                if not most:
+                    found.append(index)
+                    index += 1
+                most = 0  # one by one from now on
         return found
 
 

@@ -15,7 +15,7 @@ its modes without sync (a power cut may leave a state that is not one of any mom
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING
@@ -55,6 +55,8 @@ READER_CHECK_TURNS = 512
 
 ALL_AT_ONCE = 1 << 62
 """Entries that a turn may purge: the log only forgets where they are."""
+
+_FREE = nullcontext()
 
 
 def open_store(
@@ -155,17 +157,14 @@ class DiskStore:
     # Writing
 
     def commit(self, turn: Turn, staged: Callable[[], None] | None = None) -> None:
-        with ExitStack() as locks:
-            if changes_state(turn):
-                locks.enter_context(self._writing_state)
-            if changes_log(turn):
-                locks.enter_context(self._writing_log)
+        is_of_state = changes_state(turn)
+        with self._writing_state if is_of_state else _FREE, self._writing_log if changes_log(turn) else _FREE:
             self._check_usable()
             bounds = self.bounds()
             check_turn(bounds, turn)
             if is_empty(bounds, turn):
                 return
-            write = self._write_state if changes_state(turn) else self._write_log
+            write = self._write_state if is_of_state else self._write_log
             try:
                 write(turn, self._bounds_after(bounds, turn), staged or _nothing)
             except lmdb.BadValsizeError as error:
