@@ -34,6 +34,9 @@ def work_ms(since: int, until: int, status: str, idle: Idle) -> int:
     return active_ms(since, until, idle)
 
 
+NEVER: Final = 1 << 62
+"""The cursor behind every event: a watch from there only waits for the end of the run."""
+
 WIDE_MAP: Final = 1000
 """A map with more items is wide: they have no names, and of those that simply succeeded only the number is shown."""
 

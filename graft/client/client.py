@@ -38,7 +38,7 @@ from graft.api.finding import RunQuery
 from graft.api.membership import ChangeResult, ClusterStatus, MemberView
 from graft.api.resources import ResourceView
 from graft.api.results import CachedView
-from graft.api.runs import ArtifactView, EventView, InboxItem, RunSummary, RunView, StepProgress, StepResult
+from graft.api.runs import NEVER, ArtifactView, EventView, InboxItem, RunSummary, RunView, StepProgress, StepResult
 from graft.api.schedules import ScheduleView
 from graft.api.starts import Start
 from graft.api.wire import unpack
@@ -72,7 +72,6 @@ CHANGE_SECONDS: Final = 60.0  # of the membership
 MEMBER_PATIENCE_SECONDS: Final = 2.0  # for one of several members, whose logs are left out after it
 LOOK_SECONDS: Final = 1.0  # how often a wait looks whether the run waits for a person
 PAGE: Final = 5000  # of a list
-NEVER: Final = 1 << 62  # the cursor behind every event
 
 
 class Client:

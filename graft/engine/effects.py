@@ -4,6 +4,7 @@ derives them again from it (`Engine.outstanding`).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -12,6 +13,9 @@ from graft.ids import StepKey
 
 Change = tuple[str, bytes, bytes | None]
 """`(table, key, value)` for the store; a value of None deletes the key."""
+
+LazyChange = tuple[str, bytes, Callable[[], bytes | None]]
+"""The same for readers, with a function that gives the value as it is then."""
 
 
 class StartAttempt(msgspec.Struct, frozen=True):

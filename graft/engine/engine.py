@@ -22,6 +22,7 @@ from graft.engine import (
     answers,
     caching,
     doubt,
+    draining,
     failures,
     growing,
     hooks,
@@ -70,7 +71,7 @@ from graft.engine.commands import (
     UpgradeRun,
     as_settled,
 )
-from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, StartAttempt
+from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.placement import why_queued
 from graft.engine.records import GIVEN, NONE, Run, Scope, Step, digest, id_key
@@ -501,17 +502,22 @@ class Engine:
         why = why_queued(place, s.placement.look(place, s.members, config), s.members, config, s.ledger)
         return f"{why}; {step.keeps} is kept for it" if why and step.keeps else why
 
+    def preview(self) -> tuple[list[Change], list[LazyChange]]:
+        """What readers need to see the state after the last apply: cheaper than `drain`, which has to follow some time.
+        The first of the two is for the store as well."""
+        return draining.preview(self.state)
+
     def drain(self) -> list[Change]:
         """What the store has to write so that it holds the state after the last apply."""
         s = self.state
-        changes = s.drain()
+        changes = draining.drain(s)
         if len(s.known_ids) > MAX_KNOWN_IDS:
             s.known_ids.clear()
         return changes
 
     def state_hash(self) -> int:
-        """64 bits over all stored records, equal on members that applied the same log. Drain first."""
-        return self.state.hash
+        """64 bits over all stored records, equal on members that applied the same log."""
+        return draining.state_hash(self.state)
 
     def next_timer(self) -> tuple[int | None, int | None]:
         """When time has to be told again: (engine time, wall time) in ms, None where nothing waits for it.

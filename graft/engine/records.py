@@ -142,6 +142,10 @@ class Record(msgspec.Struct, eq=False, kw_only=True, gc=False):
     def key(self) -> bytes:
         raise NotImplementedError
 
+    def stored(self) -> bytes | None:
+        """What the store is to hold under its key."""
+        return None if self.deleted else encode_record(self)
+
 
 @frozen
 class KeptAnswer:

@@ -4,7 +4,7 @@ Records are the truth. Indexes (queue, ledger, timers, live children) are derive
 store is opened or an apply was undone, so nothing may depend on the order in which they were filled: whoever walks
 over one sorts it first.
 
-Only live records stay in memory: a final step leaves with the next `drain`, a final run with all that belongs to it.
+Only live records stay in memory, and those that have ended since the last drain (`graft.engine.draining`).
 """
 
 from __future__ import annotations
@@ -131,9 +131,10 @@ class State:
 
         self.max_plans = MAX_PLANS  # beyond it, unused ones are forgotten
 
-        # The turn under way
-        self._dirty: dict[Record, None] = {}
-        self._writes: list[Change] = []
+        # What has not left the engine yet
+        self.dirty: dict[Record, None] = {}
+        self.previewed: dict[Record, None] = {}
+        self.writes: list[Change] = []
 
     # Records
 
@@ -152,7 +153,7 @@ class State:
     def delete(self, record: Record) -> None:
         self.edit(record)
         record.deleted = True
-        self._unindex_record(record)
+        self.unindex(record)
 
     def drop_scope(self, scope: Scope) -> None:
         """Delete a scope at a retry. What remains of it gives the events of its steps their paths."""
@@ -185,7 +186,8 @@ class State:
         if isinstance(record, (Step, Scope)):
             self.keys_of_run.setdefault(record.run, set()).add(key)
 
-    def _unindex_record(self, record: Record) -> None:
+    def unindex(self, record: Record) -> None:
+        """Take a record out of the memory."""
         table, key = self._table(record)
         table.pop(key, None)
         if isinstance(record, (Step, Scope)) and record.run in self.keys_of_run:
@@ -307,17 +309,17 @@ class State:
     # Values, timers, queue
 
     def write(self, table: str, key: bytes, value: bytes | None) -> None:
-        self._writes.append((table, key, value))
+        self.writes.append((table, key, value))
 
     def delete_row(self, table: str, key: bytes, value: bytes) -> None:
         """Delete a stored row whose record, if it is one, is not in memory."""
-        self._writes.append((table, key, None))
+        self.writes.append((table, key, None))
         if table in BY_TABLE:
             self.hash = (self.hash - row_hash(table, key, value)) & MASK
 
     def write_row(self, table: str, key: bytes, value: bytes) -> None:
         """Write a row whose record never is in memory. Nothing else may stand there."""
-        self._writes.append((table, key, value))
+        self.writes.append((table, key, value))
         self.hash = (self.hash + row_hash(table, key, value)) & MASK
 
     def take_id(self, key: bytes, number: int) -> None:
@@ -328,7 +330,7 @@ class State:
 
     def write_value(self, run: int, scope: int, ordinal: int, slot: int, value: bytes) -> int:
         """Store a value; its digest belongs in the record that owns it."""
-        self._writes.append(("values", value_key(run, scope, ordinal, slot), value))
+        self.writes.append(("values", value_key(run, scope, ordinal, slot), value))
         return digest(value)
 
     def time_of(self, run_no: int) -> int:
@@ -379,7 +381,7 @@ class State:
     def open(self, index: int) -> None:
         self.index = index
         self._history = {}
-        self._dirty[self.meta] = None  # every command moves the clocks
+        self.dirty[self.meta] = None  # every command moves the clocks
 
     def close(self) -> list[Effect]:
         """Write the history of every run that was touched; the effects that tell it."""
@@ -393,13 +395,13 @@ class State:
         self._latest.clear()
         self._ids_before.clear()
         self.effects = []
-        self._mark = len(self._writes), self.hash, len(self.calls)
+        self._mark = len(self.writes), self.hash, len(self.calls)
 
     def commit(self) -> list[Effect]:
         """Keep what this section changed; its effects."""
         assert not self.agenda, "the section has not ended"
         for record, _ in self._journal:
-            self._dirty[record] = None
+            self.dirty[record] = None
         for run_no, events in self._events.items():
             self._history.setdefault(run_no, []).extend(events)
         return self.effects
@@ -409,14 +411,14 @@ class State:
         data = _pack((self.meta.clock, events))
         self.write("events", events_key(run_no, self.index), data)
         run.events = digest(run.events.to_bytes(8, "big") + data)
-        self._dirty[run] = None
+        self.dirty[run] = None
         return Happened(run_no, run.id, self.index, self.meta.clock, events)
 
     def rollback(self) -> None:
         """Undo this section, and build the indexes anew: exceptions are rare, so it may cost O(live)."""
         for record, image in reversed(self._journal):
             if image is None:
-                self._unindex_record(record)
+                self.unindex(record)
                 continue
             for name, value in zip(record.__struct_fields__, image, strict=True):
                 setattr(record, name, value)
@@ -427,60 +429,13 @@ class State:
             if before is not None:
                 self.known_ids[key] = before
         written, self.hash, called = self._mark
-        del self._writes[written:], self.calls[called:]
+        del self.writes[written:], self.calls[called:]
         self.agenda.clear()
         self.reindex()
         if not self.queue.is_empty():
             self._look_within(AFTER_FAILURE_MS)  # pools may have got tokens since the last look
 
-    # One turn
-
-    def drain(self) -> list[Change]:
-        """What changed since the last drain, encoded. Final records leave the memory."""
-        changes = self._writes
-        self._writes = []
-        for record in self._dirty:
-            self._drain_record(record, changes)
-        self._dirty.clear()
-        if len(self.plans) > self.max_plans:
-            self._forget_plans()
-        changes.append((Meta.table, HASH_KEY, self.hash.to_bytes(8, "big")))
-        return changes
-
-    def _drain_record(self, record: Record, changes: list[Change]) -> None:
-        if record.deleted:
-            if record.hash:
-                changes.append((record.table, record.key(), None))
-            fresh = 0
-        else:
-            change = record.table, record.key(), encode_record(record)
-            changes.append(change)
-            fresh = row_hash(*change)
-        self.hash = (self.hash + fresh - record.hash) & MASK
-        record.hash = fresh
-        if not self.keep and not record.deleted:
-            self._evict(record)
-
-    def _evict(self, record: Record) -> None:
-        if isinstance(record, Step) and record.status in FINAL and not record.earlier:
-            scope = self.scopes.get((record.run, record.scope))
-            if scope is None or (self._all_edges_ended(scope, record) and not self.may_be_undone(scope, record)):
-                self._unindex_record(record)
-        elif isinstance(record, Scope) and record.status == "ended" and record.no != 0:
-            if not record.left and not self.may_be_undone(record):
-                self._evict_scope(record)
-        elif isinstance(record, Run) and record.status in FINAL:
-            self.forget_run(record.no)
-
-    def _evict_scope(self, scope: Scope) -> None:
-        """With the steps that were kept because others might look them up: nobody is left who could."""
-        if scope.node == NONE and scope.run in self.runs:
-            for ordinal in range(len(self.graph_of(scope).nodes)):
-                if (step := self.steps.get((scope.run, scope.no, ordinal))) is not None:
-                    assert step.status in FINAL, f"{step} lives, and {scope} has ended"
-                    self._unindex_record(step)
-        self._unindex_record(scope)
-        self.children.pop((scope.run, scope.no), None)
+    # What is kept in memory
 
     def may_be_undone(self, scope: Scope, step: Step | None = None) -> bool:
         """Whether something that was done in a scope, or by a step of it, may still have to be undone."""
@@ -493,15 +448,7 @@ class State:
             return self.node_number(step) in graph.undoable
         return scope.node == NONE or scope.node in graph.undoable
 
-    def _all_edges_ended(self, scope: Scope, step: Step) -> bool:
-        """Whether nothing will look up this final step again."""
-        if scope.node != NONE or step.ordinal == UNDO:
-            return True
-        graph, i = self.graph_of(scope), step.ordinal
-        ended = step.ok + step.bad + step.skipped + step.afters + step.catches
-        return ended >= graph.needs[i] + graph.afters[i] + graph.catches[i] and i not in graph.raced
-
-    def _forget_plans(self) -> None:
+    def forget_plans(self) -> None:
         """Forget the plans that no live run has: who starts one has it loaded. The next look is far enough away to
         cost nothing, however many plans are in use."""
         used = {hash for run in self.runs.values() for hash in (run.plan, *run.before)}
@@ -526,7 +473,7 @@ class State:
         What is in memory, or was deleted in this turn, is newer than what the store has. What a removed run left
         behind is only to be swept.
         """
-        gone = {(record.table, record.key()) for record in self._dirty if record.deleted}
+        gone = {(record.table, record.key()) for record in self.dirty if record.deleted}
         for table, data in rows:
             record = decode_record(table, data)
             record.hash = record_hash(record, data)

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from graft.engine import Applied, CancelAttempt, Change, Happened, RunEnded, RunRemoved, StartAttempt
+from graft.engine import Applied, CancelAttempt, Change, Happened, LazyChange, RunEnded, RunRemoved, StartAttempt
 from graft.engine.commands import (
     CLUSTER_VERSION,
     SINCE,
@@ -272,6 +272,9 @@ class Host:
     def apply(self, index: int, command: Command) -> Applied:
         return self.orchestrator.apply(index, command)
 
+    def preview(self) -> tuple[list[Change], list[LazyChange]]:
+        return self.orchestrator.preview()
+
     def drain(self) -> list[Change]:
         return self.orchestrator.drain()
 
@@ -285,7 +288,7 @@ class Host:
         self._ring()
 
     def _concerned(self, turn: list[Applied]) -> list[str]:
-        """The members that have an attempt to begin or to stop. All of them when a run ends: its client may be anywhere."""
+        """The members that have an attempt to begin or to stop; all when a run ends, whose client may be anywhere."""
         members: set[str] = set()
         for applied in turn:
             for effect in applied.effects:

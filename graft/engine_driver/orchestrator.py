@@ -35,6 +35,7 @@ from graft.engine import (
     Effect,
     Engine,
     Happened,
+    LazyChange,
     RunEnded,
     RunRemoved,
     StartAttempt,
@@ -98,6 +99,9 @@ class Orchestrator:
         self.attempts.applied(command)
         self.scheduler.applied(command)
         return self._loading.apply(index, command)
+
+    def preview(self) -> tuple[list[Change], list[LazyChange]]:
+        return self.engine.preview()
 
     def drain(self) -> list[Change]:
         return self.engine.drain()

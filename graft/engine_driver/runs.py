@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from graft.api.bundles import SINCE as BUNDLES_SINCE
 from graft.api.bundles import absolute_base
 from graft.api.run_ids import new_run_id
-from graft.api.runs import EventView, RunView, StepProgress
+from graft.api.runs import NEVER, EventView, RunView, StepProgress
 from graft.api.starts import Start
 from graft.engine.admission import EXISTS
 from graft.engine.commands import (
@@ -192,9 +192,12 @@ class Runs(Readable):
         A flood of them is held back `FLOOD_PATIENCE` times as long, so that with `brief` (see `events`) most of it is
         overtaken by what comes meanwhile.
         """
+        if after >= NEVER:
+            await self.wait_end(run_id)
+            return
         run, read_to, held = self._run(run_id), index_before(after), list[Happened]()
         while True:
-            is_beyond = read_to >= self._host.driver.applied  # who only waits for the end asks so
+            is_beyond = read_to >= self._host.driver.applied
             new = [] if is_beyond else list(self._view.history(self._run(run_id), read_to))
             read_to = new[-1].index if new else read_to
             seen, is_flood = held + new, gather_seconds and sum(len(each.events) for each in new) > FLOOD

@@ -54,7 +54,7 @@ FIRST_PAGE: Final = 16  # rows
 MAX_PAGE: Final = 4096
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder().decode
+_decode_events = msgspec.msgpack.Decoder(tuple[int, tuple[tuple[int, int, str, str, int], ...]]).decode
 _decode_moment = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw]).decode  # of events, which may be very many
 
 
@@ -385,8 +385,7 @@ class StateView:
 
 
 def _happened(run: Run, key: bytes, data: bytes) -> Happened:
-    wall, events = _decode(data)
-    return Happened(run.no, run.id, _index(key), wall, tuple(map(tuple, events)))
+    return Happened(run.no, run.id, _index(key), *_decode_events(data))
 
 
 def _index(key: bytes) -> int:

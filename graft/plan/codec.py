@@ -10,7 +10,10 @@ fields plus `kind`. Reading refuses a newer format, an unknown key and a value o
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable
 from functools import cache
+from operator import attrgetter
+from types import SimpleNamespace
 from typing import Any, Final, get_args, get_type_hints
 
 import attrs
@@ -161,11 +164,22 @@ def _action_document(action: Action) -> dict[str, Any]:
 
 def _without_later(record: Any) -> dict[str, Any]:
     """Its fields, without those that came later and say nothing."""
+    first, later, defaults = _layout(record.__class__)
+    if later(record) == defaults:  # as a rule
+        return {name: getattr(record, name) for name in first}
     document = _fields(record)
     for name, default in _later_fields(record.__class__):
         if document[name] == default:
             del document[name]
     return document
+
+
+@cache
+def _layout(record: Any) -> tuple[tuple[str, ...], Callable[[Any], Any], Any]:
+    """The first fields of a type of record; a getter of its later ones, and what that gives for their defaults."""
+    later = dict(_later_fields(record))
+    getter = attrgetter(*later) if later else lambda _: None
+    return tuple(name for name in _defaults(record) if name not in later), getter, getter(SimpleNamespace(**later))
 
 
 @cache

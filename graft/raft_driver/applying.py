@@ -66,7 +66,7 @@ class Applier:
                     answers.append((proposal.done, applied))
             if self._clock.monotonic() > until:
                 break
-        self._collect()
+        self._overlay.take(*self._machine.preview())
         return results, answers
 
     def replay(self, store: Store, last: int) -> None:
@@ -75,7 +75,7 @@ class Applier:
         while self.applied < last:
             for stored in store.entries(self.applied + 1, last):
                 self._apply(from_stored(stored), None)
-            self._collect()
+            self.drain()
 
     def _apply(self, entry: raft.Entry, proposal: Proposal | None) -> Any:
         """Apply one committed entry, unless a replay already did."""
@@ -87,5 +87,6 @@ class Applier:
         command = self._machine.decode(entry.data) if proposal is None else proposal.command
         return self._machine.apply(entry.index, command)
 
-    def _collect(self) -> None:
+    def drain(self) -> None:
+        """Let the overlay have all that was applied in the form in which it is stored."""
         self._overlay.take(self._machine.drain())

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
+from typing import cast
 
-from graft.engine import Change
+from graft.engine import Change, LazyChange
 
-_Bucket = dict[bytes, bytes | None]
-_Layer = dict[str, dict[bytes, _Bucket]]
+_Value = bytes | Callable[[], bytes | None] | None
+_Layer = dict[str, dict[bytes, dict[bytes, _Value]]]
 
 
 def _layer() -> _Layer:
@@ -29,13 +30,16 @@ class Overlay:
         self._next = _layer()
         self._writing: _Layer = {}
 
-    def take(self, changes: Iterable[Change]) -> None:
+    def take(self, changes: Iterable[Change], lazy: Iterable[LazyChange] = ()) -> None:
+        """Each of the `lazy` ones has to be followed by a change of its key before `begin_write`."""
         layer, size = self._next, 0
         for table, key, value in changes:
             layer[table][key[:8]][key] = value
             if value is not None:
                 size += len(value)
         self.next_bytes += size
+        for table, key, read in lazy:
+            layer[table][key[:8]][key] = read
 
     def get(self, table: str, key: bytes) -> tuple[bool, bytes | None]:
         """`(True, value)` for a change under way (None: a deletion), `(False, None)` if the store has the newest
@@ -43,12 +47,13 @@ class Overlay:
         for layer in (self._next, self._writing):
             bucket = layer.get(table, {}).get(key[:8])
             if bucket is not None and key in bucket:
-                return True, bucket[key]
+                value = bucket[key]
+                return True, value() if callable(value) else value
         return False, None
 
-    def items(self, table: str, group: bytes | None = None) -> _Bucket:
+    def items(self, table: str, group: bytes | None = None) -> dict[bytes, bytes | None]:
         """The changes of a table, or only those whose keys begin with the eight bytes `group`."""
-        merged: _Bucket = {}
+        merged: dict[bytes, _Value] = {}
         for layer in (self._writing, self._next):
             buckets = layer.get(table, {})
             if group is not None:
@@ -56,7 +61,7 @@ class Overlay:
                 continue
             for bucket in buckets.values():
                 merged.update(bucket)
-        return merged
+        return {key: value() if callable(value) else value for key, value in merged.items()}
 
     @property
     def bytes(self) -> int:
@@ -67,12 +72,13 @@ class Overlay:
         """The changes for the next turn; they stay readable until `end_write`."""
         self._writing, self._next = self._next, _layer()
         self._writing_bytes, self.next_bytes = self.next_bytes, 0
-        return [
+        changes = [
             (table, key, value)
             for table, buckets in self._writing.items()
             for bucket in buckets.values()
             for key, value in bucket.items()
         ]
+        return cast("list[Change]", changes)  # see `take`
 
     def end_write(self) -> None:
         self._writing, self._writing_bytes = {}, 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from graft.engine import Change
+from graft.engine import Change, LazyChange
 
 
 class StateMachine(Protocol):
@@ -18,8 +18,12 @@ class StateMachine(Protocol):
         """Apply a committed command. The result goes to `dispatch` and to whoever proposed the command."""
         ...
 
+    def preview(self) -> tuple[list[Change], list[LazyChange]]:
+        """State changes since the last call of this or `drain`. The lazy ones are only for readers."""
+        ...
+
     def drain(self) -> list[Change]:
-        """State changes since the last call."""
+        """The same for the store, with a change for each that was lazy."""
         ...
 
     def dispatch(self, turn: list[Any]) -> None:

@@ -135,6 +135,7 @@ class StateTurns(Lane):
         """Have the changes so far written. What is applied from now on goes into a later turn."""
         is_busy = self.is_held or self.under_way is not None or self._refused is not None
         if self._collected is None and not is_busy and self.is_behind:
+            self._applier.drain()
             applied = self._collected_to = self._applier.applied
             turn = Turn(changes=self._overlay.begin_write(), applied=applied)
             self._collected = Transaction(turn, self._writes.newest, applied)

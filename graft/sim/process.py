@@ -394,6 +394,9 @@ class SimulatedProcess:
         self.ledger.saw_state(index, self.registers.state_hash, self.identity)
         return index, answer
 
+    def preview(self) -> tuple[list[tuple[str, bytes, bytes | None]], list[Any]]:
+        return self.drain(), []
+
     def drain(self) -> list[tuple[str, bytes, bytes | None]]:
         changes, self.registers.changes = self.registers.changes, []
         return changes

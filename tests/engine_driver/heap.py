@@ -15,7 +15,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from graft import raft
-from graft.engine import Applied, Change, Happened, RunEnded, RunRemoved
+from graft.engine import Applied, Change, Happened, LazyChange, RunEnded, RunRemoved
 from graft.engine.commands import CLUSTER_VERSION, Command, MemberDown, decode_command, encode_command
 from graft.engine_driver.orchestrator import Orchestrator
 from graft.engine_driver.orders import (
@@ -179,6 +179,9 @@ class Process:
 
     def apply(self, index: int, command: Command) -> Applied:
         return self.half.apply(index, command)
+
+    def preview(self) -> tuple[list[Change], list[LazyChange]]:
+        return self.half.preview()
 
     def drain(self) -> list[Change]:
         return self.half.drain()

@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from graft import raft
-from graft.engine import Applied, Change
+from graft.engine import Applied, Change, LazyChange
 from graft.errors import GraftError
 from graft.interfaces import Snapshots, Store, Turn
 from graft.raft_driver import Founding, RaftDriver
@@ -94,6 +94,9 @@ class KeyValues:
         self._changes.append((TABLE, key, value))
         self.applied.append(index)
         return Applied(index, None, None, ())
+
+    def preview(self) -> tuple[list[Change], list[LazyChange]]:
+        return self.drain(), []
 
     def drain(self) -> list[Change]:
         changes, self._changes = self._changes, []

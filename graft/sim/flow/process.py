@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from graft import raft
-from graft.engine import Applied, Change, Happened, RunEnded, RunRemoved
+from graft.engine import Applied, Change, Happened, LazyChange, RunEnded, RunRemoved
 from graft.engine.commands import CLUSTER_VERSION, Command, decode_command, encode_command
 from graft.engine_driver.orchestrator import Orchestrator
 from graft.engine_driver.orders import (
@@ -223,6 +223,9 @@ class FlowProcess:
         applied = self.half.apply(index, command)
         self.around.applied(index, command, applied)
         return applied
+
+    def preview(self) -> tuple[list[Change], list[LazyChange]]:
+        return self.half.preview()
 
     def drain(self) -> list[Change]:
         return self.half.drain()
