@@ -19,7 +19,7 @@ from heapq import heappop, heappush
 from itertools import count, islice
 from typing import TYPE_CHECKING, Final
 
-from attrs import frozen
+import msgspec
 
 from graft.plan.schedules import DeclaredSchedule
 
@@ -130,8 +130,7 @@ def starts_at(schedule: DeclaredSchedule, moment: int) -> int:
     return moment + int.from_bytes(drawn, "big") % (schedule.jitter_ms + 1)
 
 
-@frozen
-class Due:
+class Due(msgspec.Struct, frozen=True):
     """What a schedule has to do: start the run for `moment`, unless that `is_missed`, too. `missed`: how many moments
     are left out with it. `waits`: its run waits for its turn, whatever `overlap` says."""
 

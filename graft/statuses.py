@@ -8,15 +8,14 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
-from attrs import frozen
+import msgspec
 
 OutcomeStatus = Literal["succeeded", "failed", "skipped", "deferred", "cancelled", "timed_out", "lost"]
 """How an attempt ended. `skipped`: the step's own code said so; the title of the error is why. `deferred`: it said that
 it cannot start yet. `lost`: the process that ran it is gone, or has lost the right to; nobody knows how far it came."""
 
 
-@frozen
-class StatusFacts:
+class StatusFacts(msgspec.Struct, frozen=True):
     """`symbol`: one character; `plain`: the same for terminals without Unicode. `is_active`: something is under way."""
 
     meaning: str
@@ -111,8 +110,7 @@ TOTAL_TIMEOUT: Final = "total_timeout"
 FINALLY_TIMEOUT: Final = "the time for finally was over"
 
 
-@frozen
-class Refusal:
+class Refusal(msgspec.Struct, frozen=True):
     """Why a request was refused. `may_pass`: another try, perhaps at another member, may be taken."""
 
     meaning: str

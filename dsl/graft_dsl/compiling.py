@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import msgspec
 from attrs import define, field, frozen
 
 from graft.errors import InvalidFlow, UsageError
@@ -141,8 +142,7 @@ def compile_text(
     return compiler.compile(source, DiagnosticReport(source), "", base or Path(), Path(filename).stem)
 
 
-@frozen
-class Inspected:
+class Inspected(msgspec.Struct, frozen=True):
     """What there is to know of a text that may be wrong. `flow`: what could be read; None if it is not TOML. The rest
     is what `inspect_text` was given."""
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
 from attrs import define, field
 
 from graft.plan import DeclaredPool, Param, StateField, Tree
@@ -24,8 +25,7 @@ MAPPING: Final = frozenset({"for_each", "matrix"})
 """The keys that map a node."""
 
 
-@define(eq=False)
-class Expr:
+class Expr(msgspec.Struct, eq=False):
     """A value that is computed: one template, or a container of such, or a constant.
 
     `key` is the key it stands under (`with`, `when`, …). Only a template has `parsed`; only a container `items`.
@@ -113,8 +113,7 @@ class BlockDecl:
         return self.nodes.get(name) or self.finals.get(name)
 
 
-@define(eq=False)
-class ParamDecl:
+class ParamDecl(msgspec.Struct, eq=False):
     name: str
     at: At
     type: Any
@@ -141,16 +140,14 @@ class ParamDecl:
         )
 
 
-@define(eq=False)
-class SecretDecl:
+class SecretDecl(msgspec.Struct, eq=False):
     name: str
     at: At
     source: str
     ref: str
 
 
-@define(eq=False)
-class ScheduleDecl:
+class ScheduleDecl(msgspec.Struct, eq=False):
     """`keys` and `written` as those of a node."""
 
     at: At

@@ -11,6 +11,7 @@ import unicodedata
 from collections.abc import Iterable, Sequence
 from typing import Any, Literal, Protocol
 
+import msgspec
 from attrs import define, evolve, field, frozen
 
 from graft_dsl.suggest import closest
@@ -79,8 +80,7 @@ class Diagnostic:
     label: str | None = None  # a few words beside the caret
 
 
-@frozen
-class _Found:
+class _Found(msgspec.Struct, frozen=True):
     code: str
     message: str
     at: At

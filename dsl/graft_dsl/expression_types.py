@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+import msgspec
 from attrs import define, field
 from msgspec.structs import replace
 
@@ -70,8 +71,7 @@ _IN_HOOKS = (
 _NAMED_NODE = re.compile(r"nodes\[\s*['\"]([^'\"]*)")
 
 
-@define
-class Visible:
+class Visible(msgspec.Struct):
     """The names of the nodes that an expression in `block` can see, the nearest first. Copies nothing.
 
     `quiet`: there are too many errors already to look for suggestions among the names.

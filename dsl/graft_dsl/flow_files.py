@@ -8,7 +8,7 @@ import stat
 from pathlib import Path
 from typing import Final
 
-from attrs import frozen
+import msgspec
 
 from graft_dsl.diagnostics import At, DiagnosticReport
 from graft_dsl.places import Offset, TomlSource
@@ -33,8 +33,7 @@ PROJECT_MARKS: Final = ((".git", ".hg", ".jj"), ("pyproject.toml", ".graftignore
 """What tells where a project begins. A repository comes first: it may hold several packages, which share files."""
 
 
-@frozen
-class ProjectBorder:
+class ProjectBorder(msgspec.Struct, frozen=True):
     """A flow takes other files only from below `directory`, which is resolved. `mark`: what makes it a project there;
     nothing where it is the flow's own directory."""
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from typing import Literal
 
+import msgspec
 from attrs import define, field
 
 from graft.expressions.trees import NODE_FIELDS
@@ -26,8 +27,7 @@ ONCE = frozenset({"for_each", "when", "each_key"})
 """Keys that are decided once a node, before the first round of its `repeat`."""
 
 
-@define
-class Dependency:
+class Dependency(msgspec.Struct):
     """`source` is the node that comes first. `at`: where the author asked for it."""
 
     kind: EdgeKind

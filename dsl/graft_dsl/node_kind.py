@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from attrs import define, frozen
+import msgspec
+from attrs import define
 
 from graft.plan.actions import Action
 from graft_dsl.declarations import BlockDecl, FlowDecl, NodeDecl
@@ -31,8 +32,7 @@ Build = Callable[[NodeDecl, dict[int, int]], Action]
 """The action of a checked node. The second argument: number in the plan of each block, by `id` of its declaration."""
 
 
-@frozen
-class NodeKind:
+class NodeKind(msgspec.Struct, frozen=True):
     """A kind of node. `shape`: what stands behind its key.
 
     `modifiers`: those that only some kinds take. `also`: common ones that it takes, although it is neither a task nor a

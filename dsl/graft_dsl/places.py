@@ -9,7 +9,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Protocol
 
-from attrs import define, field, frozen
+import msgspec
+from attrs import define, field
 
 from graft_dsl.diagnostics import Part, SourcePlace
 
@@ -29,8 +30,7 @@ class DocumentSource(Protocol):
     def place(self, at: Path, part: Part, span: tuple[int, int] | None) -> SourcePlace: ...
 
 
-@frozen
-class Offset:
+class Offset(msgspec.Struct, frozen=True):
     """A handle for what no key path leads to: `text[start:end]`."""
 
     start: int

@@ -10,7 +10,8 @@ import os
 from pathlib import Path
 from typing import Any, Final
 
-from attrs import define, field, frozen
+import msgspec
+from attrs import define, field
 
 from graft_dsl.diagnostics import At, DiagnosticReport
 from graft_dsl.flow_files import ProjectBorder, read_source, unreadable
@@ -26,8 +27,7 @@ MAX_INCLUDES: Final = 100  # files
 Document = dict[str, Any]
 
 
-@frozen(eq=False)
-class IncludedFile:
+class IncludedFile(msgspec.Struct, frozen=True, eq=False):
     """`document` is None for a file that is not TOML."""
 
     source: TomlSource

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
-from attrs import frozen
+import msgspec
 
 from graft.errors import UsageError
 from graft.expressions.trees import walk
@@ -76,8 +76,7 @@ SIM_EXAMPLE = """always = "count('charge') <= 1\""""
 # Names
 
 
-@frozen
-class SimulatedStep:
+class SimulatedStep(msgspec.Struct, frozen=True):
     """`is_own`: it stands in the file itself, so what it can read is known here."""
 
     block: BlockDecl

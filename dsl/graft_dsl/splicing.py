@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from attrs import frozen
+import msgspec
 
 from graft_dsl.diagnostics import At, Part, SourcePlace, SourceText
 from graft_dsl.places import Path
@@ -16,8 +16,7 @@ from graft_dsl.places import Path
 SIM = "sim"
 
 
-@frozen(eq=False)
-class Splice:
+class Splice(msgspec.Struct, frozen=True, eq=False):
     """`table`: the `[sim]`. `places`: where parts of it stand in `source`, by their paths in the flow."""
 
     table: Mapping[str, Any]
@@ -44,8 +43,7 @@ class Splice:
         return at[2] not in mocks or (at[3:4] == ("model",) and "model" not in mocks[at[2]])
 
 
-@frozen(eq=False)
-class SplicedSource:
+class SplicedSource(msgspec.Struct, frozen=True, eq=False):
     """Places the flow's own parts in `own`, and those of the splice where they were written."""
 
     own: SourceText

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
 from attrs import frozen
 
 from graft.api.moments import iso
@@ -36,8 +37,7 @@ class RunQuery:
         return self.where is not None or bool(self.search)
 
 
-@frozen
-class RunDetails:
+class RunDetails(msgspec.Struct, frozen=True):
     """What can be searched beside the summary. `params` are those that are not secret; the error is that of the first
     step that failed, `error_text` tells of all."""
 

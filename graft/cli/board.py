@@ -13,7 +13,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from attrs import define, field, frozen
+import msgspec
 
 from graft.api.runs import WIDE_MAP, Idle, work_ms
 from graft.cli import looks
@@ -33,8 +33,7 @@ STATUS_OF_EVENT: dict[str, str] = {"retrying": "backing_off", "started": "runnin
 _ITEM = re.compile(r"(.+)\[([^\[\]]*)\]")
 
 
-@define(eq=False)
-class Line:
+class Line(msgspec.Struct, eq=False):
     """One step, or the whole run at the root. `active` and `bad` are those of its children, in order of change."""
 
     path: str
@@ -53,11 +52,11 @@ class Line:
     contained: bool = False  # its failure was caught
     total: int | None = None  # items of a map, once known
     names: tuple[str, ...] | None = None  # of these, once known
-    children: dict[str, Line] = field(factory=dict)
-    active: dict[str, Line] = field(factory=dict)
-    bad: dict[str, Line] = field(factory=dict)
+    children: dict[str, Line] = msgspec.field(default_factory=dict)
+    active: dict[str, Line] = msgspec.field(default_factory=dict)
+    bad: dict[str, Line] = msgspec.field(default_factory=dict)
     forgotten: set[str] | None = None  # of a wide map: the paths of items that succeeded, and have no lines any more
-    counts: defaultdict[str, int] = field(factory=partial(defaultdict, int))  # a Counter takes six times as long
+    counts: defaultdict[str, int] = msgspec.field(default_factory=partial(defaultdict, int))  # a Counter is slow
     is_grown: bool = False  # it has opened a scope of which its node says nothing
 
     @property
@@ -93,8 +92,7 @@ def _sleeps(node: Node | None, reason: str) -> bool:
     return node.action.is_timer or (bool(node.queue_timeout_ms) and reason.startswith(UNPLACEABLE))
 
 
-@frozen
-class Row:
+class Row(msgspec.Struct, frozen=True):
     """One row of the view: a line of the tree, or the counts of lines that do not fit."""
 
     depth: int

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
-from attrs import frozen
+import msgspec
 from click.core import ParameterSource
 
 from graft.cli.flows import read_input, read_text
@@ -70,8 +70,7 @@ class FlowOption(click.Option):
         return [CompletionItem(text) for text in map(_as_text, values) if text.startswith(incomplete)]
 
 
-@frozen
-class Flags:
+class Flags(msgspec.Struct, frozen=True):
     options: tuple[FlowOption, ...]
     only_in_file: tuple[Param, ...]  # the command has their flag for itself
 

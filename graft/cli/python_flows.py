@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from attrs import frozen
+import msgspec
 
 from graft.cli.guess import closest_flow
 from graft.errors import UsageError
@@ -25,8 +25,7 @@ DEFAULT_NAME = "flow.py"  # of a directory
 PATIENCE_SECONDS = 1.0  # the process apart says itself at which line it was; then it is killed
 
 
-@frozen
-class PythonTarget:
+class PythonTarget(msgspec.Struct, frozen=True):
     """`base`: the directory that its modules are looked for in. `name` is empty for the only flow of a module."""
 
     shown: str

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from attrs import frozen
+import msgspec
 
 from graft.cli.edges import followers
 from graft.cli.labels import is_unplaceable
@@ -31,8 +31,7 @@ _STEPS = re.compile(r"[/\[]")  # where the path of a step inside begins
 HARMLESS: Final = ACTIONS.keys() - TASK_KINDS - SCOPE_KINDS  # these touch nothing outside of the run
 
 
-@frozen
-class ReopenedScope:
+class ReopenedScope(msgspec.Struct, frozen=True):
     """`again`: paths of steps that run from their beginning; `inside`: of steps in which something runs again. The
     others are kept. `block` is None for the items of a map and the rounds of a loop."""
 

@@ -18,7 +18,7 @@ from functools import wraps
 from typing import Any, TypeVar
 
 import click
-from attrs import frozen
+import msgspec
 
 from graft.cli.terminal import is_terminal, note
 from graft.errors import UsageError
@@ -28,8 +28,7 @@ ALL, FAILED, NONE = "all", "failed", "none"
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-@frozen
-class Verbosity:
+class Verbosity(msgspec.Struct, frozen=True):
     """`logs`: what is shown of the lines that steps print. `in_groups`: in the form that GitHub's runner folds."""
 
     logs: str = FAILED

@@ -15,7 +15,7 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final
 
-from attrs import frozen
+import msgspec
 
 from graft.engine import (
     admission,
@@ -89,8 +89,7 @@ TICK_MS: Final = 10_000
 TOO_MANY_RUNS: Final = "there are as many live runs as the cluster's configuration allows"
 
 
-@frozen
-class Want:
+class Want(msgspec.Struct, frozen=True):
     """Something that the driver has to load before a command is applied.
 
     `("id", key of the keys table)`, `("plan", hash as hex)`, `("run", run number)`: all records of a run;

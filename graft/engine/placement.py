@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from attrs import frozen
+import msgspec
 
 from graft.engine.graph import StepPlace
 from graft.engine.ledger import TOTAL, Ledger
@@ -34,8 +34,7 @@ ANY: Final = "*"  # in `runs_on`: the label with any value
 MAX_NAMED: Final = 3  # members that a reason names
 
 
-@frozen
-class Choice:
+class Choice(msgspec.Struct, frozen=True):
     """Who can run the steps of a place. `why`, where `able` is False, says what is missing."""
 
     members: tuple[str, ...]  # by name; without draining ones

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from attrs import frozen
+import msgspec
 
 from graft.engine import admission, answers, pausing, reopen, scopes, shared, steps, undoing
 from graft.engine.commands import UpgradeRun
@@ -187,8 +187,7 @@ def _tell_pause(s: State, run: Run) -> None:
         s.tell(run.no, 0, NONE, "paused", run.paused_why or run.paused, run.generation)
 
 
-@frozen
-class _LiveScope:
+class _LiveScope(msgspec.Struct, frozen=True):
     """A scope that goes on, its block in the new plan, and the steps in it that cannot go on."""
 
     scope: Scope

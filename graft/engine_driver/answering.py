@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
-from attrs import frozen
 
 from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run
@@ -18,8 +17,7 @@ from graft.plan.actions import WaitAction
 from graft.statuses import FINAL
 
 
-@frozen
-class WaitAnswer:
+class WaitAnswer(msgspec.Struct, frozen=True):
     """`step`: that which waits; without an ordinal it is the first that waits for `signal`. `value` is JSON; None: the
     step was refused what it asks for. `id`: one that says by itself which wait is meant."""
 

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 from attrs import frozen
 
 if TYPE_CHECKING:
@@ -43,8 +44,7 @@ class Coverage:
     next_run: int
 
 
-@frozen
-class IndexedRun:
+class IndexedRun(msgspec.Struct, frozen=True):
     """A run in the index. `terms` are separated by spaces."""
 
     run: int

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from attrs import frozen
+import msgspec
 
 from graft.errors import BudgetExceeded, ExpressionError
 
@@ -24,8 +24,7 @@ UNREAD: Final[Any] = object()
 """In the slot of a variable that was not looked up yet."""
 
 
-@frozen
-class Budget:
+class Budget(msgspec.Struct, frozen=True):
     """Limits of one evaluation. The defaults let a map of 10,000 items compute its inputs from all of them."""
 
     max_operations: int = 1_000_000

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import Any, Final, Generic, TypeVar
 
+import msgspec
 from attrs import frozen
 
 from graft.interfaces import Counter, Gauge, Histogram, Instruments, Metric
@@ -26,8 +27,7 @@ Labels = tuple[str, ...]
 QUANTILES: Final = (0.5, 0.99)
 
 
-@frozen
-class Sample:
+class Sample(msgspec.Struct, frozen=True):
     """`suffix`: of a histogram's name, such as `_count`."""
 
     value: float
@@ -35,8 +35,7 @@ class Sample:
     suffix: str = ""
 
 
-@frozen
-class Series:
+class Series(msgspec.Struct, frozen=True):
     """A metric and what it is now: samples that differ in their labels. `quantiles`: of a histogram, for people."""
 
     metric: Metric

@@ -14,7 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-from attrs import frozen
+import msgspec
 
 PLAIN: dict[str, str] = {
     "timeout": "an attempt, a step or a scope took too long",
@@ -56,8 +56,7 @@ class WrongErrorType(ValueError):
         self.suggestion = suggestion
 
 
-@frozen
-class Family:
+class Family(msgspec.Struct, frozen=True):
     """Types with a common beginning: `exit.1`. `read` gives the canonical form of what stands behind the dot.
 
     Which kinds of nodes fail so is said by `graft.plan.actions`.

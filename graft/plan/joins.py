@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Literal, get_args
 
-from attrs import frozen
+import msgspec
 
 READY: Final = "ready"
 
@@ -56,8 +56,7 @@ def any_failed(needs: int, ok: int, bad: int, skipped: int) -> str | None:
     return "no need failed" if ok + skipped == needs else None
 
 
-@frozen
-class Rule:
+class Rule(msgspec.Struct, frozen=True):
     """`doc`: when the node runs. `is_race`: the needs that have not ended by then are cancelled. `since`: the cluster's
     version from which on every member knows it."""
 

@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Literal
 
-from attrs import evolve, frozen
+import msgspec
+from attrs import evolve
 
 from graft.errors import PlanError
 from graft.plan.codec import plan_hash
@@ -21,8 +22,7 @@ from graft.plan.records import Block, Node, Plan
 Fate = Literal["same", "changed", "new", "gone"]
 
 
-@frozen
-class NodeChange:
+class NodeChange(msgspec.Struct, frozen=True):
     """How a node stands to the one that had its path. `place`: its block and its number there in the plan that a run is
     moved to. `is_inside`: something in the block that it opens is not the same."""
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from attrs import frozen
+import msgspec
 
 
-@frozen
-class Signature:
+class Signature(msgspec.Struct, frozen=True):
     """Types are `graft.plan.types` trees, None where nothing is annotated."""
 
     params: tuple[tuple[str, Any, bool], ...]  # (name, type, required)

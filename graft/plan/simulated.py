@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, Literal
 
+import msgspec
 from attrs import evolve, field, frozen
 
 from graft.errors import UsageError
@@ -85,8 +86,7 @@ def mock_table(step: str) -> str:
     return f"[sim.mock.{step}]" if step.isidentifier() else f'[sim.mock."{step}"]'
 
 
-@frozen
-class Mock:
+class Mock(msgspec.Struct, frozen=True):
     """How a step is pretended. `fails`: types of errors, `lost_reply` and `no_answer`, each with its probability.
     `errors`: how its first attempts fail, in order. `may_stay`: nobody minds that its effect stands when the run fails.
     `model`: what it does its work on, one of `graft.plan.world_models` or a class `package.module:Class`. `real`: where
@@ -112,8 +112,7 @@ class PretendedRun:
     after_ms: int = 0
 
 
-@frozen
-class FlowInvariant:
+class FlowInvariant(msgspec.Struct, frozen=True):
     """`text` as its author wrote it."""
 
     moment: Moment
@@ -121,8 +120,7 @@ class FlowInvariant:
     text: str
 
 
-@frozen
-class OverlapQuestion:
+class OverlapQuestion(msgspec.Struct, frozen=True):
     """`overlap('STEP', 'KEY')` of an invariant, for which `variable` stands. `key` is evaluated for each attempt."""
 
     step: str
@@ -152,8 +150,7 @@ class Simulation:
         return evolve(self, members=self.members if members is None else members, faults=tuple(faults) or self.faults)
 
 
-@frozen
-class StepMeasure:
+class StepMeasure(msgspec.Struct, frozen=True):
     """What an invariant can ask of steps. `takes`: names of steps, and at the end maybe a `KEY`, which may be left out:
     an expression that is evaluated where the step stands. `gives`: the type of the answer."""
 

@@ -26,8 +26,7 @@ _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder().decode
 
 
-@frozen
-class Reducer:
+class Reducer(msgspec.Struct, frozen=True):
     """How a value joins the one that is there. `heads`: the types of fields that it is for; none named: all of them.
 
     `start`: what such a field is before a step gave something (JSON), if the flow does not say.

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from attrs import evolve, frozen
+import msgspec
+from attrs import evolve
 
 from graft.plan.records import Block, Node, Retry
 
@@ -19,8 +20,7 @@ MAX_PAIRS: Final = 64
 these it stays, and is skipped: many nodes before it and many after it would have as many edges as pairs."""
 
 
-@frozen
-class UndoBlock:
+class UndoBlock(msgspec.Struct, frozen=True):
     """`origins`: for each node of `block` the ordinal of the one that it undoes, the last one first."""
 
     block: Block

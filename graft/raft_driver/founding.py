@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import msgspec
 from attrs import frozen
 from msgspec.structs import replace
 
@@ -14,8 +15,7 @@ from graft.raft.view import View
 from graft.raft_driver.hard_state import decode_hard_state, encode_hard_state
 
 
-@frozen
-class Founding:
+class Founding(msgspec.Struct, frozen=True):
     """What an empty store becomes.
 
     `founders` are the first members of the cluster, the same on each of them. None: `member` alone. Empty: `member`

@@ -7,7 +7,7 @@ from functools import partial
 from heapq import heappop, heappush
 from typing import Any
 
-from attrs import define
+import msgspec
 
 from graft.errors import Rejected
 from graft.interfaces import Clock
@@ -19,8 +19,7 @@ from graft.statuses import MAY_PASS, REFUSALS
 Answered = fx.AnswerRead | fx.RefuseRead | fx.AnswerRequest
 
 
-@define(eq=False)
-class StateRead:
+class StateRead(msgspec.Struct, eq=False):
     """A linearizable read: `look()` sees a state with everything that was acknowledged before the request.
 
     `done` gets what `look()` returned, or `refused` is called. `lease`: if the configuration allows it, the leader

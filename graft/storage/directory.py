@@ -23,7 +23,6 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-from attrs import frozen
 
 from graft.errors import StorageError, StoreCorrupt, StoreFormatUnknown
 from graft.files import sync_directory
@@ -38,8 +37,7 @@ MIGRATIONS: Mapping[int, Callable[[Layout], None]] = {}
 new number is written. It runs under the lock, with the LMDB environment closed."""
 
 
-@frozen
-class Layout:
+class Layout(msgspec.Struct, frozen=True):
     """Where things are in a data directory."""
 
     root: Path

@@ -19,7 +19,7 @@ from struct import Struct
 from typing import NamedTuple
 from zlib import crc32
 
-from attrs import frozen
+import msgspec
 
 from graft.interfaces import LogEntry
 
@@ -44,8 +44,7 @@ class EntryRow(NamedTuple):
     offset: int
 
 
-@frozen
-class Frame:
+class Frame(msgspec.Struct, frozen=True):
     """A frame without its data.
 
     The log is cut before `start`, and then gets the rows whose indexes begin there; rows before it replace damaged

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from struct import Struct
 
-from attrs import frozen
+import msgspec
 
 Read = Callable[[int, int], bytes]
 """`(offset, size)` -> the bytes there, fewer at the end of the file: `os.pread`, never a map that could fault."""
@@ -29,8 +29,7 @@ _TREE = Struct("=IHHQQQQQ")
 _END = Struct("=QQ")  # last page, transaction
 
 
-@frozen
-class Tree:
+class Tree(msgspec.Struct, frozen=True):
     """A B+ tree as its parent describes it (`MDB_db`). `root` is NONE when it is empty."""
 
     pad: int
@@ -49,8 +48,7 @@ class Tree:
         return Tree(*_TREE.unpack_from(data, offset))
 
 
-@frozen
-class MetaPage:
+class MetaPage(msgspec.Struct, frozen=True):
     """One meta page: the roots as transaction `transaction` left them. `last_page` is the highest page ever used."""
 
     page_size: int

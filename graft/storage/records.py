@@ -11,7 +11,7 @@ from __future__ import annotations
 from struct import Struct, error
 from zlib import crc32
 
-from attrs import frozen
+import msgspec
 
 from graft.errors import StoreCorrupt
 from graft.interfaces import TABLES, LogBounds
@@ -83,8 +83,7 @@ def _damage(name: str, what: str) -> StoreCorrupt:
     )
 
 
-@frozen
-class Head:
+class Head(msgspec.Struct, frozen=True):
     """What every turn of the state rewrites. The state covers the log up to `applied`. `transaction` is LMDB's own
     number of the transaction that wrote it; `generation` says which rows are the state. `frame`: the newest of the log
     that was synced by then.

@@ -22,7 +22,7 @@ from itertools import zip_longest
 from pathlib import Path
 from threading import Lock
 
-from attrs import define, frozen
+import msgspec
 
 from graft.errors import StoreCorrupt, SyncFailed
 from graft.files import FULL
@@ -58,8 +58,7 @@ KEPT_BYTES = 16 << 10
 """Zeros that entries leave, so that a vote, and a purge that makes room, can be written on a full disk."""
 
 
-@frozen
-class Proof:
+class Proof(msgspec.Struct, frozen=True):
     """What the state says about the log: every frame up to `frame` was synced, and entries up to `applied` were."""
 
     frame: int = 0
@@ -70,8 +69,7 @@ class Proof:
         return frame.number <= self.frame or any(frame.start <= row.entry <= self.applied for row in frame.rows)
 
 
-@define(eq=False)
-class _Segment:
+class _Segment(msgspec.Struct, eq=False):
     """A file. `end`: of its last frame. `ahead`: of the zeros behind that. `highest`: index that was written to it."""
 
     name: str

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
+import msgspec
 
 from graft.errors import StoreFull
 from graft.interfaces import LogBounds, Turn
@@ -107,8 +107,7 @@ def bounds_after(bounds: LogBounds, turn: Turn, purged_to: int, purged_term: int
     return LogBounds(purged_to + 1, last + len(turn.entries), applied, purged_term)
 
 
-@frozen
-class Quota:
+class Quota(msgspec.Struct, frozen=True):
     """How much a store accepts. The quota itself limits new work (`graft.storage.space`): a member that refused what
     its leader has committed could neither go on nor be told to remove anything. So the store goes far beyond it, and
     reserves the rest of the map for turns that make room, which also need pages (LMDB copies what it changes):

@@ -20,7 +20,7 @@ from itertools import pairwise
 from struct import Struct, unpack_from
 from zlib import crc32
 
-from attrs import frozen
+import msgspec
 
 from graft.errors import StoreCorrupt
 from graft.storage.metas import HEADER, MAX_DEPTH, NONE, InvalidMeta, MetaPage, Read, Tree, read_newest
@@ -49,8 +49,7 @@ MANY_PAGES = 1 << 20
 """A damaged page count up to this may cost some memory; beyond it, the file must be there at least by half."""
 
 
-@frozen
-class Damage:
+class Damage(msgspec.Struct, frozen=True):
     """`where` is `structure`, `table NAME` or the name of a record."""
 
     where: str

@@ -29,8 +29,7 @@ class ArgumentProblem(TypeError):
         return "\n".join(map(str, self.args))
 
 
-@frozen
-class Parameter:
+class Parameter(msgspec.Struct, frozen=True):
     """One parameter that a flow may fill in. `annotation` is `inspect.Parameter.empty` when there is none."""
 
     name: str

@@ -13,7 +13,7 @@ import typing
 from collections.abc import Mapping
 from typing import Any, Final
 
-from attrs import frozen
+import msgspec
 
 from graft.targets.annotations import class_fields
 from graft.targets.skip import CannotStart
@@ -23,8 +23,7 @@ ROLES: Final = ("ctx", "state", "config")
 SAYS_NO: Final = "`can_start` says no"
 
 
-@frozen
-class NodeMethod:
+class NodeMethod(msgspec.Struct, frozen=True):
     """A method of a class node. `takes`: its parameters, each with what it is for, one of `ROLES`."""
 
     takes: Mapping[str, str]
@@ -35,8 +34,7 @@ class NodeMethod:
         return {name: given[role] for name, role in self.takes.items()}
 
 
-@frozen
-class NodeClass:
+class NodeClass(msgspec.Struct, frozen=True):
     """A class node, called like a function with what `roles` says. `can_start` is None where the class has none."""
 
     cls: type[Any]

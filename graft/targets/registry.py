@@ -7,13 +7,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from attrs import frozen
+import msgspec
 
 GROUP: Final = "graft.nodes"
 
 
-@frozen
-class RegisteredNode:
+class RegisteredNode(msgspec.Struct, frozen=True):
     """`target` is `package.module:name`; `package` is who offers it, with its version."""
 
     name: str

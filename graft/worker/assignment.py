@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
-from attrs import frozen
 
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
@@ -17,8 +16,7 @@ if TYPE_CHECKING:
     from graft.expressions import ProgramCache
 
 
-@frozen
-class KeptResult:
+class KeptResult(msgspec.Struct, frozen=True):
     """What a step with the same key came to. `source`: which step that was, and when, for people."""
 
     value: bytes  # JSON

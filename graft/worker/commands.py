@@ -14,7 +14,6 @@ from typing import IO, Any
 
 import msgspec
 import trio
-from attrs import frozen
 
 from graft.files import SHORT
 from graft.plan.actions import ExecAction, RunAction
@@ -39,8 +38,7 @@ CLOSE_SECONDS = 5.0  # how long a killed group may take to disappear
 _START_PROBLEMS = {2: (127, "command not found"), 20: (127, "command not found"), 13: (126, "permission denied")}
 
 
-@frozen
-class PreparedCommand:
+class PreparedCommand(msgspec.Struct, frozen=True):
     """A command whose inputs have been evaluated and checked."""
 
     argv: list[str]

@@ -12,8 +12,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 
+import msgspec
 import trio
-from attrs import frozen
 
 from graft.safe_text import one_line
 
@@ -24,8 +24,7 @@ NEWS_SECONDS: Final = 0.05  # how long a beat that came in time may be on its wa
 LATE_SECONDS: Final = 0.5  # a look that comes so late shows that this process stood still, and not only the step
 
 
-@frozen
-class ProgressNote:
+class ProgressNote(msgspec.Struct, frozen=True):
     """What an attempt said last, and when (wall ms)."""
 
     text: str

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from attrs import frozen
+import msgspec
 
 from graft.expressions.functions import FUNCTIONS
 from graft.expressions.trees import NODE_FIELDS, ROOTS, is_plain, node_text
@@ -18,8 +18,7 @@ MAX_SHOWN_NODES = 8
 _DASHED = re.compile(r"[A-Za-z]\w*(?:-\w+)+", re.ASCII)
 
 
-@frozen
-class Complaint:
+class Complaint(msgspec.Struct, frozen=True):
     """A problem without its place."""
 
     code: str

@@ -6,15 +6,13 @@ from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import Any
 
-from attrs import frozen
 from msgspec import Struct
 
 Tree = tuple[Any, ...]
 Span = tuple[int, int]
 
 
-@frozen
-class Problem:
+class Problem(Struct, frozen=True):
     """One thing that is wrong with a text. `start` and `end` are offsets in it, in characters; never empty."""
 
     code: str

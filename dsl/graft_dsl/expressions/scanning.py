@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterator
 from typing import Literal
 
-from attrs import frozen
+import msgspec
 
 MAX_BRACKETS = 80
 MAX_CHAIN = 500
@@ -60,16 +60,14 @@ class ScanError(Exception):
         self.suggestion = suggestion
 
 
-@frozen
-class FString:
+class FString(msgspec.Struct, frozen=True):
     """An f-string: `start` is that of its prefix, `end` is behind its closing quote."""
 
     start: int
     end: int
 
 
-@frozen
-class Field:
+class Field(msgspec.Struct, frozen=True):
     """A replacement field of an f-string: offsets of its expression, and its format specification."""
 
     start: int
