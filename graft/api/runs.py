@@ -184,6 +184,14 @@ class EventView:
 
 
 @frozen
+class ItemsSucceeded(EventView):
+    """An item of a wide map succeeded at its first attempt, and so did the `others` (paths) in the same moment. Only
+    those get it who ask for brief events."""
+
+    others: tuple[str, ...] = ()
+
+
+@frozen
 class StepProgress:
     """What a running step with `heartbeat` said last: news of the process that runs it, which no log keeps.
 

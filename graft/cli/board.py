@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from graft.api.runs import WIDE_MAP, Idle, work_ms
+from graft.api.runs import WIDE_MAP, EventView, Idle, ItemsSucceeded, work_ms
 from graft.cli import looks
 from graft.cli.looks import Piece
 from graft.cli.outline import level_of
@@ -23,7 +23,7 @@ from graft.plan.undo_blocks import SUFFIX
 from graft.statuses import ACTIVE, BAD, BETWEEN_ROUNDS, FINAL, INTERRUPTED, PERSON, SLEEPING, STATUSES, UNPLACEABLE
 
 if TYPE_CHECKING:
-    from graft.api.runs import EventView, MapView, RunView, StepProgress
+    from graft.api.runs import MapView, RunView, StepProgress
     from graft.plan import ErrorRecord, Node, Plan
     from graft.plan.records import Layer
 
@@ -144,8 +144,8 @@ class Board:
 
     def apply(self, event: EventView) -> Line:
         """Apply one event; returns the line that it changed."""
-        if event.what == "succeeded" and (counted := self._count_only(event.path)) is not None:
-            return counted
+        if isinstance(event, ItemsSucceeded):
+            self._count_items(event)
         line = self.line(event.path)
         status = STATUS_OF_EVENT.get(event.what, event.what)
         if event.path == "" and event.what in ("paused", "resumed"):
@@ -165,15 +165,18 @@ class Board:
                 self._forget(line)
         return line
 
-    def _count_only(self, path: str) -> Line | None:
-        """Count an item whose success is the first news of it, if its map forgets those. The line is not kept."""
-        above = self._lines.get(path.rpartition("[")[0]) if path.endswith("]") and path not in self._lines else None
-        if above is None or not above.forgotten or path in above.forgotten:
-            return None
-        above.forgotten.add(path)
-        above.counts["succeeded"] += 1
-        self.counts["succeeded"] += 1
-        return Line(path, "", above.node, above, status="succeeded")
+    def _count_items(self, event: ItemsSucceeded) -> None:
+        """Take the `others` of the event. One whose success is the first news of it needs no line."""
+        above = self.line(event.path).parent
+        assert above is not None, "an item is in a map"
+        forgotten = above.forgotten = above.forgotten or set()
+        unknown = {path for path in event.others if path not in self._lines and path not in forgotten}
+        forgotten |= unknown
+        above.counts["succeeded"] += len(unknown)
+        self.counts["succeeded"] += len(unknown)
+        for path in event.others:
+            if path not in unknown:
+                self.apply(EventView(event.seq, event.run_id, event.at, path, event.what, "", event.attempt))
 
     def _forget(self, line: Line) -> None:
         """Of a round or an item that went well only the count stays: there may be very many."""

@@ -215,9 +215,10 @@ async def follow(
     told = sum(event.seq <= after for event in await engine.events(run.run_id)) if as_json and after else 0
     zero = now_ms() if after else run.started_at
     screen, shown = choose_screen(board, run.run_id, verbosity, as_json=as_json, zero=zero, told=told)
-    follower = _Follower(engine, run.run_id, board, screen, wait, brief=not (as_json or verbosity.verbose))
+    in_groups = verbosity.logs == ALL and verbosity.in_groups and not as_json  # each begins with the end of its step
+    follower = _Follower(engine, run.run_id, board, screen, wait, brief=not (as_json or verbosity.verbose or in_groups))
     if verbosity.logs == ALL:
-        follower.show_printed(printed_since, in_groups=verbosity.in_groups and not as_json)
+        follower.show_printed(printed_since, in_groups=in_groups)
     with shown:
         is_over = run.status in FINAL and not also_ended
         interrupted = False if is_over else await follower.run(after, interrupts)

@@ -117,8 +117,8 @@ class RunSource(Protocol):
         ...
 
     def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
-        """Events as they happen, until the run has ended or no process runs it. `brief`: of an item of a wide map that
-        has succeeded meanwhile, that may be all that is told."""
+        """Events as they happen, until the run has ended or no process runs it. `brief`: of items of a wide map that
+        have succeeded meanwhile, one `ItemsSucceeded` may be all that is told."""
         ...
 
     def logs(

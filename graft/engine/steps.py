@@ -21,7 +21,6 @@ from graft.engine.graph import (
     constant_key,
     constant_priority,
     is_item,
-    is_task,
     level_in,
     needs_decision,
 )
@@ -166,7 +165,7 @@ def _share_key(s: State, step: Step, key: str) -> str:
 
 def go_on(s: State, step: Step, node: Node, decision: Decision | None) -> None:
     """Queue a task, open a group or a loop."""
-    if is_task(node) and node.layer(level_in(s.scope_of(step), node)) is None:
+    if node.action.is_task and node.layer(level_in(s.scope_of(step), node)) is None:
         if node.expands and step.child != NONE:
             s.agenda.append((REGROW, step))
         else:
@@ -224,9 +223,7 @@ def enqueue(s: State, step: Step, reason: str = "") -> None:
 
 def _take_position(s: State, step: Step) -> None:
     assert step.status == "queued", f"{step} does not queue"
-    s.edit(s.meta)
-    step.position = s.meta.next_position
-    s.meta.next_position += 1
+    step.position = fairness.draw(s)
     waiting.begin(s, step)
     s.enter_queue(step)
 
@@ -381,7 +378,8 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
     step.incarnation = s.members[member].incarnation
     s.ledger.take(member, line.place.kind, line.place.needs)
     key = key_of(step)
-    pools.take(s, line.uses, key)
+    if line.uses:
+        pools.take(s, line.uses, key)
     s.attempts[member][key] = None
     s.effects.append(StartAttempt(key, step.token, step.attempt, member, step.incarnation))
     if items.ends_batch(s, step):
@@ -391,11 +389,12 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
 def _release(s: State, step: Step) -> None:
     """The attempt is over: its slot goes back in the same entry that recorded its end."""
     assert step.member, f"{step} has no attempt"
-    s.attempts.get(step.member, {}).pop(key_of(step), None)
-    member, line = s.members.get(step.member), s.line_of(step)
+    key, member, line = key_of(step), s.members.get(step.member), s.line_of(step)
+    s.attempts.get(step.member, {}).pop(key, None)
     if member is not None and member.live and member.incarnation == step.incarnation:
         s.ledger.release(step.member, line.place.kind, line.place.needs)
-    pools.release(s, line.uses, key_of(step))
+    if line.uses:
+        pools.release(s, line.uses, key)
     s.edit(step)
     step.member, step.incarnation = "", 0
 
@@ -413,19 +412,27 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     if command.status == "succeeded" and (error := _take_gift(s, step, command.state or b"", graph)) is not None:
         graph, command = None, replace(command, status="failed", value=None, error=error)
     step.deferred = step.deferred + 1 if command.status == "deferred" else 0
-    node, is_doubtful = s.node_of(step), may_have_happened(command.status, command.error, s.meta.rules)
     begins_anew = step.status == "cancelling" and step.ending == AGAIN
     if begins_anew:
         step.ending = ""
+    if command.status != "succeeded":
+        _settle_otherwise(s, step, command, begins_anew=begins_anew)
+        return None
+    if len(s.members) > 1:
+        _keep_near(s, step, ran_on)
+    if graph is None:
+        finish(s, step, "succeeded", command.reason, value=command.value)
+    else:
+        s.agenda.append((GROW, (step, command, graph)))
+    return None
+
+
+def _settle_otherwise(s: State, step: Step, command: AttemptSettled, *, begins_anew: bool) -> None:
+    """The attempt did not succeed."""
+    node, is_doubtful = s.node_of(step), may_have_happened(command.status, command.error, s.meta.rules)
     if is_doubtful and (node.undo is not None or node.effect == "once"):
         step.doubt = True
-    if graph is not None:
-        _keep_near(s, step, ran_on)
-        s.agenda.append((GROW, (step, command, graph)))
-    elif command.status == "succeeded":
-        _keep_near(s, step, ran_on)
-        finish(s, step, "succeeded", command.reason, value=command.value)
-    elif step.status == "cancelling" and not begins_anew:
+    if step.status == "cancelling" and not begins_anew:
         finish(s, step, step.ending or "cancelled", step.reason, error=_cause(command))
     elif is_doubtful and node.effect == "once":
         _suspect(s, step, command.error or LOST)
@@ -442,7 +449,6 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
         repeat(s, step, LOST_MEMBER, command.error)
     else:
         _fail_or_back_off(s, step, command)
-    return None
 
 
 def _take_gift(s: State, step: Step, gift: bytes, graph: PlanGraph | None) -> ErrorRecord | None:
@@ -490,7 +496,7 @@ def _why_skipped(error: ErrorRecord | None) -> str:
 def _keep_near(s: State, step: Step, member: str) -> None:
     """Where there is a choice, what follows prefers the member that made its inputs."""
     run = s.run_of(step)
-    if run.near != member and len(s.members) > 1:
+    if run.near != member:
         s.edit(run)
         run.near = member
 

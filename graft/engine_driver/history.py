@@ -5,7 +5,7 @@ directory, and loads no Trio.
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncGenerator, Callable, Container, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from itertools import islice
@@ -25,6 +25,7 @@ from graft.engine.commands import Command, decode_command
 from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run, Scope, Step
 from graft.engine_driver.artifacts import kept_by
+from graft.engine_driver.brief_events import brief_events
 from graft.engine_driver.cached_results import cached_views, why_ran
 from graft.engine_driver.candidates import EVERYTHING, Candidates, StoredIndex
 from graft.engine_driver.finding import RunFilter, details_of
@@ -38,7 +39,6 @@ from graft.engine_driver.run_views import (
     event_views,
     index_before,
     map_view,
-    overtaken,
     run_view,
     summary,
     unknown,
@@ -183,16 +183,15 @@ class Readable:
         return self._summary(self._run(run_id))
 
     def events(self, run_id: str, after: int = 0, *, brief: bool = False) -> Iterator[EventView]:
-        """History beyond the event `after`, oldest first. `brief`: without the events that are `overtaken`."""
+        """History beyond the event `after`, oldest first. `brief`: see `brief_events`."""
         history = self._view.history(self._run(run_id), index_before(after))
         if not brief:  # page by page: who wants only its beginning does not pay for the rest
             return self._events(history, after)
-        whole = list(history)
-        return self._events(whole, after, overtaken(whole, self._values))
+        return iter(brief_events(list(history), (), after, self._values))
 
-    def _events(self, history: Iterable[Happened], after: int, left_out: Container[int] = ()) -> Iterator[EventView]:
+    def _events(self, history: Iterable[Happened], after: int) -> Iterator[EventView]:
         for happened in history:
-            for event in event_views(happened, self._paths, left_out=left_out):
+            for event in event_views(happened, self._paths):
                 if event.seq > after:
                     yield event
 

@@ -7,7 +7,7 @@ it as `%2F`, so that every path is one printable line and names one step.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Protocol
 from urllib.parse import quote, unquote
 
@@ -60,7 +60,7 @@ class Paths:
         if ordinal == UNDO:
             return prefix + SUFFIX if record.node == NONE else f"{prefix}/{SUFFIX}"
         if record.kind == "map":
-            return f"{prefix}[{self._item_name(record, ordinal)}]"
+            return _item_path(prefix, self._item_names(record), ordinal)
         if record.kind == "loop":
             return f"{prefix}[{ordinal}]"
         nodes = self._values.graph(record).nodes
@@ -70,17 +70,22 @@ class Paths:
             nodes = self._values.graph(record).nodes
         return prefix + nodes[ordinal].name
 
+    def item_paths(self, run: int, scope: int, ordinals: Iterable[int]) -> list[str]:
+        """Of many steps of one map."""
+        prefix, record = self._prefix(run, scope)
+        names = self._item_names(record)
+        return [_item_path(prefix, names, each) for each in ordinals]
+
     def named(self, run: int, error: ErrorRecord) -> ErrorRecord:
         """An error with the paths of its steps, also of those that the engine knows by number."""
         place = place_in(error.node)
         node = error.node if place is None else self.path(run, *place)
         return evolve(error, node=node, cause=tuple([self.named(run, each) for each in error.cause]))
 
-    def _item_name(self, scope: Scope, ordinal: int) -> str:
-        """Of a step of a map; in one that undoes a loop the number of the round."""
+    def _item_names(self, scope: Scope) -> Sequence[str] | None:
+        """Of the steps of a map. None: they are numbered, as in one that undoes a loop."""
         mapped = scope if scope.of == NONE else self._values.scope(scope.run, scope.of)
-        names = None if mapped.kind == "loop" else self._values.items(scope.run, mapped.no).names
-        return str(ordinal) if names is None else _shown(names[ordinal])
+        return None if mapped.kind == "loop" else self._values.items(scope.run, mapped.no).names
 
     def _prefix(self, run: int, scope: int) -> tuple[str, Scope]:
         """What stands before a step of the scope (`""`, `"ship/"`, and `"pick"` in a map or a loop), and the scope.
@@ -171,6 +176,10 @@ def item_of(path: str) -> tuple[str, str | None]:
     """The node and the key of an item, from the path of a step of a flow itself; the key is None for a whole node."""
     name, bracket, rest = path.partition("[")
     return name, unquote(rest.removesuffix("]")) if bracket else None
+
+
+def _item_path(prefix: str, names: Sequence[str] | None, ordinal: int) -> str:
+    return f"{prefix}[{ordinal if names is None else _shown(names[ordinal])}]"
 
 
 def _shown(index: str) -> str:

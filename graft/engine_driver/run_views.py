@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Generator, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
@@ -68,11 +68,11 @@ SEQUENCE_BITS = 20  # events of one log entry that one run can have: a million
 
 
 def event_views(
-    happened: Happened, paths: Paths, step: StepKey | None = None, left_out: Container[int] = ()
+    happened: Happened, paths: Paths, step: StepKey | None = None, only: Container[int] | None = None
 ) -> Iterator[EventView]:
-    """The events of one log entry, or those of `step` among them. `left_out`: cursors (`EventView.seq`)."""
+    """The events of one log entry, or those of `step` among them. `only`: cursors (`EventView.seq`)."""
     for seq, (scope, ordinal, what, reason, attempt) in enumerate(happened.events, happened.index << SEQUENCE_BITS):
-        if seq in left_out:
+        if only is not None and seq not in only:
             continue
         if ordinal == UNDO or (step is not None and step != (happened.run, scope, ordinal)):
             continue  # what is undone tells of itself
@@ -86,35 +86,6 @@ def event_views(
 def index_before(cursor: int) -> int:
     """The log index beyond which all events stand that come after a cursor."""
     return max(0, (cursor >> SEQUENCE_BITS) - 1)
-
-
-def overtaken(history: Sequence[Happened], values: Values) -> set[int]:
-    """The cursors of the events that say that an item of a wide map queued or began, where `history` goes on to say
-    that its first attempt succeeded. Whoever shows only how the run stands now has no use for them."""
-    found: set[int] = set()
-    succeeded: set[tuple[int, int]] = set()
-    for happened in reversed(history):
-        first = happened.index << SEQUENCE_BITS
-        wide = {no for no in {event[0] for event in happened.events} if _is_wide(values, happened.run, no)}
-        for at in reversed(range(len(happened.events))) if wide else ():
-            scope, ordinal, what, _, attempt = happened.events[at]
-            if what == "succeeded" and attempt == 1 and scope in wide:
-                succeeded.add((scope, ordinal))
-            elif what in ("queued", "running") and (scope, ordinal) in succeeded:
-                found.add(first + at)
-    return found
-
-
-def _is_wide(values: Values, run: int, scope_no: int) -> bool:
-    """Whether a scope is a wide map whose items have no steps in them."""
-    try:
-        scope = values.scope(run, scope_no)
-    except StoreCorrupt:
-        return False  # see `event_views`
-    if scope.kind != "map" or scope.total <= WIDE_MAP:
-        return False
-    node = values.graph(scope).nodes[scope.node]
-    return node.action.is_task and node.repeat is None and not node.expands
 
 
 def summary(run: Run, waiting: str | None = None) -> RunSummary:

@@ -41,6 +41,7 @@ from graft.engine.state import State
 from graft.engine.steps import AGAIN
 from graft.engine_driver.answering import AnswerReader, WaitAnswer
 from graft.engine_driver.attribution import attributed
+from graft.engine_driver.brief_events import brief_events
 from graft.engine_driver.cached_results import FORGOTTEN_AT_ONCE, results_of
 from graft.engine_driver.deciding import concurrency_key
 from graft.engine_driver.history import Readable
@@ -51,7 +52,7 @@ from graft.engine_driver.plan_registry import PlanRegistry
 from graft.engine_driver.reasons import plain_reason
 from graft.engine_driver.removals import removal, removals
 from graft.engine_driver.resolving import DID, checked_result
-from graft.engine_driver.run_views import index_before, overtaken
+from graft.engine_driver.run_views import index_before
 from graft.engine_driver.schedule_acts import ScheduleActs
 from graft.engine_driver.site import Offer
 from graft.engine_driver.waits import Waits
@@ -200,9 +201,9 @@ class Runs(Readable):
             is_beyond = read_to >= self._host.driver.applied
             new = [] if is_beyond else list(self._view.history(self._run(run_id), read_to))
             read_to = new[-1].index if new else read_to
-            seen, is_flood = held + new, gather_seconds and sum(len(each.events) for each in new) > FLOOD
-            due, held = (held, new) if is_flood else (seen, [])
-            for event in list(self._events(due, after, overtaken(seen, self._values) if brief and due else ())):
+            is_flood = gather_seconds and sum(len(each.events) for each in new) > FLOOD
+            due, held = (held, new) if is_flood else (held + new, [])
+            for event in brief_events(due, held, after, self._values) if brief else list(self._events(due, after)):
                 yield event
             if is_flood:
                 await self._gather(run, gather_seconds * FLOOD_PATIENCE)

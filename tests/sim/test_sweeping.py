@@ -20,7 +20,7 @@ from graft.sim.bugbank.planting import edit, own
 from tests.sim.traces import main
 
 first = "next(iter({member for _, member in offers}), None)"
-sets = edit("engine.placement:pick", "min(offers)[1] if offers else None", first)
+sets = edit("engine.placement:pick", "home if (least, home) in offers else first", first)
 with planted(own("sets", "the order of a set decides who runs a step", sets)):
     sys.exit(main())
 """
