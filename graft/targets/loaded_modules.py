@@ -11,7 +11,9 @@ import os
 import sys
 import time
 from collections.abc import Iterator
+from operator import is_
 from pathlib import Path
+from types import ModuleType
 from typing import Final
 
 from graft.targets.functions import resolve
@@ -25,6 +27,9 @@ STAY: Final = frozenset({"__main__", "graft", "graft_dsl"})
 _looked_at: dict[Path, int] = {}
 """When each directory was looked at last (ns since the epoch). What is loaded from there was loaded later."""
 
+_known: dict[str, tuple[list[ModuleType], dict[str, str]]] = {}
+"""Of the directory that was looked at last: all modules that were loaded then, and those of it."""
+
 
 def forget_changed(base: Path) -> bool:
     """Have all modules of the directory `base` loaded anew if one has changed; gives whether one has."""
@@ -33,13 +38,24 @@ def forget_changed(base: Path) -> bool:
         return False
     _looked_at[base] = now
     directory = str(base.resolve())
-    loaded = dict(_modules_in(directory)) if is_of_a_flow(directory) else {}
+    loaded = _loaded_from(directory) if is_of_a_flow(directory) else {}
     if not any(_has_changed(file, before) for file in loaded.values()):
         return False
     for name in loaded:
         del sys.modules[name]
     resolve.cache_clear()
     return True
+
+
+def _loaded_from(directory: str) -> dict[str, str]:
+    """`_modules_in`, which takes as long as ten steps. Mostly nothing was imported since it was asked last."""
+    everything = list(sys.modules.values())
+    before, found = _known.get(directory, ([], {}))
+    if len(before) != len(everything) or not all(map(is_, before, everything)):
+        found = dict(_modules_in(directory))
+        _known.clear()
+        _known[directory] = everything, found
+    return found
 
 
 def _modules_in(directory: str) -> Iterator[tuple[str, str]]:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from graft.errors import ExpressionError
 from graft.plan import ErrorRecord, Tree
+from graft.plan.kept_files import files_in, is_kept
 from graft.plan.state import MAX_STATE_BYTES, gift_problems
 from graft.statuses import OutcomeStatus
 from graft.worker.assignment import Assignment, Outcome, Settle
@@ -101,6 +102,10 @@ class RunningAttempt:
             self._files = StepFiles(self)
         return self._files
 
+    async def handed(self, value: Any) -> Any:
+        """See `StepFiles.handed`. Most values have no files, and most attempts need no `files`."""
+        return await self.files.handed(value) if any(map(is_kept, files_in(value))) else value
+
     @property
     def redactor(self) -> Redactor | None:
         if isinstance(self._redactor, bool):
@@ -110,6 +115,7 @@ class RunningAttempt:
         return self._redactor
 
     def close(self) -> None:
+        self.code = None  # which names this attempt: a cycle would keep both until the collector comes
         if self.pulse is not None:
             self.pulse.close()
         if self._files is not None:

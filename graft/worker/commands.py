@@ -155,7 +155,7 @@ async def _start(attempt: RunningAttempt, command: PreparedCommand, take: Take) 
 async def prepare(attempt: RunningAttempt, action: RunAction | ExecAction) -> PreparedCommand:
     """Evaluate the inputs, and put the files in place that they name. Raises StepFailure of type `expression`."""
     base = attempt.assignment.base
-    handed = attempt.files.handed
+    handed = attempt.handed
     argv = _arguments(_shell(action) if isinstance(action, RunAction) else await handed(attempt.evaluate(action.argv)))
     table = await handed(attempt.evaluate(action.env))
     if not isinstance(table, dict):
@@ -172,7 +172,7 @@ async def prepare(attempt: RunningAttempt, action: RunAction | ExecAction) -> Pr
 
 async def _standard_input(attempt: RunningAttempt, value: Any) -> bytes | Path:
     """A kept file is the input itself, whatever its size; anything else is written as text."""
-    if is_kept(value) and (file := await attempt.files.handed(value)) is not value:
+    if is_kept(value) and (file := await attempt.handed(value)) is not value:
         return Path(file)
     return as_text(value).encode("utf-8", "surrogatepass")
 

@@ -132,7 +132,7 @@ async def arguments_of(
     """What the function is called with. Raises StepFailure."""
     table = attempt.evaluate(action.with_)
     if table:
-        table = await attempt.files.handed(table)
+        table = await attempt.handed(table)
     secret = secret_arguments(action) if attempt.assignment.secrets else ()
     try:
         bound = function.bind(table, secret, _shared_state(attempt, function))
