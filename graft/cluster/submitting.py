@@ -311,7 +311,8 @@ class ClusterSubmitter:
 
     def _propose(self, item: _Item) -> None:
         if not item.dropped:
-            self._driver.propose(self._stamped(item.command), item.done, partial(self._not_taken, item))
+            refused, is_last = partial(self._not_taken, item), self._host.attempts.is_last(item.command)
+            self._driver.propose(self._stamped(item.command), item.done, refused, is_last=is_last)
 
     def _stamped(self, command: Command) -> Command:
         return replace(command, **self._host.stamp())

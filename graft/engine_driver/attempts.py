@@ -79,10 +79,9 @@ class Attempts:
         """Whether the state knows how all attempts ended that have ended here."""
         return not self._settling
 
-    @property
-    def is_one_left(self) -> bool:
-        """Whether nothing is left here but to record how one attempt ended."""
-        return len(self._settling) == 1 and not self._running
+    def is_last(self, command: Command) -> bool:
+        """Whether it records how an attempt ended, and nothing else is left here. Other commands come in numbers."""
+        return isinstance(command, AttemptSettled) and len(self._settling) == 1 and not self._running
 
     # What the engine says
 

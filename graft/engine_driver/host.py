@@ -20,7 +20,6 @@ from graft.engine import Applied, CancelAttempt, Change, Happened, LazyChange, R
 from graft.engine.commands import (
     CLUSTER_VERSION,
     SINCE,
-    AttemptSettled,
     Command,
     RegisterMember,
     SucceedAttempts,
@@ -381,8 +380,7 @@ class _Direct:
         self._host = host
 
     def submit(self, command: Command) -> None:
-        is_last = isinstance(command, AttemptSettled) and self._host.attempts.is_one_left  # others come in numbers
-        self._host.driver.propose(command, is_last=is_last)
+        self._host.driver.propose(command, is_last=self._host.attempts.is_last(command))
 
     async def request(self, command: Command) -> Applied:
         return await self._host.propose(command)

@@ -42,8 +42,9 @@ class Syncer:
 
     @property
     def is_fast(self) -> bool:
-        """Whether most of them were fast, too."""
-        return self.is_steady and sorted(self._taken)[len(self._taken) // 2] <= FAST_SECONDS
+        """Whether a quarter of them were fast, too. On a busy machine the others include the wait for a processor,
+        which the storage thread would only make longer."""
+        return self.is_steady and sorted(self._taken)[len(self._taken) // 4] <= FAST_SECONDS
 
     async def commit(self, turn: Turn) -> None:
         """Write `turn` and return when it is durable. Raises what the store raises; cancellation waits for the sync."""

@@ -154,9 +154,11 @@ class HostLoop:
         except (OverflowError, ValueError, TypeError) as error:
             problem = ErrorRecord("output_schema", f"the outcome of the step cannot be sent: {error}", "")
             data = wire.settled_frame(number, Outcome("failed", error=problem))
-        self._send(data)
+        self._out += data
         if not self._attempts:  # no other outcome can join it
             self._push()
+        if self._out:
+            self._more.set()
 
     def _progressed(self, number: int, progress: ProgressNote) -> None:
         self._send(wire.frame(wire.PROGRESS, number, progress.text, progress.at))

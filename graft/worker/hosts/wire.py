@@ -38,6 +38,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, cast, get_args
 
@@ -163,6 +164,12 @@ class SentValues:
             raise AbsentValue(message, hint=hint) from None
 
 
+@lru_cache(maxsize=256)
+def _directory(name: bytes) -> Path:
+    """One object for all steps of a flow: a path parses and hashes its parts once."""
+    return Path(os.fsdecode(name))
+
+
 def read_start(message: list[Any], node: Node, programs: ProgramCache, recall: Recall | None = None) -> Assignment:
     _, _, _, _, run_id, key, token, attempt, path, values, absent, secrets, base, *rest = message
     idempotency_key, max_bytes, hidden, undoes_key, is_check, state = rest
@@ -175,7 +182,7 @@ def read_start(message: list[Any], node: Node, programs: ProgramCache, recall: R
         node=node,
         lookup=SentValues(_json(values), absent),
         secrets={name: DeclaredSecret(name, source, ref) for name, source, ref in secrets},
-        base=Path(os.fsdecode(base)),
+        base=_directory(base),
         idempotency_key=idempotency_key,
         programs=programs,
         max_result_bytes=max_bytes,
