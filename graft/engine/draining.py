@@ -23,7 +23,7 @@ MAX_PREVIEWED: Final = 4096  # records: a drain of so many takes some millisecon
 
 def preview(s: State) -> tuple[list[Change], list[LazyChange]]:
     """What changed since the last preview or drain. A record is named once, and from then on read as it is."""
-    if len(s.previewed) + len(s.dirty) > MAX_PREVIEWED:
+    if len(s.previewed) > MAX_PREVIEWED:
         return drain(s), []
     changes, s.writes = s.writes, []
     lazy: list[LazyChange] = [] if s.previewed or not s.dirty else [(Meta.table, HASH_KEY, partial(_stored_hash, s))]

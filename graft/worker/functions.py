@@ -145,14 +145,13 @@ async def arguments_of(
 async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:
     bound, context = await arguments_of(attempt, action, function)
     if function.is_async:
-        process = os.getpid()
         attempt.begin()
         attempt.tools.loop_watch.begin()
         try:
             return await function.call(bound, context)
         finally:
             attempt.tools.loop_watch.end()
-            if os.getpid() != process:  # a fork made by the function, which shares the files of our loop and store
+            if os.getpid() != attempt.tools.pid:  # a fork by the function, which shares the files of our loop and store
                 os._exit(FORK_EXIT_CODE)
     return await _run_in_thread(attempt, function, bound, context)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
 import trio
@@ -26,6 +27,7 @@ class Tools:
 
     def __init__(self, settings: WorkerSettings, guardians: Guardians, background: trio.Nursery) -> None:
         self.settings = settings
+        self.pid = os.getpid()
         self.guardians = guardians
         self.background = background
         self.logs = LogStore(settings.log_dir)
