@@ -25,7 +25,7 @@ from graft.engine_driver.run_views import SEQUENCE_BITS
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import SleepAction
 from tests.bench import etcd
-from tests.bench.bench_engine import MODULE, chain, fan
+from tests.bench.bench_engine import MODULE, chain, fan, plan
 from tests.bench.floor import row, sync_seconds
 from tests.bench.loaded import BYTES
 from tests.bench.members import MemberProcess, Members, open_members, round_trip_seconds
@@ -260,16 +260,13 @@ async def steps(bench: Bench, what: Plan, count: int) -> float:
 
 
 async def chained(bench: Bench) -> None:
-    length = bench.sizes.length
-    link = await steps(bench, chain(length), length) / length
-    aim = 2 * bench.sync * 1000 + 2.5
-    row(
-        f"chain of {length}",
-        f"{link * 1000:.2f} ms/step",
-        f"{bench.sync * 1000:.2f} ms",
-        link / bench.sync,
-        f"{aim:.2f} ms",
-    )
+    """Where the cluster puts it, which is on the leader; and on another member, by its label."""
+    length, aim = bench.sizes.length, f"{2 * bench.sync * 1000 + 2.5:.2f} ms"
+    free, label = chain(length), (("member", bench.members.others[0].name),)
+    bound = plan("bound", *(evolve(node, runs_on=label) for node in free.root.nodes))
+    for what, flow, wanted in ((f"chain of {length}", free, aim), ("the same, bound to a follower", bound, "")):
+        link = await steps(bench, flow, length) / length
+        row(what, f"{link * 1000:.2f} ms/step", f"{bench.sync * 1000:.2f} ms", link / bench.sync, wanted)
 
 
 async def fanned(bench: Bench) -> None:

@@ -6,6 +6,8 @@ import statistics
 import sys
 import tempfile
 import time
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -19,6 +21,7 @@ from tests.bench.floor import row, sync_seconds, trio_task_seconds
 
 MODULE = "async def nothing():\n    return 1\n\nasync def same(x):\n    return x\n"
 WIDTH, LENGTH, RUNS, REPEATS = 1000, 100, 200, 5
+ROUND_SECONDS = 1.0
 
 
 def step(name: str, *needs: str, for_each: ForEach | None = None) -> Node:
@@ -62,6 +65,17 @@ async def many(graft: Embedded, base: Path) -> float:
     return time.perf_counter() - began
 
 
+async def sustained(work: Callable[[], Awaitable[float]]) -> float:
+    """The median of some rounds. The state is stored a few times a second, and each round has to pay its share."""
+    means = []
+    for _ in range(REPEATS):
+        taken: list[float] = []
+        while sum(taken) < ROUND_SECONDS:
+            taken.append(await work())
+        means.append(statistics.mean(taken))
+    return statistics.median(means)
+
+
 async def measure(sync: float, spawn: float) -> None:
     with tempfile.TemporaryDirectory() as directory:
         base = Path(directory)
@@ -70,7 +84,7 @@ async def measure(sync: float, spawn: float) -> None:
         print(f"floor: one fdatasync {sync * 1000:.2f} ms, Trio task {spawn * 1e6:.1f} us")
         async with open_embedded(base / "data") as graft:
             await once(graft, chain(5), base)  # warm
-            fan = statistics.median([await once(graft, FAN, base) for _ in range(REPEATS)])
+            fan = await sustained(partial(once, graft, FAN, base))
             row(
                 f"fan-out of {WIDTH}",
                 f"{WIDTH / fan:.0f} steps/s",
@@ -78,7 +92,7 @@ async def measure(sync: float, spawn: float) -> None:
                 1 / spawn / (WIDTH / fan),
                 "10,000 steps/s",
             )
-            link = statistics.median([await once(graft, chain(LENGTH), base) for _ in range(REPEATS)]) / LENGTH
+            link = await sustained(partial(once, graft, chain(LENGTH), base)) / LENGTH
             aim = sync * 1000 + 0.6
             row(
                 f"chain of {LENGTH}",
@@ -87,7 +101,7 @@ async def measure(sync: float, spawn: float) -> None:
                 link / sync,
                 f"{aim:.2f} ms",
             )
-            both = statistics.median([await many(graft, base) for _ in range(REPEATS)])
+            both = await sustained(partial(many, graft, base))
             row(
                 f"{RUNS} runs of 5 steps",
                 f"{RUNS * 5 / both:.0f} steps/s",

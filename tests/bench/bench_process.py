@@ -17,13 +17,12 @@ import trio
 from graft.engine_driver.embedded import open_embedded
 from tests.bench.bench_engine import MODULE
 from tests.bench.bench_finding import fill, two_runs
-from tests.bench.bench_steps import FAN_LENGTH, fan_flow
+from tests.bench.bench_map import TRIO
+from tests.bench.bench_steps import fan_flow
 from tests.bench.floor import row
 
 HELLO = Path("examples/hello/flow.toml").absolute()
 FINISHED, ITEMS, REPEATS = 100_000, 100_000, 7
-PAYLOAD = 100  # bytes
-TRIO = ("-c", "import trio")
 HEAD = """import os, sys; os.execvp("sh", ["sh", "-c", '"$@" | head', "sh", *sys.argv[1:]])"""
 
 
@@ -36,12 +35,6 @@ def process(*arguments: str, cwd: str) -> tuple[float, float]:
     child.returncode = os.waitstatus_to_exitcode(status)
     assert child.returncode == 0, f"{arguments} exited with {child.returncode}"
     return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024
-
-
-def wall_seconds(arguments: tuple[str, ...], directory: Path) -> float:
-    began = time.perf_counter()
-    process(*arguments, cwd=str(directory))
-    return time.perf_counter() - began
 
 
 def measure(what: str, aim: str, beside: tuple[str, ...], *words: str) -> None:
@@ -61,17 +54,6 @@ def look(few: Path, many: Path) -> None:
     for words in (("show", "shop-57"), ("explain", "shop-57", "pay"), ("events", "shop-57"), ("runs",)):
         beside = ("-m", "graft", *words, "--data", str(few))
         measure(f"graft {' '.join(words)}, among {FINISHED} runs", "1.2 times", beside, *words, "--data", str(many))
-
-
-def whole_map(directory: Path) -> None:
-    """By the clock, with the start of the process, and with results of some size."""
-    (directory / "benchsteps.py").write_text(f"async def nothing():\n    return 'x' * {PAYLOAD}\n")
-    (directory / "flow.toml").write_text(f'graft = 1\nname = "bench"\n{fan_flow(FAN_LENGTH)}')
-    runs = [("-m", "graft", "run", "flow.toml", "--data", str(turn)) for turn in range(5)]
-    taken = [[wall_seconds(each, directory) for each in (run, TRIO)] for run in runs]
-    seconds, floor = map(statistics.median, zip(*taken, strict=True))
-    what, rate = f"graft run, a map of {FAN_LENGTH}, all included", f"{FAN_LENGTH / seconds:.0f} steps/s"
-    row(what, rate, f"{floor:.3f} s, import trio", seconds / floor, "5,000 in memory")
 
 
 def look_into_map(directory: Path) -> None:
@@ -100,9 +82,8 @@ async def open_once(path: Path) -> float:
 def main() -> None:
     measure("graft --help", "3 times", ("-c", "pass"), "--help")
     measure("graft run examples/hello/flow.toml", "2.5 times, 80 MiB", TRIO, "run", str(HELLO))
-    for part in (whole_map, look_into_map):
-        with tempfile.TemporaryDirectory() as directory:
-            part(Path(directory))
+    with tempfile.TemporaryDirectory() as directory:
+        look_into_map(Path(directory))
     with tempfile.TemporaryDirectory() as directory:
         few, many = Path(directory) / "few", Path(directory) / "many"
         for path, count in ((few, 100), (many, FINISHED)):

@@ -233,3 +233,19 @@ async def open_cluster(
                 await node.start(cluster.founders)
         yield cluster
         nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def led_by_c(base: Path, version: int = CLUSTER_VERSION) -> AsyncIterator[Cluster]:
+    """Of the members a, b and c, each with its name as the label `on`."""
+    config = evolve(CONFIG, election_timeout_seconds=5.0, max_version=version)
+    async with open_cluster(base, start=False, config=config) as cluster:
+        for id, node in cluster.nodes.items():
+            node.offer = evolve(node.offer, labels={"on": id})
+            await node.start(cluster.founders)
+        host = cluster["c"].member.host
+        host.driver.campaign()
+        await cluster.leader()
+        await cluster["c"].member.changes.transfer("c")
+        await until(lambda: host.leads and host.driver.version == version and len(host.engine.state.members) == 3)
+        yield cluster

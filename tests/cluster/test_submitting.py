@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 import msgspec
@@ -33,7 +34,7 @@ class Driver:
         self.proposed = self.applied = 0
         self.waiting: list[Callable[[], None]] = []
 
-    def propose(self, command: Command, done: Any, refused: Any) -> None:
+    def propose(self, command: Command, done: Any, refused: Any, *, is_last: bool) -> None:
         self.proposed += 1
         assert self.proposed < 1000, "it spins"
         refused(Rejected("no", reason=self.reason))
@@ -49,6 +50,7 @@ class Host:
     """The host of a member that has led, and has not noticed yet that it no longer leads."""
 
     member, leads = "a", True
+    attempts = SimpleNamespace(is_last=lambda command: False)
 
     def __init__(self, driver: Driver) -> None:
         self.driver = driver

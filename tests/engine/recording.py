@@ -28,7 +28,7 @@ from graft.engine.commands import encode_command
 from graft.engine_driver.embedded import Embedded, open_embedded
 from graft.system import SystemClock
 from graft_dsl import Compiled, compile_file, compile_text
-from tests.cluster.members import open_cluster
+from tests.cluster.members import led_by_c, open_cluster
 from tests.support.recorded_logs import GOLDEN, replay, write_log
 from tests.support.waiting import until
 
@@ -161,9 +161,19 @@ async def members(base: Path) -> None:
         await until(lambda: one.id not in state.members)
 
 
+async def home(base: Path) -> None:
+    """A chain runs on the leader, which is not the first member by its name."""
+    async with led_by_c(base) as cluster:
+        flow = "[nodes.a]\nrun = 'true'\n[nodes.b]\nneeds = ['a']\nrun = 'true'\n"
+        await cluster.end(cluster["c"], await cluster.start(flow, cluster["c"]))
+
+
+TOGETHER: Final = {"members": members, "home": home}
+
+
 async def scenario(name: str, base: Path) -> None:
     with trio.fail_after(SECONDS):
-        await (members(base) if name == "members" else alone(name, base))
+        await (TOGETHER[name](base) if name in TOGETHER else alone(name, base))
 
 
 def main(name: str, *command: str) -> None:

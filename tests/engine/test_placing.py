@@ -161,8 +161,9 @@ def test_a_queued_step_says_what_it_waits_for() -> None:
     taken=st.lists(st.sampled_from(MEMBERS)),
     near=st.sampled_from(["", *MEMBERS]),
     zones=st.fixed_dictionaries({member: st.sampled_from(["", "east", "west"]) for member in MEMBERS}),
+    home=st.sampled_from(["", "gone", *MEMBERS]),
 )
-def test_the_pick_is_among_the_least_loaded(taken: list[str], near: str, zones: dict[str, str]) -> None:
+def test_the_pick_is_among_the_least_loaded(taken: list[str], near: str, zones: dict[str, str], home: str) -> None:
     ledger = Ledger()
     for member in MEMBERS:
         ledger.open(member, {TOTAL: 3})
@@ -170,14 +171,17 @@ def test_the_pick_is_among_the_least_loaded(taken: list[str], near: str, zones: 
         if ledger.has_slot(member, "run"):
             ledger.take(member, "run")
     free = [member for member in MEMBERS if ledger.has_slot(member, "run")]
-    picked = pick(StepPlace("run"), Choice(MEMBERS, able=True), ledger, near, zones)
+    picked = pick(StepPlace("run"), Choice(MEMBERS, able=True), ledger, near, zones, home)
     if not free:
         assert picked is None
         return
     assert picked in free
     most = min(ledger.used(member) for member in free) + SLACK
     assert ledger.used(picked) <= most
-    if near in free and ledger.used(near) <= most:
+    if not near:
+        least = [member for member in free if ledger.used(member) == most - SLACK]
+        assert picked == (home if home in least else least[0])
+    elif near in free and ledger.used(near) <= most:
         assert picked == near
     elif near and zones[near] and any(zones[m] == zones[near] and ledger.used(m) <= most for m in free):
         assert zones[picked] == zones[near]

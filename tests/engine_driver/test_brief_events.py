@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from contextlib import aclosing
 from pathlib import Path
 
 import pytest
 import trio
 
+from graft.api.runs import EventView, ItemsSucceeded
 from graft.api.starts import Start
 from graft.cli import board
-from graft.engine_driver import run_views, runs
+from graft.engine_driver import brief_events, runs
 from graft.engine_driver.embedded import open_embedded
 from graft_dsl import compile_text
 
@@ -37,8 +39,15 @@ with = { n = "${ item }" }
 """
 
 
+def told(events: list[EventView]) -> Counter[tuple[str, str, int]]:
+    paths = ((event.path, *(event.others if isinstance(event, ItemsSucceeded) else ())) for event in events)
+    return Counter(
+        (path, event.what, event.attempt) for event, each in zip(events, paths, strict=True) for path in each
+    )
+
+
 async def test_only_what_a_success_has_overtaken_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (run_views, board):
+    for module in (brief_events, board):
         monkeypatch.setattr(module, "WIDE_MAP", 5)
     (tmp_path / "steps.py").write_text(STEPS)
     plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
@@ -47,9 +56,8 @@ async def test_only_what_a_success_has_overtaken_is_left_out(tmp_path: Path, mon
         await engine.wait_end(run_id)
         every, brief = list(engine.events(run_id)), list(engine.events(run_id, brief=True))
         items = engine.map_items(run_id, "wide")
-    assert {(event.path, event.what) for event in set(every) - set(brief)} == {
-        (f"wide[{n}]", "running") for n in (0, 1, 2, 5)
-    }
+    assert told(every) - told(brief) == Counter((f"wide[{n}]", "running", 1) for n in (0, 1, 2, 5))
+    assert not told(brief) - told(every)
     counts = []
     for events in (every, brief):
         shown = board.Board(plan)
@@ -60,18 +68,38 @@ async def test_only_what_a_success_has_overtaken_is_left_out(tmp_path: Path, mon
     assert counts[0] == counts[1]
 
 
+async def test_successes_of_one_entry_are_one_event_from_any_cursor_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (brief_events, board):
+        monkeypatch.setattr(module, "WIDE_MAP", 5)
+    flow = '[nodes.wide]\nfor_each = "${ range(60) }"\npython = "trio.lowlevel:checkpoint"'
+    plan = compile_text(flow, filename="flow.toml", base=tmp_path).plan
+    async with open_embedded(tmp_path / ".graft") as engine:
+        run_id = await engine.start_run(Start(plan, {}, base=tmp_path))
+        await engine.wait_end(run_id)
+        every, items = list(engine.events(run_id)), engine.map_items(run_id, "wide")
+        assert len(list(engine.events(run_id, brief=True))) < 30
+        for cut in range(1, len(every)):
+            shown = board.Board(plan)
+            shown.set_items(shown.line("wide"), items)
+            for event in (*every[:cut], *engine.events(run_id, every[cut - 1].seq, brief=True)):
+                shown.apply(event)
+            assert (+shown.counts, board.label_of(shown.line("wide"))) == ({"succeeded": 60}, "wide 60/60")
+
+
 @pytest.mark.parametrize("brief", [False, True])
 async def test_a_flood_that_is_held_back_is_told_whole_and_in_order(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, brief: bool
 ) -> None:
-    monkeypatch.setattr(run_views, "WIDE_MAP", 5)
+    monkeypatch.setattr(brief_events, "WIDE_MAP", 5)
     monkeypatch.setattr(runs, "FLOOD", 3)
     (tmp_path / "steps.py").write_text(STEPS)
     plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
     async with open_embedded(tmp_path / ".graft") as engine:
         run_id = await engine.start_run(Start(plan, {}, base=tmp_path))
-        told = [event async for event in engine.watch(run_id, gather_seconds=math.inf, brief=brief)]
-        assert told == list(engine.events(run_id, brief=brief))
+        seen = [event async for event in engine.watch(run_id, gather_seconds=math.inf, brief=brief)]
+        assert seen == list(engine.events(run_id, brief=brief))
 
 
 async def test_a_flood_is_told_although_nothing_follows_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,6 +17,7 @@ from graft.engine_driver.embedded import Embedded, open_embedded
 from graft.engine_driver.recent import Recent
 from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.actions import ValueAction
+from tests.support.waiting import until
 
 PLANS, KEPT = 60, 8
 
@@ -44,8 +45,9 @@ async def test_plans_that_no_live_run_has_are_forgotten(tmp_path: Path) -> None:
         async with open_embedded(tmp_path / ".graft", ephemeral=True) as graft:
             runs = [await run(graft, number, tmp_path) for number in range(PLANS)]
             half = graft.host.orchestrator
+            await until(lambda: not graft.host.driver.overlay)  # the engine forgets when it is drained
             caches: list[Any] = [half.engine.state.plans, half.view._plans, half.decisions._decider._programs]
-            assert all(0 < len(cache) <= KEPT + 1 for cache in caches), [len(cache) for cache in caches]
+            assert all(len(cache) <= KEPT + 1 for cache in caches), [len(cache) for cache in caches]
             assert [graft.output(run_id, "one") for run_id in runs] == list(range(PLANS)), "old runs can be read"
             assert graft.output(await run(graft, 0, tmp_path), "one") == 0, "and their flows started again"
 

@@ -82,7 +82,7 @@ async def test_a_busy_processor_now_and_then_makes_no_slow_disk_and_a_slow_disk_
     disk, syncer = make()
     await commits(syncer, REMEMBERED)
     disk.places.clear()
-    for disk.seconds in [FAST_SECONDS / 2, FAST_SECONDS / 2, FAST_SECONDS * 3] * 10:
+    for disk.seconds in [FAST_SECONDS / 2, FAST_SECONDS * 3, FAST_SECONDS * 3] * 10:
         await commits(syncer, 1)
     assert disk.places == [True] * 30
     disk.places.clear()

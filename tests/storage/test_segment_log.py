@@ -270,3 +270,13 @@ def test_a_log_that_cannot_be_read_leaves_no_file_open(store: DiskStore, tmp_pat
         with pytest.raises(StoreCorrupt, match="not a segment"):
             reader.bounds()
         assert os.listdir("/proc/self/fd") == before
+
+
+def test_good_entries_are_checked_with_few_reads(store: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each read takes the interpreter from the Trio thread, and gives it back."""
+    store.commit(Turn(entries=[LogEntry(n, 1, b"x" * 100) for n in range(1, 2001)]))
+    reads, read = list[int](), DiskFile.read_at
+    monkeypatch.setattr(DiskFile, "read_at", lambda file, offset, size: reads.append(size) or read(file, offset, size))
+    assert store.damaged(1, 5000) == []
+    assert len(reads) < 10
+    assert sum(reads) >= 2000 * 100

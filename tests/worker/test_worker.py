@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import itertools
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 
 from graft.plan.actions import PythonAction, RunAction
 from graft.worker import WorkerSettings, open_worker
+from graft.worker.attempt import RunningAttempt
 from tests.support.attempts import Bench, const, everywhere, value
 from tests.support.waiting import never
 
@@ -114,6 +116,27 @@ async def test_attempts_begin_in_order(bench: Bench) -> None:
         for attempt in [bench.start(replace(each, key=(run_no, 1, i))) for i, each in enumerate(assigned)]:
             await attempt.wait()
         assert [assignment.path for assignment, _ in bench.settled] == [each.path for each in assigned]
+
+
+@pytest.mark.parametrize(
+    "action",
+    [PythonAction("freed:one", const({"n": 1})), PythonAction("freed:two"), RunAction("true", env=const({"N": "1"}))],
+)
+async def test_an_attempt_is_freed_without_the_collector(bench: Bench, action: PythonAction | RunAction) -> None:
+    """Otherwise each step of a wide map takes memory that no cache has, and the collector has more to do."""
+    (bench.base / "freed.py").write_text("async def one(n): return n\ndef two(): return 2\n")
+
+    def count() -> int:
+        return sum(type(each) is RunningAttempt for each in gc.get_objects())
+
+    gc.disable()
+    try:
+        before = count()
+        for _ in range(10):
+            value(await bench.start(bench.assign(action)).wait())
+        assert count() - before <= 2  # the last ones may still be in a variable
+    finally:
+        gc.enable()
 
 
 async def test_attempts_that_wait_for_a_slot_are_not_overtaken(bench: Bench) -> None:

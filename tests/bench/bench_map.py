@@ -1,0 +1,61 @@
+"""`graft run` of a map of 3,000 functions that return 100 bytes: by the clock, everything included.
+
+    python -m tests.bench.bench_map [--beside DIRECTORY] [--rounds N]
+
+DIRECTORY is another checkout, as for `bench_steps`. The processes take turns, and each ratio is the median of those of
+the rounds: the speed of a machine changes from one round to the next.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from operator import truediv
+from pathlib import Path
+
+from tests.bench.bench_steps import FAN_LENGTH, ROOT, fan_flow
+from tests.bench.floor import row
+
+PAYLOAD = 100  # bytes
+RUN = ("-m", "graft", "run", "flow.toml")
+TRIO = ("-c", "import trio")
+
+
+def seconds(tree: Path, arguments: tuple[str, ...]) -> float:
+    """Of a Python with the Graft in `tree`, in a new directory."""
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "benchsteps.py").write_text(f"async def nothing():\n    return 'x' * {PAYLOAD}\n")
+        Path(directory, "flow.toml").write_text(f'graft = 1\nname = "bench"\n{fan_flow(FAN_LENGTH)}')
+        environment = os.environ | {"PYTHONPATH": f"{tree}{os.pathsep}{tree / 'dsl'}"}
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)
+        began = time.perf_counter()
+        subprocess.run([sys.executable, *arguments], cwd=directory, env=environment, check=True, capture_output=True)
+        return time.perf_counter() - began
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--beside", type=Path)
+    parser.add_argument("--rounds", type=int, default=5)
+    options = parser.parse_args()
+    parts = [(ROOT, RUN), (ROOT, TRIO), *([(options.beside.resolve(), RUN)] if options.beside else [])]
+    _, *rounds = ([seconds(*part) for part in parts] for _ in range(options.rounds + 1))  # the first one compiles
+    ours, floor, *others = zip(*rounds, strict=True)
+    rate, beside = (
+        f"{FAN_LENGTH / statistics.median(ours):.0f} steps/s",
+        f"{statistics.median(floor):.3f} s, import trio",
+    )
+    ratio = statistics.median(map(truediv, ours, floor))
+    row(f"graft run, a map of {FAN_LENGTH}, all included", rate, beside, ratio, "5,000 in memory")
+    for theirs in others:
+        rate, ratio = f"{FAN_LENGTH / statistics.median(theirs):.0f}", statistics.median(map(truediv, theirs, ours))
+        print(f"    {ratio:.2f} times the speed of {options.beside}, {rate} steps/s")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,97 @@
+"""Steps that follow one another take the shortest way, and no member waits for news that its leader holds back."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from graft.api.runs import NEVER
+from graft.engine.commands import LEADER_SINCE
+from graft.engine_driver.watchers import Watchers
+from graft.raft.messages import Heartbeat
+from graft.raft_driver import commit_news
+from graft.transport.memory import MemoryTransport
+from tests.cluster.members import led_by_c
+from tests.support.waiting import until
+
+LENGTH = 40
+NOTHING = 'python = "trio.lowlevel:checkpoint"\n'
+CHAIN = "".join(f"[nodes.n{n}]\n{NOTHING}needs = {[f'n{n - 1}'] if n else []}\n" for n in range(LENGTH))
+SLEEP = '[nodes.nap]\nsleep = "1h"\n'
+
+
+@pytest.fixture
+def bare_news(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The members that were sent a commit index alone. No timer sends one."""
+    told, send = list[str](), MemoryTransport.send
+
+    def noted(transport: MemoryTransport, *messages: Any) -> None:
+        told.extend(each.target for each in messages if isinstance(each, Heartbeat) and not each.round)
+        send(transport, *messages)
+
+    monkeypatch.setattr(MemoryTransport, "send", noted)
+    monkeypatch.setattr(commit_news, "HOLD_SECONDS", 3600.0)
+    return told
+
+
+@pytest.mark.parametrize(("version", "member"), [(LEADER_SINCE - 1, "a"), (LEADER_SINCE, "c")])
+async def test_a_chain_runs_on_the_leader(tmp_path: Path, version: int, member: str) -> None:
+    async with led_by_c(tmp_path, version) as cluster:
+        view = await cluster.end(cluster["c"], await cluster.start(CHAIN, cluster["c"]))
+        await cluster.settled()
+    assert {step.member for step in view.steps} == {member}
+
+
+async def test_a_chain_on_the_leader_sends_its_followers_little_but_entries(
+    tmp_path: Path, bare_news: list[str]
+) -> None:
+    async with led_by_c(tmp_path) as cluster:
+        bare_news.clear()
+        await cluster.end(cluster["c"], await cluster.start(CHAIN, cluster["c"]))
+    assert len(bare_news) < LENGTH / 4
+
+
+@pytest.mark.parametrize(
+    ("flow", "asked", "hurried"),
+    [
+        pytest.param(SLEEP, "c", set(), id="nobody waits"),
+        pytest.param(SLEEP, "a", {"a"}, id="it has asked"),
+        pytest.param('[nodes.n]\npython = "trio:sleep_forever"\nruns_on = { on = "b" }', "c", {"b"}, id="its attempt"),
+        pytest.param("[nodes.n]\nvalue = 1", "c", {"a", "b"}, id="the end of a run"),
+    ],
+)
+async def test_whoever_waits_for_an_entry_is_told_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flow: str, asked: str, hurried: set[str]
+) -> None:
+    found, hurry = set[str](), commit_news.CommitNews.hurry
+    async with led_by_c(tmp_path) as cluster:
+        await until(lambda: not any(node.member.host.has_more_to_say for node in cluster.running))
+        await cluster.start(flow, cluster[asked])  # the second one needs no entry for its plan
+        await cluster.settled()
+        monkeypatch.setattr(commit_news.CommitNews, "hurry", lambda *given: found.add(given[1]) or hurry(*given))
+        await cluster.start(flow, cluster[asked])
+        assert found == hurried
+
+
+async def test_news_that_nothing_follows_is_sent_by_itself(tmp_path: Path, bare_news: list[str]) -> None:
+    async with led_by_c(tmp_path) as cluster:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(commit_news, "HOLD_SECONDS", 0.001)
+            await cluster.settled()
+            bare_news.clear()
+            with trio.fail_after(60):
+                while "a" not in bare_news:  # a heartbeat may come first, and tell the same
+                    await cluster.start(SLEEP, cluster["c"])
+                    await cluster.settled()
+
+
+async def test_a_watch_for_the_end_alone_is_not_woken_by_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(Watchers, "wait_changed")
+    async with led_by_c(tmp_path) as cluster:
+        runs, run_id = cluster["c"].member.runs, await cluster.start(CHAIN, cluster["c"])
+        with trio.fail_after(60):
+            assert [event async for event in runs.watch(run_id, NEVER)] == []
+        assert runs.status(run_id) == "succeeded"
