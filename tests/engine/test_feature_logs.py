@@ -18,6 +18,7 @@ STATES = {
     "cache": (15, "31149d10c1a9a2e9"),
     "doubts": (15, "af58b3a57539833c"),
     "files": (9, "061fac133d24a49a"),
+    "home": (9, "f7a3590286c90932"),
     "hooks": (9, "0364b1d167728efc"),
     "machines": (8, "34c78477b531bc4b"),
     "members": (19, "141e46ae1b7b64d8"),

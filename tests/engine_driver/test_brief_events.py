@@ -40,9 +40,10 @@ with = { n = "${ item }" }
 
 
 def told(events: list[EventView]) -> Counter[tuple[str, str, int]]:
-    paths = ((event.path, *(event.others if isinstance(event, ItemsSucceeded) else ())) for event in events)
     return Counter(
-        (path, event.what, event.attempt) for event, each in zip(events, paths, strict=True) for path in each
+        (path, event.what, event.attempt)
+        for event in events
+        for path in (event.path, *(event.others if isinstance(event, ItemsSucceeded) else ()))
     )
 
 
