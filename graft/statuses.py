@@ -99,6 +99,7 @@ NOTHING_TO_UNDO: Final = "nothing to undo"
 EARLIER_GENERATION: Final = "it may run only once, and ran in an earlier generation of the run"
 DOUBT: Final = "it may have happened: "  # so begins why a step is uncertain; its error follows
 CHECK_SAYS: Final = "its check says "  # so begins why it is not any more
+CANNOT_TELL: Final = "its check cannot tell whether it happened"
 GAVE_UP: Final = "gave up"  # so begins why a step waits for a person
 RESOLVED: Final = "resolved by a person"
 REOPENED: Final = "retried by a person"

@@ -25,7 +25,6 @@ from graft.cli.recorded_history import (
     step_histories,
 )
 from graft.cli.records import every_step
-from graft.engine.doubt import CANNOT_TELL
 from graft.plan import ErrorRecord, Plan, encode
 from graft.plan.actions import TASK_KINDS
 from graft.plan.added_nodes import GROUP
@@ -34,6 +33,7 @@ from graft.sim.flow.seams import KnownEnd
 from graft.sim.flow.steps import failed
 from graft.statuses import (
     ANSWERS,
+    CANNOT_TELL,
     CHECK_SAYS,
     DOUBT,
     EARLIER_GENERATION,

@@ -12,11 +12,10 @@ from graft.engine import steps
 from graft.engine.commands import ResolveStep
 from graft.engine.records import NONE, Scope, Step, digest
 from graft.engine.state import State
-from graft.statuses import CHECK_SAYS, RESOLVED
+from graft.statuses import CANNOT_TELL, CHECK_SAYS, RESOLVED
 
 NO, UNKNOWN = digest(b"false"), digest(b"null")  # results of a check
 NOT_FOUND = ("http.404", "http.410")
-CANNOT_TELL = "its check cannot tell whether it happened"
 UNDER_WAY = "the check of the step is under way: it may know whether the step happened"
 NOT_IN_DOUBT = "the step is neither in doubt nor parked"
 

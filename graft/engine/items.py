@@ -24,6 +24,11 @@ def is_held_back(s: State, scope: Scope) -> bool:
     return last is not None and (last.status == "queued" or s.is_stranded(last)) and not (last.due or last.shares)
 
 
+def end_of_batch(scope: Scope) -> int:
+    """How many items a map has made when it is next asked whether it `is_held_back`."""
+    return (scope.made // BATCH + 1) * BATCH
+
+
 def ends_batch(s: State, step: Step) -> bool:
     """Whether a step is the last item that its map has made, and others were held back behind it."""
     if (step.ordinal + 1) % BATCH:

@@ -507,7 +507,10 @@ def encode_record(record: Record) -> bytes:
     if record.what:
         return _pack((VERSION, record.what, *values[:-_NOT_STORED]))
     end = len(values) - _NOT_STORED
-    for default in record.later:
+    later = record.later
+    if later and values[end - 1 : end - len(later) : -1] == later[:-1]:  # as of nearly every step
+        end, later = end - len(later) + 1, later[-1:]
+    for default in later:
         if values[end - 1] != default:
             break
         end -= 1

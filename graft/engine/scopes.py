@@ -175,11 +175,11 @@ def fill_map(s: State, scope: Scope) -> None:
         for ordinal in now:
             steps.become_ready(s, steps.create(s, scope, ordinal))
         return
-    for ordinal in range(scope.made, min(scope.total, scope.made + room)):
-        if items.is_held_back(s, scope):
-            return
-        scope.made += 1
-        steps.become_ready(s, steps.create(s, scope, ordinal))
+    end = min(scope.total, scope.made + room)
+    while scope.made < end and not items.is_held_back(s, scope):
+        ordinals = range(scope.made, min(end, items.end_of_batch(scope)))
+        scope.made = ordinals.stop
+        steps.begin_items(s, scope, ordinals)
 
 
 # A child ended

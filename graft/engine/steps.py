@@ -108,6 +108,26 @@ def become_ready(s: State, step: Step) -> None:
         proceed(s, step, node)
 
 
+def begin_items(s: State, scope: Scope, ordinals: range) -> None:
+    """Make items of a map, and let each become ready. If all that came of the first is a place in the queue, the others
+    take theirs without the same questions: these were a tenth of a step that does little."""
+    first = create(s, scope, ordinals[0])
+    become_ready(s, first)
+    if len(ordinals) == 1:
+        return
+    is_usual = first.status == "queued" and not (first.due or first.shares or s.run_of(scope).paused)
+    line, rank, clock = s.line_of(first), s.rank_of(first), s.meta.clock
+    for ordinal in ordinals[1:]:
+        step = create(s, scope, ordinal)
+        if not is_usual or step.doubt or step.child != NONE:  # or an earlier generation has left something
+            become_ready(s, step)
+            continue
+        s.move(step, "join")
+        s.move(step, "queue")
+        step.started_wall, step.priority, step.position = clock, first.priority, fairness.draw(s)
+        s.queue.push(line, (step.run, step.scope, ordinal), step.position, rank)
+
+
 def _priority_of(s: State, step: Step, node: Node, level: int) -> int:
     """Of a step that needs no decision. A round has that of its loop."""
     loop = None if is_item(node, level) else s.parent_of(s.scope_of(step))

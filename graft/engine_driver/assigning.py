@@ -17,7 +17,7 @@ from graft.engine_driver.hooks import lookup_of
 from graft.engine_driver.paths import Paths
 from graft.engine_driver.state_view import StateView
 from graft.engine_driver.step_keys import StepKeys
-from graft.engine_driver.values import Values
+from graft.engine_driver.values import Lookup, Values
 from graft.plan import Block, ErrorRecord
 from graft.plan.added_nodes import WrongAddition
 from graft.worker.assignment import Assignment, Outcome
@@ -55,7 +55,7 @@ class Assigner:
         applied, last = self._last
         if last is None or applied != self._engine.applied or scope.node == NONE or last.key[:2] != (run_no, scope_no):
             made = self._made(effect, run, scope, path)
-            self._last = self._engine.applied, made if scope.of == NONE else None
+            self._last = self._engine.applied, made if scope.of == NONE and not (run.caller or made.is_check) else None
             return made
         key = self._keys.of_step(run, path, last.node)
         return replace(
@@ -64,7 +64,7 @@ class Assigner:
             token=effect.token,
             attempt=effect.attempt,
             path=path,
-            lookup=lookup_of(self._values, self._paths, effect.key, key),
+            lookup=Lookup(self._values, run_no, scope_no, ordinal, key),
             idempotency_key=key,
             recall=recaller(self._view, state, last.node, effect.key, path),
         )

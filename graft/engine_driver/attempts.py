@@ -201,6 +201,8 @@ class Attempts:
 
     def submit(self, *, everything: bool = False) -> list[Order]:
         """Record how attempts ended: `everything`, or as much as the log should get now."""
+        if not self._waiting:
+            return []
         is_busy = self._running and len(self._settling) - len(self._waiting) >= MAX_SINGLY
         if is_busy and not everything and self.may_share():
             return []

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import msgspec
 
-from graft.engine.doubt import CANNOT_TELL
 from graft.plan import ErrorRecord
+from graft.statuses import CANNOT_TELL
 
 MAX_VALUE: Final = 80  # characters
 MAX_REASON: Final = 200

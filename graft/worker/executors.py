@@ -52,8 +52,8 @@ async def _load_functions(tools: Tools) -> None:  # noqa: ASYNC124 - as those th
     _of_functions()
 
 
-async def _run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
-    return await _of_functions()(attempt, action)
+def _run_python(attempt: RunningAttempt, action: PythonAction) -> Awaitable[Any]:
+    return _of_functions()(attempt, action)
 
 
 async def _run_http(attempt: RunningAttempt, action: HttpAction) -> Any:
