@@ -47,7 +47,7 @@ from graft.plan import decode
 from graft.statuses import FINAL
 
 if TYPE_CHECKING:
-    from graft.raft_driver.overlay import Overlay
+    from graft.raft_driver.overlay import LazyValue, Overlay
 
 CACHED_PLANS: Final = 64
 FIRST_PAGE: Final = 16  # rows
@@ -110,7 +110,7 @@ class StateView:
         rows = self.store.scan(table, start, stop)
         if self._overlay is None:
             return rows
-        return self._merged(rows, self._overlay.items(table), start, stop)
+        return list(_merged(rows, self._overlay.lazy_items(table), start, stop))
 
     def scan_run(self, table: str, run: int, start: bytes | None = None) -> list[tuple[bytes, bytes]]:
         """All pairs of one run, or those from the key `start` on."""
@@ -118,7 +118,7 @@ class StateView:
         rows = self.store.scan(table, start, stop)
         if self._overlay is None:
             return rows
-        return self._merged(rows, self._overlay.items(table, run_key(run)), start, stop)
+        return list(_merged(rows, self._overlay.lazy_items(table, run_key(run)), start, stop))
 
     def pages(
         self,
@@ -142,9 +142,8 @@ class StateView:
                 low, high = start if is_last else rows[0][0], stop
             else:
                 low, high = start, stop if is_last else rows[-1][0] + b"\0"
-            if self._overlay is not None:
-                rows = self._merged(rows, self._overlay.items(table, group), low, high)
-            yield from reversed(rows) if reverse else rows
+            changes = {} if self._overlay is None else self._overlay.lazy_items(table, group)
+            yield from _merged(rows, changes, low, high, reverse=reverse)
             if is_last:
                 return
             start, stop = (start, low) if reverse else (high or b"", stop)
@@ -155,16 +154,6 @@ class StateView:
     ) -> Iterator[tuple[bytes, bytes]]:
         """The pairs of `scan_run`, likewise."""
         return self.pages(table, start or run_key(run), run_key(run + 1), group=run_key(run), reverse=reverse)
-
-    @staticmethod
-    def _merged(
-        rows: list[tuple[bytes, bytes]], changes: dict[bytes, bytes | None], start: bytes, stop: bytes | None
-    ) -> list[tuple[bytes, bytes]]:
-        mine = {key: value for key, value in changes.items() if start <= key and (stop is None or key < stop)}
-        if not mine:
-            return rows
-        merged = {**dict(rows), **mine}
-        return sorted((key, value) for key, value in merged.items() if value is not None)
 
     def _record(self, table: str, key: bytes) -> Any:
         data = self.get(table, key)
@@ -382,6 +371,24 @@ class StateView:
             return _decode_moment(data)[0]
 
         return indexes.start + bisect_left(indexes, moment, key=moment_of) - 1
+
+
+def _merged(
+    rows: list[tuple[bytes, bytes]],
+    changes: dict[bytes, LazyValue],
+    start: bytes,
+    stop: bytes | None,
+    *,
+    reverse: bool = False,
+) -> Iterator[tuple[bytes, bytes]]:
+    """Stored `rows`, which are in order, with the `changes` from `start` to before `stop`. Only what is taken is
+    encoded."""
+    mine = {key: value for key, value in changes.items() if start <= key and (stop is None or key < stop)}
+    if not mine:
+        return reversed(rows) if reverse else iter(rows)
+    merged = dict(rows) | mine
+    pairs = ((key, merged[key]) for key in sorted(merged, reverse=reverse))
+    return ((key, data) for key, value in pairs if (data := value() if callable(value) else value) is not None)
 
 
 def _happened(run: Run, key: bytes, data: bytes) -> Happened:

@@ -9,8 +9,8 @@ from typing import cast
 
 from graft.engine import Change, LazyChange
 
-_Value = bytes | Callable[[], bytes | None] | None
-_Layer = dict[str, dict[bytes, dict[bytes, _Value]]]
+LazyValue = bytes | Callable[[], bytes | None] | None
+_Layer = dict[str, dict[bytes, dict[bytes, LazyValue]]]
 
 
 def _layer() -> _Layer:
@@ -53,7 +53,12 @@ class Overlay:
 
     def items(self, table: str, group: bytes | None = None) -> dict[bytes, bytes | None]:
         """The changes of a table, or only those whose keys begin with the eight bytes `group`."""
-        merged: dict[bytes, _Value] = {}
+        changes = self.lazy_items(table, group)
+        return {key: value() if callable(value) else value for key, value in changes.items()}
+
+    def lazy_items(self, table: str, group: bytes | None = None) -> dict[bytes, LazyValue]:
+        """The same for who may need only a few of the values."""
+        merged: dict[bytes, LazyValue] = {}
         for layer in (self._writing, self._next):
             buckets = layer.get(table, {})
             if group is not None:
@@ -61,7 +66,7 @@ class Overlay:
                 continue
             for bucket in buckets.values():
                 merged.update(bucket)
-        return {key: value() if callable(value) else value for key, value in merged.items()}
+        return merged
 
     @property
     def bytes(self) -> int:
