@@ -56,8 +56,10 @@ class LazyGroup(click.Group):
         if cmd_name not in COMMANDS:
             return None
         from graft.compiled_methods import keep_methods
+        from graft.own_modules import find_own_modules
 
         keep_methods()
+        find_own_modules()
         command: click.Command = import_module(f"graft.cli.commands.{cmd_name}").command
         return command
 
