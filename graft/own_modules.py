@@ -1,8 +1,8 @@
-"""Finds the compiled code of Graft's own modules the short way.
+"""Finds the compiled code of Graft's own modules, and of Trio's, the short way.
 
-`graft run` imports four hundred of them. Python looks for each in several forms, and reads it through several layers: a
-fifteenth of the time until the first step. Ours are all plain files, with their code in `__pycache__` as PEP 552
-describes it. Where that is not so, or the code is out of date, Python goes its own way.
+`graft run` imports nearly five hundred of them. Python looks for each in several forms, and reads it through several
+layers: a fifteenth of the time until the first step. These are all plain files, with their code in `__pycache__` as
+PEP 552 describes it. Where that is not so, or the code is out of date, Python goes its own way.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import MAGIC_NUMBER
 from types import CodeType, ModuleType
 
-PACKAGES = ("graft.", "graft_dsl.")
+PACKAGES = ("graft.", "graft_dsl.", "trio.")
 HEAD = struct.Struct("<4sIII")  # magic number, flags, and of the source its time in seconds and its size
 
 
@@ -61,7 +61,8 @@ def _read_code(source: str, cached: str) -> CodeType | None:
         code: CodeType = marshal.loads(memoryview(data)[HEAD.size :])
     except (OSError, EOFError, ValueError, struct.error):
         return None
-    _imp._fix_co_filename(code, source)  # as Python does: it may have been compiled elsewhere
+    # It may have been compiled elsewhere. Python does the same.
+    _imp._fix_co_filename(code, source)  # type: ignore[attr-defined]
     return code
 
 

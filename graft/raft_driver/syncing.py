@@ -42,8 +42,8 @@ class Syncer:
 
     @property
     def is_fast(self) -> bool:
-        """Whether a quarter of them were fast, too. On a busy machine the others include the wait for a processor,
-        which the storage thread would only make longer."""
+        """Whether more than a quarter of them were fast, too. On a busy machine the others include the wait for a
+        processor, which the storage thread would only make longer."""
         return self.is_steady and sorted(self._taken)[len(self._taken) // 4] <= FAST_SECONDS
 
     async def commit(self, turn: Turn) -> None:

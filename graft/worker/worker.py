@@ -49,6 +49,7 @@ class Worker:
         self._pretend = pretend
         self._attempts: dict[tuple[StepKey, int], RunningAttempt] = {}
         self._slots = AttemptSlots(file_slots())
+        self._unprepared = set(PREPARATIONS)
         self._closing = False
 
     @property
@@ -111,9 +112,10 @@ class Worker:
         try:
             with attempt.scope:
                 await trio.lowlevel.checkpoint_if_cancelled()  # then not even a step without a checkpoint may run
-                prepare, is_real = PREPARATIONS.get(type(assignment.node.action)), self._pretend is None
-                if prepare is not None and is_real:
-                    await prepare(self._tools)
+                kind, is_real = type(assignment.node.action), self._pretend is None
+                if kind in self._unprepared and is_real:
+                    await PREPARATIONS[kind](self._tools)
+                    self._unprepared.discard(kind)
                 attempt.begin_timeout()
                 may_reuse = assignment.node.cache is not None and is_real and not self._tools.settings.is_isolated
                 outcome = await (reuse(attempt, self._execute) if may_reuse else self._execute(attempt))

@@ -67,8 +67,14 @@ def test_modules_of_others_are_left_to_python(source: Path) -> None:
     assert OwnFinder.find_spec("grafted.example", [str(source.parent)]) is None
 
 
-@pytest.mark.parametrize(("flags", "is_used"), [((), True), (("-O",), False)])
-def test_commands_use_it_unless_python_keeps_other_code(flags: tuple[str, ...], is_used: bool) -> None:
-    code = "import sys, graft.cli; graft.cli.main(['check', '--help']); print(sys.meta_path)"
-    done = subprocess.run([sys.executable, *flags, "-c", code], capture_output=True, text=True, check=True)
-    assert ("OwnFinder" in done.stdout) == is_used
+def finders_after(code: str, *flags: str) -> str:
+    command = [sys.executable, *flags, "-c", f"{code}; import sys; print(sys.meta_path)"]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+
+def test_commands_use_it() -> None:
+    assert "OwnFinder" in finders_after("import graft.cli; graft.cli.main(['check', '--help'])")
+
+
+def test_it_is_not_used_where_python_keeps_other_code() -> None:
+    assert "OwnFinder" not in finders_after("import graft.own_modules as own; own.find_own_modules()", "-O", "-B")

@@ -67,11 +67,16 @@ async def test_whoever_waits_for_an_entry_is_told_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flow: str, asked: str, hurried: set[str]
 ) -> None:
     found, hurry = set[str](), commit_news.CommitNews.hurry
+
+    def noted(news: commit_news.CommitNews, follower: str, index: int) -> Any:
+        found.add(follower)
+        return hurry(news, follower, index)
+
     async with led_by_c(tmp_path) as cluster:
         await until(lambda: not any(node.member.host.has_more_to_say for node in cluster.running))
         await cluster.start(flow, cluster[asked])  # the second one needs no entry for its plan
         await cluster.settled()
-        monkeypatch.setattr(commit_news.CommitNews, "hurry", lambda *given: found.add(given[1]) or hurry(*given))
+        monkeypatch.setattr(commit_news.CommitNews, "hurry", noted)
         await cluster.start(flow, cluster[asked])
         assert found == hurried
 

@@ -86,7 +86,7 @@ def test_no_follower_is_behind_for_longer_than_news_is_held(moves: list[tuple[st
         else:
             said[target] = commit
             behind_since.setdefault(target, clock.now)
-            made = {"bare": bare(target, commit), "append": append(target, commit)}
+            made: dict[str, Message] = {"bare": bare(target, commit), "append": append(target, commit)}
             arrive(news.pass_on([made.get(move) or Heartbeat("a", target, 1, 1, commit, 7)]))
         assert move == "bare" or heard[target] == said[target]
         assert all(news.due <= since + HOLD_SECONDS for since in behind_since.values())

@@ -276,7 +276,12 @@ def test_good_entries_are_checked_with_few_reads(store: DiskStore, monkeypatch: 
     """Each read takes the interpreter from the Trio thread, and gives it back."""
     store.commit(Turn(entries=[LogEntry(n, 1, b"x" * 100) for n in range(1, 2001)]))
     reads, read = list[int](), DiskFile.read_at
-    monkeypatch.setattr(DiskFile, "read_at", lambda file, offset, size: reads.append(size) or read(file, offset, size))
+
+    def read_at(file: DiskFile, offset: int, size: int) -> bytes:
+        reads.append(size)
+        return read(file, offset, size)
+
+    monkeypatch.setattr(DiskFile, "read_at", read_at)
     assert store.damaged(1, 5000) == []
     assert len(reads) < 10
     assert sum(reads) >= 2000 * 100
