@@ -21,10 +21,16 @@ from graft.statuses import FINAL
 MAX_PREVIEWED: Final = 4096  # records: a drain of so many takes some milliseconds
 
 
+def is_due(s: State) -> bool:
+    """Whether so much waits for a drain that it should not wait for the store."""
+    return len(s.previewed) > MAX_PREVIEWED
+
+
 def preview(s: State) -> tuple[list[Change], list[LazyChange]]:
-    """What changed since the last preview or drain. A record is named once, and from then on read as it is."""
-    if len(s.previewed) > MAX_PREVIEWED:
-        return drain(s), []
+    """What changed since the last preview or drain. A record is named once, and from then on read as it is.
+
+    Nothing leaves the memory.
+    """
     changes, s.writes = s.writes, []
     lazy: list[LazyChange] = [] if s.previewed or not s.dirty else [(Meta.table, HASH_KEY, partial(_stored_hash, s))]
     lazy += [(record.table, record.key(), record.stored) for record in s.dirty if record not in s.previewed]

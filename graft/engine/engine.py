@@ -258,7 +258,7 @@ class Engine:
     def _decided(self, command: Decided) -> str | None:
         s = self.state
         run = s.runs.get(command.run)
-        if run is None or run.generation != command.generation:
+        if run is None or run.status in FINAL or run.generation != command.generation:
             return OTHER_GENERATION
         self._take_decisions(run, command.decisions)
         return None

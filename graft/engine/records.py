@@ -508,7 +508,7 @@ def encode_record(record: Record) -> bytes:
         return _pack((VERSION, record.what, *values[:-_NOT_STORED]))
     end = len(values) - _NOT_STORED
     later = record.later
-    if later and values[end - 1 : end - len(later) : -1] == later[:-1]:  # as of nearly every step
+    if later and values[end - 1 : end - len(later) : -1] == later[:-1]:  # at once: most steps use only the first
         end, later = end - len(later) + 1, later[-1:]
     for default in later:
         if values[end - 1] != default:

@@ -440,7 +440,7 @@ class State:
     def may_be_undone(self, scope: Scope, step: Step | None = None) -> bool:
         """Whether something that was done in a scope, or by a step of it, may still have to be undone."""
         if scope.run not in self.runs:
-            return False  # it has ended, and was forgotten in this turn
+            return False  # it has ended, and was forgotten by this drain
         graph = self.graph_of(scope)
         if graph.undo is None or scope.undone:
             return False
@@ -470,8 +470,8 @@ class State:
     def load(self, rows: Iterable[tuple[str, bytes]]) -> None:
         """Take stored records (`(table, value)`) in. At a start, call `reindex` after the last.
 
-        What is in memory, or was deleted in this turn, is newer than what the store has. What a removed run left
-        behind is only to be swept.
+        What is in memory, or was deleted since the last preview or drain, is newer than what the caller could read.
+        What a removed run left behind is only to be swept.
         """
         gone = {(record.table, record.key()) for record in self.dirty if record.deleted}
         for table, data in rows:

@@ -87,7 +87,10 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
 
 
 def become_ready(s: State, step: Step) -> None:
-    """Its join rule is met, or it is an item of a map or a round of a loop."""
+    """Its join rule is met, or it is an item of a map or a round of a loop.
+
+    `begin_items` has a short way from here to the queue: what is added on this one may belong there, too.
+    """
     s.move(step, "join")
     step.started_wall = s.meta.clock
     scope = s.scope_of(step)

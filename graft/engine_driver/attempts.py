@@ -80,7 +80,7 @@ class Attempts:
         return not self._settling
 
     def is_last(self, command: Command) -> bool:
-        """Whether it records how an attempt ended, and nothing else is left here. Other commands come in numbers."""
+        """Whether it records how an attempt ended, and nothing else is left here."""
         return isinstance(command, AttemptSettled) and len(self._settling) == 1 and not self._running
 
     # What the engine says

@@ -47,7 +47,10 @@ class Loading:
 
     def apply(self, index: int, command: Command) -> Applied:
         """Load what `command` wants, and apply it."""
-        for want in self._engine.wants(command):
+        wants = self._engine.wants(command)
+        if wants:  # the entries before it in this slice may have removed that
+            self._view.take(*self._engine.preview())
+        for want in wants:
             self._WANTS[want.what](self, want.key)
         return self._engine.apply(index, command)
 

@@ -39,6 +39,7 @@ from graft.engine import (
     RunEnded,
     RunRemoved,
     StartAttempt,
+    draining,
 )
 from graft.engine.commands import (
     CLUSTER_VERSION,
@@ -101,7 +102,7 @@ class Orchestrator:
         return self._loading.apply(index, command)
 
     def preview(self) -> tuple[list[Change], list[LazyChange]]:
-        return self.engine.preview()
+        return (self.engine.drain(), []) if draining.is_due(self.engine.state) else self.engine.preview()
 
     def drain(self) -> list[Change]:
         return self.engine.drain()

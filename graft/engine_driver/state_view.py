@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from graft.engine.caching import KEY_BYTES, CachedResult, decode_result
-from graft.engine.effects import Change, Happened
+from graft.engine.effects import Change, Happened, LazyChange
 from graft.engine.graph import PlanGraph, added_graph, plan_graph
 from graft.engine.records import (
     ADDED,
@@ -100,10 +100,10 @@ class StateView:
                 return value
         return self.store.get(table, key)
 
-    def take(self, changes: Iterable[Change]) -> None:
+    def take(self, changes: Iterable[Change], lazy: Iterable[LazyChange] = ()) -> None:
         """Show `changes` from now on; they are on their way to the store."""
         assert self._overlay is not None, "who only reads the store takes no changes"
-        self._overlay.take(changes)
+        self._overlay.take(changes, lazy)
 
     def scan(self, table: str, start: bytes = b"", stop: bytes | None = None) -> list[tuple[bytes, bytes]]:
         """Pairs with start <= key < stop, in order."""

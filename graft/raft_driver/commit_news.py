@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from graft.interfaces import Clock
-from graft.raft.messages import AppendEntries, Heartbeat, Message
+from graft.raft.messages import AppendEntries, Heartbeat, Message, ReadIndexReply
 
 HOLD_SECONDS: Final = 0.01
 
@@ -38,6 +38,8 @@ class CommitNews:
             if type(message) is Heartbeat and not message.round and target not in self._awaited:
                 self._held[target] = message
                 continue
+            if isinstance(message, ReadIndexReply) and message.index:  # it reads when it has applied that much
+                self._awaited[target] = max(message.index, self._awaited.get(target, 0))
             told = message.commit if isinstance(message, (AppendEntries, Heartbeat)) else 0
             if held is not None and held.commit > told:
                 leaving.append(held)

@@ -57,7 +57,7 @@ class Overlay:
         return {key: value() if callable(value) else value for key, value in changes.items()}
 
     def lazy_items(self, table: str, group: bytes | None = None) -> dict[bytes, LazyValue]:
-        """The same for who may need only a few of the values."""
+        """The same for callers that need only a few of the values."""
         merged: dict[bytes, LazyValue] = {}
         for layer in (self._writing, self._next):
             buckets = layer.get(table, {})

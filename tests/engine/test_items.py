@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 
-from graft.engine import items
+from graft.engine import items, steps
+from graft.engine.records import Scope
+from graft.engine.state import State
 from graft.plan import Concurrency, Plan
+from graft.sim.engine.play import EngineWorld, play_in
+from graft.sim.engine.trial import draw
 from tests.support.engines import Driven, ForEach, flow, task
+from tests.support.recorded_logs import replay
 
 EACH = ForEach(("var", "params.items"))
 
@@ -59,3 +66,20 @@ def test_items_that_do_more_than_stand_in_line_are_made_at_once(options: dict[st
 
 def test_an_older_log_makes_all_items_at_once() -> None:
     assert made(mapping(flow(task("a", for_each=EACH)), 1, rules=6)) == 10
+
+
+def one_by_one(s: State, scope: Scope, ordinals: range) -> None:
+    for ordinal in ordinals:
+        steps.become_ready(s, steps.create(s, scope, ordinal))
+
+
+@settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(seed=st.integers(0, 1 << 32))
+def test_the_short_way_of_items_to_the_queue_gives_the_same_state(seed: int) -> None:
+    world = EngineWorld(draw(seed))
+    world.check = False
+    play_in(world)
+    short = replay(world.log)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(steps, "begin_items", one_by_one)
+        assert replay(world.log) == short

@@ -1,20 +1,40 @@
-"""When a member drains its engine is its own affair: readers and the store see the same, whenever that is."""
+"""Each member cuts the log into slices of its own, and drains its engine when it likes. All come to the same."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from graft.api.starts import Start
 from graft.engine import Engine, draining
-from graft.engine.commands import decode_command
+from graft.engine.commands import (
+    CancelRun,
+    Command,
+    DropPlans,
+    RegisterPlan,
+    RemoveRuns,
+    RetryRun,
+    StartRun,
+    UpgradeRun,
+    decode_command,
+)
+from graft.engine.records import NONE
+from graft.engine_driver.embedded import open_embedded
 from graft.engine_driver.loading import Loading
 from graft.engine_driver.state_view import StateView
 from graft.interfaces import TABLES
+from graft.plan import Block, Node, Plan, encode, plan_hash
+from graft.plan.actions import ValueAction
+from graft.raft_driver import driver
 from graft.raft_driver.overlay import Overlay
+from graft.sim.engine.play import EngineWorld, play_in
+from graft.sim.engine.trial import draw
 from graft.storage import MemoryStore
+from tests.support.engines import flow, task
 from tests.support.recorded_logs import GOLDEN, read_log
 
 LOGS = sorted(GOLDEN.glob("*/*.log"))
@@ -32,20 +52,70 @@ class Applying:
         return {table: self.view.scan(table) for table in TABLES}
 
 
-@pytest.mark.parametrize("log", LOGS, ids=lambda path: path.stem)
-@settings(max_examples=4, deadline=None)
-@given(drains=st.sets(st.integers(1, 40), max_size=8), most=st.sampled_from([draining.MAX_PREVIEWED, 3]))
-def test_previews_show_what_drains_would(log: Path, drains: set[int], most: int) -> None:
+Cuts = st.lists(st.sampled_from(["", "", "preview", "preview", "drain"]), min_size=1, max_size=12)
+"""What a member does after an entry, over and over. After "" the slice goes on."""
+
+
+def compare(commands: Sequence[Command], cuts: Sequence[str]) -> None:
+    """With a member that drains after every entry."""
     eager, lazy = Applying(), Applying()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(draining, "MAX_PREVIEWED", most)
-        for index, command in enumerate(map(decode_command, read_log(log)[:100]), start=1):
-            assert lazy.apply(index, command) == eager.apply(index, command)
-            eager.overlay.take(eager.engine.drain())
-            lazy.overlay.take(*((lazy.engine.drain(), []) if index in drains else lazy.engine.preview()))
-            assert lazy.engine.state_hash() == eager.engine.state_hash()
+    for index, command in enumerate(commands, start=1):
+        assert lazy.apply(index, command) == eager.apply(index, command)
+        eager.overlay.take(eager.engine.drain())
+        if cut := cuts[index % len(cuts)]:
+            lazy.overlay.take(*((lazy.engine.drain(), []) if cut == "drain" else lazy.engine.preview()))
             assert lazy.rows() == eager.rows()
+        assert lazy.engine.state_hash() == eager.engine.state_hash()
     lazy.overlay.take(lazy.engine.drain())
     assert lazy.rows() == eager.rows()
     assert not any(callable(value) for _, _, value in lazy.overlay.begin_write()), "the store gets bytes"
     assert lazy.engine.state.runs.keys() == eager.engine.state.runs.keys(), "what has ended leaves the memory"
+
+
+@pytest.mark.parametrize("log", LOGS, ids=lambda path: path.stem)
+@settings(max_examples=4, deadline=None)
+@given(cuts=Cuts)
+def test_recorded_logs_give_the_same_however_they_are_cut(log: Path, cuts: list[str]) -> None:
+    compare([decode_command(data) for data in read_log(log)[:100]], cuts)
+
+
+@settings(deadline=None)
+@given(seed=st.integers(0, 1 << 32), cuts=Cuts)
+def test_simulated_logs_give_the_same_however_they_are_cut(seed: int, cuts: list[str]) -> None:
+    world = EngineWorld(draw(seed))
+    world.check = False
+    play_in(world)
+    compare([decode_command(data) for data in world.log], cuts)
+
+
+PLAN = flow(task("a"))
+HASH = plan_hash(PLAN)
+START = StartRun("r", HASH, b"{}")
+ENDED = (START, CancelRun(1, NONE, NONE))
+
+
+@pytest.mark.parametrize(
+    ("before", "together"),
+    [
+        pytest.param(ENDED, (RemoveRuns(((1, 1),)), RetryRun(1, NONE, NONE)), id="retry of a removed run"),
+        pytest.param(ENDED, (RemoveRuns(((1, 1),)), UpgradeRun(1, HASH, 1, b"{}")), id="upgrade of a removed run"),
+        pytest.param(ENDED, (RemoveRuns(((1, 1),)), START), id="id of a removed run"),
+        pytest.param((), (DropPlans((HASH,), 1), START), id="start of a dropped plan"),
+    ],
+)
+def test_nothing_is_loaded_that_the_same_slice_has_removed(
+    before: tuple[Command, ...], together: tuple[Command, ...]
+) -> None:
+    """A member took the removed run for a damaged store, or started a run that all others refused."""
+    commands = [RegisterPlan(encode(PLAN)), *before, *together]
+    compare(commands, ["drain"] * (len(commands) - 1) + ["", "drain"])
+
+
+async def test_a_busy_member_drains_before_the_state_is_stored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(driver, "FLUSH_SECONDS", 3600.0)
+    monkeypatch.setattr(draining, "MAX_PREVIEWED", 20)
+    plan = Plan("one", (Block("flow", "one", (Node("a", ValueAction(("const", 1))),)),))
+    async with open_embedded(tmp_path, ephemeral=True) as graft:
+        for _ in range(50):
+            await graft.wait_end(await graft.start_run(Start(plan, {}, base=tmp_path)))
+        assert len(graft.host.engine.state.runs) < 20

@@ -7,7 +7,7 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 
-from graft.raft.messages import AppendEntries, Heartbeat, Message, StaleTerm
+from graft.raft.messages import AppendEntries, Heartbeat, Message, ReadIndexReply, StaleTerm
 from graft.raft_driver.commit_news import HOLD_SECONDS, CommitNews
 
 FOLLOWERS = ("b", "c")
@@ -49,6 +49,12 @@ def test_a_follower_that_waits_is_told_at_once_until_it_knows_enough() -> None:
     assert news.hurry("b", 5) == [bare("b", 4)]
     assert news.pass_on([bare("b", 5), bare("c", 5)]) == [bare("b", 5)]
     assert news.pass_on([bare("b", 6)]) == []
+
+
+def test_a_follower_that_reads_waits_for_the_index_of_its_read() -> None:
+    news = CommitNews(SetClock())
+    news.pass_on([ReadIndexReply("a", "b", 1, 1, 1, 1, 7)])
+    assert news.pass_on([bare("b", 7)]) == [bare("b", 7)]
 
 
 @given(

@@ -66,7 +66,7 @@ BUGS: Final[tuple[Bug, ...]] = (
     _bug(
         "27",
         "`once` step run again on doubt",
-        "steps:settle",
+        "steps:_settle_otherwise",
         'elif is_doubtful and node.effect == "once":',
         'elif is_doubtful and node.effect == "once" and command.status != "lost":',
     ),

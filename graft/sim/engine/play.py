@@ -38,7 +38,7 @@ def play(trial: Trial) -> TrialResult:
     rule = text = ""
     try:
         with replacing([(items, "BATCH", stream(trial.seed, "batch").choice(BATCHES))]):
-            _play(world)
+            play_in(world)
             check_replay(world)
     except Exception as error:
         rule, text = _name(error), traceback.format_exc()
@@ -51,7 +51,8 @@ def _name(error: Exception) -> str:
     return f"{type(error).__name__} in {frames[-1].name}:{frames[-1].line}"
 
 
-def _play(world: EngineWorld) -> None:
+def play_in(world: EngineWorld) -> None:
+    """Play the trial of a new world to its end. Raises what breaks."""
     trial = world.trial
     world.register("a", labels=(("gpu", "a100"), ("zone", "eu")))
     for trouble in trial.troubles:
