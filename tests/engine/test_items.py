@@ -10,8 +10,9 @@ from graft.engine import items, steps
 from graft.engine.records import Scope
 from graft.engine.state import State
 from graft.plan import Concurrency, Plan
-from graft.sim.engine.play import EngineWorld, play_in
+from graft.sim.engine.play import play_in
 from graft.sim.engine.trial import draw
+from graft.sim.engine.world import EngineWorld
 from tests.support.engines import Driven, ForEach, flow, task
 from tests.support.recorded_logs import replay
 

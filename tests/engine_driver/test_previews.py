@@ -31,8 +31,9 @@ from graft.plan import Block, Node, Plan, encode, plan_hash
 from graft.plan.actions import ValueAction
 from graft.raft_driver import driver
 from graft.raft_driver.overlay import Overlay
-from graft.sim.engine.play import EngineWorld, play_in
+from graft.sim.engine.play import play_in
 from graft.sim.engine.trial import draw
+from graft.sim.engine.world import EngineWorld
 from graft.storage import MemoryStore
 from tests.support.engines import flow, task
 from tests.support.recorded_logs import GOLDEN, read_log
