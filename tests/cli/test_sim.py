@@ -65,14 +65,15 @@ def test_some_seeds_are_played_again_on_the_members_as_they_are(graft: Graft, tm
     """They find what the cores alone do not have; and the line that tells it again says where."""
     (tmp_path / "flow.toml").write_text(FLOW)
     bug = next(hunt.bug for hunt in HUNTS if hunt.bug.name == "shell1")
-    words = ("sim", str(tmp_path), "--seeds", "0:1")
     with planted(bug):
+        seed = next(n for n in range(50) if graft("sim", str(tmp_path), "--seeds", f"{n}:{n + 1}").code)
+        words = ("sim", str(tmp_path), "--seeds", f"{seed}:{seed + 1}")
         assert graft(*words, "--tier", "core").code == 0
         ended = graft(*words, "--json", "--save-seeds", str(tmp_path / "seeds"))
     found, summary = map(json.loads, ended.out.splitlines())
     assert (ended.code, found["rule"], summary["found"], summary["again"]["runs"]) == (1, "no_end", 1, 1)
-    assert re.fullmatch(r"graft sim \S+ --seed 0 --only \S+ --tier full", found["again"])
-    assert (tmp_path / "seeds").read_text().startswith("0  # the run does not end")
+    assert re.fullmatch(rf"graft sim \S+ --seed {seed} --only \S+ --tier full", found["again"])
+    assert (tmp_path / "seeds").read_text().startswith(f"{seed}  # the run does not end")
 
 
 def test_one_of_fifty_runs_is_played_again(graft: Graft) -> None:

@@ -77,7 +77,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "undo, body = undo_block(plan.blocks[number], nodes), blocks[number].body",
         "undo, body = undo_block(plan.blocks[number], nodes), blocks[number].body\n"
         "            free = tuple(evolve(node, needs=()) for node in undo.block.nodes)\n"
-        "            undo = evolve(undo, block=evolve(undo.block, nodes=free))",
+        "            undo = type(undo)(evolve(undo.block, nodes=free), undo.origins)",
     ),
     _bug(
         "29",
