@@ -37,6 +37,9 @@ def work_ms(since: int, until: int, status: str, idle: Idle) -> int:
 NEVER: Final = 1 << 62
 """The cursor behind every event: a watch from there only waits for the end of the run."""
 
+MANY_ITEMS: Final = 100
+"""Of a map with more items the successes are not told one by one while it runs."""
+
 WIDE_MAP: Final = 1000
 """A map with more items is wide: they have no names, and of those that simply succeeded only the number is shown."""
 
@@ -185,7 +188,7 @@ class EventView:
 
 @frozen
 class ItemsSucceeded(EventView):
-    """An item of a wide map succeeded at its first attempt, and so did the `others` (paths) in the same moment. Only
+    """An item of a map with many succeeded at its first attempt, and so did the `others` (paths) in the same moment. Only
     those get it who ask for brief events."""
 
     others: tuple[str, ...] = ()

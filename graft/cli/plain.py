@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from graft.api.runs import Idle, work_ms
+from graft.api.runs import MANY_ITEMS, Idle, work_ms
 from graft.cli import looks
 from graft.cli.board import Board, Line, label_of
 from graft.cli.looks import Piece
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
 QUIET = frozenset({"pending", "ready", "queued"})
 COLUMN, MAX_COLUMN = 24, 40  # where the words begin: at first, and at most
-WIDE = 100  # items
 
 
 class PlainLines:
@@ -47,7 +46,7 @@ class PlainLines:
 
     def event(self, event: EventView, line: Line) -> None:
         above = line.parent
-        if event.what == "succeeded" and not self._verbose and above is not None and (above.total or 0) > WIDE:
+        if event.what == "succeeded" and not self._verbose and above is not None and (above.total or 0) > MANY_ITEMS:
             return self._tell_tenth(event.at, above)
         said = sentence(event, line, self._board.idle, verbose=self._verbose)
         if said is None:

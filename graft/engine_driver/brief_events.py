@@ -1,4 +1,4 @@
-"""The history of a run for those who show only how it stands now: most events of a wide map are of no use to them.
+"""The history of a run for those who show only how it stands now: most events of a large map are of no use to them.
 
 That an item queued or began is left out where the history goes on to say that its first attempt succeeded. And such
 successes of one log entry are one event.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from operator import attrgetter
 
-from graft.api.runs import WIDE_MAP, EventView, ItemsSucceeded
+from graft.api.runs import MANY_ITEMS, EventView, ItemsSucceeded
 from graft.engine.effects import Happened
 from graft.engine.records import NONE, UNDO
 from graft.engine_driver.run_views import SEQUENCE_BITS, event_views
@@ -58,12 +58,12 @@ def _wide_scopes(history: Sequence[Happened], values: Values) -> list[int]:
 
 
 def _is_wide(values: Values, run: int, scope_no: int) -> bool:
-    """Whether a scope is a wide map whose items have no steps in them."""
+    """Whether a scope is a map of many items, which have no steps in them."""
     try:
         scope = values.scope(run, scope_no)
     except StoreCorrupt:
         return False  # see `event_views`
-    if scope.kind != "map" or scope.of != NONE or scope.total <= WIDE_MAP:
+    if scope.kind != "map" or scope.of != NONE or scope.total <= MANY_ITEMS:
         return False
     node = values.graph(scope).nodes[scope.node]
     return node.action.is_task and node.repeat is None and not node.expands
