@@ -188,8 +188,8 @@ class EventView:
 
 @frozen
 class ItemsSucceeded(EventView):
-    """An item of a map with many succeeded at its first attempt, and so did the `others` (paths) in the same moment. Only
-    those get it who ask for brief events."""
+    """An item of a map with many succeeded at its first attempt, and so did the `others` (paths) in the same moment.
+    Only clients that ask for brief events get it."""
 
     others: tuple[str, ...] = ()
 
