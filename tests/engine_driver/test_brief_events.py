@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from collections.abc import Iterable
 from contextlib import aclosing
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from graft.api.starts import Start
 from graft.cli import board
 from graft.engine_driver import brief_events, runs
 from graft.engine_driver.embedded import open_embedded
+from graft.engine_driver.run_views import SEQUENCE_BITS
 from graft_dsl import compile_text
 
 STEPS = """
@@ -45,6 +47,11 @@ def told(events: list[EventView]) -> Counter[tuple[str, str, int]]:
         for event in events
         for path in (event.path, *(event.others if isinstance(event, ItemsSucceeded) else ()))
     )
+
+
+def entries_of_successes(events: Iterable[EventView]) -> list[int]:
+    """The log index of each event that tells of items that succeeded."""
+    return [event.seq >> SEQUENCE_BITS for event in events if event.what == "succeeded" and "[" in event.path]
 
 
 async def test_only_what_a_success_has_overtaken_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -81,7 +88,8 @@ async def test_successes_of_one_entry_are_one_event_from_any_cursor_on(
         run_id = await engine.start_run(Start(plan, {}, base=tmp_path))
         await engine.wait_end(run_id)
         every, items = list(engine.events(run_id)), engine.map_items(run_id, "wide")
-        assert len(list(engine.events(run_id, brief=True))) < 30
+        # How many entries there are depends on the machine's speed.
+        assert entries_of_successes(engine.events(run_id, brief=True)) == sorted(set(entries_of_successes(every)))
         for cut in range(1, len(every)):
             shown = board.Board(plan)
             shown.set_items(shown.line("wide"), items)
