@@ -207,7 +207,8 @@ async def test_a_member_whose_disk_is_full_waits_for_room(base: Path, monkeypatc
         commit = MemoryStore.commit
 
         def refuse(store: MemoryStore, turn: Turn, staged: object = None) -> None:
-            if is_full and store is leader.store and turn.entries:
+            # Not at any entry: if one of the cluster's own came first, this start would be refused, too.
+            if is_full and store is leader.store and any(b"during" in entry.data for entry in turn.entries):
                 raise StoreFull("no space left for /data")
             commit(store, turn)
 
