@@ -89,7 +89,7 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
 def become_ready(s: State, step: Step) -> None:
     """Its join rule is met, or it is an item of a map or a round of a loop.
 
-    `begin_items` has a short way from here to the queue: what is added on this one may belong there, too.
+    `begin_items` bypasses this for most items. A rule that is added here may be needed there, too.
     """
     s.move(step, "join")
     step.started_wall = s.meta.clock

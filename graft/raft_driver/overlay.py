@@ -83,7 +83,8 @@ class Overlay:
             for bucket in buckets.values()
             for key, value in bucket.items()
         ]
-        return cast("list[Change]", changes)  # see `take`
+        assert not any(callable(value) for _, _, value in changes), "the state was not drained: see `take`"
+        return cast("list[Change]", changes)
 
     def end_write(self) -> None:
         self._writing, self._writing_bytes = {}, 0
