@@ -4,9 +4,22 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from operator import sub
 from pathlib import Path
 
 HERE = Path(__file__).parent
+STOLEN = 7  # the last column of /proc/stat that is not part of another one; see proc(5)
+
+
+def processor_ticks() -> list[int]:
+    """What the processors did so far; empty where the system does not tell.
+
+    A virtual machine whose host is busy waits longer for each wake-up. A few percent double the time of a chain.
+    """
+    try:
+        return [int(ticks) for ticks in Path("/proc/stat").read_text().split()[1 : STOLEN + 2]]
+    except OSError:
+        return []
 
 
 def main(names: list[str]) -> int:
@@ -16,9 +29,13 @@ def main(names: list[str]) -> int:
         return 2
     for name in names or found:
         print(f"\n== {name}", flush=True)
+        before = processor_ticks()
         code = subprocess.run([sys.executable, "-m", f"tests.bench.bench_{name}"], cwd=HERE.parent.parent).returncode
         if code:
             return code
+        if before:
+            ticks = list(map(sub, processor_ticks(), before))
+            print(f"the host of this machine took {ticks[STOLEN] / sum(ticks):.1%} of its processors", flush=True)
     return 0
 
 
