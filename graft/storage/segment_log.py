@@ -207,7 +207,7 @@ class SegmentLog:
         offset, number = segment.end, self.number
         while True:
             frame = read_frame(data, offset, segment.salt)
-            if frame is None:
+            if frame is None or frame.number <= number:  # an older one was written to the wrong place
                 later = find_frame(data, offset, segment.salt, number)
                 if later is None:
                     return found

@@ -250,6 +250,46 @@ def test_a_flipped_bit_is_noticed_or_changes_nothing(tmp_path: Path) -> None:
     assert damaged > 50
 
 
+@pytest.mark.parametrize("target", range(6))
+@pytest.mark.parametrize("source", [None, *range(6)])
+def test_a_lost_or_misdirected_write_is_noticed(tmp_path: Path, source: int | None, target: int) -> None:
+    """A synced frame reads as zeros, or another one was written to its place. Each frame is whole in itself."""
+    path = tmp_path / ".graft"
+    expected = [LogEntry(n, 1, b"%d" % n * 20) for n in range(1, 7)]
+    with closing(open_store(path)) as store:
+        store.commit(Turn(hard_state=b"vote"))
+        for each in expected:
+            store.commit(Turn(entries=[each]))
+        store.commit(Turn(applied=1))
+    [log] = (path / "store").glob("*.log")
+    content, places = bytearray(log.read_bytes()), [slice(start, frame.end) for start, frame in frames(path)[1:]]
+    size = len(content[places[target]])
+    content[places[target]] = bytes(size) if source is None else content[places[source]]
+    log.write_bytes(content)
+    if source != target == len(places) - 1:
+        with pytest.raises(StoreCorrupt, match="the end of its log is missing"):
+            open_store(path)
+        return
+    with closing(open_store(path)) as store:
+        assert (store.hard_state(), store.bounds().first, store.bounds().last) == (b"vote", 1, 6)
+        bad = store.damaged(1, 6)
+        assert (target + 1 in bad) == (source != target)
+        assert all(store.entries(each.index, each.index) == [each] for each in expected if each.index not in bad)
+
+
+def test_an_old_frame_behind_the_newest_one_turns_nothing_back(store: DiskStore, tmp_path: Path) -> None:
+    """Before, it was taken for the next frame: the newer vote and entry were gone, and nobody was told."""
+    path = tmp_path / ".graft"
+    store.commit(Turn(hard_state=b"vote"))
+    store.commit(Turn(hard_state=b"later", entries=[entry(1)]))
+    store.close()
+    [log], ((start, old), (_, newest)) = (path / "store").glob("*.log"), frames(path)
+    content = log.read_bytes()
+    log.write_bytes(content[: newest.end] + content[start : old.end])
+    with closing(open_store(path)) as again:
+        assert (again.hard_state(), again.entries(1, 1)) == (b"later", [entry(1)])
+
+
 def test_a_directory_that_is_removed_while_it_is_read_says_so(store: DiskStore, tmp_path: Path) -> None:
     store.commit(Turn(hard_state=b"vote", entries=[entry(1)]))
     store.close()
