@@ -39,6 +39,7 @@ MAX_BYTES = 64 * 1024 * 1024  # of one step's file
 MAX_RUN_BYTES = 512 * 1024 * 1024  # of all files of a run, on one member
 MAX_PARTIAL = 16 * 1024  # a line longer than this is written in pieces
 LAST_BYTES = 2 * MAX_PARTIAL  # in which a line ends for sure
+BLOCK_BYTES = 8 * 1024  # that are read of a file at once
 COUNTED_RUNS = 1024  # whose sizes are remembered
 MAX_NAME = 200  # bytes of a file name; file systems allow 255
 
@@ -358,13 +359,19 @@ class LogStore:
             shutil.rmtree(each, ignore_errors=True)
 
     def _lines(self, run_id: str, path: str) -> Iterator[LogLine]:
-        try:
-            stream = self.file(run_id, path).open("rb")
-        except FileNotFoundError:
-            return
-        with stream:
-            for raw in stream:
-                yield parse_line(raw, path)
+        """The file is closed between two blocks: a run may have more logs than a process can open."""
+        file, offset = self.file(run_id, path), 0
+        while True:
+            try:
+                with file.open("rb") as stream:
+                    stream.seek(offset)
+                    block = stream.readlines(BLOCK_BYTES)
+                    offset = stream.tell()
+            except FileNotFoundError:
+                return
+            if not block:
+                return
+            yield from (parse_line(raw, path) for raw in block)
 
 
 class LogFollower:

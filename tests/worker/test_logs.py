@@ -130,6 +130,19 @@ def test_merged_by_time(tmp_path: Path) -> None:
     assert [*tmp_path.iterdir()] == []
 
 
+def test_a_run_may_have_more_logs_than_a_process_can_open(tmp_path: Path) -> None:
+    """`graft logs` of a wide map crashed with "Too many open files"."""
+    logs, lines = store(tmp_path), [f"{number:100}" for number in range(200)]  # several blocks
+    for step in range(20):
+        log = logs.open_writer("r1", f"each[{step}]", 1)
+        log.write("out", "\n".join(lines).encode())
+        log.close()
+    before, found = len(os.listdir("/dev/fd")), logs.read("r1")
+    first = next(found)
+    assert len(os.listdir("/dev/fd")) <= before
+    assert [each.text for each in (first, *found) if each.path == "each[7]"] == lines
+
+
 def test_follow(tmp_path: Path) -> None:
     logs = store(tmp_path)
     follower = logs.follow("r1")
