@@ -31,6 +31,7 @@ from graft.engine_driver.embedded import open_embedded
 from graft.engine_driver.socket import NAME, has_socket, open_socket, short_path
 from graft.engine_driver.socket_calls import SocketCalls
 from graft.errors import GraftError, StoreHeld, Unreachable
+from graft.plan.error_types import signal_name
 from graft.storage import LOCK, held_by, read_holder
 from graft.storage.failures import translate
 
@@ -47,6 +48,7 @@ LINGER_SECONDS: Final = 0.2  # for others to ask how their run ended
 IDLE_SECONDS: Final = 5.0  # without runs and callers, after which a detached holder ends
 GOES_ON: Final = "`graft resume` waits for it, and it goes on while anything runs in this directory"
 START_SECONDS: Final = 30.0  # for a holder to begin, or to end
+HOLDER_TRIES: Final = 3  # a holder may be killed, or lack memory for a moment
 LOG: Final = "holder.log"  # what a detached holder had to say, in the data directory
 
 Body = Callable[[RunEngine], Awaitable[int]]
@@ -180,7 +182,7 @@ async def with_detached(location: Location, body: Body) -> int:
     data = Path(location.data)
     child: subprocess.Popen[bytes] | None = None
     began = free_at = trio.current_time()
-    is_told = False
+    is_told, failures = False, 0
     while True:
         try:
             async with _holder_of(data) as client:
@@ -188,12 +190,14 @@ async def with_detached(location: Location, body: Body) -> int:
         except Unreachable:
             if trio.current_time() > free_at + START_SECONDS:
                 raise _unanswered(held_by(data, read_holder(data / LOCK))) from None
-        if child is not None and child.poll() not in (None, 0):
-            raise GraftError(f"no background process could be started for {data}", hint=_log_text(data))
+        if child is not None and (status := child.poll()) is not None:
+            child, failures = None, failures + bool(status)
+            if failures == HOLDER_TRIES:
+                why = _log_text(data) or (f"it was killed by {signal_name(-status)}" if status < 0 else None)
+                raise GraftError(f"no background process could be started for {data}", hint=why)
         if not is_held(location.data):
             free_at = trio.current_time()
-            if child is None or child.poll() == 0:
-                child = _spawn(data)
+            child = child or _spawn(data)
         if not is_told and trio.current_time() > began + PATIENCE_SECONDS:
             is_told = True
             note(f"waiting for the background process of {data}")

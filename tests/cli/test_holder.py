@@ -16,9 +16,11 @@ import trio
 from attrs import asdict
 from trio.testing import MockClock
 
-from graft.cli.holding import LOG, START_SECONDS, with_detached
+from graft.cli import holding
+from graft.cli.holding import HOLDER_TRIES, LOG, START_SECONDS, with_detached
 from graft.cli.location import Location
 from graft.cli.sources import RunEngine
+from graft.errors import GraftError
 from graft.storage import read_holder
 from graft.storage.lock import DirectoryLock
 from tests.support.processes import marked
@@ -363,6 +365,37 @@ async def test_a_holder_may_take_long_to_begin(tmp_path: Path, autojump_clock: M
         await with_detached(Location(str(tmp_path)), body)
     os.close(lock)
     assert scope.cancelled_caught
+
+
+@pytest.mark.parametrize("deaths", [HOLDER_TRIES - 1, HOLDER_TRIES])
+async def test_a_holder_that_is_killed_while_it_begins_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, deaths: int
+) -> None:
+    """Before, the command was refused at once, and did not say why."""
+    location = Location(str(tmp_path / ".graft"))
+    children, spawn = list[subprocess.Popen[bytes]](), holding._spawn
+
+    def spawn_and_kill(data: Path) -> subprocess.Popen[bytes] | None:
+        child = spawn(data)
+        assert child is not None
+        children.append(child)
+        if len(children) <= deaths:
+            child.kill()
+        return child
+
+    async def body(_: RunEngine) -> int:
+        return 7
+
+    monkeypatch.setattr(holding, "_spawn", spawn_and_kill)
+    try:
+        if deaths < HOLDER_TRIES:
+            assert await with_detached(location, body) == 7
+        else:
+            with pytest.raises(GraftError, match="it was killed by SIGKILL"):
+                await with_detached(location, body)
+    finally:
+        children[-1].kill()
+        children[-1].wait()
 
 
 @pytest.mark.slow
