@@ -35,6 +35,7 @@ from graft.engine import lifecycle
 from graft.engine.commands import COMMANDS
 from graft.engine.scopes import FINALLY_MS
 from graft.engine_driver.embedded import SLOTS
+from graft.engine_driver.host import MAX_WAITING_BYTES
 from graft.engine_driver.site import MAX_RESULT_BYTES
 from graft.expressions.budget import DEFAULT_BUDGET, MAX_VALUE_DEPTH
 from graft.expressions.functions import FUNCTIONS
@@ -201,6 +202,7 @@ def limits() -> str:
     slots, worker = dict(SLOTS), WorkerSettings()
     rows = [
         ("the result of one step, as JSON", size(MAX_RESULT_BYTES)),
+        ("results that wait in memory for the disk, on each member", size(MAX_WAITING_BYTES)),
         ("a file that `http` downloads", size(MAX_DOWNLOAD_BYTES)),
         ("levels of lists and tables in a result or a param", f"{MAX_JSON_DEPTH:,}"),
         ("the log of one step, over all its attempts", size(logs.MAX_BYTES)),

@@ -37,6 +37,7 @@ from graft.engine_driver.orders import (
     StopAttempt,
     SubmitCommand,
 )
+from graft.engine_driver.overflow import Overflow
 from graft.engine_driver.site import MAX_RESULT_BYTES, Offer, Site
 from graft.engine_driver.watchers import Watchers
 from graft.errors import Rejected, too_old
@@ -47,7 +48,7 @@ from graft.worker.pulse import ProgressNote
 
 MAX_WAITING_BYTES: Final = 64 << 20
 """Of results that wait for the disk: they are all in memory. Fewer functions and programs run at once while more would
-be too much."""
+be too much, and the results of those that ran already wait in the `Overflow`."""
 MANY_SLOTS: Final = 1024  # no limit from here on
 
 
@@ -117,6 +118,7 @@ class Host:
         self._worker: AttemptRunner | None = None
         self._slots: int | None = None  # what a worker was last told
         self._result_size = 1  # of the last one
+        self._overflow = Overflow(None if site.log_directory is None else site.log_directory.parent)
         self._idle = trio.Event()
         self._recorded = trio.Event()
         self._alarm = trio.Event()  # for the duties of a leader
@@ -234,6 +236,8 @@ class Host:
 
         They count as lost when the next incarnation registers.
         """
+        while self._overflow:
+            self._record(*self._overflow.take())
         self._carry_out(self.attempts.submit(everything=True))
         self._worker, self.attempts.is_serving = None, False
 
@@ -311,22 +315,32 @@ class Host:
 
     def _begin_attempt(self, order: BeginAttempt) -> None:
         assert self._worker is not None, "only who serves is told to begin an attempt"
-        self._worker.start(order.assignment, self._settled)
+        if order.assignment not in self._overflow:  # a snapshot repeats orders, and the worker has forgotten this one
+            self._worker.start(order.assignment, self._settled)
 
     def _settled(self, assignment: Assignment, outcome: Outcome) -> None:
+        if self._waiting_bytes < MAX_WAITING_BYTES or not self._overflow.put(assignment, outcome):
+            self._record(assignment, outcome)
+        self._bound_results(len(outcome.value or b""))
+
+    def _record(self, assignment: Assignment, outcome: Outcome) -> None:
         version = CLUSTER_VERSION if self.orchestrator.decisions.is_alone else self.driver.version
         self._carry_out(self.attempts.settled(assignment, outcome, version))
-        self._bound_results(len(outcome.value or b""))
         if not self.attempts.running:
             self._idle.set()
             self._idle = trio.Event()
 
+    @property
+    def _waiting_bytes(self) -> int:
+        return self.attempts.unrecorded_bytes + self.driver.overlay.bytes
+
     def _bound_results(self, size: int = 0) -> None:
         """While results wait for the disk, let only so many slots work that theirs find room, too, if they are as large
         as the last one, `size`. Each is there twice for a while: as the value, and as JSON."""
+        while self._overflow and self._waiting_bytes < MAX_WAITING_BYTES:
+            self._record(*self._overflow.take())
         self._result_size = size or self._result_size
-        size = 2 * self._result_size
-        waiting = self.attempts.unrecorded_bytes + self.driver.overlay.bytes
+        size, waiting = 2 * self._result_size, self._waiting_bytes
         slots = max(0, MAX_WAITING_BYTES - waiting) // size if waiting > MAX_WAITING_BYTES // 8 else MANY_SLOTS
         limit = slots if slots < MANY_SLOTS else None
         if limit != self._slots and self._worker is not None:

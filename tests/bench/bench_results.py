@@ -10,7 +10,11 @@ from tests.bench.bench_steps import fan_flow
 from tests.bench.floor import row
 
 COUNT, SIZE = 1000, 1 << 20
-FUNCTIONS = {"plain functions": "def", "async functions": "async def"}
+FUNCTIONS = {
+    "plain functions": "def nothing():",
+    "async functions": "async def nothing():",
+    "functions that all await": "import trio\nasync def nothing():\n    await trio.sleep(0.5)",
+}
 
 
 def stored_bytes(directory: Path) -> int:
@@ -18,10 +22,10 @@ def stored_bytes(directory: Path) -> int:
 
 
 def main() -> None:
-    for name, words in FUNCTIONS.items():
+    for name, head in FUNCTIONS.items():
         with tempfile.TemporaryDirectory() as directory:
             base = Path(directory)
-            (base / "benchsteps.py").write_text(f"{words} nothing():\n    return 'x' * {SIZE - 2}\n")  # and its quotes
+            (base / "benchsteps.py").write_text(f"{head}\n    return 'x' * {SIZE - 2}\n")  # and its quotes
             (base / "flow.toml").write_text(f'graft = 1\nname = "bench"\n{fan_flow(COUNT)}')
             _, peak = process("-m", "graft", "run", "flow.toml", "--data", "data", cwd=directory)
             row(f"{COUNT} results of 1 MiB of {name}", f"{peak:.0f} MiB", aim="250 MiB")

@@ -10,10 +10,11 @@ import pytest
 import trio
 
 from graft.api.starts import Start
-from graft.engine_driver import attempts, host
-from graft.engine_driver.embedded import open_embedded
-from graft.worker import WorkerSettings
+from graft.engine_driver import attempts, embedded, host, overflow
+from graft.engine_driver.embedded import Embedded, open_embedded
+from graft.worker import Worker, WorkerSettings
 from graft_dsl import compile_text
+from tests.support.waiting import until
 
 COUNT = 300
 SIZE = 500_000
@@ -24,6 +25,19 @@ name = "large"
 [nodes.all]
 for_each = "${{ range({COUNT}) }}"
 python = "steps:large"
+"""
+AWAITING = f"""
+import trio
+
+begun, all_begun = [], trio.Event()
+
+async def large():
+    begun.append(None)
+    if len(begun) == {COUNT}:
+        all_begun.set()
+    number = len(begun)
+    await all_begun.wait()
+    return str(number).ljust({SIZE} - 2)
 """
 
 
@@ -56,6 +70,61 @@ async def test_results_that_wait_for_the_disk_are_bounded(
         assert engine.status(run_id) == "succeeded"
     threads = WorkerSettings().threads  # nobody knows how large their results will be
     assert max(waiting) < (20 + 2 * threads) * SIZE, max(waiting) / SIZE
+
+
+async def start_awaiting(engine: Embedded, base: Path) -> str:
+    """Its steps all end in one turn of the loop."""
+    (base / "steps.py").write_text(AWAITING)
+    return await engine.start_run(Start(compile_text(FLOW, filename="flow.toml", base=base).plan, {}, base=base))
+
+
+def numbers(engine: Embedded, run_id: str) -> list[int]:
+    return sorted(int(engine.output(run_id, f"all[{item}]")) for item in range(COUNT))
+
+
+async def test_results_that_all_come_at_once_are_bounded(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Before, steps that had begun were not held back: a thousand results of 1 MiB took 1.1 GiB."""
+    monkeypatch.setattr(host, "MAX_WAITING_BYTES", 20 * SIZE)
+    waiting, settled = [], attempts.Attempts.settled
+
+    def look(self: attempts.Attempts, *given: Any) -> Any:
+        waiting.append(self.unrecorded_bytes)
+        return settled(self, *given)
+
+    monkeypatch.setattr(attempts.Attempts, "settled", look)
+    async with open_embedded(base / ".graft") as engine:
+        run_id = await start_awaiting(engine, base)
+        await engine.wait_end(run_id)
+        assert numbers(engine, run_id) == [*range(1, COUNT + 1)]
+    assert max(waiting) <= 20 * SIZE
+
+
+async def test_results_stay_in_memory_when_no_file_takes_them(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(host, "MAX_WAITING_BYTES", 20 * SIZE)
+    full = SimpleNamespace(TemporaryFile=lambda **_: Path("/dev/full").open("wb", buffering=0))  # noqa: SIM115
+    monkeypatch.setattr(overflow, "tempfile", full)
+    async with open_embedded(base / ".graft") as engine:
+        run_id = await start_awaiting(engine, base)
+        await engine.wait_end(run_id)
+        assert numbers(engine, run_id) == [*range(1, COUNT + 1)]
+
+
+async def test_a_step_whose_result_waits_in_the_file_does_not_run_again(
+    base: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Neither when its order is repeated, as after a snapshot, nor when the member stops."""
+    monkeypatch.setattr(host, "MAX_WAITING_BYTES", 0)
+    monkeypatch.setattr(Worker, "limit_slots", lambda *_: None)
+    monkeypatch.setattr(embedded, "RECORD_SECONDS", 600)
+    async with open_embedded(base / ".graft") as engine:
+        run_id = await start_awaiting(engine, base)
+        await until(lambda: len(engine.host._overflow._queue) == COUNT)
+        started: list[Any] = []
+        monkeypatch.setattr(Worker, "start", lambda *given: started.append(given))
+        engine.host._carry_out(engine.host.attempts.reconcile())
+        assert not started
+    async with open_embedded(base / ".graft") as engine:
+        assert numbers(engine, run_id) == [*range(1, COUNT + 1)]
 
 
 async def test_results_that_wait_are_recorded_when_the_member_stops(
