@@ -76,6 +76,9 @@ class ReadableRuns:
     async def events(self, run_id: str, after: int = 0) -> Iterable[EventView]:
         return self._history.events(run_id, after)
 
+    async def event_pages(self, run_id: str) -> AsyncGenerator[Iterable[EventView], None]:
+        yield self._history.events(run_id)
+
     async def step_events(self, run_id: str, path: str) -> Sequence[EventView]:
         return self._history.step_events(run_id, path)
 

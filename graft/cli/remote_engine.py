@@ -101,8 +101,11 @@ class RemoteEngine:
     async def events(self, run_id: str, after: int = 0) -> Iterable[EventView]:
         return await self._client.events(run_id, after, stale=self._stale)
 
+    def event_pages(self, run_id: str) -> AsyncGenerator[Iterable[EventView], None]:
+        return self._client.event_pages(run_id, stale=self._stale)
+
     async def step_events(self, run_id: str, path: str) -> Sequence[EventView]:
-        return [event for event in await self.events(run_id) if event.path == path]
+        return await self._client.events(run_id, step=path, stale=self._stale)
 
     async def offers(self) -> Sequence[Offered]:
         return [each for each in await self._client.members(stale=True) if each.live]

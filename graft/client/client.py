@@ -46,6 +46,7 @@ from graft.client.acting import act, remove_member, step_or_run
 from graft.client.addresses import read_addresses
 from graft.client.bundles import SentBundle, send_bundle
 from graft.client.calls import ClientCalls
+from graft.client.events import read_events
 from graft.client.files import back_up, read_file
 from graft.client.finding import find_runs
 from graft.client.link import Link
@@ -252,16 +253,17 @@ class Client:
         """The content of a kept file, in pieces; its hash is `sha256`, which the caller may check."""
         return read_file(self._call, sha256)
 
-    async def events(self, run_id: str, after: int = 0, *, stale: bool = False) -> Sequence[EventView]:
-        """The history of a run beyond the event `after`, oldest first."""
-        found: Any = []
-        while True:
-            request = pb.EventsRequest(run_id=run_id, after=after, read=self._call.read_as(stale), limit=PAGE)
-            page = (await self._call("Workflows", "Events", request)).events
-            found += [unpack(EventView, each) for each in page]
-            if len(page) < PAGE:
-                return tuple(found)
-            after = page[-1].seq
+    async def events(self, run_id: str, after: int = 0, *, step: str = "", stale: bool = False) -> Sequence[EventView]:
+        """The history of a run beyond the event `after`, oldest first. `step`: only that of the step with this path."""
+        async with aclosing(self.event_pages(run_id, after, step=step, stale=stale)) as pages:
+            return tuple([event async for page in pages for event in page])
+
+    def event_pages(
+        self, run_id: str, after: int = 0, *, step: str = "", stale: bool = False
+    ) -> AsyncGenerator[Sequence[EventView], None]:
+        """The same in pages. Each one is fetched when it is asked for."""
+        request = pb.EventsRequest(run_id=run_id, after=after, path=step, read=self._call.read_as(stale))
+        return read_events(partial(self._call, "Workflows", "Events"), request)
 
     async def watch(self, run_id: str, after: int = 0, *, stale: bool = False) -> AsyncGenerator[EventView, None]:
         """Events of a run as they happen, from the cursor `after` (an event's `seq`) on; ends when the run has ended.

@@ -245,8 +245,10 @@ class Workflows:
     async def events(self, request: pb.EventsRequest, _caller: Any) -> pb.EventsReply:
         runs = await self._ready(request.read)
         limit = min(request.limit or MAX_EVENTS, MAX_EVENTS)
-        found = list(islice(runs.events(request.run_id, request.after), limit + 1))
-        ended = len(found) <= limit and runs.status(request.run_id) in FINAL
+        run_id, after = request.run_id, request.after
+        events = runs.step_events(run_id, request.path) if request.path else runs.events(run_id, after)
+        found = list(islice((event for event in events if event.seq > after), limit + 1))
+        ended = len(found) <= limit and runs.status(run_id) in FINAL
         return pb.EventsReply(events=map(pack, found[:limit]), ended=ended)
 
     async def watch(self, request: pb.WatchRequest, _caller: Any) -> AsyncGenerator[pb.EventView, None]:

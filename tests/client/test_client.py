@@ -18,6 +18,7 @@ from graft.api.bundles import SCHEME
 from graft.api.membership import ChangeResult
 from graft.api.runs import MapView
 from graft.client import Client, Start, start_stream
+from graft.client.events import FIRST_PAGE, read_events
 from graft.client.start_stream import StartStream
 from graft.engine_driver.backup_format import HEAD
 from graft.engine_driver.embedded import Embedded
@@ -268,6 +269,7 @@ async def test_a_step_that_is_not_there(client: Client) -> None:
 
 async def test_the_newest_runs_first_page_by_page(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("graft.client.client.PAGE", 3)
+    monkeypatch.setattr("graft.client.events.PAGE", 3)
     ids = [await client.start(TINY, run_id=f"{'ab'[i % 2]}{i}") for i in range(8)]
     assert [each.run_id for each in await client.list()] == ids[::-1]
     assert [each.run_id for each in await client.list(4)] == ids[::-1][:4]
@@ -276,6 +278,34 @@ async def test_the_newest_runs_first_page_by_page(client: Client, monkeypatch: p
     history = [event async for event in client.watch("a0")]
     assert list(await client.events("a0")) == history
     assert len(history) == 3
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+async def test_a_look_at_a_long_history_fetches_little_of_it(
+    client: Client, engine: Embedded, monkeypatch: pytest.MonkeyPatch, is_old: bool
+) -> None:
+    """Before, all events of the run came over the wire for those of one step, and for its first one."""
+    run_id = await client.start(plan_of("graft = 1\nname = 'f'\n[nodes.a]\nfor_each = '${ range(300) }'\nvalue = 1\n"))
+    await client.wait(run_id)
+    history, fetched = list(engine.events(run_id)), list[int]()
+
+    async def ask(request: pb.EventsRequest) -> pb.EventsReply:
+        request = pb.EventsRequest.FromString(request.SerializeToString())
+        request.path = "" if is_old else request.path
+        reply: pb.EventsReply = await client._call("Workflows", "Events", request)
+        fetched.append(len(reply.events))
+        return reply
+
+    monkeypatch.setattr("graft.client.client.read_events", lambda _, request: read_events(ask, request))
+    own = [event for event in history if event.path == "a[257]"]
+    assert list(await client.events(run_id, step="a[257]")) == own != []
+    assert sum(fetched) == len(history if is_old else own)
+    assert list(await client.events(run_id, own[0].seq, step="a[257]")) == own[1:]
+    fetched.clear()
+    async with aclosing(client.event_pages(run_id)) as pages:
+        assert await anext(pages) == history[:FIRST_PAGE]
+        assert fetched == [FIRST_PAGE]
+        assert [event async for page in pages for event in page] == history[FIRST_PAGE:]
 
 
 async def test_a_step_without_a_name_is_not_the_whole_run(client: Client, engine: Embedded) -> None:

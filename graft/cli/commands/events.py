@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import aclosing
+from itertools import count
 from typing import TYPE_CHECKING
 
 import click
@@ -35,8 +36,10 @@ def command(run: str | None, follow: bool, after: int, stale: bool, as_json: boo
     RUN is an id, the beginning of one, or `last`.
     """
     paint = Paint.of(sys.stdout)
+    numbers = count(1)
 
-    def show(number: int, event: EventView) -> None:
+    def show(event: EventView) -> None:
+        number = next(numbers)
         if number <= after:
             return
         if as_json:
@@ -47,14 +50,14 @@ def command(run: str | None, follow: bool, after: int, stale: bool, as_json: boo
     async def body(source: RunSource) -> None:
         run_id = await find_id(source, run or "last")
         if not follow:
-            for number, event in enumerate(await source.events(run_id), start=1):
-                show(number, event)
+            async with aclosing(source.event_pages(run_id)) as pages:
+                async for page in pages:
+                    for event in page:
+                        show(event)
             return
-        number = 0
         async with aclosing(source.watch(run_id)) as events:
             async for event in events:
-                number += 1
-                show(number, event)
+                show(event)
                 if location.is_remote:
                     sys.stdout.flush()
 

@@ -354,16 +354,18 @@ class InboxReply(_message.Message):
     def __init__(self, items: _Optional[_Iterable[_Union[_records_pb2.InboxItem, _Mapping]]] = ...) -> None: ...
 
 class EventsRequest(_message.Message):
-    __slots__ = ("run_id", "after", "read", "limit")
+    __slots__ = ("run_id", "after", "read", "limit", "path")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     after: int
     read: Read
     limit: int
-    def __init__(self, run_id: _Optional[str] = ..., after: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ..., limit: _Optional[int] = ...) -> None: ...
+    path: str
+    def __init__(self, run_id: _Optional[str] = ..., after: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ..., limit: _Optional[int] = ..., path: _Optional[str] = ...) -> None: ...
 
 class EventsReply(_message.Message):
     __slots__ = ("events", "ended")
