@@ -39,7 +39,7 @@ class CommitNews:
                 self._held[target] = message
                 continue
             if isinstance(message, ReadIndexReply) and message.index:  # it reads when it has applied that much
-                self._awaited[target] = max(message.index, self._awaited.get(target, 0))
+                self._await(target, message.index)
             told = message.commit if isinstance(message, (AppendEntries, Heartbeat)) else 0
             if held is not None and held.commit > told:
                 leaving.append(held)
@@ -51,9 +51,12 @@ class CommitNews:
 
     def hurry(self, follower: str, index: int) -> list[Message]:
         """`follower` waits for the entry `index`, which is committed. Returns what leaves now."""
-        self._awaited[follower] = index
+        self._await(follower, index)
         held = self._held.pop(follower, None)
         return self.pass_on(() if held is None else (held,))
+
+    def _await(self, follower: str, index: int) -> None:
+        self._awaited[follower] = max(index, self._awaited.get(follower, 0))
 
     def release(self) -> list[Message]:
         """Returns all that is held."""

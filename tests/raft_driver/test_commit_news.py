@@ -54,6 +54,8 @@ def test_a_follower_that_waits_is_told_at_once_until_it_knows_enough() -> None:
 def test_a_follower_that_reads_waits_for_the_index_of_its_read() -> None:
     news = CommitNews(SetClock())
     news.pass_on([ReadIndexReply("a", "b", 1, 1, 1, 1, 7)])
+    assert news.hurry("b", 5) == []  # does not make it wait for less
+    assert news.pass_on([bare("b", 5)]) == [bare("b", 5)]
     assert news.pass_on([bare("b", 7)]) == [bare("b", 7)]
 
 
