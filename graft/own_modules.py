@@ -2,7 +2,8 @@
 
 `graft run` imports nearly five hundred of them. Python looks for each in several forms, and reads it through several
 layers: a fifteenth of the time until the first step. These are all plain files, with their code in `__pycache__` as
-PEP 552 describes it. Where that is not so, or the code is out of date, Python goes its own way.
+PEP 552 describes it. Where that is not so, or the code is out of date, Python goes its own way. One thing differs:
+a file `x.py` hides a package `x/` beside it. No installer leaves both.
 """
 
 from __future__ import annotations

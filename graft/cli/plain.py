@@ -7,8 +7,9 @@
        0.84s  fetch        succeeded in 0.8s
        1.10s  charge       backing off after attempt 1: http.503
 
-Items of a map and rounds of a loop have a line only when they end, and none when they are skipped. Of a wide map each
-tenth has a line, and each item that did not succeed. `verbose` shows every change.
+Lines are in the order of time. Items of a map and rounds of a loop have a line only when they end, and none when they
+are skipped. A map of many items has at most one line for each tenth, and one for each item that did not succeed.
+`verbose` shows every change.
 """
 
 from __future__ import annotations

@@ -40,8 +40,8 @@ def preview(s: State) -> tuple[list[Change], list[LazyChange]]:
 
 
 def drain(s: State) -> list[Change]:
-    """What changed since the last drain, encoded, but for the changes that a preview gave. There is one for every key
-    that a preview gave lazily."""
+    """What changed since the last drain, encoded, except the writes that a preview has returned. Every key that a
+    preview returned lazily is among them."""
     changes, s.writes = s.writes, []
     records, total = s.previewed | s.dirty, s.hash
     for record in records:

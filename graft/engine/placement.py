@@ -8,7 +8,7 @@ apply then costs what it starts, not what waits.
 Among the members with a free slot the least loaded one is chosen. Locality decides between loads that differ by no
 more than `SLACK`: first the member that ran the run's last step (it made the inputs of what follows), then one of its
 zone. A stronger preference was rejected: the items of a map would pile up on one member while others idle. Before
-any step of a run has ended, the member that led when it started is the first of those with equal loads: its outcomes
+any step of a run has succeeded, the member that led when it started is the first of those with equal loads: its results
 reach the log without a round trip.
 
 Steps that no live member could ever run are `stranded`: they wait, with the reason, until the members change. A

@@ -508,7 +508,8 @@ def encode_record(record: Record) -> bytes:
         return _pack((VERSION, record.what, *values[:-_NOT_STORED]))
     end = len(values) - _NOT_STORED
     later = record.later
-    if later and values[end - 1 : end - len(later) : -1] == later[:-1]:  # at once: most steps use only the first
+    # Usually all added fields but the oldest have their defaults, so these are compared in one go.
+    if later and values[end - 1 : end - len(later) : -1] == later[:-1]:
         end, later = end - len(later) + 1, later[-1:]
     for default in later:
         if values[end - 1] != default:

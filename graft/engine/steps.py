@@ -113,7 +113,7 @@ def become_ready(s: State, step: Step) -> None:
 
 def begin_items(s: State, scope: Scope, ordinals: range) -> None:
     """Make items of a map, and let each become ready. If all that came of the first is a place in the queue, the others
-    take theirs without the same questions: these were a tenth of a step that does little."""
+    take theirs without the same checks, which took a tenth of the time of a small step."""
     first = create(s, scope, ordinals[0])
     become_ready(s, first)
     if len(ordinals) == 1:

@@ -42,7 +42,7 @@ def _of_entry(happened: Happened, succeeded: dict[int, set[int]], after: int, va
             kept.add(seq)
         elif what == "succeeded" and attempt == 1:
             items.add(ordinal)
-            (together.get(scope) or together.setdefault(scope, (seq, [])))[1].append(ordinal)
+            together.setdefault(scope, (seq, []))[1].append(ordinal)
         elif ordinal not in items or what not in ("queued", "running"):
             kept.add(seq)
     if kept:

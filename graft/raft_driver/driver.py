@@ -396,12 +396,15 @@ class RaftDriver:
             self._carry_out(self._replica.look())
             if self._replica.leads:
                 self._apply()
-            is_written = self._replica.log_turns.writes.is_due and self._log.write_here(is_idle=is_idle)
-            if not (is_written or self._replica.leads):  # a write is followed by an apply
+                self._write_here(is_idle)
+            elif not self._write_here(is_idle):  # a write is followed by an apply
                 self._apply()
         finally:
             self._looks = False
         self._go_on()
+
+    def _write_here(self, is_idle: bool) -> bool:
+        return self._replica.log_turns.writes.is_due and self._log.write_here(is_idle=is_idle)
 
     def _go_on(self) -> None:
         """Wake whoever has something to do."""
