@@ -24,10 +24,11 @@ from graft.client import Client, Start
 from graft.engine_driver.run_views import SEQUENCE_BITS
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import SleepAction
+from graft.plan.schedules import DeclaredSchedule
 from tests.bench import etcd
 from tests.bench.bench_engine import MODULE, chain, fan, plan
 from tests.bench.floor import row, sync_seconds
-from tests.bench.loaded import BYTES
+from tests.bench.loaded import BYTES, SCHEDULE
 from tests.bench.members import MemberProcess, Members, open_members, round_trip_seconds
 
 
@@ -151,8 +152,10 @@ def compare(
 
 
 async def commands(bench: Bench) -> None:
-    """What a member logs for a step, at the leader and at another member."""
+    """That change one record, at the leader and at another member."""
     sizes, members = bench.sizes, bench.members
+    async with members.client(members.leader) as client:
+        await client.set_schedules(SLEEPER, [DeclaredSchedule(SCHEDULE, every_ms=3_600_000, paused=True)])
     ours = [partial(propose, member) for member in (members.leader, members.others[0])]
     await by_turns(
         bench, "a command", ours, ((sizes.single, 1, "2 times"), (sizes.commands, sizes.in_flight, "1.0 of"))

@@ -19,7 +19,14 @@ from graft.plan.actions import PythonAction
 from graft.system import tune_memory
 from tests.bench.floor import row, sync_seconds, trio_task_seconds
 
-MODULE = "async def nothing():\n    return 1\n\nasync def same(x):\n    return x\n"
+PAYLOAD = 100  # bytes that each step returns
+MODULE = f"""
+async def nothing():
+    return "x" * {PAYLOAD}
+
+async def padded(x):
+    return str(x).ljust({PAYLOAD})
+"""
 WIDTH, LENGTH, RUNS, REPEATS = 1000, 100, 200, 5
 ROUND_SECONDS = 1.0
 
@@ -27,9 +34,8 @@ ROUND_SECONDS = 1.0
 def step(name: str, *needs: str, for_each: ForEach | None = None) -> Node:
     if for_each is None:
         return Node(name, PythonAction("benchsteps:nothing"), tuple(sorted(needs)))
-    return Node(
-        name, PythonAction("benchsteps:same", ("dict", (("const", "x"), ("var", "item")))), needs, for_each=for_each
-    )
+    action = PythonAction("benchsteps:padded", ("dict", (("const", "x"), ("var", "item"))))
+    return Node(name, action, needs, for_each=for_each)
 
 
 def plan(name: str, *nodes: Node) -> Plan:

@@ -18,10 +18,10 @@ import time
 from operator import truediv
 from pathlib import Path
 
+from tests.bench.bench_engine import MODULE
 from tests.bench.bench_steps import FAN_LENGTH, ROOT, fan_flow
 from tests.bench.floor import row
 
-PAYLOAD = 100  # bytes
 RUN = ("-m", "graft", "run", "flow.toml")
 TRIO = ("-c", "import trio")
 
@@ -29,7 +29,7 @@ TRIO = ("-c", "import trio")
 def seconds(tree: Path, arguments: tuple[str, ...]) -> float:
     """Of a Python with the Graft in `tree`, in a new directory."""
     with tempfile.TemporaryDirectory() as directory:
-        Path(directory, "benchsteps.py").write_text(f"async def nothing():\n    return 'x' * {PAYLOAD}\n")
+        Path(directory, "benchsteps.py").write_text(MODULE)
         Path(directory, "flow.toml").write_text(f'graft = 1\nname = "bench"\n{fan_flow(FAN_LENGTH)}')
         environment = os.environ | {"PYTHONPATH": f"{tree}{os.pathsep}{tree / 'dsl'}"}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)

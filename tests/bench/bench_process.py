@@ -1,5 +1,5 @@
-"""Whole processes: what `graft --help`, a small run, and a look at one run or item among very many take of the
-processor and of memory; how fast a large store opens."""
+"""Whole processes: what `graft --help`, a small run, and a look at one run or item among very many take by the
+clock and of memory; how fast a large store opens."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from pathlib import Path
 
 import trio
 
+from graft.cli import exits
 from graft.engine_driver.embedded import open_embedded
 from tests.bench.bench_engine import MODULE
 from tests.bench.bench_finding import fill, two_runs
@@ -23,37 +24,48 @@ from tests.bench.floor import row
 
 HELLO = Path("examples/hello/flow.toml").absolute()
 FINISHED, ITEMS, REPEATS = 100_000, 100_000, 7
+WAITS = 'graft = 1\nname = "waits"\n[nodes.ask]\nwait = "signal"\nsignal = "go"\n'
+GRAFT = ("-m", "graft")
 HEAD = """import os, sys; os.execvp("sh", ["sh", "-c", '"$@" | head', "sh", *sys.argv[1:]])"""
 
 
 def process(*arguments: str, cwd: str) -> tuple[float, float]:
-    """Processor seconds of a Python and what it started, and its peak memory in MiB."""
+    """Seconds from the start of a Python to its end, and its peak memory in MiB."""
+    began = time.perf_counter()
     child = subprocess.Popen(
         [sys.executable, *arguments], cwd=cwd, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
     )
     _, status, usage = os.wait4(child.pid, 0)
     child.returncode = os.waitstatus_to_exitcode(status)
-    assert child.returncode == 0, f"{arguments} exited with {child.returncode}"
-    return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024
+    assert child.returncode in (exits.SUCCEEDED, exits.WAITING), f"{arguments} exited with {child.returncode}"
+    return time.perf_counter() - began, usage.ru_maxrss / 1024
 
 
-def measure(what: str, aim: str, beside: tuple[str, ...], *words: str) -> None:
-    """The least of each, by turns: other work on the machine hardly changes that."""
+def measure(what: str, aim: str, ours: tuple[str, ...], beside: tuple[str, ...]) -> None:
+    """Two Pythons by turns. The ratio is the median of those of the rounds."""
     with tempfile.TemporaryDirectory() as cwd:
-        process("-m", "graft", *words, cwd=cwd)
-        taken = [(process("-m", "graft", *words, cwd=cwd), process(*beside, cwd=cwd)) for _ in range(REPEATS)]
-    (seconds, _), (floor, _) = (min(each) for each in zip(*taken, strict=True))
-    memory = statistics.median(peak for (_, peak), _ in taken)
+        process(*ours, cwd=cwd)
+        taken = [(*process(*ours, cwd=cwd), process(*beside, cwd=cwd)[0]) for _ in range(REPEATS)]
+    seconds, memory, floor = map(statistics.median, zip(*taken, strict=True))
+    ratio = statistics.median(one / other for one, _, other in taken)
     own = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024  # what a child begins with, so less is not seen
     peak = f" {memory:.0f} MiB" if memory > own else ""
-    row(what, f"{seconds:.3f} s{peak}", f"{floor:.3f} s", seconds / floor, aim)
+    row(what, f"{seconds:.3f} s{peak}", f"{floor:.3f} s", ratio, aim)
+
+
+def compare(what: str, command: tuple[str, ...], few: Path, many: Path) -> None:
+    """The same command in a large data directory and in a small one."""
+    measure(what, "1.2 times", (*command, "--data", str(many)), (*command, "--data", str(few)))
 
 
 def look(few: Path, many: Path) -> None:
     """At a run among very many, beside the same among few."""
-    for words in (("show", "shop-57"), ("explain", "shop-57", "pay"), ("events", "shop-57"), ("runs",)):
-        beside = ("-m", "graft", *words, "--data", str(few))
-        measure(f"graft {' '.join(words)}, among {FINISHED} runs", "1.2 times", beside, *words, "--data", str(many))
+    (few.parent / "waits.toml").write_text(WAITS)
+    for data in (few, many):
+        process(*GRAFT, "run", "waits.toml", "--id", "waits", "--data", str(data), cwd=str(few.parent))
+    looks = ("show shop-57", "explain shop-57 pay", "events shop-57", "logs shop-57", "resume waits", "runs")
+    for words in looks:
+        compare(f"graft {words}, among {FINISHED} runs", (*GRAFT, *words.split()), few, many)
 
 
 def look_into_map(directory: Path) -> None:
@@ -61,16 +73,12 @@ def look_into_map(directory: Path) -> None:
     (directory / "benchsteps.py").write_text(MODULE)
     for width in (100, ITEMS):
         (directory / "flow.toml").write_text(f'graft = 1\nname = "bench"\n{fan_flow(width)}')
-        seconds, peak = process("-m", "graft", "run", "flow.toml", "--data", str(width), cwd=str(directory))
+        seconds, peak = process(*GRAFT, "run", "flow.toml", "--data", str(width), cwd=str(directory))
     row(f"graft run, a map of {ITEMS}", f"{seconds:.1f} s {peak:.0f} MiB", aim="250 MiB")
-    few, many = str(directory / "100"), str(directory / str(ITEMS))
-    for words in (("show", "last"), ("explain", "last", "each[57]")):
-        beside = ("-m", "graft", *words, "--data", few)
-        measure(f"graft {' '.join(words)}, in that map", "1.2 times", beside, *words, "--data", many)
-    head = ("-c", HEAD, sys.executable, "-m", "graft", "events", "last", "--data")
-    taken = [[process(*head, data, cwd=".")[0] for data in (many, few)] for _ in range(REPEATS)]
-    seconds, floor = map(min, zip(*taken, strict=True))
-    row("graft events | head, in that map", f"{seconds:.3f} s", f"{floor:.3f} s", seconds / floor, "1.2 times")
+    few, many = directory / "100", directory / str(ITEMS)
+    for words in ("show last", "explain last each[57]", "logs last each[57]"):
+        compare(f"graft {words}, in that map", (*GRAFT, *words.split()), few, many)
+    compare("graft events | head, in that map", ("-c", HEAD, sys.executable, *GRAFT, "events", "last"), few, many)
 
 
 async def open_once(path: Path) -> float:
@@ -80,8 +88,8 @@ async def open_once(path: Path) -> float:
 
 
 def main() -> None:
-    measure("graft --help", "3 times", ("-c", "pass"), "--help")
-    measure("graft run examples/hello/flow.toml", "2.5 times, 80 MiB", TRIO, "run", str(HELLO))
+    measure("graft --help", "3 times", (*GRAFT, "--help"), ("-c", "pass"))
+    measure("graft run examples/hello/flow.toml", "2.5 times, 80 MiB", (*GRAFT, "run", str(HELLO)), TRIO)
     with tempfile.TemporaryDirectory() as directory:
         look_into_map(Path(directory))
     with tempfile.TemporaryDirectory() as directory:

@@ -1,8 +1,8 @@
 """Shell steps as users run them, through the command line: `python -m tests.bench shell_steps`.
 
 Beside them stands what starts the same shell without Graft, measured by turns, so that other work of the machine
-slows down both: `make -j8`, `subprocess.run`, and `trio.run_process` with one `fdatasync`. The time that `graft run`
-takes for a single step is taken off. Directories are made where TMPDIR says: on a disk, or in memory.
+slows down both: `make -j8`, `posix_spawn`, `subprocess.run`, and `trio.run_process` with one `fdatasync`. The time that
+`graft run` takes for a single step is taken off. Directories are made where TMPDIR says: on a disk, or in memory.
 """
 
 from __future__ import annotations
@@ -85,6 +85,11 @@ def with_subprocess() -> Spent:
     return spent(lambda: [subprocess.run(command, capture_output=True, check=True) for _ in range(LINKS)])
 
 
+def with_spawn() -> Spent:
+    command = [*default_shell(), "true"]
+    return spent(lambda: [os.waitpid(os.posix_spawn(command[0], command, os.environb), 0) for _ in range(LINKS)])
+
+
 def with_trio() -> Spent:
     """The least that a durable chain does: after each command 4 KiB are written into space that a file already has."""
 
@@ -102,18 +107,22 @@ def with_trio() -> Spent:
 
 def main() -> None:
     """Each figure is compared with the floor of its own round: the speed of a machine changes from one to the next."""
-    rates, processor, chains = (list[tuple[float, float]]() for _ in range(3))
+    rates, processor, bare, chains = (list[tuple[float, float]]() for _ in range(4))
     graft(map_of(1))  # compiles what is imported
     for _ in range(ROUNDS):
         start = graft(map_of(1))
         wall, used = graft(map_of(ITEMS))
         rates.append(((ITEMS - 1) / (wall - start[0]), ITEMS / make()[0]))
-        processor.append(((used - start[1]) / (ITEMS - 1) * 1e3, with_subprocess()[1] / LINKS * 1e3))
+        step = (used - start[1]) / (ITEMS - 1) * 1e3
+        processor.append((step, with_subprocess()[1] / LINKS * 1e3))
+        bare.append((step, with_spawn()[1] / LINKS * 1e3))
         chains.append(((graft(chain_of(LINKS))[0] - start[0]) / (LINKS - 1) * 1e3, with_trio()[0] / LINKS * 1e3))
     rate, floor = middle(rates, truediv)
     row(f"map of {ITEMS}, {AT_ONCE} at once", f"{rate:.0f} steps/s", f"{floor:.0f} /s, make", rate / floor, "ratio 0.7")
     ours, floor = middle(processor, truediv)
     row("the same, processor time of a step", f"{ours:.2f} ms", f"{floor:.2f} ms, subprocess.run", ours / floor, "1.7")
+    ours, floor = middle(bare, truediv)
+    row("the same", f"{ours:.2f} ms", f"{floor:.2f} ms, posix_spawn", ours / floor)
     ours, floor = middle(chains, sub)
     beside = f"{floor:.2f} ms, trio.run_process and fdatasync"
     row("chain, a step", f"{ours:.2f} ms", beside, ours / floor, f"1 ms more; it is {ours - floor:.2f}")

@@ -62,6 +62,14 @@ def log_turns(directory: Path) -> list[float]:
     return times
 
 
+def synced_writes(file: Path) -> list[float]:
+    """The floor again, with one call that writes and syncs."""
+    with file.open("wb", buffering=0) as stream:
+        stream.write(bytes((ROUNDS + 1) * 4096))
+        os.fsync(stream.fileno())
+        return milliseconds(lambda n: os.pwritev(stream.fileno(), [b"x" * 4096], n * 4096, os.RWF_DSYNC))
+
+
 def lmdb_commits(directory: Path, *, metasync: bool) -> list[float]:
     """The same as records of LMDB. Without `metasync` a power cut takes the last commit back."""
     directory.mkdir()
@@ -195,9 +203,10 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--runs", type=int, default=100_000)
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="graft-bench-", dir=Path.cwd()) as name:
+    with tempfile.TemporaryDirectory(prefix="graft-bench-") as name:
         directory = Path(name)
         one = floor(directory)
+        show("  the same with RWF_DSYNC", synced_writes(directory / "dsync"), one)
         show("log: a turn of one entry", log_turns(directory / "log"), one)
         show("  the same by LMDB", lmdb_commits(directory / "lmdb", metasync=True), one)
         show("  by LMDB without syncing its meta page", lmdb_commits(directory / "meta", metasync=False), one)

@@ -5,9 +5,9 @@ Takes the arguments of `graft`. A bench asks over the Unix socket of `BENCH_SOCK
     {"commands": N, "in_flight": K}   propose N commands of 256 bytes, K at once: seconds of all, and of each
     {"applied": [INDEX, …]}           when (CLOCK_MONOTONIC) this member applied these log entries
 
-The commands are outcomes of attempts that do not exist: what a step costs most of, refused by the state, and so
-harmless. They go the way of every command of a member (`ClusterSubmitter`): at the leader into its log, elsewhere over
-the wire to the leader, and they count when they are applied here.
+Each command pauses the schedule SCHEDULE with another reason: it replaces one record of the state, as a put to one key
+of etcd does. It goes the way of every command of a member (`ClusterSubmitter`): at the leader into its log, elsewhere
+over the wire to the leader, and it counts when it is applied here.
 """
 
 from __future__ import annotations
@@ -25,23 +25,22 @@ import trio
 from graft.cli import main
 from graft.cluster.member import ClusterMember
 from graft.engine import Applied
-from graft.engine.commands import AttemptSettled, Command, encode_command
+from graft.engine.commands import Command, PauseSchedule, encode_command
 from graft.engine_driver.host import Host
 
 BYTES: Final = 256
 SOCKET: Final = "BENCH_SOCKET"
 KEPT: Final = 100_000
-NO_RUN: Final = (1 << 62, 0, 0)
+SCHEDULE: Final = "start"
 
 applied_at: OrderedDict[int, float] = OrderedDict()
 
 
-def command(n: int) -> AttemptSettled:
+def command(n: int) -> PauseSchedule:
     """256 bytes as a log entry, with the times that a leader stamps."""
     wall = time.time_ns() // 1_000_000
-    bare = AttemptSettled(*NO_RUN, token=n, status="succeeded", value=b"", now=wall, wall=wall)
-    size = BYTES - len(encode_command(bare))
-    return AttemptSettled(*NO_RUN, token=n, status="succeeded", value=b"x" * size, now=wall, wall=wall)
+    size = BYTES - len(encode_command(PauseSchedule(SCHEDULE, True, now=wall, wall=wall)))
+    return PauseSchedule(SCHEDULE, True, str(n).ljust(size), now=wall, wall=wall)
 
 
 async def propose(member: ClusterMember, count: int, in_flight: int) -> dict[str, Any]:
@@ -52,7 +51,8 @@ async def propose(member: ClusterMember, count: int, in_flight: int) -> dict[str
     async def client() -> None:
         for one in waiting:
             began = time.perf_counter()
-            await member.submitter.request(one)
+            applied = await member.submitter.request(one)
+            assert applied.refused is None, applied.refused
             each.append(time.perf_counter() - began)
 
     began = time.perf_counter()
