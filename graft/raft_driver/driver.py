@@ -56,7 +56,7 @@ COMMIT_SECONDS = Histogram(
     (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10),
 )
 TURN_ENTRIES = Histogram(
-    "graft_turn_entries", "Log entries that one transaction wrote.", (0, 1, 4, 16, 64, 256, 1024, 4096)
+    "graft_turn_entries", "Entries that one turn of the log wrote.", (0, 1, 4, 16, 64, 256, 1024, 4096)
 )
 
 T = TypeVar("T")

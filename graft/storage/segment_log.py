@@ -10,8 +10,7 @@ What is found at a start, from the oldest frame to the newest:
 
 One hole is left: damage to the very last frame, before anything else is written, looks like a torn end.
 
-Rejected, with measurements in docs/decisions/0018-a-log-of-our-own.md: files of a fixed size that are used again, and
-`pwritev` with RWF_DSYNC.
+docs/decisions/0018-a-log-of-our-own.md says why segments are not used again, and why a turn ends with `fdatasync`.
 """
 
 from __future__ import annotations
