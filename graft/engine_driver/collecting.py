@@ -11,10 +11,10 @@ ended that were out then.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
-from itertools import chain
+from itertools import chain, filterfalse
 from typing import Final
 
 import msgspec
@@ -35,7 +35,10 @@ EVERY_SECONDS: Final = 3600.0
 COARSE_SECONDS: Final = 0.05  # the clock of a file system may be so much behind
 SKEW_SECONDS: Final = 3600.0  # between the clocks of members; also a clock that was set back
 NAMING: Final = ("values", "runs", "meta")  # the tables that name kept files; schedules are in the last one
-ROWS: Final = 64  # read at once: each may be as large as a result
+ROWS, LARGE_ROWS = 64, 4  # read at once; and after a large one
+PIECE_BYTES: Final = 4 << 20  # that are searched without a rest
+ROW_BYTES: Final = 2 << 10  # take as long to search as an empty row takes to read
+REST: Final = 4  # times as long as a piece took
 
 
 async def always_fresh() -> None:
@@ -106,7 +109,7 @@ class FileCollector(MemberObserver):
         unnamed = await trio.to_thread.run_sync(blobs.untouched, since)
         if not unnamed:
             return 0
-        unnamed = await trio.to_thread.run_sync(partial(_unnamed, unnamed, _named(host)))
+        unnamed -= await named_among(host, unnamed)
         self._look_at_clock()
         if self._was_set or host.snapshots_installed != snapshots:
             return 0  # half of what was seen is of another time, or of another state
@@ -156,13 +159,14 @@ def read_named(
 def _rows(
     store: Reader, table: str, removed: Collection[int], coming: Mapping[bytes, bytes | None]
 ) -> Iterator[tuple[int, bytes]]:
-    start = b""
+    start, limit = b"", ROWS
     while True:
-        rows = store.scan(table, start, limit=ROWS)
+        rows = store.scan(table, start, limit=limit)
         yield from ((run_of(key), value) for key, value in rows if key not in coming and run_of(key) not in removed)
-        if len(rows) < ROWS:
+        if len(rows) < limit:
             break
         start = rows[-1][0] + b"\0"
+        limit = LARGE_ROWS if ROWS * max(len(value) for _, value in rows) > PIECE_BYTES else ROWS
     for key, changed in coming.items():
         if changed is not None and run_of(key) not in removed:
             yield run_of(key), changed
@@ -172,27 +176,39 @@ def run_of(key: bytes) -> int:
     return int.from_bytes(key[:8], "big")
 
 
-def _unnamed(hashes: frozenset[str], values: Iterable[tuple[int, bytes]]) -> frozenset[str]:
-    """Those of `hashes` that none of the values names."""
-    left = set(hashes)
-    for _, value in values:
-        left.difference_update(named_hashes(value))
-        if not left:
-            break
-    return frozenset(left)
+async def _find_in_state(host: Host, find: Callable[[bytes], Iterable[str]], most: float = math.inf) -> set[str]:
+    """What `find` gives for all that names kept files, until there are `most`. It is called in a thread.
+
+    A member among others rests after each piece. A thread that computes all the time slows down the loop, which shares
+    the interpreter with it, and the member would lose its lease.
+    """
+    values, found = _named(host), set[str]()
+
+    def read_piece() -> bool:
+        size = 0
+        for _, value in values:
+            found.update(find(value))
+            size += len(value) + ROW_BYTES
+            if size >= PIECE_BYTES or len(found) >= most:
+                return len(found) < most
+        return False
+
+    began = trio.current_time()
+    while await trio.to_thread.run_sync(read_piece):
+        await trio.sleep(0 if host.driver.is_alone else REST * (trio.current_time() - began))
+        began = trio.current_time()
+    return found
 
 
 async def named_among(host: Host, hashes: frozenset[str]) -> frozenset[str]:
     """Those of `hashes` that the state names."""
-    return hashes - await trio.to_thread.run_sync(_unnamed, hashes, _named(host)) if hashes else hashes
+    if not hashes:
+        return hashes
+    return frozenset(await _find_in_state(host, lambda value: hashes.intersection(named_hashes(value)), len(hashes)))
 
 
 async def missing_files(host: Host) -> list[str]:
     """The hashes of the kept files that the state names and this member lacks."""
     blobs = host.site.blobs
     assert blobs is not None, "who asks has a store"
-
-    def look(values: Iterable[tuple[int, bytes]]) -> list[str]:
-        return sorted({each for _, value in values for each in kept_hashes(value) if not blobs.has(each)})
-
-    return await trio.to_thread.run_sync(look, _named(host))
+    return sorted(await _find_in_state(host, lambda value: filterfalse(blobs.has, kept_hashes(value))))

@@ -2,7 +2,8 @@
 
 Entries that nobody reads may rot for months. When a second member needs one, it is too late. A piece of SCRUB_ENTRIES
 is read in a thread every SCRUB_SECONDS: the 10,000 retained entries take 40 s, at a hundredth of a percent of a
-processor. The core fetches good copies of damaged entries from other members (`graft.raft.repair`).
+processor. Large entries take longer, because a piece has at most SCRUB_BYTES. The core fetches good copies of damaged
+entries from other members (`graft.raft.repair`).
 """
 
 from __future__ import annotations
@@ -12,9 +13,11 @@ from typing import Final
 
 import trio
 
+from graft.errors import StoreCorrupt
 from graft.interfaces import Store
 
 SCRUB_ENTRIES: Final = 512
+SCRUB_BYTES: Final = 4 << 20
 SCRUB_SECONDS: Final = 2.0
 
 
@@ -40,7 +43,16 @@ class Scrub:
         bounds = self._store.bounds()
         if not bounds.first <= self._next <= bounds.last:
             self._next = bounds.first
-        last = self._next + SCRUB_ENTRIES - 1
-        for index in await trio.to_thread.run_sync(self._store.damaged, self._next, last):
+        last, damaged = await trio.to_thread.run_sync(self._read, self._next)
+        for index in damaged:
             self._report(index)
         self._next = last + 1
+
+    def _read(self, first: int) -> tuple[int, list[int]]:
+        """The last index of the piece that begins at `first`, and those of its damaged entries."""
+        last = first + SCRUB_ENTRIES - 1
+        try:
+            entries = self._store.entries(first, last, SCRUB_BYTES)
+        except StoreCorrupt:
+            return last, self._store.damaged(first, last)
+        return entries[-1].index if entries else last, []

@@ -1,0 +1,43 @@
+"""The scrub finds every damaged entry, and reads little at a time."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from graft.interfaces import LogEntry, Turn
+from graft.raft_driver.scrub import SCRUB_BYTES, Scrub
+from graft.storage import MemoryStore
+
+COUNT = 1100
+
+
+@pytest.mark.parametrize("size", [100, SCRUB_BYTES // 100])
+async def test_every_entry_is_read_in_pieces_of_few_bytes(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, size: int
+) -> None:
+    """Before, a piece was 512 entries: with results of 1 MiB each member read and checked its log without a rest."""
+    store, data = MemoryStore(), bytes(size)
+    store.commit(Turn(entries=[LogEntry(index, 1, data) for index in range(1, COUNT + 1)]))
+    store.rot(COUNT)
+    pieces, entries = list[list[int]](), store.entries
+
+    def read(first: int, last: int, max_bytes: int) -> list[LogEntry]:
+        found = entries(first, last, max_bytes)
+        pieces.append([entry.index for entry in found])
+        return found
+
+    monkeypatch.setattr(store, "entries", read)
+    reported: list[int] = []
+    with trio.CancelScope() as scope:
+
+        def report(index: int) -> None:
+            reported.append(index)
+            scope.cancel()
+
+        await Scrub(store, report, lambda: False).run()
+    assert reported == [COUNT]
+    assert max(map(len, pieces)) * size <= SCRUB_BYTES
+    indexes = [index for piece in pieces for index in piece]
+    assert indexes == [*range(1, len(indexes) + 1)]
