@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial
+from operator import itemgetter
 from typing import cast
 
 from graft.engine import Change, LazyChange
@@ -83,7 +84,7 @@ class Overlay:
             for bucket in buckets.values()
             for key, value in bucket.items()
         ]
-        assert not any(callable(value) for _, _, value in changes), "the state was not drained: see `take`"
+        assert not any(map(callable, map(itemgetter(2), changes))), "the state was not drained: see `take`"
         return cast("list[Change]", changes)
 
     def end_write(self) -> None:
