@@ -50,7 +50,7 @@ def fan(width: int) -> Plan:
     return plan("fan", step("each", for_each=ForEach(("call", "range", (("const", width),), ()))))
 
 
-FAN = fan(WIDTH)
+FAN, SMALL = fan(WIDTH), chain(5)
 
 
 async def once(graft: Embedded, what: Plan, base: Path) -> float:
@@ -67,7 +67,7 @@ async def many(graft: Embedded, base: Path) -> float:
     began = time.perf_counter()
     async with trio.open_nursery() as nursery:
         for _ in range(RUNS):
-            nursery.start_soon(once, graft, chain(5), base)
+            nursery.start_soon(once, graft, SMALL, base)
     return time.perf_counter() - began
 
 
@@ -89,7 +89,7 @@ async def measure(sync: float, spawn: float) -> None:
         sys.path.insert(0, directory)
         print(f"floor: one fdatasync {sync * 1000:.2f} ms, Trio task {spawn * 1e6:.1f} us")
         async with open_embedded(base / "data") as graft:
-            await once(graft, chain(5), base)  # warm
+            await once(graft, SMALL, base)  # warm
             fan = await sustained(partial(once, graft, FAN, base))
             row(
                 f"fan-out of {WIDTH}",
