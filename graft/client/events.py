@@ -17,7 +17,7 @@ async def read_events(
     ask: Callable[[pb.EventsRequest], Awaitable[pb.EventsReply]], request: pb.EventsRequest
 ) -> AsyncGenerator[list[EventView], None]:
     """The oldest first. A member of an older version ignores `path`, and sends the events of all steps."""
-    request.limit = min(FIRST_PAGE, PAGE)
+    request.limit = FIRST_PAGE
     while True:
         page = (await ask(request)).events
         wanted = [unpack(EventView, each) for each in page if request.path in ("", each.path)]

@@ -269,7 +269,7 @@ async def test_a_step_that_is_not_there(client: Client) -> None:
 
 async def test_the_newest_runs_first_page_by_page(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("graft.client.client.PAGE", 3)
-    monkeypatch.setattr("graft.client.events.PAGE", 3)
+    monkeypatch.setattr("graft.client.events.FIRST_PAGE", 3)
     ids = [await client.start(TINY, run_id=f"{'ab'[i % 2]}{i}") for i in range(8)]
     assert [each.run_id for each in await client.list()] == ids[::-1]
     assert [each.run_id for each in await client.list(4)] == ids[::-1][:4]
