@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import tempfile
 from contextlib import ExitStack, nullcontext
-from functools import lru_cache
 from pathlib import Path
 from typing import IO, Any
 
@@ -17,11 +16,10 @@ import msgspec
 import trio
 
 from graft.files import SHORT
-from graft.plan import Tree
 from graft.plan.actions import ExecAction, RunAction
 from graft.plan.error_types import signal_name
 from graft.plan.kept_files import is_kept
-from graft.worker.attempt import EMPTY_TABLE, RunningAttempt
+from graft.worker.attempt import RunningAttempt
 from graft.worker.capture import Capture, Tail
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
 from graft.worker.file_systems import ENTER
@@ -131,7 +129,7 @@ async def _run(attempt: RunningAttempt, command: PreparedCommand, take: Take) ->
 async def _start(attempt: RunningAttempt, command: PreparedCommand, take: Take) -> GuardedProcess:
     """Raises StepFailure, Shortage."""
     argv, cwd = command.argv, command.cwd
-    if await attempt.tools.file_systems.may_hang(_entered(argv[0], cwd, command.variable(b"PATH"))):
+    if await attempt.tools.file_systems.may_hang(_entered(command)):
         argv, cwd = [*ENTER, cwd, *argv], "/"
     with nullcontext() if command.stdin is None else _stdin_file(command.stdin) as stdin:
         files = () if stdin is None else (stdin.fileno(),)
@@ -157,34 +155,19 @@ async def _start(attempt: RunningAttempt, command: PreparedCommand, take: Take) 
 async def prepare(attempt: RunningAttempt, action: RunAction | ExecAction) -> PreparedCommand:
     """Evaluate the inputs, and put the files in place that they name. Raises StepFailure of type `expression`."""
     base = attempt.assignment.base
-    argv = _shell(action) if isinstance(action, RunAction) else await _arguments(attempt, action.argv)
-    if not argv[0]:
-        raise StepFailure("expression", "the program's name, the first of `exec`, is empty")
-    if not passes("".join(argv)):
-        raise StepFailure("expression", "an argument of the command holds a NUL character or broken Unicode")
-    given = {} if action.env == EMPTY_TABLE else await _given_variables(attempt, action.env)
+    handed = attempt.handed
+    argv = _arguments(_shell(action) if isinstance(action, RunAction) else await handed(attempt.evaluate(action.argv)))
+    table = await handed(attempt.evaluate(action.env))
+    if not isinstance(table, dict):
+        raise StepFailure("expression", f"`env` needs a table, not {as_text(table)[:80]}")
     added = {}
-    for name, value in (given | graft_variables(attempt)).items():
-        if not name or "=" in name or not passes(name + value):
+    for name, value in ({name: as_text(value) for name, value in table.items()} | graft_variables(attempt)).items():
+        if not name or "=" in name or not (passes(name) and passes(value)):
             raise StepFailure("expression", f"env {name!r} cannot be passed: NUL or broken Unicode, or = in the name")
         added[os.fsencode(name)] = os.fsencode(value)
     stdin = None if action.stdin is None else await _standard_input(attempt, attempt.evaluate(action.stdin))
     cwd = path_of(attempt, action.cwd, "cwd")
     return PreparedCommand(argv, variables(), added, os.path.join(base, cwd) if cwd else str(base), stdin)
-
-
-async def _arguments(attempt: RunningAttempt, argv: Tree) -> list[str]:
-    value = await attempt.handed(attempt.evaluate(argv))
-    if not isinstance(value, list) or not value:
-        raise StepFailure("expression", "`exec` needs a list with at least the program's name")
-    return [as_text(each) for each in value]
-
-
-async def _given_variables(attempt: RunningAttempt, env: Tree) -> dict[str, str]:
-    table = await attempt.handed(attempt.evaluate(env))
-    if not isinstance(table, dict):
-        raise StepFailure("expression", f"`env` needs a table, not {as_text(table)[:80]}")
-    return {name: as_text(value) for name, value in table.items()}
 
 
 async def _standard_input(attempt: RunningAttempt, value: Any) -> bytes | Path:
@@ -224,6 +207,17 @@ def as_json(value: Any) -> bytes:
         raise StepFailure("expression", f"a value cannot be written as JSON: {error}") from None
 
 
+def _arguments(value: Any) -> list[str]:
+    if not isinstance(value, list) or not value:
+        raise StepFailure("expression", "`exec` needs a list with at least the program's name")
+    argv = [as_text(each) for each in value]
+    if not argv[0]:
+        raise StepFailure("expression", "the program's name, the first of `exec`, is empty")
+    if not all(map(passes, argv)):
+        raise StepFailure("expression", "an argument of the command holds a NUL character or broken Unicode")
+    return argv
+
+
 def _stdin_file(data: bytes | Path) -> IO[bytes]:
     """The caller closes it. Raises Shortage."""
     if isinstance(data, Path):
@@ -241,12 +235,12 @@ def _stdin_file(data: bytes | Path) -> IO[bytes]:
         return file
 
 
-@lru_cache
-def _entered(program: str, cwd: str, path: bytes | None) -> tuple[str, ...]:
-    """The directories that are entered or searched to start `program`."""
+def _entered(command: PreparedCommand) -> list[str]:
+    """The directories that are entered or searched to start the command."""
+    program = command.argv[0]
     if "/" in program:
-        return cwd, os.path.dirname(os.path.join(cwd, program))
-    return cwd, *os.fsdecode(path or os.defpath).split(":")
+        return [command.cwd, os.path.dirname(os.path.join(command.cwd, program))]
+    return [command.cwd, *os.fsdecode(command.variable(b"PATH") or os.defpath.encode()).split(":")]
 
 
 def _lost(error: GuardianLost) -> AttemptLost:

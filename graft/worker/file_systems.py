@@ -10,7 +10,7 @@ from __future__ import annotations
 import ctypes
 import os
 import sys
-from collections.abc import Collection
+from collections.abc import Iterable
 from typing import Final
 
 import trio
@@ -45,10 +45,8 @@ class FileSystems:
     def __init__(self) -> None:
         self._local: dict[str, bool] = {}
 
-    async def may_hang(self, directories: Collection[str]) -> bool:
+    async def may_hang(self, directories: Iterable[str]) -> bool:
         """Whether one of them is on a file system that may hang. Waits while one hangs, and can be cancelled then."""
-        if all(map(self._local.get, directories)):
-            return False
         unknown = [each for each in directories if each not in self._local]
         if unknown:
             if len(self._local) > MANY:
