@@ -35,10 +35,11 @@ EVERY_SECONDS: Final = 3600.0
 COARSE_SECONDS: Final = 0.05  # the clock of a file system may be so much behind
 SKEW_SECONDS: Final = 3600.0  # between the clocks of members; also a clock that was set back
 NAMING: Final = ("values", "runs", "meta")  # the tables that name kept files; schedules are in the last one
-ROWS, LARGE_ROWS = 64, 4  # read at once; and after a large one
+ROWS: Final = 64  # read at once
+LARGE_ROWS: Final = 4  # read at once after a large row: each may be as large as a result
 PIECE_BYTES: Final = 4 << 20  # that are searched without a rest
-ROW_BYTES: Final = 2 << 10  # take as long to search as an empty row takes to read
-REST: Final = 4  # times as long as a piece took
+ROW_BYTES: Final = 2 << 10  # added to the size of each row, so that many small rows fill a piece, too
+REST: Final = 4  # a rest is so many times as long as the piece before it
 
 
 async def always_fresh() -> None:

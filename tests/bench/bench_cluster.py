@@ -152,7 +152,7 @@ def compare(
 
 
 async def commands(bench: Bench) -> None:
-    """That change one record, at the leader and at another member."""
+    """Commands that change one record, at the leader and at another member."""
     sizes, members = bench.sizes, bench.members
     async with members.client(members.leader) as client:
         await client.set_schedules(SLEEPER, [DeclaredSchedule(SCHEDULE, every_ms=3_600_000, paused=True)])

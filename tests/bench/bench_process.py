@@ -25,6 +25,7 @@ from tests.bench.floor import row
 HELLO = Path("examples/hello/flow.toml").absolute()
 FINISHED, ITEMS, REPEATS = 100_000, 100_000, 7
 WAITS = 'graft = 1\nname = "waits"\n[nodes.ask]\nwait = "signal"\nsignal = "go"\n'
+WAITING_RUN = "waits"  # the id of the run of WAITS
 GRAFT = ("-m", "graft")
 HEAD = """import os, sys; os.execvp("sh", ["sh", "-c", '"$@" | head', "sh", *sys.argv[1:]])"""
 
@@ -37,7 +38,8 @@ def process(*arguments: str, cwd: str) -> tuple[float, float]:
     )
     _, status, usage = os.wait4(child.pid, 0)
     child.returncode = os.waitstatus_to_exitcode(status)
-    assert child.returncode in (exits.SUCCEEDED, exits.WAITING), f"{arguments} exited with {child.returncode}"
+    expected = exits.WAITING if WAITING_RUN in arguments else exits.SUCCEEDED
+    assert child.returncode == expected, f"{arguments} exited with {child.returncode}"
     return time.perf_counter() - began, usage.ru_maxrss / 1024
 
 
@@ -62,8 +64,8 @@ def look(few: Path, many: Path) -> None:
     """At a run among very many, beside the same among few."""
     (few.parent / "waits.toml").write_text(WAITS)
     for data in (few, many):
-        process(*GRAFT, "run", "waits.toml", "--id", "waits", "--data", str(data), cwd=str(few.parent))
-    looks = ("show shop-57", "explain shop-57 pay", "events shop-57", "logs shop-57", "resume waits", "runs")
+        process(*GRAFT, "run", "waits.toml", "--id", WAITING_RUN, "--data", str(data), cwd=str(few.parent))
+    looks = ("show shop-57", "explain shop-57 pay", "events shop-57", "logs shop-57", f"resume {WAITING_RUN}", "runs")
     for words in looks:
         compare(f"graft {words}, among {FINISHED} runs", (*GRAFT, *words.split()), few, many)
 
