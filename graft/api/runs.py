@@ -37,11 +37,8 @@ def work_ms(since: int, until: int, status: str, idle: Idle) -> int:
 NEVER: Final = 1 << 62
 """The cursor behind every event: a watch from there only waits for the end of the run."""
 
-MANY_ITEMS: Final = 100
-"""Of a map with more items the successes are not told one by one while it runs."""
-
-WIDE_MAP: Final = 1000
-"""A map with more items is wide: they have no names, and of those that simply succeeded only the number is shown."""
+WIDE_MAP: Final = 100
+"""A map with more items is wide: of those that simply succeeded only the number is shown."""
 
 
 def condition(status: str, paused: str, waiting: str | None) -> str:

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from graft.api.runs import MANY_ITEMS, Idle, work_ms
+from graft.api.runs import WIDE_MAP, Idle, work_ms
 from graft.cli import looks
 from graft.cli.board import Board, Line, label_of
 from graft.cli.looks import Piece
@@ -47,7 +47,7 @@ class PlainLines:
 
     def event(self, event: EventView, line: Line) -> None:
         above = line.parent
-        if event.what == "succeeded" and not self._verbose and above is not None and (above.total or 0) > MANY_ITEMS:
+        if event.what == "succeeded" and not self._verbose and above is not None and (above.total or 0) > WIDE_MAP:
             return self._tell_tenth(event.at, above)
         said = sentence(event, line, self._board.idle, verbose=self._verbose)
         if said is None:

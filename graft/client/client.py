@@ -183,7 +183,7 @@ class Client:
     async def get(self, run_id: str, *, around: str = "", brief: bool = False, stale: bool = False) -> RunView:
         """A run with all its steps, or only with what surrounds the step with the path `around`.
 
-        `brief`: of a map with more than 1,000 items, those that simply succeeded are only counted
+        `brief`: of a map with more than 100 items, those that simply succeeded are only counted
         (`StepView.left_out`). `stale`: as the member that answers knows it, which may be old.
 
         Raises UnknownRun.

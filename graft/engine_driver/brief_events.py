@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from operator import attrgetter
 
-from graft.api.runs import MANY_ITEMS, EventView, ItemsSucceeded
+from graft.api.runs import WIDE_MAP, EventView, ItemsSucceeded
 from graft.engine.effects import Happened
 from graft.engine.records import NONE, UNDO
 from graft.engine_driver.run_views import SEQUENCE_BITS, event_views
@@ -63,7 +63,7 @@ def _is_wide(values: Values, run: int, scope_no: int) -> bool:
         scope = values.scope(run, scope_no)
     except StoreCorrupt:
         return False  # see `event_views`
-    if scope.kind != "map" or scope.of != NONE or scope.total <= MANY_ITEMS:
+    if scope.kind != "map" or scope.of != NONE or scope.total <= WIDE_MAP:
         return False
     node = values.graph(scope).nodes[scope.node]
     return node.action.is_task and node.repeat is None and not node.expands

@@ -33,6 +33,7 @@ from graft.plan.moving import as_written
 from graft.statuses import FINAL, NEVER_BEGAN, NOTHING_TO_UNDO, STORE_FULL
 
 MAX_NAME: Final = 40  # characters
+MAX_NAMED: Final = 1000  # items: those of a larger map have no names
 MAX_ROUNDS: Final = 1000  # of a loop: the last ones are read
 
 
@@ -59,7 +60,7 @@ def _plainly(value: Any) -> str:
 def map_view(values: Values, run: Run, scope: Scope) -> MapView:
     """Of the scope of a map. Items of a run with secret params have no names: they may be made of those."""
     is_secret = any(param.secret for param in values.plan(run.no).plan.root.params)
-    if is_secret or scope.total > WIDE_MAP or (items := values.items(run.no, scope.no)).names is not None:
+    if is_secret or scope.total > MAX_NAMED or (items := values.items(run.no, scope.no)).names is not None:
         return MapView(scope.total)
     return MapView(scope.total, tuple(item_name(items.item(i)) for i in range(scope.total)))
 

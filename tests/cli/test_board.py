@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from graft.api.runs import WIDE_MAP, MapView, StepProgress
+from graft.api.runs import MapView, StepProgress
 from graft.cli.board import Board, Row, label_of, row_pieces
 from graft.cli.data import find_step
 from graft.cli.plain import PlainLines
@@ -105,8 +105,8 @@ def test_a_loop_counts_its_rounds_and_keeps_only_those_that_go_on(is_group: bool
 
 def test_a_wide_map_keeps_only_the_items_that_did_not_simply_succeed() -> None:
     board, history = board_after(("pick", "running")), History()
-    board.set_items(board.line("pick"), MapView(WIDE_MAP + 1))
-    for item in range(WIDE_MAP):
+    board.set_items(board.line("pick"), MapView(1001))
+    for item in range(1000):
         board.apply(history.event(f"pick[{item}]", "failed" if item == 7 else "succeeded"))
     assert list(board.line("pick").children) == ["pick[7]"]
     assert label_of(board.line("pick")) == "pick 999/1001, 1 failed"

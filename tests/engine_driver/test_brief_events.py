@@ -55,7 +55,7 @@ def entries_of_successes(events: Iterable[EventView]) -> list[int]:
 
 
 async def test_only_what_a_success_has_overtaken_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(brief_events, "MANY_ITEMS", 5)
+    monkeypatch.setattr(brief_events, "WIDE_MAP", 5)
     monkeypatch.setattr(board, "WIDE_MAP", 5)
     (tmp_path / "steps.py").write_text(STEPS)
     plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
@@ -80,7 +80,7 @@ async def test_only_what_a_success_has_overtaken_is_left_out(tmp_path: Path, mon
 async def test_successes_of_one_entry_are_one_event_from_any_cursor_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wide: int
 ) -> None:
-    monkeypatch.setattr(brief_events, "MANY_ITEMS", 5)
+    monkeypatch.setattr(brief_events, "WIDE_MAP", 5)
     monkeypatch.setattr(board, "WIDE_MAP", wide)
     flow = '[nodes.wide]\nfor_each = "${ range(60) }"\npython = "trio.lowlevel:checkpoint"'
     plan = compile_text(flow, filename="flow.toml", base=tmp_path).plan
@@ -102,7 +102,7 @@ async def test_successes_of_one_entry_are_one_event_from_any_cursor_on(
 async def test_a_flood_that_is_held_back_is_told_whole_and_in_order(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, brief: bool
 ) -> None:
-    monkeypatch.setattr(brief_events, "MANY_ITEMS", 5)
+    monkeypatch.setattr(brief_events, "WIDE_MAP", 5)
     monkeypatch.setattr(runs, "FLOOD", 3)
     (tmp_path / "steps.py").write_text(STEPS)
     plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
