@@ -12,10 +12,11 @@ from graft.engine.graph import plan_graph
 from graft.engine_driver.host import Host
 from graft.engine_driver.recent import Recent
 from graft.engine_driver.waits import Waits
-from graft.plan import Plan, encode, needed_version, plan_hash
+from graft.plan import Plan, encode, needed_version
+from graft.plan.codec import hash_of_encoded
 from graft.plan.retention import KEEP_ALL, RunRetention
 
-KEPT_HASHES: Final = 16
+KEPT_PLANS: Final = 16
 
 
 class PlanRegistry:
@@ -23,11 +24,18 @@ class PlanRegistry:
 
     def __init__(self, host: Host, reach_version: Callable[[int], Awaitable[None]]) -> None:
         self._host, self.reach_version = host, reach_version
-        self._hashes = Recent[int, tuple[Plan, str]](KEPT_HASHES)  # by `id()`, which a plan keeps while it is here
+        self._plans = Recent[int, tuple[Plan, bytes, str]](KEPT_PLANS)  # by `id()`, which a plan keeps while it is here
 
     def hash_of(self, plan: Plan) -> str:
-        """Computed once for a plan that is started again and again: it takes as long as the rest of a start."""
-        return (self._hashes.get(id(plan)) or self._hashes.put(id(plan), (plan, plan_hash(plan))))[1]
+        return self._encoded(plan)[1]
+
+    def _encoded(self, plan: Plan) -> tuple[bytes, str]:
+        """Its bytes and its hash. They are made once: that takes as long as the rest of a start."""
+        known = self._plans.get(id(plan))
+        if known is None:
+            data = encode(plan)
+            known = self._plans.put(id(plan), (plan, data, hash_of_encoded(data)))
+        return known[1:]
 
     async def provide(self, plan: Plan, hash: str, retention: RunRetention | None) -> None:
         """Register a plan, unless that would say nothing new."""
@@ -60,7 +68,7 @@ class PlanRegistry:
         told = self._new_retention(plan.name, retention)
         if told is not None:
             await self.reach_version(RETENTION_SINCE)
-        await self._host.submitter.request(RegisterPlan(encode(plan), told, **self._host.stamp()))
+        await self._host.submitter.request(RegisterPlan(self._encoded(plan)[0], told, **self._host.stamp()))
 
     async def request_with(
         self, plan: Plan, command: StartRun | SetSchedules | UpgradeRun, retention: RunRetention | None

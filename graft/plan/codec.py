@@ -73,7 +73,12 @@ def encode(plan: Plan) -> bytes:
 
 def plan_hash(plan: Plan) -> str:
     """The identity of `plan`: 64 hexadecimal digits."""
-    return hashlib.sha256(encode(plan)).hexdigest()
+    return hash_of_encoded(encode(plan))
+
+
+def hash_of_encoded(data: bytes) -> str:
+    """The identity of the plan that `encode` made `data` of."""
+    return hashlib.sha256(data).hexdigest()
 
 
 def decode(data: bytes) -> Plan:
@@ -108,13 +113,16 @@ def needed_version(plan: Plan) -> int:
 
 def _version_of(node: Node) -> int:
     inner = (_version_of(each) for each in (node.check, node.undo) if each is not None)
-    records = map(_later_version, (node, node.action, node.for_each))
+    records = map(_later_version, filter(None, (node, node.action, node.for_each)))
     output = FILES_SINCE if getattr(node.action, "output", "") == "files" else 1
     return max(node.action.since, output, RULES[node.join].since, *records, *inner)
 
 
 def _later_version(record: Any) -> int:
     """The newest version that came with a field which `record` uses."""
+    _, later, defaults = _layout(record.__class__)
+    if later(record) == defaults:  # as a rule
+        return 1
     said = (name for name, default in _later_fields(record.__class__) if getattr(record, name) != default)
     return max((LATER[type(record)][name] for name in said), default=1)
 
