@@ -155,13 +155,13 @@ class Attempts:
 
     # What the worker says
 
-    def settled(self, assignment: Assignment, outcome: Outcome, version: int) -> list[Order]:
-        """An attempt ended. `version` is that of the cluster: what its programs understand."""
+    def settled(self, assignment: Assignment, outcome: Outcome, version: int) -> None:
+        """An attempt ended; `submit` must follow. `version` is that of the cluster: what its programs understand."""
         is_lost = self._running.pop((assignment.key, assignment.token), False) and outcome.status == "cancelled"
         if self.is_stopping and outcome.error is not None and outcome.error.type in STOPPED_TYPES:
             is_lost = True  # whoever told the process to stop told its commands, too
         if not self.is_serving:
-            return []
+            return
         if version < OUTCOMES_SINCE.get(outcome.status, 1):
             outcome = _failed_instead(outcome, version)
         if outcome.adds is not None:
@@ -179,7 +179,6 @@ class Attempts:
         )
         self._waiting.append((size, end))
         self._waiting_bytes += size
-        return self.submit()
 
     def _told(self, assignment: Assignment, outcome: Outcome, status: str) -> AttemptSettled:
         return AttemptSettled(

@@ -325,10 +325,16 @@ class Host:
 
     def _record(self, assignment: Assignment, outcome: Outcome) -> None:
         version = CLUSTER_VERSION if self.orchestrator.decisions.is_alone else self.driver.version
-        self._carry_out(self.attempts.settled(assignment, outcome, version))
-        if not self.attempts.running:
+        self.attempts.settled(assignment, outcome, version)
+        if self.attempts.running:  # those that end in the same turn of the loop share an entry
+            self.driver.before_next_look(self._submit_ends)
+        else:
+            self._submit_ends()
             self._idle.set()
             self._idle = trio.Event()
+
+    def _submit_ends(self) -> None:
+        self._carry_out(self.attempts.submit())
 
     @property
     def _waiting_bytes(self) -> int:

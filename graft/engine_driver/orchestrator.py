@@ -7,8 +7,8 @@ thread, with steps that are only pretended (`graft.sim.flow`).
 
 ===================== ==================================================================================================
 events in             from the log `apply`, `dispatch`, `reset`, `begin_term`, `end_term`; from the worker
-                      `attempts.settled`; from the lease `attempts.start_held`, `attempts.lose`; and the time
-                      (`next_deadline`)
+                      `attempts.settled`, then `attempts.submit`; from the lease `attempts.start_held`,
+                      `attempts.lose`; and the time (`next_deadline`)
 orders out            what they return, and what `look` returns (`orders`): carried out at once, in order
 ===================== ==================================================================================================
 

@@ -129,6 +129,7 @@ class RaftDriver:
         self._scrub = Scrub(store, self.report_damage, lambda: self.is_alone)
         self._news = CommitNews(clock)
         self._looks = self._runs = False
+        self._before_look: Callable[[], None] | None = None
         self._context = copy_context()
         self._problem: BaseException | None = None  # what a look met in somebody else's task
         self._role_changed = trio.Event()
@@ -239,6 +240,12 @@ class RaftDriver:
             self._look_here(is_idle=self.is_alone)
         else:
             self._alarm.set()
+
+    def before_next_look(self, call: Callable[[], None]) -> None:
+        """Have a look soon, and call `call` first: what it proposes is written with that look. It takes the place of
+        one that waits."""
+        self._before_look = call
+        self._alarm.set()
 
     def receive(self, *messages: Message) -> None:
         """Take messages of other members. Call it on the Trio thread. It does not wait, but may write to the disk."""
@@ -393,6 +400,9 @@ class RaftDriver:
         """
         self._looks = True
         try:
+            if (call := self._before_look) is not None:
+                self._before_look = None
+                call()
             self._carry_out(self._replica.look())
             if self._replica.leads:
                 self._apply()
@@ -425,7 +435,8 @@ class RaftDriver:
         self.instruments.observe(TURN_ENTRIES, len(transaction.turn.entries))
         self._carry_out(self._replica.log_synced())
         self._apply()
-        self._go_on()
+        if not self._looks:  # a look ends with it
+            self._go_on()
 
     def _state_synced(self, transaction: Transaction) -> None:
         self._carry_out(self._replica.state_synced())
@@ -446,7 +457,7 @@ class RaftDriver:
 
     @property
     def _has_more(self) -> bool:
-        return self._replica.has_more or self._replica.can_apply
+        return self._replica.has_more or self._replica.can_apply or self._before_look is not None
 
     async def _pump(self) -> None:
         """Look when `_alarm` is set, and once per turn of Trio's loop while there is more to do."""

@@ -238,4 +238,9 @@ class Process:
         is_stopped = (assignment.key, assignment.token) in self._stopped
         ended = end if isinstance(end, Outcome) else Outcome("succeeded", value=end)
         outcome = Outcome("cancelled") if is_stopped else ended
-        self._do(lambda: self._carry_out(self.half.attempts.settled(assignment, outcome, CLUSTER_VERSION)))
+
+        def settle() -> None:
+            self.half.attempts.settled(assignment, outcome, CLUSTER_VERSION)
+            self._carry_out(self.half.attempts.submit())
+
+        self._do(settle)

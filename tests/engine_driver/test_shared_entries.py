@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections import Counter
 from pathlib import Path
 
@@ -69,8 +70,17 @@ async def test_large_results_fill_an_entry_sooner(tmp_path: Path) -> None:
     assert max(len(each.successes) for each in entries) == 3
 
 
-async def test_a_few_steps_wait_for_nothing(tmp_path: Path) -> None:
-    assert await run_map(tmp_path, attempts.MAX_SINGLY, 1) == []
+async def test_a_few_steps_that_end_in_one_turn_of_the_loop_share_an_entry(tmp_path: Path) -> None:
+    assert [len(each.successes) for each in await run_map(tmp_path, 3, 1)] == [3]
+
+
+async def test_a_step_does_not_wait_for_another_to_end(tmp_path: Path) -> None:
+    flow = '[nodes.quick]\nrun = "true"\n[nodes.next]\nneeds = ["quick"]\nrun = "echo > go"\n'
+    os.mkfifo(tmp_path / "go")
+    plan = compile_text(flow + '[nodes.slow]\nrun = "cat go"\n', filename="flow.toml", base=tmp_path).plan
+    async with open_embedded(tmp_path / ".graft") as engine:
+        run_id = await engine.start_run(Start(plan, {}, base=tmp_path))
+        assert (await engine.wait(run_id)).status == "succeeded"
 
 
 @pytest.mark.parametrize("older", [0, 1])

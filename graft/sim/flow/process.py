@@ -289,7 +289,8 @@ class FlowProcess:
 
     def settled(self, assignment: Assignment, outcome: Outcome) -> None:
         """The worker says how an attempt ended."""
-        self._carry_out(self.half.attempts.settled(assignment, outcome, CLUSTER_VERSION))
+        self.half.attempts.settled(assignment, outcome, CLUSTER_VERSION)
+        self._carry_out(self.half.attempts.submit())
 
     def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None]) -> bool:
         return False
