@@ -10,11 +10,12 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextvars import Context
 from operator import is_
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 import trio
 
 Job = TypeVar("Job")
+MAX_IDLE: Final = 64  # tasks that wait for a job
 
 
 class TaskPool(Generic[Job]):
@@ -30,28 +31,42 @@ class TaskPool(Generic[Job]):
         self._values = tuple(context.values())
         self._waiting: deque[Job] = deque()
         self._taken = 0  # jobs so far
-        self._coming = 0  # tasks that have not begun
+        self._coming = 0  # tasks that were called, and have not looked for a job yet
+        self._idle: list[trio.lowlevel.Task] = []
 
     def add(self, job: Job) -> None:
         self._waiting.append(job)
         if not self._coming:
-            self._spawn()
+            self._call_task()
 
-    def _spawn(self) -> None:
+    def _call_task(self) -> None:
         self._coming += 1
-        self._context.run(self._nursery.start_soon, self._work)
+        if self._idle:
+            trio.lowlevel.reschedule(self._idle.pop())
+        else:
+            self._context.run(self._nursery.start_soon, self._work)
 
     async def _work(self) -> None:
-        waiting, context = self._waiting, trio.lowlevel.current_task().context
-        self._coming -= 1
-        # In case its job blocks. With two, a thousand jobs that all block have begun after ten turns of the loop.
-        for _ in range(min(2, len(waiting) - 1 - self._coming)):
-            self._spawn()
-        last = self._taken + len(waiting)  # later jobs have other tasks: a chain of them must let the loop turn
-        while self._taken < last:
-            self._taken += 1
-            if not (await self._run(waiting.popleft()) and self._is_unchanged(context)):
+        waiting, task = self._waiting, trio.lowlevel.current_task()
+
+        def abort(_: object) -> trio.lowlevel.Abort:
+            self._idle.remove(task)
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        while True:
+            self._coming -= 1
+            # In case its job blocks. With two, a thousand jobs that all block have begun after ten turns of the loop.
+            for _ in range(min(2, len(waiting) - 1 - self._coming)):
+                self._call_task()
+            last = self._taken + len(waiting)  # later jobs have other tasks: a chain of them must let the loop turn
+            while self._taken < last:
+                self._taken += 1
+                if not (await self._run(waiting.popleft()) and self._is_unchanged(task.context)):
+                    return
+            if len(self._idle) >= MAX_IDLE:
                 return
+            self._idle.append(task)
+            await trio.lowlevel.wait_task_rescheduled(abort)
 
     def _is_unchanged(self, context: Context) -> bool:
         """Whether no variable was set. A task cannot remove one that it began with, so the keys are the same, too."""

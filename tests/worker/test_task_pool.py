@@ -10,7 +10,7 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from graft.worker.task_pool import TaskPool
+from graft.worker.task_pool import MAX_IDLE, TaskPool
 
 OLD: ContextVar[object] = ContextVar("old")
 NEW: ContextVar[object] = ContextVar("new")
@@ -51,7 +51,8 @@ def test_all_jobs_begin_in_order_in_a_clean_task_while_others_block(turns: list[
                     pool.add(next(numbers))
                 await trio.lowlevel.checkpoint()
             await trio.testing.wait_all_tasks_blocked()
-            assert len(nursery.child_tasks) == jobs.count("block")
+            assert len(nursery.child_tasks) <= jobs.count("block") + MAX_IDLE
+            assert not unfit & nursery.child_tasks
             nursery.cancel_scope.cancel()
 
     trio.run(main)
@@ -69,7 +70,51 @@ async def test_jobs_that_return_at_once_share_a_task() -> None:
         pool = TaskPool(nursery, run, copy_context())
         for number in range(100):
             pool.add(number)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
     assert (len(tasks), len(set(tasks))) == (100, 1)
+
+
+async def test_a_limited_number_of_tasks_waits_for_later_jobs() -> None:
+    tasks, go = list[trio.lowlevel.Task](), trio.Event()
+
+    async def run(_: int) -> bool:
+        tasks.append(trio.lowlevel.current_task())
+        await go.wait()
+        return True
+
+    async def add(count: int) -> None:
+        for number in range(count):
+            pool.add(number)
+        await trio.testing.wait_all_tasks_blocked()
+
+    async with trio.open_nursery() as nursery:
+        pool = TaskPool(nursery, run, copy_context())
+        await add(2 * MAX_IDLE)
+        go.set()
+        await trio.testing.wait_all_tasks_blocked()
+        idle = nursery.child_tasks
+        assert len(idle) == MAX_IDLE
+        tasks.clear()
+        await add(MAX_IDLE)
+        assert idle.issuperset(tasks)
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_job_that_comes_after_a_cancel_wakes_no_task_that_has_left() -> None:
+    began: list[int] = []
+
+    async def run(number: int) -> bool:
+        began.append(number)
+        return True
+
+    async with trio.open_nursery() as nursery:
+        pool = TaskPool(nursery, run, copy_context())
+        pool.add(1)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+        pool.add(2)
+    assert began == [1, 2]
 
 
 @pytest.mark.parametrize("width", [1, 50])
@@ -94,3 +139,4 @@ async def test_jobs_that_add_jobs_let_other_tasks_run(width: int) -> None:
         for _ in range(3):
             await trio.lowlevel.checkpoint()
         assert 0 < len(done) < 10
+        nursery.cancel_scope.cancel()
