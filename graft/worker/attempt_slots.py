@@ -1,4 +1,4 @@
-"""How many attempts may begin: see `Worker.limit_slots`."""
+"""How many attempts may begin, and how many of them may run a program: see `Worker.limit_slots`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import trio
 
 
 class AttemptSlots:
-    """Entered by each attempt, for as long as it runs. Without a limit nobody waits, not even for a turn of the loop.
+    """Entered by an attempt for as long as it needs one. While one is free nobody waits, not even for a turn.
 
     Those that waited begin in their order, a turn of the loop apart: what one returns at once is counted, and may
     change the limit, before the next one begins. No limit is higher than `most`.

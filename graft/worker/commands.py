@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import os
 import tempfile
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack
+from functools import lru_cache
 from pathlib import Path
 from typing import IO, Any
 
@@ -16,10 +17,11 @@ import msgspec
 import trio
 
 from graft.files import SHORT
+from graft.plan import Tree
 from graft.plan.actions import ExecAction, RunAction
 from graft.plan.error_types import signal_name
 from graft.plan.kept_files import is_kept
-from graft.worker.attempt import RunningAttempt
+from graft.worker.attempt import EMPTY_TABLE, RunningAttempt
 from graft.worker.capture import Capture, Tail
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
 from graft.worker.file_systems import ENTER
@@ -43,12 +45,14 @@ class PreparedCommand(msgspec.Struct, frozen=True):
 
     argv: list[str]
     environment: dict[bytes, bytes]  # of this process
-    added: dict[bytes, bytes]  # variables of the step
+    added: dict[str, str]  # variables of the step
     cwd: str
     stdin: bytes | Path | None  # a path: the file itself
 
-    def variable(self, name: bytes) -> bytes | None:
-        return self.added.get(name, self.environment.get(name))
+    @property
+    def path(self) -> str | bytes:
+        """The directories in which its program is looked for."""
+        return self.added.get("PATH", self.environment.get(b"PATH")) or os.defpath
 
 
 async def run_command(attempt: RunningAttempt, action: RunAction | ExecAction) -> Any:
@@ -58,7 +62,7 @@ async def run_command(attempt: RunningAttempt, action: RunAction | ExecAction) -
         return await _run_prepared(attempt, action, command)
     path = await make_state_file(attempt)
     with removing(path):
-        command.added[NAME.encode()] = os.fsencode(path)
+        command.added[NAME] = str(path)
         value = await _run_prepared(attempt, action, command)
         attempt.give(read_state_file(path))
     return value
@@ -79,15 +83,8 @@ async def _run_prepared(attempt: RunningAttempt, action: RunAction | ExecAction,
         if capture is not None and stream == "out":
             capture.feed(data)
 
-    slots = attempt.tools.process_slots
-    try:
-        slots.acquire_nowait()  # `acquire` would wait for a turn of the loop
-    except trio.WouldBlock:
-        await slots.acquire()
-    try:
+    async with attempt.tools.process_slots:
         status = await _run(attempt, command, take)
-    finally:
-        slots.release()
     if status == 1 and attempt.assignment.is_check and (complaint := tails["err"].text()):
         # A shell that breaks ends with 1, too, and so do most programs. Unlike `test` and `grep`, they say why.
         raise StepFailure("exit.1", f"the command wrote to standard error: {complaint.splitlines()[-1]}", complaint)
@@ -129,42 +126,39 @@ async def _run(attempt: RunningAttempt, command: PreparedCommand, take: Take) ->
 async def _start(attempt: RunningAttempt, command: PreparedCommand, take: Take) -> GuardedProcess:
     """Raises StepFailure, Shortage."""
     argv, cwd = command.argv, command.cwd
-    if await attempt.tools.file_systems.may_hang(_entered(command)):
+    if await attempt.tools.file_systems.may_hang(_entered(cwd, argv[0], command.path)):
         argv, cwd = [*ENTER, cwd, *argv], "/"
-    with nullcontext() if command.stdin is None else _stdin_file(command.stdin) as stdin:
-        files = () if stdin is None else (stdin.fileno(),)
-        try:
-            with reporting_shortage("no process can be started for the command"):
-                return await attempt.tools.guardians.spawn(
-                    argv,
-                    command.environment,
-                    cwd,
-                    files,
-                    added=command.added,
-                    take=take,
-                    beats=attempt.pulse is not None,
-                )
-        except SpawnFailed as error:
-            if error.errno in SHORT:
-                raise Shortage(f"no process can be started for the command: {error.reason}") from None
+    stdin = None if command.stdin is None else _stdin_file(command.stdin)
+    files = () if stdin is None else (stdin.fileno(),)
+    try:
+        return await attempt.tools.guardians.spawn(
+            argv, command.environment, cwd, files, added=command.added, take=take, beats=attempt.pulse is not None
+        )
+    except (SpawnFailed, OSError) as error:
+        if error.errno in SHORT:
+            raise Shortage(f"no process can be started for the command: {os.strerror(error.errno)}") from None
+        if isinstance(error, SpawnFailed):
             raise _not_started(command, error) from None
-        except GuardianLost as error:
-            raise _lost(error) from None
+        raise
+    except GuardianLost as error:
+        raise _lost(error) from None
+    finally:
+        if stdin is not None:
+            stdin.close()
 
 
 async def prepare(attempt: RunningAttempt, action: RunAction | ExecAction) -> PreparedCommand:
     """Evaluate the inputs, and put the files in place that they name. Raises StepFailure of type `expression`."""
     base = attempt.assignment.base
-    handed = attempt.handed
-    argv = _arguments(_shell(action) if isinstance(action, RunAction) else await handed(attempt.evaluate(action.argv)))
-    table = await handed(attempt.evaluate(action.env))
-    if not isinstance(table, dict):
-        raise StepFailure("expression", f"`env` needs a table, not {as_text(table)[:80]}")
-    added = {}
-    for name, value in ({name: as_text(value) for name, value in table.items()} | graft_variables(attempt)).items():
-        if not name or "=" in name or not (passes(name) and passes(value)):
-            raise StepFailure("expression", f"env {name!r} cannot be passed: NUL or broken Unicode, or = in the name")
-        added[os.fsencode(name)] = os.fsencode(value)
+    if isinstance(action, RunAction):
+        argv = [*(action.shell or default_shell()), action.command]
+    else:
+        argv = _arguments(await attempt.handed(attempt.evaluate(action.argv)))
+    if not passes("".join(argv)):
+        raise StepFailure("expression", "an argument of the command holds a NUL character or broken Unicode")
+    added = graft_variables(attempt)
+    if action.env != EMPTY_TABLE or not passes("".join(added.values())):
+        added = _passable(await _own_variables(attempt, action.env) | added)
     stdin = None if action.stdin is None else await _standard_input(attempt, attempt.evaluate(action.stdin))
     cwd = path_of(attempt, action.cwd, "cwd")
     return PreparedCommand(argv, variables(), added, os.path.join(base, cwd) if cwd else str(base), stdin)
@@ -177,8 +171,18 @@ async def _standard_input(attempt: RunningAttempt, value: Any) -> bytes | Path:
     return as_text(value).encode("utf-8", "surrogatepass")
 
 
-def _shell(action: RunAction) -> list[str]:
-    return [*(action.shell or default_shell()), action.command]
+async def _own_variables(attempt: RunningAttempt, env: Tree) -> dict[str, str]:
+    table = await attempt.handed(attempt.evaluate(env))
+    if not isinstance(table, dict):
+        raise StepFailure("expression", f"`env` needs a table, not {as_text(table)[:80]}")
+    return {name: as_text(value) for name, value in table.items()}
+
+
+def _passable(added: dict[str, str]) -> dict[str, str]:
+    for name, value in added.items():
+        if not name or "=" in name or not passes(name + value):
+            raise StepFailure("expression", f"env {name!r} cannot be passed: NUL or broken Unicode, or = in the name")
+    return added
 
 
 def graft_variables(attempt: RunningAttempt) -> dict[str, str]:
@@ -213,8 +217,6 @@ def _arguments(value: Any) -> list[str]:
     argv = [as_text(each) for each in value]
     if not argv[0]:
         raise StepFailure("expression", "the program's name, the first of `exec`, is empty")
-    if not all(map(passes, argv)):
-        raise StepFailure("expression", "an argument of the command holds a NUL character or broken Unicode")
     return argv
 
 
@@ -235,12 +237,12 @@ def _stdin_file(data: bytes | Path) -> IO[bytes]:
         return file
 
 
-def _entered(command: PreparedCommand) -> list[str]:
-    """The directories that are entered or searched to start the command."""
-    program = command.argv[0]
+@lru_cache(maxsize=64)
+def _entered(cwd: str, program: str, path: str | bytes) -> tuple[str, ...]:
+    """The directories that are entered or searched to start a program."""
     if "/" in program:
-        return [command.cwd, os.path.dirname(os.path.join(command.cwd, program))]
-    return [command.cwd, *os.fsdecode(command.variable(b"PATH") or os.defpath.encode()).split(":")]
+        return cwd, os.path.dirname(os.path.join(cwd, program))
+    return cwd, *os.fsdecode(path).split(":")
 
 
 def _lost(error: GuardianLost) -> AttemptLost:
@@ -251,11 +253,11 @@ def _not_started(command: PreparedCommand, error: SpawnFailed) -> StepFailure:
     if error.stage == "cwd":
         return StepFailure("exit.126", f"the working directory {command.cwd} cannot be used: {error.reason}")
     code, text = _START_PROBLEMS.get(error.errno, (126, error.reason))
-    env = command.environment | command.added
+    env = command.environment | {os.fsencode(name): os.fsencode(value) for name, value in command.added.items()}
     size = sum(map(len, (*map(os.fsencode, command.argv), *env, *env.values())))
     detail = {
         7: f"arguments and environment are {size} bytes; pass large values through stdin, long scripts as files",
-        2: f"looked for it in PATH: {os.fsdecode(env.get(b'PATH', os.defpath.encode()))}",
+        2: f"looked for it in PATH: {os.fsdecode(command.path)}",
         8: "a script begins with a line that names its program, such as `#!/bin/sh`",
     }.get(error.errno, "")
     if error.errno == 2 and "/" in command.argv[0]:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import ctypes
 import os
 import sys
-from collections.abc import Iterable
 from typing import Final
 
 import trio
@@ -34,7 +33,7 @@ LOCAL: Final = frozenset(
 )
 """Types of file systems (`f_type` of `statfs`, see `linux/magic.h`) that depend on nothing but this machine."""
 
-MANY: Final = 1024  # directories to remember
+MANY: Final = 1024  # answers to remember
 
 ENTER: Final = ("/bin/sh", "-c", 'cd -- "$0" && exec "$@"')
 
@@ -43,22 +42,21 @@ class FileSystems:
     """Remembers which directories are on a local disk. A directory that hangs is never remembered."""
 
     def __init__(self) -> None:
-        self._local: dict[str, bool] = {}
+        self._local: dict[tuple[str, ...], bool] = {}
 
-    async def may_hang(self, directories: Iterable[str]) -> bool:
+    async def may_hang(self, directories: tuple[str, ...]) -> bool:
         """Whether one of them is on a file system that may hang. Waits while one hangs, and can be cancelled then."""
-        unknown = [each for each in directories if each not in self._local]
-        if unknown:
+        if directories not in self._local:
+            alone = trio.CapacityLimiter(1)  # a thread that hangs takes no slot of another step
+            found = await trio.to_thread.run_sync(_are_local, directories, abandon_on_cancel=True, limiter=alone)
             if len(self._local) > MANY:
                 self._local.clear()
-            alone = trio.CapacityLimiter(1)  # a thread that hangs takes no slot of another step
-            found = await trio.to_thread.run_sync(_are_local, unknown, abandon_on_cancel=True, limiter=alone)
-            self._local.update(found)
-        return not all(self._local.get(each, True) for each in directories)
+            self._local[directories] = found
+        return not self._local[directories]
 
 
-def _are_local(directories: list[str]) -> dict[str, bool]:
-    return {each: _is_local(each) for each in directories}
+def _are_local(directories: tuple[str, ...]) -> bool:
+    return all(map(_is_local, directories))
 
 
 def _is_local(directory: str) -> bool:

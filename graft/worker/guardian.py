@@ -200,11 +200,14 @@ class Guardian:
         reader, writer = os.pipe()
         os.set_blocking(reader, False)
         os.set_blocking(writer, False)
-        signal.signal(signal.SIGCHLD, lambda *_: None)
+        signal.signal(signal.SIGCHLD, self._note_child)
         for number in _STOP_SIGNALS:
             signal.signal(number, self._note_stop)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
         return reader
+
+    def _note_child(self, *_: Any) -> None:
+        self.child_ended = True
 
     def _note_stop(self, *_: Any) -> None:
         self.told = True
@@ -226,7 +229,6 @@ class Guardian:
                         return
                 elif descriptor == self.wakeup:
                     _drain(self.wakeup)
-                    self.child_ended = True
                 elif descriptor == self.graft:
                     return
             self._report_stop()

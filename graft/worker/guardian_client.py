@@ -20,6 +20,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from operator import methodcaller
 from pathlib import Path
 from typing import Any
 
@@ -35,9 +36,9 @@ that we read to its end, and so block us."""
 SWEEP_SECONDS = 0.05
 LOOKS = 5  # searches for processes of a dead guardian
 READ_BYTES = 256 * 1024
-NOTHING: Mapping[bytes, bytes] = {}
+NOTHING: Mapping[str, str] = {}
 
-_TAG = process_table.TAG.encode()
+_encode = methodcaller("encode", sys.getfilesystemencoding(), sys.getfilesystemencodeerrors())  # `os.fsencode`, in C
 
 Take = Callable[[str, bytes], None]
 """Gets the output of a program as it arrives: the stream, "out", "err" or HEARTBEAT, and some bytes."""
@@ -297,7 +298,7 @@ class Guardians:
         cwd: str | Path,
         files: Sequence[int] = (),
         *,
-        added: Mapping[bytes, bytes] = NOTHING,
+        added: Mapping[str, str] = NOTHING,
         take: Take | None = None,
         beats: bool = False,
     ) -> GuardedProcess:
@@ -310,17 +311,17 @@ class Guardians:
         Raises SpawnFailed, GuardianLost, and OSError when no guardian can be started. Cannot be cancelled: it takes
         some milliseconds.
         """
-        arguments = [os.fsencode(each) for each in argv]
-        if sum(map(len, (*arguments, *added, *added.values()))) > program.MAX_START_BYTES:
+        number = next(self._numbers)
+        tag = f"{self._root}/{number}"
+        arguments, tagged = list(map(_encode, argv)), {**added, process_table.TAG: tag}
+        variables = dict(zip(map(_encode, tagged), map(_encode, tagged.values()), strict=True))
+        if sum(map(len, (*arguments, *variables, *variables.values()))) > program.MAX_START_BYTES:
             raise SpawnFailed("exec", errno.E2BIG)
         link = self._live_link()
         self._tell(link, environment)
-        number = next(self._numbers)
-        tag = f"{self._root}/{number}"
         process = link.processes[number] = GuardedProcess(link, number, tag, take)
         process.told_before = link.told.is_set()
-        tagged = {**added, _TAG: tag.encode()}
-        link.send(("spawn", number, arguments, tagged, os.fsencode(cwd), tag, len(files), beats), files)
+        link.send(("spawn", number, arguments, variables, _encode(str(cwd)), tag, len(files), beats), files)
         await process.wait_started()
         if process.failure is not None:
             raise process.failure

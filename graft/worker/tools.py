@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from graft.blobs import BlobDirectory
+from graft.worker.attempt_slots import AttemptSlots
 from graft.worker.file_systems import FileSystems
 from graft.worker.guardian_client import Guardians
 from graft.worker.logs import LogStore
@@ -38,7 +39,7 @@ class Tools:
         self.loop_watch = LoopWatch(name_blocking_step)
         self.file_systems = FileSystems()
         self.thread_slots = trio.CapacityLimiter(settings.threads)
-        self.process_slots = trio.CapacityLimiter(settings.process_limit)
+        self.process_slots = AttemptSlots(settings.process_limit)
         self.processes_running = 0
         self.grace_seconds = settings.stop_grace_ms / 1000
         self.isolated_hosts: IsolatedHosts | None = None  # of `executor = "process"`; made when first needed

@@ -86,7 +86,7 @@ class Worker:
         self._slots.limit(limit)
         # Attempts that have begun may still wait for one of these.
         self._tools.thread_slots.total_tokens = min(limit, settings.threads)
-        self._tools.process_slots.total_tokens = min(limit, settings.process_limit)
+        self._tools.process_slots.limit(limit)
 
     def running(self) -> int:
         """The number of attempts that have not settled."""

@@ -44,7 +44,7 @@ async def test_an_error_while_output_is_taken_ends_that_program_alone(tmp_path: 
 
 async def test_the_guardian_dies_while_a_request_is_half_sent(tmp_path: Path) -> None:
     """Nothing waits for a socket that is closed."""
-    large = {b"LARGE": b"x" * 2 * MIB}
+    large = {"LARGE": "x" * 2 * MIB}
 
     async def spawn() -> None:
         with pytest.raises(GuardianLost):
