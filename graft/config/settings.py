@@ -371,6 +371,11 @@ class EngineSettings:
     max_result_size: Size = setting(
         Size(MIB), "The largest result of one step, as JSON.", check=between(1024, 64 * MIB, BYTES)
     )
+    result_buffer: Size = setting(
+        Size(64 * MIB),
+        "Memory for results that wait for the disk. While it is nearly full, fewer steps begin on this member.",
+        check=at_least(16 * MIB, BYTES),
+    )
     max_concurrent_workflows: int = setting(
         0,
         "Runs at once in the cluster; 0: no limit. Read from the founders' settings when the cluster is made.",

@@ -47,8 +47,8 @@ from graft.worker import Assignment, Outcome
 from graft.worker.pulse import ProgressNote
 
 MAX_WAITING_BYTES: Final = 64 << 20
-"""Of results that wait for the disk: they are all in memory. Fewer functions and programs run at once while more would
-be too much, and the results of those that ran already wait in the `Overflow`."""
+"""Of results that wait for the disk, by default: they are all in memory. Fewer functions and programs run at once while
+more would be too much, and the results of those that ran already wait in the `Overflow`."""
 MANY_SLOTS: Final = 1024  # no limit from here on
 
 
@@ -90,7 +90,7 @@ class Host:
         self, site: Site, offer: Offer, *, max_result_bytes: int = MAX_RESULT_BYTES, strict: bool = False
     ) -> None:
         self.site, self.observers = site, list[MemberObserver]()
-        self.max_result_bytes = max_result_bytes
+        self.max_result_bytes, self.max_waiting_bytes = max_result_bytes, MAX_WAITING_BYTES
         self.driver = RaftDriver(
             site.store,
             self,
@@ -319,7 +319,7 @@ class Host:
             self._worker.start(order.assignment, self._settled)
 
     def _settled(self, assignment: Assignment, outcome: Outcome) -> None:
-        if self._waiting_bytes < MAX_WAITING_BYTES or not self._overflow.put(assignment, outcome):
+        if self._waiting_bytes < self.max_waiting_bytes or not self._overflow.put(assignment, outcome):
             self._record(assignment, outcome)
         self._bound_results(len(outcome.value or b""))
 
@@ -343,11 +343,12 @@ class Host:
     def _bound_results(self, size: int = 0) -> None:
         """While results wait for the disk, let only so many slots work that theirs find room, too, if they are as large
         as the last one, `size`. Each is there twice for a while: as the value, and as JSON."""
-        while self._overflow and self._waiting_bytes < MAX_WAITING_BYTES:
+        most = self.max_waiting_bytes
+        while self._overflow and self._waiting_bytes < most:
             self._record(*self._overflow.take())
         self._result_size = size or self._result_size
         size, waiting = 2 * self._result_size, self._waiting_bytes
-        slots = max(0, MAX_WAITING_BYTES - waiting) // size if waiting > MAX_WAITING_BYTES // 8 else MANY_SLOTS
+        slots = max(0, most - waiting) // size if waiting > most // 8 else MANY_SLOTS
         limit = slots if slots < MANY_SLOTS else None
         if limit != self._slots and self._worker is not None:
             self._slots = limit

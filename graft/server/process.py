@@ -277,6 +277,7 @@ def _member(parts: _Parts, worker: HostedWorker) -> ClusterMember:
         observer=_Observer(parts, worker, site.clock),
         max_result_bytes=settings.engine.max_result_size,
     )
+    member.host.max_waiting_bytes = settings.engine.result_buffer
     member.pruner.default = run_retention(settings)
     member.indexer.directory = parts.directory
     member.host.values.sealer = Sealer(settings.security.secrets_key.reveal(), parts.directory / KEY_FILE)

@@ -26,6 +26,7 @@ from graft.client import Client
 from graft.config import Settings
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine_driver.embedded import open_embedded
+from graft.engine_driver.host import MAX_WAITING_BYTES
 from graft.errors import GraftError, NotReady, Rejected, StorageError, StoreCorrupt, Unreachable, UsageError
 from graft.raft_driver import RaftDriver, sole_member
 from graft.server import configuration, process, upkeep
@@ -52,6 +53,12 @@ async def double(client: Client, base: Path, x: int) -> Any:
     view = await client.wait(run_id)
     assert view.status == "succeeded", view
     return view.outputs["result"]
+
+
+async def test_the_operator_sets_the_memory_for_results(field: Field) -> None:
+    assert field.settings("a", "a").engine.result_buffer == MAX_WAITING_BYTES
+    async with field.open("a", "a", **{"engine.result_buffer": "16MiB"}) as serving:
+        assert serving.member.host.max_waiting_bytes == 16 << 20
 
 
 async def test_three_founders_and_one_that_joins(field: Field, tmp_path: Path) -> None:
