@@ -274,24 +274,34 @@ class Guardian:
         if not data:
             return False
         self.received += data
-        for frame in take_frames(self.received):
-            self._serve(marshal.loads(frame))
+        frames = take_frames(self.received)
+        half = len(frames) // 2
+        self._serve(frames[:half])
+        if half:
+            # A start waits for a processor, so the first programs may end before the last one has begun. If Graft heard
+            # of all at once, nothing would run while it prepares the next ones. Telling of each costs more than that.
+            self._report_stop()
+            self._note_exits()
+            self._send_if_due()
+        self._serve(frames[half:])
         return True
 
-    def _serve(self, request: tuple[Any, ...]) -> None:
-        if request[0] == "spawn":
-            self._spawn(*request[1:])
-        elif request[0] == "close":
-            self._close(*request[1:])
-        elif request[0] == "environment":
-            self.environment = request[1]
-        elif request[0] == "lease":
-            self.lease = request[1]
-        elif request[0] == "watch":
-            self.watches = True
-        else:
-            self.strays.update(request[1])
-            self.sweep_at = self.sweep_at or time.monotonic()
+    def _serve(self, frames: list[bytearray]) -> None:
+        for frame in frames:
+            request = marshal.loads(frame)
+            if request[0] == "spawn":
+                self._spawn(*request[1:])
+            elif request[0] == "close":
+                self._close(*request[1:])
+            elif request[0] == "environment":
+                self.environment = request[1]
+            elif request[0] == "lease":
+                self.lease = request[1]
+            elif request[0] == "watch":
+                self.watches = True
+            else:
+                self.strays.update(request[1])
+                self.sweep_at = self.sweep_at or time.monotonic()
 
     def _take_descriptors(self, ancillary: list[tuple[int, int, bytes]], is_cut: bool) -> None:
         """Keep the descriptors of a request. The system cuts them off when we have too many open files."""

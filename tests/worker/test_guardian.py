@@ -15,7 +15,7 @@ from graft.worker.guardian import LAST_SECONDS
 from graft.worker.guardian_client import GuardianLost, open_guardians
 from graft.worker.process_table import LINUX
 from tests.support.processes import state
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.skipif(not LINUX, reason="looks into /proc")
 
@@ -60,6 +60,29 @@ async def test_the_guardian_dies_while_a_request_is_half_sent(tmp_path: Path) ->
                 nursery.start_soon(spawn)
                 await trio.testing.wait_all_tasks_blocked()
                 os.kill(guardians.pid, signal.SIGKILL)
+
+
+async def test_the_end_of_a_program_does_not_wait_for_all_starts_that_came_at_once(tmp_path: Path) -> None:
+    """Half way through, it is not even a zombie any more."""
+    async with open_guardians() as guardians, trio.open_nursery() as nursery:
+        first = await guardians.spawn(["sleep", "300"], ENVIRONMENT, tmp_path, take=ignore)
+        guardian, pid = guardians.pid, first.pid
+        assert guardian is not None
+        assert pid is not None
+        os.kill(guardian, signal.SIGSTOP)
+        await until(lambda: state(guardian) == "T")
+        os.kill(pid, signal.SIGKILL)
+        await until(lambda: state(pid) == "Z")
+
+        async def run(*argv: str) -> None:
+            process = await guardians.spawn(argv, ENVIRONMENT, tmp_path, take=ignore)
+            assert await process.wait() == 0
+
+        for argv in [["true"]] * 8 + [["test", "!", "-e", f"/proc/{pid}"]] * 8:
+            nursery.start_soon(run, *argv)
+            await trio.testing.wait_all_tasks_blocked()
+        os.kill(guardian, signal.SIGCONT)
+        assert await first.wait() == -signal.SIGKILL
 
 
 async def test_a_fork_that_lives_on_does_not_delay_the_end(tmp_path: Path) -> None:
