@@ -25,7 +25,8 @@ from graft.client.calls import ClientCalls
 from graft.client.link import is_transient
 from graft.client.start_stream import StartStream
 from graft.errors import GraftError, Rejected, Unreachable
-from graft.plan import Plan, encode, plan_hash
+from graft.plan import Plan, encode
+from graft.plan.codec import hash_of_encoded
 from graft.plan.retention import RunRetention
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
@@ -69,7 +70,8 @@ class StartRequests:
         """The plan's canonical bytes and its hash."""
         known = self._plans.get(id(plan))
         if known is None:
-            known = self._plans[id(plan)] = (plan, encode(plan), plan_hash(plan))  # kept alive: its id stays its own
+            data = encode(plan)
+            known = self._plans[id(plan)] = (plan, data, hash_of_encoded(data))  # kept alive: its id stays its own
             if len(self._plans) > KEPT_PLANS:
                 del self._plans[next(iter(self._plans))]
         return known[1:]

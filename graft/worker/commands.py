@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from functools import lru_cache
 from pathlib import Path
 from typing import IO, Any
@@ -128,23 +128,25 @@ async def _start(attempt: RunningAttempt, command: PreparedCommand, take: Take) 
     argv, cwd = command.argv, command.cwd
     if await attempt.tools.file_systems.may_hang(_entered(cwd, argv[0], command.path)):
         argv, cwd = [*ENTER, cwd, *argv], "/"
-    stdin = None if command.stdin is None else _stdin_file(command.stdin)
-    files = () if stdin is None else (stdin.fileno(),)
-    try:
-        return await attempt.tools.guardians.spawn(
-            argv, command.environment, cwd, files, added=command.added, take=take, beats=attempt.pulse is not None
-        )
-    except (SpawnFailed, OSError) as error:
-        if error.errno in SHORT:
-            raise Shortage(f"no process can be started for the command: {os.strerror(error.errno)}") from None
-        if isinstance(error, SpawnFailed):
+    with nullcontext() if command.stdin is None else _stdin_file(command.stdin) as stdin:
+        files = () if stdin is None else (stdin.fileno(),)
+        try:
+            with reporting_shortage("no process can be started for the command"):
+                return await attempt.tools.guardians.spawn(
+                    argv,
+                    command.environment,
+                    cwd,
+                    files,
+                    added=command.added,
+                    take=take,
+                    beats=attempt.pulse is not None,
+                )
+        except SpawnFailed as error:
+            if error.errno in SHORT:
+                raise Shortage(f"no process can be started for the command: {error.reason}") from None
             raise _not_started(command, error) from None
-        raise
-    except GuardianLost as error:
-        raise _lost(error) from None
-    finally:
-        if stdin is not None:
-            stdin.close()
+        except GuardianLost as error:
+            raise _lost(error) from None
 
 
 async def prepare(attempt: RunningAttempt, action: RunAction | ExecAction) -> PreparedCommand:

@@ -2,6 +2,8 @@
 
 Each job that waits for anything still has a task to itself: the pool has no size. But a thousand jobs that return at
 once share a few, and a task costs as much as a tenth of such a step (decision 26).
+
+Some tasks wait for later jobs, so the nursery ends only when it is cancelled.
 """
 
 from __future__ import annotations
