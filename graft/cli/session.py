@@ -113,6 +113,7 @@ async def attend(
                 out_json(result_record(final, code))
             elif code == exits.INTERRUPTED:
                 note(detached_text(engine, run_id, flags, kept=kept))
+                interrupts.exit_text = ""  # or a slow stop would say it again
             else:
                 print_ending(final, code, tails, flags=flags, kept=kept, opened_at=opened_at, verbosity=verbosity)
             flush()

@@ -197,6 +197,32 @@ def test_ctrl_c_twice_while_a_step_blocks_the_loop(
         assert said in program.err
 
 
+def test_a_stop_that_takes_too_long_is_told_once(write: Any, tmp_path: Path) -> None:
+    """Before, the last line came again when the process gave up waiting."""
+    write("flow.toml", STEPS.replace('run = "echo cleaned > cleaned.txt"', 'python = "slow:step"'))
+    write(
+        "slow.py",
+        """
+        import time, trio
+        async def step():
+            try:
+                open("cleaning", "w").close()
+                await trio.sleep_forever()
+            finally:
+                time.sleep(60)
+        """,
+    )
+    os.mkfifo(tmp_path / "cleaning")
+    with Program("run", "flow.toml", cwd=tmp_path) as program:
+        program.see("long")
+        program.send(CTRL_C)
+        (tmp_path / "cleaning").read_bytes()  # once the step opens it
+        pause_sync(0.1)
+        program.send(CTRL_C)
+        assert program.end() == 130
+        assert program.err.count("stopped; `graft resume") == 1
+
+
 def test_a_run_whose_reader_went_away_goes_on(write: Any, tmp_path: Path) -> None:
     write(
         "flow.toml",
