@@ -24,7 +24,7 @@ OF_TERMINALS: Final = (
 
 def warn_of_variables(data: str) -> None:
     if names := other_variables(data):
-        note(f"an earlier command's process runs this, and its steps find other values than yours: {listed(names)}")
+        note(f"an earlier command's process runs this, and its environment variables differ: {listed(names)}")
         note("  to use yours, wait until that process has ended, or name another directory with --data")
 
 

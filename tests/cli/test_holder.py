@@ -97,7 +97,7 @@ def test_the_variables_are_named_that_are_others_in_the_holder(tmp_path: Path, m
     monkeypatch.setenv("STAGE", "test")
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as first:
         first.see("long")
-        told = "its steps find other values than yours: "
+        told = "its environment variables differ: "
         assert told not in graft(tmp_path, "run", "flow.toml", "--id", "two", "--detach")[2]
         monkeypatch.setenv("STAGE", "production")
         monkeypatch.setenv("WINDOWID", "7")
