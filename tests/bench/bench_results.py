@@ -1,13 +1,17 @@
-"""Large results: the memory of `graft run` for a map whose items return 1 MiB each, and what it leaves on the disk."""
+"""Large results: the memory of `graft run` and of a cluster for a map whose items return 1 MiB each, and the disk."""
 
 from __future__ import annotations
 
 import tempfile
 from pathlib import Path
 
+import trio
+
+from graft_dsl import compile_text
 from tests.bench.bench_process import process
 from tests.bench.bench_steps import fan_flow
 from tests.bench.floor import row
+from tests.bench.members import LOOK_SECONDS, Members, open_members
 
 COUNT, SIZE = 1000, 1 << 20
 FUNCTIONS = {
@@ -21,6 +25,27 @@ def stored_bytes(directory: Path) -> int:
     return sum(path.stat().st_blocks * 512 for path in directory.rglob("*") if path.is_file())
 
 
+async def sample(members: Members, sizes: list[float]) -> None:
+    while True:
+        sizes += [each.own_mib() for each in members.processes.values()]
+        await trio.sleep(LOOK_SECONDS)
+
+
+async def in_a_cluster(base: Path) -> None:
+    sizes: list[float] = []
+    plan = compile_text((base / "flow.toml").read_text(), filename="flow.toml", base=base).plan
+    async with (
+        open_members(base / "members") as members,
+        members.client(members.leader) as client,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(sample, members, sizes)
+        view = await client.wait(await client.start(plan, base=base))
+        nursery.cancel_scope.cancel()
+    assert view.status == "succeeded", view.error
+    row("on three members, the largest heap", f"{max(sizes):.0f} MiB", aim="250 MiB")
+
+
 def main() -> None:
     for name, head in FUNCTIONS.items():
         with tempfile.TemporaryDirectory() as directory:
@@ -30,6 +55,7 @@ def main() -> None:
             _, peak = process("-m", "graft", "run", "flow.toml", "--data", "data", cwd=directory)
             row(f"{COUNT} results of 1 MiB of {name}", f"{peak:.0f} MiB", aim="250 MiB")
             row("the same, on the disk", f"{stored_bytes(base / 'data') / (COUNT * SIZE):.2f} of them", aim="1.15")
+            trio.run(in_a_cluster, base)
 
 
 if __name__ == "__main__":

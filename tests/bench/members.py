@@ -49,8 +49,11 @@ class MemberProcess:
 
     def peak_mib(self) -> float:
         """The most memory that it or one of its worker hosts has had."""
-        statuses = (Path(f"/proc/{pid}/status").read_text() for pid in (self.child.pid, *_below(self.child.pid)))
-        return max(int(status.partition("VmHWM:")[2].split()[0]) for status in statuses) / 1024
+        return max(_mib(pid, "VmHWM") for pid in (self.child.pid, *_below(self.child.pid)))
+
+    def own_mib(self) -> float:
+        """The most that one of them has now, without the pages of mapped files, which the system can take back."""
+        return max(_mib(pid, "RssAnon") for pid in (self.child.pid, *_below(self.child.pid)))
 
     def resident_mib(self) -> float:
         pages = int(Path(f"/proc/{self.child.pid}/statm").read_text().split()[1])
@@ -150,6 +153,14 @@ def cpu_seconds(pid: int) -> float:
     except OSError:
         return 0.0
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def _mib(pid: int, field: str) -> float:
+    """A size in the status of a process, 0 when it is gone."""
+    try:
+        return int(Path(f"/proc/{pid}/status").read_text().partition(f"{field}:")[2].split()[0]) / 1024
+    except (OSError, IndexError):
+        return 0.0
 
 
 def _below(pid: int) -> list[int]:

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from graft.api.starts import Start
-from graft.engine_driver import attempts, embedded, host, overflow
+from graft.engine_driver import attempts, embedded, host
 from graft.engine_driver.embedded import Embedded, open_embedded
-from graft.worker import Worker, WorkerSettings
+from graft.worker import Worker, WorkerSettings, spill_file
 from graft_dsl import compile_text
 from tests.support.waiting import until
 
@@ -102,7 +102,7 @@ async def test_results_that_all_come_at_once_are_bounded(base: Path, monkeypatch
 async def test_results_stay_in_memory_when_no_file_takes_them(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host, "MAX_WAITING_BYTES", 20 * SIZE)
     full = SimpleNamespace(TemporaryFile=lambda **_: Path("/dev/full").open("wb", buffering=0))  # noqa: SIM115
-    monkeypatch.setattr(overflow, "tempfile", full)
+    monkeypatch.setattr(spill_file, "tempfile", full)
     async with open_embedded(base / ".graft") as engine:
         run_id = await start_awaiting(engine, base)
         await engine.wait_end(run_id)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from graft.worker import Assignment, Outcome
 from graft.worker.hosts import loop as host_loop
 from graft.worker.hosts import wire
 from graft.worker.hosts.loop import HostLoop
+from graft.worker.hosts.send_buffer import FULL_BYTES
 
 LEASE_SECONDS = 5.0
 ROUNDS = 30  # Trio runs tasks that are due together in any order
@@ -36,9 +38,15 @@ class Attempts:
         self.begun: list[StepKey] = []
         self.cancelled: list[StepKey] = []
         self.stopped = False
+        self.ends: list[Callable[[Outcome], None]] = []
+        self.limits: list[int | None] = []
 
     def start(self, assignment: Assignment, settle: Callable[[Assignment, Outcome], None], tell: object) -> None:
         self.begun.append(assignment.key)
+        self.ends.append(partial(settle, assignment))
+
+    def limit_slots(self, count: int | None) -> None:
+        self.limits.append(count)
 
     def cancel(self, key: StepKey, token: int) -> None:
         self.cancelled.append(key)
@@ -144,6 +152,27 @@ async def test_a_lease_that_nobody_renewed_ends(autojump_clock: MockClock, bench
         bench.say_start(2)
         await wait_all_tasks_blocked()
         assert bench.attempts.cancelled == [(1, 2, 1), (1, 2, 2)], "what comes without a lease ends at once"
+        nursery.cancel_scope.cancel()
+
+
+async def test_no_attempt_begins_while_results_wait_to_be_sent(autojump_clock: MockClock, bench: Bench) -> None:
+    """Before, only the member limited the slots, and it does not know of results that it has not read."""
+    bench.say_start(1)
+    bench.say_start(2)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(bench.loop.read, [])
+        nursery.start_soon(bench.loop.write)
+        await wait_all_tasks_blocked()
+        bench.attempts.ends[0](Outcome("succeeded", b"1" * 2 * FULL_BYTES))
+        assert bench.attempts.limits == [0]
+        bench.member.sendall(wire.frame(wire.LIMIT, 7))
+        await wait_all_tasks_blocked()
+        assert bench.attempts.limits == [0]
+        received = 0
+        while received < 2 * FULL_BYTES:
+            received += len(bench.member.recv(FULL_BYTES))
+            await wait_all_tasks_blocked()
+        assert bench.attempts.limits == [0, 7]
         nursery.cancel_scope.cancel()
 
 

@@ -7,6 +7,7 @@ import socket
 import time
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -17,6 +18,7 @@ from graft.plan import ErrorRecord, Node
 from graft.plan.codec import decode_node
 from graft.worker.assignment import Assignment, KeptResult, Outcome
 from graft.worker.hosts import wire
+from graft.worker.hosts.send_buffer import SendBuffer
 from graft.worker.process_table import boottime
 from graft.worker.pulse import ProgressNote
 from graft.worker.settings import WorkerSettings
@@ -27,16 +29,20 @@ LEASE_POLL_SECONDS = 0.2  # unlike the clock of the lease, Trio's may stop while
 
 
 class HostLoop:
-    """The host's side of the connection. The socket does not block."""
+    """The host's side of the connection. The socket does not block. For `directory` see `SendBuffer`."""
 
-    def __init__(self, worker: Worker, channel: socket.socket, frames: wire.FrameReader) -> None:
+    def __init__(
+        self, worker: Worker, channel: socket.socket, frames: wire.FrameReader, directory: Path | None = None
+    ) -> None:
         self._worker, self._channel, self._frames = worker, channel, frames
         self._nodes: dict[int, tuple[Node, ProgramCache]] = {}
         self._attempts: dict[int, tuple[StepKey, int]] = {}
         self._cancelled: set[int] = set()  # by the member
         self._expired: set[int] = set()  # stopped because the lease ended
         self._asked: dict[int, Callable[[KeptResult | None], None]] = {}  # who waits for the result of an earlier step
-        self._out = bytearray()
+        self._out = SendBuffer(channel, directory)
+        self._member_slots: int | None = None  # the limit that the member has set
+        self._slots: int | None = None  # the limit that the worker has
         self._more = trio.Event()
         self._lease: float | None = None
         self._leased = trio.Event()
@@ -92,7 +98,7 @@ class HostLoop:
 
     def _begin(self, starts: list[list[Any]]) -> None:
         """Send TAKEN, then begin the attempts that are not late. `wire` explains this order."""
-        self._out += wire.frame(wire.TAKEN, [message[1] for message in starts])
+        self._out.put(wire.frame(wire.TAKEN, [message[1] for message in starts]))
         self._push()
         now = math.inf if self._out else time.monotonic()  # a message that is still in our buffer was not sent
         late = [message[1] for message in starts if message[3] <= now]
@@ -127,7 +133,15 @@ class HostLoop:
             take(None if value is None else KeptResult(value, source))
 
     def _limit(self, message: list[Any]) -> None:
-        self._worker.limit_slots(message[1])
+        self._member_slots = message[1]
+        self._limit_slots()
+
+    def _limit_slots(self) -> None:
+        """Begin no attempt while results wait to be sent. The member cannot count those that it has not read."""
+        slots = 0 if self._out.is_full else self._member_slots
+        if slots != self._slots:
+            self._slots = slots
+            self._worker.limit_slots(slots)
 
     def _ping(self, message: list[Any]) -> None:
         self._send(wire.frame(wire.PONG, message[1]))
@@ -154,8 +168,8 @@ class HostLoop:
         except (OverflowError, ValueError, TypeError) as error:
             problem = ErrorRecord("output_schema", f"the outcome of the step cannot be sent: {error}", "")
             data = wire.settled_frame(number, Outcome("failed", error=problem))
-        self._out += data
-        if not self._attempts:  # no other outcome can join it
+        self._out.put(data)
+        if not self._attempts or self._out.is_full:  # no other outcome can join it
             self._push()
         if self._out:
             self._more.set()
@@ -193,18 +207,12 @@ class HostLoop:
     # Writing
 
     def _send(self, data: bytes) -> None:
-        self._out += data
+        self._out.put(data)
         self._more.set()
 
     def _push(self) -> None:
-        """Send as much as the socket accepts now."""
-        try:
-            while self._out:
-                del self._out[: self._channel.send(self._out)]
-        except (BlockingIOError, InterruptedError):
-            pass
-        except OSError:
-            self._out.clear()  # the reader sees the end
+        self._out.push()
+        self._limit_slots()
 
     async def write(self) -> None:
         """Send all messages of one turn of the loop together."""
@@ -237,7 +245,7 @@ async def serve(
     """Serve the member until it sends STOP or ends. Then stop the remaining attempts."""
     channel.setblocking(False)
     async with open_worker(settings) as worker:
-        loop = HostLoop(worker, channel, frames)
+        loop = HostLoop(worker, channel, frames, settings.log_dir)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(loop.write)
             nursery.start_soon(loop.watch_lease)

@@ -1,0 +1,55 @@
+"""A file without a name, in which large values wait while memory has no room for them. It is never synced."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from pathlib import Path
+from typing import IO, Final, NamedTuple
+
+LEAST_BYTES: Final = 16 << 10  # smaller values stay in memory: those of all slots together are few
+
+
+class SpilledValue(NamedTuple):
+    offset: int
+    size: int
+
+
+class SpillFile:
+    """The file is in `directory`, and exists only while it has a value. Without a directory it takes none."""
+
+    def __init__(self, directory: Path | None) -> None:
+        self._directory = directory
+        self._file: IO[bytes] | None = None
+        self._count = 0
+
+    def put(self, value: bytes) -> SpilledValue | None:
+        """None if `value` has to stay in memory: it is small, or cannot be written."""
+        if len(value) < LEAST_BYTES or self._directory is None:
+            return None
+        try:
+            if self._file is None:
+                self._directory.mkdir(exist_ok=True)
+                self._file = tempfile.TemporaryFile(dir=self._directory, buffering=0)  # noqa: SIM115
+            offset = self._file.tell()
+            if self._file.write(value) == len(value):
+                self._count += 1
+                return SpilledValue(offset, len(value))
+        except OSError:
+            pass
+        self._close_if_empty()
+        return None
+
+    def take(self, spilled: SpilledValue) -> bytes:
+        """Each value can be taken once. Raises OSError."""
+        assert self._file is not None, "it has no value"
+        self._count -= 1
+        try:
+            return os.pread(self._file.fileno(), spilled.size, spilled.offset)
+        finally:
+            self._close_if_empty()
+
+    def _close_if_empty(self) -> None:
+        if self._file is not None and not self._count:
+            self._file.close()
+            self._file = None

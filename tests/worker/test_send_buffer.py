@@ -1,0 +1,99 @@
+"""What a worker host has not sent yet: all of it arrives in order, and little of it is in memory."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import socket
+import tempfile
+import tracemalloc
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from graft.worker.hosts import send_buffer
+from graft.worker.hosts.send_buffer import FULL_BYTES, SendBuffer
+from graft.worker.spill_file import LEAST_BYTES
+
+MIB = 1 << 20
+
+
+@contextlib.contextmanager
+def connected(directory: Path | None) -> Iterator[tuple[SendBuffer, socket.socket]]:
+    """A buffer, and the member's end of its socket."""
+    member, channel = socket.socketpair()
+    with member, channel:
+        channel.setblocking(False)
+        member.setblocking(False)
+        yield SendBuffer(channel, directory), member
+
+
+def receive(member: socket.socket, most: int) -> bytes:
+    try:
+        return member.recv(most)
+    except BlockingIOError:
+        return b""
+
+
+def drain(buffer: SendBuffer, member: socket.socket) -> Iterator[bytes]:
+    buffer.push()
+    while data := receive(member, MIB):
+        yield data
+        buffer.push()
+
+
+SIZES = st.sampled_from([1, 100, LEAST_BYTES - 1, LEAST_BYTES, 300_000])
+
+
+@given(st.lists(st.tuples(SIZES, st.booleans(), SIZES), max_size=30), st.sampled_from(["new", "no/such", None]))
+def test_frames_arrive_whole_and_in_order(turns: list[tuple[int, bool, int]], place: str | None) -> None:
+    """With a file, with one that cannot be made, and without one."""
+    with (
+        pytest.MonkeyPatch.context() as patch,
+        tempfile.TemporaryDirectory() as base,
+        connected(None if place is None else Path(base, place)) as (buffer, member),
+    ):
+        patch.setattr(send_buffer, "FULL_BYTES", 2 * LEAST_BYTES)
+        sent, received = bytearray(), bytearray()
+        for number, (size, pushes, reads) in enumerate(turns):
+            buffer.put(frame := bytes([number]) * size)
+            sent += frame
+            if pushes:
+                buffer.push()
+            received += receive(member, reads)
+        assert received + b"".join(drain(buffer, member)) == sent
+        assert not buffer
+        assert not buffer.is_full
+
+
+def test_large_frames_wait_outside_of_memory(tmp_path: Path) -> None:
+    """Before, a host took 1 GiB for its share of a thousand results of 1 MiB."""
+    tracemalloc.start()
+    try:
+        with connected(tmp_path) as (buffer, member):
+            for _ in range(100):
+                buffer.put(bytes(MIB))
+            assert sum(map(len, drain(buffer, member))) == 100 * MIB
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 5 * FULL_BYTES
+
+
+def test_a_file_that_cannot_be_read_ends_the_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The member would wait for ever for an outcome that was left out."""
+
+    def fail(*_: int) -> bytes:
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    monkeypatch.setattr(os, "pread", fail)
+    with connected(tmp_path) as (buffer, member):
+        buffer.put(bytes(FULL_BYTES))
+        buffer.put(bytes(MIB))
+        assert sum(map(len, drain(buffer, member))) < FULL_BYTES
+        assert member.recv(1) == b""
+        assert not buffer
