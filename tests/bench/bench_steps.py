@@ -4,9 +4,9 @@ First inside the engine, then as users run it: `graft run` with all that belongs
 
     python -m tests.bench.bench_steps [--beside DIRECTORY]
 
-DIRECTORY is another checkout, such as `git worktree add --detach DIRECTORY COMMIT` makes. Each figure is the least of
-several, from processes that take turns: on a busy machine the time that passes says nothing, and that of the processor
-depends on what else runs.
+DIRECTORY is another checkout, such as `git worktree add --detach DIRECTORY COMMIT` makes. Each figure is the median of
+five processes, which take turns with those of the other version. It is processor time: on a busy machine the time that
+passes says nothing.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 import trio
@@ -30,8 +31,8 @@ from graft.system import tune_memory
 from tests.bench.bench_engine import FAN, MODULE, chain
 
 ROOT = Path(__file__).resolve().parents[2]
-REPEATS, TURNS = 5, 3
-FAN_LENGTH, CHAIN_LENGTH, COMMANDS = 3000, 500, 2  # of `graft run`, and how often
+REPEATS, TURNS = 5, 5
+FAN_LENGTH, CHAIN_LENGTH = 3000, 500  # of `graft run`
 NAMES = (
     "fan-out of 1000",
     "chain of 100",
@@ -60,14 +61,14 @@ async def many(graft: Embedded, what: Plan, base: Path) -> None:
 Work = Callable[[Embedded, Plan, Path], Awaitable[None]]
 
 
-async def least(work: Work, graft: Embedded, what: Plan, base: Path) -> float:
+async def typical(work: Work, graft: Embedded, what: Plan, base: Path) -> float:
     """Seconds of the processor. The first time does not count."""
     taken = []
     for _ in range(REPEATS + 1):
         before = time.process_time()
         await work(graft, what, base)
         taken.append(time.process_time() - before)
-    return min(taken[1:])
+    return median(taken[1:])
 
 
 async def measure() -> None:
@@ -78,9 +79,9 @@ async def measure() -> None:
         sys.path.insert(0, directory)
         tune_memory()
         async with open_embedded(base / "data") as graft:
-            fan = await least(once, graft, FAN, base) / 1000
-            link = await least(once, graft, chain(100), base) / 100
-            small = await least(many, graft, chain(5), base) / 1000
+            fan = await typical(once, graft, FAN, base) / 1000
+            link = await typical(once, graft, chain(100), base) / 100
+            small = await typical(many, graft, chain(5), base) / 1000
     print(*(seconds * 1e6 for seconds in (fan, link, small)))
 
 
@@ -107,10 +108,9 @@ def command_seconds(nodes: str) -> float:
 
 def measure_commands() -> None:
     """Print the microseconds of a step, for the last of `NAMES`."""
-    start = min(command_seconds(fan_flow(1)) for _ in range(COMMANDS + 1))
+    start = min(command_seconds(fan_flow(1)) for _ in range(2))  # the first one may have to compile modules
     for flow, steps in ((fan_flow, FAN_LENGTH), (chain_flow, CHAIN_LENGTH)):
-        taken = min(command_seconds(flow(steps)) for _ in range(COMMANDS))
-        print((taken - start) / (steps - 1) * 1e6)
+        print((command_seconds(flow(steps)) - start) / (steps - 1) * 1e6)
 
 
 def turn(tree: Path) -> list[float]:
@@ -133,7 +133,7 @@ def main() -> None:
     trees = [ROOT] if options.beside is None else [options.beside.resolve(), ROOT]
     turns = [[turn(tree) for tree in trees] for _ in range(TURNS)]
     for at, name in enumerate(NAMES):
-        figures = [min(each[tree][at] for each in turns) for tree in range(len(trees))]
+        figures = [median(each[tree][at] for each in turns) for tree in range(len(trees))]
         ratio = f"   {figures[-1] / figures[0]:.2f} of the other" if len(figures) > 1 else ""
         print(f"{name:28}" + "".join(f"{figure:8.0f} us" for figure in figures) + ratio, flush=True)
 
