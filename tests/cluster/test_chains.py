@@ -78,6 +78,7 @@ async def test_whoever_waits_for_an_entry_is_told_at_once(
         await cluster.settled()
         monkeypatch.setattr(commit_news.CommitNews, "hurry", noted)
         await cluster.start(flow, cluster[asked])
+        await until(lambda: found >= hurried)  # a start is answered before its later decisions are applied
         assert found == hurried
 
 
