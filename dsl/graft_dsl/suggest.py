@@ -33,7 +33,9 @@ def a(noun: str) -> str:
 
 def quoted(text: object, limit: int = 60) -> str:
     """`text` between backticks on one line, control characters escaped, shortened to `limit` characters."""
-    shown = "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in str(text)[: limit + 1])
+    shown = str(text)[: limit + 1]
+    if not shown.isprintable():
+        shown = "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in shown)
     return f"`{shown}`" if len(shown) <= limit else f"`{shown[: limit - 1]}…`"
 
 

@@ -72,6 +72,8 @@ def where_run(member: str) -> str:
 
 
 def paint_line(pieces: Iterable[Piece], paint: Paint) -> str:
+    if not paint.on:
+        return one_line("".join([text for text, _ in pieces]))
     return "".join(paint(one_line(text), *style.split()) for text, style in pieces)
 
 
