@@ -108,9 +108,9 @@ def command_seconds(nodes: str) -> float:
 
 def measure_commands() -> None:
     """Print the microseconds of a step, for the last of `NAMES`."""
-    start = min(command_seconds(fan_flow(1)) for _ in range(2))  # the first one may have to compile modules
+    command_seconds(fan_flow(1))  # it may have to compile modules
     for flow, steps in ((fan_flow, FAN_LENGTH), (chain_flow, CHAIN_LENGTH)):
-        print((command_seconds(flow(steps)) - start) / (steps - 1) * 1e6)
+        print((command_seconds(flow(steps)) - command_seconds(flow(1))) / (steps - 1) * 1e6)
 
 
 def turn(tree: Path) -> list[float]:
