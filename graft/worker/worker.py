@@ -44,7 +44,7 @@ class Worker:
     def __init__(self, nursery: trio.Nursery, tools: Tools, pretend: Executor | None = None) -> None:
         context = copy_context()
         context.run(current.set, None)  # as each Python step leaves it
-        self._tasks = TaskPool(nursery, self._run, context)
+        self._tasks = TaskPool(nursery, self._run, self._settle, context)
         self._tools = tools
         self._pretend = pretend
         self._attempts: dict[tuple[StepKey, int], RunningAttempt] = {}
@@ -105,8 +105,7 @@ class Worker:
         for attempt in self._attempts.values():
             attempt.scope.cancel()
 
-    async def _run(self, attempt: RunningAttempt) -> bool:
-        """Returns whether it succeeded. One that did not may have left scopes open in its task."""
+    async def _run(self, attempt: RunningAttempt) -> Outcome:
         assignment = attempt.assignment
         outcome: Outcome | None = None
         try:
@@ -134,8 +133,12 @@ class Worker:
             del self._attempts[(assignment.key, assignment.token)]
             if not self._attempts:
                 self._tools.surroundings.forget()
+        return outcome
+
+    def _settle(self, attempt: RunningAttempt, outcome: Outcome) -> bool:
+        """Returns whether it succeeded. One that did not may have left scopes open in its task."""
         if not self._closing:
-            attempt.settle(assignment, attempt.with_artifacts(outcome))
+            attempt.settle(attempt.assignment, attempt.with_artifacts(outcome))
         return outcome.status == "succeeded"
 
     async def _execute(self, attempt: RunningAttempt) -> Outcome:

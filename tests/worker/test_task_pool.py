@@ -10,16 +10,23 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from graft.worker.task_pool import MAX_IDLE, TaskPool
+from graft.worker.task_pool import MAX_IDLE, MAX_LINKS, SLICE_SECONDS, TaskPool
 
 OLD: ContextVar[object] = ContextVar("old")
 NEW: ContextVar[object] = ContextVar("new")
 JOBS = st.sampled_from(["return", "yield", "block", "fail", "change a variable", "add a variable"])
 
 
-@given(st.lists(st.lists(JOBS, max_size=20), max_size=4))
-def test_all_jobs_begin_in_order_in_a_clean_task_while_others_block(turns: list[list[str]]) -> None:
-    jobs = [job for turn in turns for job in turn]
+def as_told(_: int, is_fit: bool) -> bool:
+    return is_fit
+
+
+@given(st.lists(st.lists(JOBS, max_size=20), max_size=4), st.lists(st.lists(JOBS, max_size=3), max_size=30))
+def test_all_jobs_begin_in_order_in_a_clean_task_while_others_block(
+    turns: list[list[str]], successors: list[list[str]]
+) -> None:
+    """`successors`: the jobs that each end adds."""
+    jobs: list[str] = []
     began: list[int] = []
     unfit: set[trio.lowlevel.Task] = set()
 
@@ -42,13 +49,23 @@ def test_all_jobs_begin_in_order_in_a_clean_task_while_others_block(turns: list[
         return jobs[number] != "fail"
 
     async def main() -> None:
+        to_come = iter(successors)
+
+        def add(more: list[str]) -> None:
+            for job in more:
+                jobs.append(job)
+                pool.add(len(jobs) - 1)
+
+        def end(_: int, is_fit: bool) -> bool:
+            add(next(to_come, []))
+            return is_fit
+
         OLD.set(1)
         async with trio.open_nursery() as nursery:
-            pool, numbers = TaskPool(nursery, run, copy_context()), iter(range(len(jobs)))
+            pool = TaskPool(nursery, run, end, copy_context())
             NEW.set("of whoever adds a job")
             for turn in turns:
-                for _ in turn:
-                    pool.add(next(numbers))
+                add(turn)
                 await trio.lowlevel.checkpoint()
             await trio.testing.wait_all_tasks_blocked()
             assert len(nursery.child_tasks) <= jobs.count("block") + MAX_IDLE
@@ -67,7 +84,7 @@ async def test_jobs_that_return_at_once_share_a_task() -> None:
         return True
 
     async with trio.open_nursery() as nursery:
-        pool = TaskPool(nursery, run, copy_context())
+        pool = TaskPool(nursery, run, as_told, copy_context())
         for number in range(100):
             pool.add(number)
         await trio.testing.wait_all_tasks_blocked()
@@ -89,7 +106,7 @@ async def test_a_limited_number_of_tasks_waits_for_later_jobs() -> None:
         await trio.testing.wait_all_tasks_blocked()
 
     async with trio.open_nursery() as nursery:
-        pool = TaskPool(nursery, run, copy_context())
+        pool = TaskPool(nursery, run, as_told, copy_context())
         await add(2 * MAX_IDLE)
         go.set()
         await trio.testing.wait_all_tasks_blocked()
@@ -109,7 +126,7 @@ async def test_a_job_that_comes_after_a_cancel_wakes_no_task_that_has_left() -> 
         return True
 
     async with trio.open_nursery() as nursery:
-        pool = TaskPool(nursery, run, copy_context())
+        pool = TaskPool(nursery, run, as_told, copy_context())
         pool.add(1)
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
@@ -131,7 +148,7 @@ async def test_jobs_that_add_jobs_let_other_tasks_run(width: int) -> None:
         return True
 
     async with trio.open_nursery() as nursery:
-        pool: TaskPool[int] = TaskPool(nursery, run, copy_context())
+        pool: TaskPool[int, bool] = TaskPool(nursery, run, as_told, copy_context())
         for number in range(width):
             pool.add(-number)
         await trio.testing.wait_all_tasks_blocked()
@@ -140,3 +157,32 @@ async def test_jobs_that_add_jobs_let_other_tasks_run(width: int) -> None:
             await trio.lowlevel.checkpoint()
         assert 0 < len(done) < 10
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("seconds", "in_a_turn"), [(0, MAX_LINKS), (0.4 * SLICE_SECONDS, 3), (2 * SLICE_SECONDS, 1)])
+def test_a_chain_goes_on_in_its_task_until_its_slice_is_over(seconds: float, in_a_turn: int) -> None:
+    clock, turns = trio.testing.MockClock(), list[int]()  # the jobs of each step of a task
+
+    class Counter(trio.abc.Instrument):
+        def before_task_step(self, task: trio.lowlevel.Task) -> None:
+            turns.append(0)
+
+    async def run(_: int) -> bool:
+        turns[-1] += 1
+        clock.jump(seconds)
+        return True
+
+    async def main() -> None:
+        def end(left: int, is_fit: bool) -> bool:
+            if left > 1:
+                pool.add(left - 1)
+            return is_fit
+
+        async with trio.open_nursery() as nursery:
+            pool = TaskPool(nursery, run, end, copy_context())
+            pool.add(4 * in_a_turn)
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=clock, instruments=[Counter()])
+    assert [count for count in turns if count] == [in_a_turn] * 4
