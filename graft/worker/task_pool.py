@@ -89,17 +89,19 @@ class TaskPool(Generic[Job, Result]):
             while self._taken < last:
                 self._taken += 1
                 job = waiting.popleft()
-                result = await self._run(job)
-                self._is_ending = True
-                try:
-                    is_fit = self._end(job, result)
-                finally:
-                    self._is_ending = False
-                if not (is_fit and self._is_unchanged(task.context)):
+                # The result gets no name here: that would keep it in memory during the next job.
+                if not (self._finish(job, await self._run(job)) and self._is_unchanged(task.context)):
                     return False
             if self._coming or not waiting or trio.current_time() >= until:
                 break
         return True
+
+    def _finish(self, job: Job, result: Result) -> bool:
+        self._is_ending = True
+        try:
+            return self._end(job, result)
+        finally:
+            self._is_ending = False
 
     def _is_unchanged(self, context: Context) -> bool:
         """Whether no variable was set. A task cannot remove one that it began with, so the keys are the same, too."""

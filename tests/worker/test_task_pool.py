@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextvars import ContextVar, copy_context
+from weakref import WeakSet
 
 import pytest
 import trio
@@ -186,3 +187,33 @@ def test_a_chain_goes_on_in_its_task_until_its_slice_is_over(seconds: float, in_
 
     trio.run(main, clock=clock, instruments=[Counter()])
     assert [count for count in turns if count] == [in_a_turn] * 4
+
+
+@pytest.mark.parametrize("next_job", ["waits already", "is added by the end", "none"])
+async def test_a_task_keeps_neither_a_job_nor_its_result_after_the_end(next_job: str) -> None:
+    """Both may be large, and the limit of bytes in flight no longer counts them."""
+    alive = WeakSet[trio.Event]()
+    blocking = trio.Event()
+
+    def watched() -> trio.Event:
+        alive.add(thing := trio.Event())
+        return thing
+
+    async def run(job: trio.Event) -> trio.Event:
+        if job is blocking:
+            await job.wait()
+        return watched()
+
+    def end(job: trio.Event, result: trio.Event) -> bool:
+        if next_job == "is added by the end":
+            pool.add(blocking)
+        return True
+
+    async with trio.open_nursery() as nursery:
+        pool = TaskPool(nursery, run, end, copy_context())
+        pool.add(watched())
+        if next_job == "waits already":
+            pool.add(blocking)
+        await trio.testing.wait_all_tasks_blocked()
+        assert not alive
+        nursery.cancel_scope.cancel()
