@@ -88,7 +88,9 @@ BUGS: Final[tuple[Bug, ...]] = (
         "shell8",
         "an attempt that is stopped does not settle",
         edit(
-            "worker.worker:Worker._run", "if not self._closing:", "if not (self._closing or attempt.cancel_requested):"
+            "worker.worker:Worker._settle",
+            "if not self._closing:",
+            "if not (self._closing or attempt.cancel_requested):",
         ),
     ),
     own(
