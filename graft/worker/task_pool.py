@@ -45,13 +45,12 @@ class TaskPool(Generic[Job, Result]):
         self._values = tuple(context.values())
         self._waiting: deque[Job] = deque()
         self._taken = 0  # jobs so far
-        self._coming = 0  # tasks that were called, and have not looked for a job yet
-        self._is_ending = False  # a task is in `end`, and looks for a job after that
+        self._coming = 0  # tasks that are about to look for a job: they were called, or are in `end`
         self._idle: list[trio.lowlevel.Task] = []
 
     def add(self, job: Job) -> None:
         self._waiting.append(job)
-        if not (self._coming or self._is_ending):
+        if not self._coming:
             self._call_task()
 
     def _call_task(self) -> None:
@@ -97,11 +96,11 @@ class TaskPool(Generic[Job, Result]):
         return True
 
     def _finish(self, job: Job, result: Result) -> bool:
-        self._is_ending = True
+        self._coming += 1
         try:
             return self._end(job, result)
         finally:
-            self._is_ending = False
+            self._coming -= 1
 
     def _is_unchanged(self, context: Context) -> bool:
         """Whether no variable was set. A task cannot remove one that it began with, so the keys are the same, too."""
