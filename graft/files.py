@@ -15,6 +15,8 @@ from glob import iglob
 from pathlib import Path
 from typing import Final
 
+from graft.platform.disks import sync_file
+
 MAX_BYTES: Final = 16 * 2**20
 MAX_NAME_BYTES: Final = 255
 DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
@@ -77,6 +79,6 @@ def sync_directory(directory: Path) -> None:
     descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     try:
         with suppress(OSError):
-            os.fsync(descriptor)
+            sync_file(descriptor)
     finally:
         os.close(descriptor)

@@ -30,12 +30,12 @@ from graft.errors import StorageError, StoreCorrupt, StoreFull
 from graft.files import DISK_FULL_ERRNOS, sync_directory
 from graft.interfaces import Blob
 from graft.plan.artifacts import HASH
+from graft.platform.disks import clone_file, sync_file
 
 FIXED_MTIME_NS: Final = 315_619_200 * 10**9  # 1980-01-02, the earliest day that every archive format supports
 TEMP_PREFIX: Final = ".new-"
 LOCK: Final = ".lock"
 COPIES_DIRECTORY: Final = "handed"
-FICLONE: Final = 0x40049409  # see ioctl_ficlone(2)
 FREE_SPACE_HINT: Final = "free some space and try again; `graft prune` removes old runs and their artifacts"
 
 
@@ -75,7 +75,7 @@ class BlobDirectory:
             os.fchown(descriptor, owner.st_uid, owner.st_gid)
         os.fchmod(descriptor, 0o444)
         os.utime(descriptor, ns=(FIXED_MTIME_NS, FIXED_MTIME_NS))
-        os.fsync(descriptor)
+        sync_file(descriptor)
         with self._locked(fcntl.LOCK_SH):
             os.rename(name, self.directory / sha256)
         sync_directory(self.directory)
@@ -126,9 +126,7 @@ class BlobDirectory:
             open(self._path(sha256), "rb", opener=_open_nofollow) as source,
             open(place, "xb") as copy,
         ):
-            try:
-                fcntl.ioctl(copy, FICLONE, source.fileno())
-            except OSError:  # the file system has no copy-on-write
+            if not clone_file(source.fileno(), copy.fileno()):
                 shutil.copyfileobj(source, copy, PIECE)
 
     def new_place(self, name: str) -> Path:

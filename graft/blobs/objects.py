@@ -35,6 +35,7 @@ from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.files import sync_directory
 from graft.interfaces import Blob, BlobStore
 from graft.plan.artifacts import HASH
+from graft.platform.disks import sync_file
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore
@@ -179,7 +180,7 @@ class ObjectBlobs:
             descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
             try:
                 os.utime(descriptor)  # a local copy is a hard link, which keeps the old mtime
-                os.fsync(descriptor)
+                sync_file(descriptor)
             finally:
                 os.close(descriptor)
             sync_directory(file.parent)

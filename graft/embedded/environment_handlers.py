@@ -10,10 +10,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from graft.embedded.run_environments import RunEnvironments
+from graft.platform.processes import initial_variables
 from graft.system import user_name
 from graft.transport.calls import Caller
 from graft.transport.proto import graft_pb2 as pb
-from graft.worker.hosts.caller import CallerEnvironment, initial_variables
+from graft.worker.hosts.caller import CallerEnvironment
 
 
 def with_environments(handlers: Mapping[str, Any], environments: RunEnvironments) -> Mapping[str, Any]:

@@ -8,22 +8,21 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractContextManager, asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from graft.embedded.socket_calls import SocketCalls
-from graft.errors import StorageError
+from graft.platform.sockets import socket_address
 from graft.storage.failures import stat_or_none
 
 if TYPE_CHECKING:
     from graft.embedded.engine import Embedded
 
 SOCKET_NAME: Final = "socket"
-MAX_PATH: Final = 107  # bytes (`sun_path` on Linux)
 BACKLOG: Final = 64
 
 
@@ -32,23 +31,9 @@ def has_socket(data: Path) -> bool:
     return stat_or_none(data, data / SOCKET_NAME) is not None
 
 
-@contextmanager
-def short_path(data: Path) -> Iterator[str]:
-    """Yield a path to the socket that fits in `MAX_PATH`, via `/proc/self/fd` if necessary. Raises StorageError."""
-    path = os.path.join(data, SOCKET_NAME)
-    if len(os.fsencode(path)) <= MAX_PATH:
-        yield path
-        return
-    if not os.path.isdir("/proc/self/fd"):
-        raise StorageError(
-            f"{path} is too long for a socket: more than {MAX_PATH} bytes",
-            hint="use a data directory with a shorter path",
-        )
-    descriptor = os.open(data, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield f"/proc/self/fd/{descriptor}/{SOCKET_NAME}"
-    finally:
-        os.close(descriptor)
+def short_path(data: Path) -> AbstractContextManager[str]:
+    """Provide an address for the socket, however long the path of `data` is."""
+    return socket_address(data / SOCKET_NAME)
 
 
 def listen(data: Path) -> socket.socket:
@@ -56,11 +41,11 @@ def listen(data: Path) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         sock.setblocking(False)
-        os.fchmod(sock.fileno(), 0o600)  # before binding, so that no other user can ever connect
         with suppress(FileNotFoundError):
             os.unlink(data / SOCKET_NAME)
         with short_path(data) as path:
             sock.bind(path)
+        os.chmod(data / SOCKET_NAME, 0o600)  # before listening, so that no other user can ever connect
         sock.listen(BACKLOG)
     except BaseException:
         sock.close()
@@ -79,8 +64,8 @@ async def open_socket(
     calls = SocketCalls()
     try:
         sock = listen(data)
-    except (OSError, StorageError) as error:
-        on_failure(f"other processes cannot reach this one: {getattr(error, 'strerror', None) or error}")
+    except OSError as error:
+        on_failure(f"other processes cannot reach this one: {error.strerror or error}")
         yield calls
         return
     file = _socket_inode(data)

@@ -26,9 +26,9 @@ from graft.interfaces import BlobStore
 from graft.maintenance.run_directories import RunDirectories, RunPaths
 from graft.plan import ErrorRecord
 from graft.plan.artifacts import WORKSPACES_SINCE
+from graft.platform.processes import boot_id
 from graft.queries.history import FILES
 from graft.storage.failures import translate
-from graft.storage.lock import boot_id
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.files.file_clock import wait_for_file_clock
 from graft.worker.heartbeat import ProgressNote

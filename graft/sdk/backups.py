@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from graft.errors import Unreachable, UsageError
 from graft.files import sync_directory
+from graft.platform.disks import sync_file
 from graft.safe_text import plain_text
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ def open_backup_file(path: Path) -> Iterator[BinaryIO]:
         try:
             yield target
             target.flush()
-            os.fsync(target.fileno())
+            sync_file(target.fileno())
             os.replace(unfinished, path)  # before releasing the lock
             sync_directory(path.parent)
         except BaseException:

@@ -32,7 +32,7 @@ from graft.embedded.engine import open_embedded
 from graft.embedded.socket import SOCKET_NAME, has_socket, open_socket, short_path
 from graft.embedded.socket_calls import SocketCalls
 from graft.errors import GraftError, StoreHeld, Unreachable
-from graft.plan.error_types import signal_name
+from graft.platform.processes import signal_name
 from graft.sdk.data_directory import has_owner
 from graft.sdk.environment_checks import EnvironmentChecks
 from graft.sdk.interrupts import Interrupts

@@ -15,11 +15,12 @@ from graft.embedded.environment_fingerprints import Fingerprint, FingerprintFile
 from graft.embedded.run_environments import CONTINUING
 from graft.errors import RunConflict
 from graft.formatting import join_names
+from graft.platform.processes import initial_variables
 from graft.sdk.data_directory import is_served
 from graft.sdk.environment_changes import named_variables, remaining_tasks, selects_service
 from graft.statuses import FINAL
 from graft.storage import LOCK, read_holder
-from graft.worker.hosts.caller import CallerEnvironment, initial_variables, is_session_variable
+from graft.worker.hosts.caller import CallerEnvironment, is_session_variable
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

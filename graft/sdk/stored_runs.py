@@ -12,6 +12,7 @@ from graft.clock import now_ms
 from graft.errors import GraftError
 from graft.sdk.data_directory import has_owner, stopped_at
 from graft.service.reader import StateReader
+from graft.worker.processes.open_files import raise_file_limit
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine
@@ -63,7 +64,7 @@ class StoredRuns(StateReader):
         self._history.status(run_id)  # raises UnknownRun
         store = LogStore(Path(self._data) / LOGS)
         if not follow:
-            _raise_file_limit()
+            raise_file_limit()  # merging logs by time opens one file per step
             for line in store.read(run_id, path):
                 yield line
             return
@@ -102,12 +103,3 @@ def _query_progress(data: Path, run_id: str) -> Sequence[StepProgress]:
         return trio.run(query)
     except GraftError:
         return ()
-
-
-def _raise_file_limit() -> None:
-    """Raise the open file limit, because merging logs by time opens one file per step."""
-    import resource
-
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -20,6 +20,7 @@ import msgspec
 
 from graft.errors import ExpressionError, StorageError, UsageError
 from graft.files import sync_directory
+from graft.platform.disks import sync_file
 
 KEY_FILE: Final = "secrets.key"  # in a data directory
 ENCRYPTED_KEY: Final = "$sealed"
@@ -98,7 +99,7 @@ def make_key_file(file: Path) -> str:
         descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
             os.write(descriptor, text.encode() + b"\n")
-            os.fsync(descriptor)
+            sync_file(descriptor)
         finally:
             os.close(descriptor)
         try:

@@ -20,6 +20,7 @@ from graft.config import Settings
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.files import sync_directory
 from graft.interfaces import Store
+from graft.platform.disks import sync_file
 from graft.raft_driver import adopt, is_of_many, sole_member
 from graft.storage.failures import translate
 from graft.system import SystemEntropy
@@ -100,7 +101,7 @@ def save_identity(directory: Path, identity: DirectoryIdentity) -> None:
         with open(temporary, "wb") as file:
             file.write(json.dumps(fields, indent=1).encode() + b"\n")
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         os.replace(temporary, path)
         sync_directory(directory)
     except OSError as error:

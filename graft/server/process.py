@@ -33,6 +33,7 @@ from graft.maintenance.blob_collector import FileCollector
 from graft.maintenance.workspaces import WorkspaceWorker
 from graft.observability.audit import REMOVED, Audit, AuditRecord
 from graft.observability.http_server import open_endpoints, open_http
+from graft.platform.clocks import boottime
 from graft.queries.history import FILES, LOGS
 from graft.raft_driver import Founding
 from graft.security.certificate_check import check_certificate
@@ -70,7 +71,6 @@ from graft.transport.server import open_server
 from graft.worker import HostedWorker, open_hosted_worker
 from graft.worker.hosts.caller_hosts import open_caller_hosts
 from graft.worker.hosts.environment import CONFIGURED_ENVIRONMENT, resolve_user
-from graft.worker.processes.process_table import boottime
 
 FETCH_TIMEOUT_SECONDS: Final = 5.0  # how long a client waits while a file is fetched from peers
 

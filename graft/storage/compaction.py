@@ -16,6 +16,7 @@ import lmdb
 from attrs import frozen
 
 from graft.files import sync_directory
+from graft.platform.disks import sync_file
 from graft.storage.check import walk_file
 from graft.storage.directory import Layout
 from graft.storage.environment import open_environment
@@ -83,7 +84,7 @@ def _write_copy(layout: Layout, copy: Path) -> int:
         os.fchown(descriptor, before.st_uid, before.st_gid)
         os.fchmod(descriptor, before.st_mode & 0o777)
         _renumber_meta_pages(descriptor, head.transaction)
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)
     return head.transaction

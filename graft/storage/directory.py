@@ -24,6 +24,7 @@ import msgspec
 
 from graft.errors import StorageError, StoreCorrupt, StoreFormatUnknown
 from graft.files import sync_directory
+from graft.platform.disks import sync_file
 from graft.storage.failures import RECOVERY_HINT, corruption_error, stat_or_none, translate
 from graft.storage.lock import LOCK
 from graft.version import __version__
@@ -173,6 +174,6 @@ def write_format(layout: Layout, number: int) -> None:
         file.write(msgspec.json.encode({"format": number, "made_by": f"graft {__version__}"}) + b"\n")
         file.flush()
         match_owner(layout, new)
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     os.replace(new, layout.format)
     sync_directory(layout.root)

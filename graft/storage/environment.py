@@ -6,7 +6,6 @@ same transaction as the meta page. `check.py` has the full check.
 
 from __future__ import annotations
 
-import errno
 import logging
 import os
 import shutil
@@ -17,7 +16,8 @@ from pathlib import Path
 import lmdb
 
 from graft.files import sync_directory
-from graft.mounts import network_storage_warning
+from graft.platform.disks import preallocate
+from graft.platform.mounts import network_storage_warning
 from graft.storage.address_space import reader_map_bytes
 from graft.storage.directory import FORMAT, Layout, write_format
 from graft.storage.failures import corruption_error, translate
@@ -114,10 +114,7 @@ def _reserve_lock(file: Path) -> None:
     """Preallocate LMDB's reader table, because touching a sparse mapping on a full disk raises SIGBUS."""
     descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        os.posix_fallocate(descriptor, 0, os.fstat(descriptor).st_size or LOCK_BYTES)
-    except OSError as error:
-        if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):  # unsupported, as with musl on ZFS
-            raise
+        preallocate(descriptor, os.fstat(descriptor).st_size or LOCK_BYTES)
     finally:
         os.close(descriptor)
 

@@ -17,6 +17,7 @@ import lmdb
 
 from graft.errors import StorageError, StoreCorrupt, StoreFull, StoreReadOnly, SyncFailed
 from graft.files import DISK_FULL_ERRNOS
+from graft.platform.disks import sync_file
 
 READ_ONLY = frozenset({errno.EROFS, errno.EACCES, errno.EPERM})
 CORRUPTION_ERRORS = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.VersionMismatchError)
@@ -97,7 +98,7 @@ def is_full(data_file: Path) -> bool:
             for _ in range(PROBE_BYTES // len(block)):
                 if probe.write(block) != len(block):
                     return True
-            os.fsync(probe.fileno())
+            sync_file(probe.fileno())
     except OSError as error:
         return error.errno in DISK_FULL_ERRNOS
     return False

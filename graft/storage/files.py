@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Protocol
 
 from graft.files import sync_directory
+from graft.platform.disks import sync_data
 
 
 class File(Protocol):
@@ -68,7 +69,7 @@ class DiskFile:
         os.ftruncate(self._descriptor, size)
 
     def sync(self) -> None:
-        os.fdatasync(self._descriptor)
+        sync_data(self._descriptor)
 
     def close(self) -> None:
         os.close(self._descriptor)

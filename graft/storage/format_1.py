@@ -20,6 +20,7 @@ import lmdb
 
 from graft.files import sync_directory
 from graft.interfaces import LogBounds, LogEntry, Switch, Turn
+from graft.platform.disks import sync_file
 from graft.storage.directory import Layout, match_owner
 from graft.storage.failures import corruption_error
 from graft.storage.files import DiskFiles
@@ -56,7 +57,7 @@ def move_log_to_segments(layout: Layout) -> None:
             return os.pread(file.fileno(), size, offset)
 
         if not Walk(read).run_top():  # already a valid format 2 file
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
             return
         if damages := _Format1Walk(read).run():  # LMDB may crash on a damaged page
             raise corruption_error(layout.root, str(damages[0]))

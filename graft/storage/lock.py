@@ -22,6 +22,7 @@ import msgspec
 from attrs import asdict, evolve, frozen
 
 from graft.errors import StorageError, StoreHeld
+from graft.platform.processes import boot_id, start_time
 from graft.safe_text import one_line
 
 LOCK = "lock"  # file name within the data directory
@@ -34,7 +35,7 @@ class Holder:
     """The current or previous lock owner. `closed_at` is its last transaction if it shut down cleanly."""
 
     pid: int
-    started: int  # ticks since boot, from /proc/PID/stat; 0 if unknown
+    started: int  # see `start_time`; 0 if unknown
     boot: str  # the kernel's boot id; "" if unknown
     host: str
     command: str
@@ -45,19 +46,19 @@ class Holder:
     def of_this_process(command: str | None) -> Holder:
         pid = os.getpid()
         command_line = command if command is not None else format_command(sys.argv)
-        return Holder(pid, start_ticks(pid), boot_id(), os.uname().nodename, command_line[:COMMAND_LENGTH], time.time())
+        return Holder(pid, start_time(pid), boot_id(), os.uname().nodename, command_line[:COMMAND_LENGTH], time.time())
 
     def is_alive(self) -> bool:
         """Return whether this exact process is known to be running on this host."""
-        return self.boot == boot_id() and self.started != 0 and start_ticks(self.pid) == self.started
+        return self.boot == boot_id() and self.started != 0 and start_time(self.pid) == self.started
 
     def describe(self) -> str:
         """Return a description such as `process 1234 (graft run flow.toml, since 12:03)`."""
         started = time.localtime(self.since)
         today = started[:3] == time.localtime()[:3]
-        start_time = time.strftime("%H:%M" if today else "%Y-%m-%d %H:%M", started)
+        since = time.strftime("%H:%M" if today else "%Y-%m-%d %H:%M", started)
         host_suffix = "" if self.host == os.uname().nodename else f" on host {self.host}"
-        return f"process {self.pid}{host_suffix} ({self.command or 'unknown command'}, since {start_time})"
+        return f"process {self.pid}{host_suffix} ({self.command or 'unknown command'}, since {since})"
 
 
 def format_command(argv: Sequence[str]) -> str:
@@ -195,20 +196,3 @@ def _read(descriptor: int) -> Holder | None:
         return Holder(**document)
     except (ValueError, TypeError, OSError, RecursionError):
         return None
-
-
-def start_ticks(pid: int) -> int:
-    """Return a process's start time in clock ticks since boot, or 0 if it does not exist or /proc is missing."""
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-        fields = stat[stat.rindex(")") + 2 :].split()  # the parenthesized command may contain any character
-        return 0 if fields[0] in "ZX" else int(fields[19])
-    except (OSError, ValueError, IndexError):
-        return 0
-
-
-def boot_id() -> str:
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    except OSError:
-        return ""

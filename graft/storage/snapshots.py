@@ -22,6 +22,7 @@ import msgspec
 
 from graft.files import sync_directory
 from graft.interfaces import Change, Dump
+from graft.platform.disks import sync_data, sync_file
 from graft.raft.records import SnapshotMeta, StagedSnapshot, from_table, to_table
 from graft.storage.block_checksums import BlockChecksums
 from graft.storage.failures import translate
@@ -64,7 +65,7 @@ class SnapshotDirectory:
                     checksums.add(block)
                     size += file.write(block)
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             os.rename(unfinished, self._file(id))
             sync_directory(self._path)
         except OSError as error:
@@ -129,7 +130,7 @@ class SnapshotDirectory:
                     file.seek(offset)
                     file.write(data)
                     file.truncate()
-                    os.fdatasync(file.fileno())
+                    sync_data(file.fileno())
                 staged = self._staged = StagedSnapshot(meta, offset + len(data))
             if staged.offset == meta.size and self._checksum() != meta.checksum:
                 self.discard()
@@ -145,7 +146,7 @@ class SnapshotDirectory:
         with open(self._meta_file, "wb") as file:
             file.write(crc32(record).to_bytes(4, "big") + record)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         sync_directory(self._path)
         return StagedSnapshot(meta, 0)
 

@@ -29,6 +29,7 @@ from h2.exceptions import H2Error
 
 from graft.errors import Denied, GraftError, UsageError
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
+from graft.platform.sockets import MAX_SOCKET_PATH
 from graft.security.identity import identify
 from graft.security.tls import FILES, ServerSecurity
 from graft.transport.alerts import encode_rejection
@@ -73,7 +74,6 @@ CONNECTION_ERRNOS = {  # errors that only affect the pending connection; see acc
     *(errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ECONNABORTED, errno.ETIMEDOUT),
 }
 NO_ADDRESS_ERRNOS = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}  # this machine has no such address
-MAX_SOCKET_PATH = 107  # bytes, on Linux
 PEER_PATHS = {f"/{PACKAGE}.Raft/{lane}": lane for lane in LANES}
 
 

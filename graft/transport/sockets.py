@@ -13,7 +13,6 @@ import math
 import os
 import socket
 import ssl
-import struct
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Protocol
@@ -21,6 +20,7 @@ from typing import Any, Protocol
 import trio
 from attrs import frozen
 
+from graft.platform.sockets import peer_credentials
 from graft.system import user_name
 from graft.transport.limits import Limits
 
@@ -36,10 +36,7 @@ BACKLOG_RETRY_SECONDS = 0.01  # retry interval when a Unix socket's backlog is f
 
 def peer_process(sock: socket.socket) -> tuple[str, int]:
     """Return the user and PID at the other end of a connected Unix socket, as the kernel knows it."""
-    if not hasattr(socket, "SO_PEERCRED"):  # only its owner can open the socket
-        return user_name(), 0
-    credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
-    pid, uid, _ = struct.unpack("3i", credentials)
+    uid, pid = peer_credentials(sock)
     return user_name(uid), pid
 
 

@@ -5,7 +5,8 @@ import signal
 import pytest
 import trio
 
-from graft.worker.processes.process_table import descendants, processes
+from graft.platform.processes import processes
+from graft.worker.processes.process_table import descendants
 from graft_dsl import compile_text
 from tests.chaos.fleet import open_fleet
 from tests.support.freezing import signal_all

@@ -21,7 +21,7 @@ from graft.client import Client, Start, start_stream
 from graft.client.pagination import FIRST_PAGE, read_events
 from graft.client.start_stream import StartStream
 from graft.embedded.engine import Embedded
-from graft.embedded.socket import MAX_PATH, open_socket, short_path
+from graft.embedded.socket import open_socket, short_path
 from graft.errors import (
     GraftError,
     InvalidParams,
@@ -36,6 +36,7 @@ from graft.errors import (
 from graft.maintenance.backup_format import MAGIC
 from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.actions import GroupAction
+from graft.platform.sockets import MAX_SOCKET_PATH
 from graft.service.plan_registry import PlanRegistry
 from graft.service.runs import Runs
 from graft.transport.proto import graft_pb2 as pb
@@ -454,7 +455,7 @@ async def test_a_path_that_is_too_long_for_a_socket(tmp_path: Path) -> None:
     deep.mkdir(parents=True)
     async with open_engine(deep) as engine, open_socket(engine, deep / "data"):
         with short_path(deep / "data") as path:
-            assert len(path) <= MAX_PATH
+            assert len(path) <= MAX_SOCKET_PATH
             async with Client(f"unix:{path}", patience_seconds=0) as client:
                 assert await client.list() == ()
     assert not (deep / "data" / "socket").exists()

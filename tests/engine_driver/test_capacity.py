@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from graft import system
 from graft.config import Settings
 from graft.config.settings import ResourcesSettings
 from graft.engine_driver.environment import machine_capacity
@@ -20,7 +19,7 @@ def test_machine_capacity_is_detected() -> None:
 
 
 def test_cgroup_limits_reduce_capacity(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(system, "CGROUP_ROOT", tmp_path)
+    monkeypatch.setattr("graft.platform.limits.CGROUP_ROOT", tmp_path)
     everything = machine_capacity()
     (tmp_path / "cpu.max").write_text("50000 100000\n")
     (tmp_path / "memory.max").write_text("max\n")

@@ -13,9 +13,10 @@ from attrs import evolve
 
 from graft.errors import StorageError, StoreCorrupt, StoreFormatUnknown, StoreHeld
 from graft.interfaces import Turn
+from graft.platform.processes import start_time
 from graft.storage import open_reader, open_store, read_holder
 from graft.storage.directory import FORMAT, Layout, run_migrations, write_format
-from graft.storage.lock import DirectoryLock, Holder, start_ticks
+from graft.storage.lock import DirectoryLock, Holder
 from tests.storage import children
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs to be root to become somebody else")
@@ -258,7 +259,7 @@ def test_killed_owner_releases_lock(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 def test_reused_pid_is_not_mistaken_for_owner() -> None:
     ours = Holder.of_this_process("graft")
     assert ours.is_alive()
-    assert start_ticks(os.getpid()) == ours.started > 0
+    assert start_time(os.getpid()) == ours.started > 0
     assert not evolve(ours, started=ours.started - 1).is_alive()
     assert not evolve(ours, boot="another boot").is_alive()
 

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from graft import mounts
 from graft.errors import StoreFull
+from graft.platform import mounts
 from graft.storage import open_store
 from graft.storage.check import verify
 

@@ -4,7 +4,7 @@ import os
 import signal
 from contextlib import contextmanager, suppress
 
-from graft.worker.processes.process_table import processes
+from graft.platform.processes import processes
 
 
 def signal_all(pids, number):

@@ -15,8 +15,8 @@ import pytest
 import trio
 
 from graft.plan.actions import RunAction
+from graft.platform.clocks import boottime
 from graft.worker import WorkerSettings, open_worker
-from graft.worker.processes.process_table import boottime
 from graft.worker.processes.supervisor import KEEPS_ZOMBIES
 from graft.worker.processes.supervisor_client import SupervisedProcess, open_supervisor
 from tests.support.attempts import Bench, Pending, const, everywhere, long_grace

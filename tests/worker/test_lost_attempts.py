@@ -20,14 +20,15 @@ import trio
 
 from graft.files import SHORTAGE_ERRNOS
 from graft.plan.actions import RunAction
+from graft.platform import LINUX
+from graft.platform.processes import processes
 from graft.worker import Outcome
-from graft.worker.processes import process_table
 from graft.worker.processes.open_files import AMPLE_FILES, file_slots
 from graft.worker.processes.supervisor_client import SpawnFailed, open_supervisor
 from tests.support.attempts import Bench, Pending, everywhere
 from tests.support.waiting import until
 
-needs_proc = pytest.mark.skipif(not process_table.LINUX, reason="looks into /proc")
+needs_proc = pytest.mark.skipif(not LINUX, reason="looks into /proc")
 
 
 async def begin(bench: Bench, command: str, trap: str = "true") -> Pending:
@@ -139,8 +140,8 @@ async def test_clean_exit_on_service_wide_sigterm_succeeds(bench: Bench) -> None
 
 
 def zombies_of(parent: int) -> int:
-    rows = {row for row in process_table.processes(zombies=True) if row[1] == parent}
-    return len(rows) - len({row for row in process_table.processes() if row[1] == parent})
+    rows = {row for row in processes(zombies=True) if row[1] == parent}
+    return len(rows) - len({row for row in processes() if row[1] == parent})
 
 
 @needs_proc

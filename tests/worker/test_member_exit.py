@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from graft.worker.processes.process_table import boottime
+from graft.platform.clocks import boottime
 from tests.support.processes import gone, marked
 from tests.support.waiting import never, until
 from tests.worker.test_host_pool import STEPS, begin, begun, hosted, hosts, value
@@ -26,7 +26,7 @@ import sys, trio
 from pathlib import Path
 from graft.plan.actions import PythonAction, RunAction
 from graft.worker import HostSettings, WorkerSettings, open_hosted_worker
-from graft.worker.processes.process_table import boottime
+from graft.platform.clocks import boottime
 from tests.support.attempts import Bench, const
 from tests.support.waiting import until
 

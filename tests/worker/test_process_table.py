@@ -7,9 +7,10 @@ import subprocess
 
 import pytest
 
+from graft.platform import LINUX
 from graft.worker.processes import process_table
 
-pytestmark = pytest.mark.skipif(not process_table.LINUX, reason="looks into /proc")
+pytestmark = pytest.mark.skipif(not LINUX, reason="looks into /proc")
 
 # Re-executes itself $1 times, then waits.
 SHELL = 'if [ "$1" = 0 ]; then echo; read line; else exec sh -c "$0" "$0" $(($1 - 1)); fi'

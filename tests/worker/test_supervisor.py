@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
+from graft.platform import LINUX
 from graft.worker.processes import supervisor_client
-from graft.worker.processes.process_table import LINUX
 from graft.worker.processes.supervisor import SHUTDOWN_SECONDS
 from graft.worker.processes.supervisor_client import SupervisorLost, open_supervisor
 from tests.support.processes import state

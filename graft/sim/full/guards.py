@@ -43,8 +43,8 @@ FORBIDDEN: Final[Mapping[str, tuple[tuple[Any, tuple[str, ...]], ...]]] = {
     "opens a socket": ((socket.socket, ("__init__",)),),
 }
 
-HARMLESS: Final = frozenset({"graft.worker.processes.process_table"})
-"""Exempt modules. This one only identifies processes, and the simulator starts none."""
+HARMLESS: Final = frozenset({"graft.platform.processes", "graft.worker.processes.process_table"})
+"""Exempt modules. These only identify processes, and the simulator starts none."""
 
 ALTERNATIVES: Final = (
     "`trio.sleep`, `trio.current_time` and `trio.to_thread` are simulated; pass other values as arguments"

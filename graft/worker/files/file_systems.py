@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from graft.mounts import LOCAL, file_system_type
+from graft.platform.mounts import is_local
 from graft.worker.files.access import AbandonFlag, in_thread
 
 MAX_CACHED: Final = 1024  # cache size
@@ -60,10 +60,4 @@ def _is_small(file: str) -> bool:
 
 
 def _are_local(directories: tuple[str, ...]) -> bool:
-    return all(map(_is_local, directories))
-
-
-def _is_local(directory: str) -> bool:
-    """Return whether a directory is local. An inaccessible one counts as local, because using it fails fast."""
-    kind = file_system_type(directory)
-    return kind is None or kind in LOCAL
+    return all(map(is_local, directories))

@@ -88,12 +88,3 @@ class CallerEnvironment(msgspec.Struct, frozen=True):
 
 def is_session_variable(name: str) -> bool:
     return any(fnmatchcase(name, pattern) if "*" in pattern else name == pattern for pattern in SESSION_VARIABLES)
-
-
-def initial_variables(pid: int) -> dict[bytes, bytes]:
-    """Return the variables that a process started with; empty if the system does not reveal them."""
-    try:
-        pairs = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
-    except OSError:
-        return {}
-    return {name: value for name, _, value in (pair.partition(b"=") for pair in pairs if pair)}

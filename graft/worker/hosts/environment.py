@@ -95,8 +95,8 @@ def _group(name: str) -> int:
 def switch_user(user: HostUser) -> None:
     """Switch user permanently. The caller must exit on OSError, or steps would run as root."""
     os.setgroups(user.groups)
-    os.setresgid(user.gid, user.gid, user.gid)
-    os.setresuid(user.uid, user.uid, user.uid)
+    os.setregid(user.gid, user.gid)
+    os.setreuid(user.uid, user.uid)  # setting the real ID also sets the saved one
 
 
 def host_environment(

@@ -13,7 +13,7 @@ from typing import Protocol
 import attrs
 import trio
 
-from graft.plan.error_types import signal_name
+from graft.platform.processes import signal_name
 from graft.targets.importer import is_flow_directory
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import AttemptLost, StepFailure

@@ -15,11 +15,11 @@ from graft.expressions import ProgramCache
 from graft.ids import KeyParts, StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.codec import decode_node
+from graft.platform.clocks import boottime
 from graft.worker.assignment import Assignment, CacheHit, Outcome
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import wire
 from graft.worker.hosts.send_buffer import SendBuffer
-from graft.worker.processes.process_table import boottime
 from graft.worker.settings import WorkerSettings
 from graft.worker.worker import Worker, open_worker
 

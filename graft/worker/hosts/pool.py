@@ -24,6 +24,7 @@ import trio.lowlevel
 
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
+from graft.platform.clocks import boottime
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import render_seconds
 from graft.worker.heartbeat import ProgressNote, describe_missed_heartbeat
@@ -40,7 +41,6 @@ from graft.worker.hosts.process import (
 )
 from graft.worker.hosts.run_hosts import RunHosts, needs_run_host
 from graft.worker.logs.store import LogStore
-from graft.worker.processes.process_table import boottime
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorClient, SupervisorLost, open_supervisor
 from graft.worker.python.exceptions import unwrap_group
 from graft.worker.settings import HostSettings

@@ -21,6 +21,7 @@ import trio
 
 from graft.plan import ErrorRecord, Node
 from graft.plan.codec import encode_node
+from graft.platform.processes import processes
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import wire
@@ -352,7 +353,7 @@ class HostProcess:
 def wait_until_gone(tag: str, seconds: float) -> bool:
     """Wait for all processes under `tag` to exit. Return False on timeout."""
     deadline = time.monotonic() + seconds
-    while any(process_table.is_below(process_table.tag_of(pid), {tag}) for pid, *_ in process_table.processes()):
+    while any(process_table.is_below(process_table.tag_of(pid), {tag}) for pid, *_ in processes()):
         if time.monotonic() > deadline:
             return False
         time.sleep(0.02)

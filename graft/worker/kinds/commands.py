@@ -21,7 +21,7 @@ from graft.files import SHORTAGE_ERRNOS
 from graft.plan import Tree
 from graft.plan.actions import ExecAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE, is_stored
-from graft.plan.error_types import signal_name
+from graft.platform.processes import signal_name
 from graft.worker.attempt import EMPTY_TABLE, RunningAttempt
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
 from graft.worker.files.access import LOCALE_HINT, evaluate_path, is_os_safe

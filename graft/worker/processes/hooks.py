@@ -27,7 +27,7 @@ import threading
 from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
-from graft.worker.processes.process_table import LINUX, TAG
+from graft.worker.processes.process_table import TAG
 from graft.worker.processes.step_processes import StepProcesses
 from graft.worker.processes.supervisor_client import START_LOCK
 from graft.worker.python.current_step import INIT_LOCK, PythonStep, mark_thread, running_step, thread_owner
@@ -110,7 +110,7 @@ def _wrap_spawn(spawn: Callable[..., int]) -> Callable[..., int]:
         processes = _processes_of(step)
         inherited = copy_environment() if env is None else env
         environment = {name: value for name, value in inherited.items() if os.fsencode(name) != TAG.encode()}
-        if LINUX and "setpgroup" not in options:
+        if "setpgroup" not in options:
             options["setsid"] = True
         pid = spawn(path, argv, {**environment, TAG: processes.tag}, **options)
         processes.add(pid)

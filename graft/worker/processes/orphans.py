@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from graft.platform.processes import processes, start_time
 from graft.worker.processes import process_table
 
 POLL_SECONDS: Final = 0.01
@@ -25,7 +26,7 @@ async def stop_leftovers(tag: str) -> None:
     The processes of a live owner are awaited, not killed: the caller may have opened a copy of its data directory.
     """
     pid, started, _ = tag.rpartition("/")[2].split("-")
-    while process_table.start_time(int(pid)) == int(started):
+    while start_time(int(pid)) == int(started):
         if not await trio.to_thread.run_sync(_find, tag):
             return
         await trio.sleep(MAX_POLL_SECONDS)
@@ -58,7 +59,7 @@ def _kill(tag: str) -> bool:
 
 def _find(tag: str) -> list[int]:
     """Return the processes to kill, parents first: a shell that saw its child die would run its next command."""
-    table = process_table.processes()
+    table = processes()
     tagged = {pid for pid, _, _ in table if process_table.is_below(process_table.tag_of(pid), {tag})}
     pids = (tagged | process_table.descendants(table, tagged)) - {os.getpid()}
-    return sorted(pids, key=lambda pid: (process_table.start_time(pid), pid))
+    return sorted(pids, key=lambda pid: (start_time(pid), pid))

@@ -11,12 +11,11 @@ from typing import NamedTuple
 
 import trio
 
-from graft.worker.processes.process_table import boottime, processes
+from graft.platform.processes import TICKS, process_status, processes, start_clock
 
 LEFTOVER_GRACE_SECONDS = 0.5  # between SIGTERM and SIGKILL for processes that a step left behind
 KILLED_SECONDS = 5.0  # time for killed processes to exit
 MIN_POLL_SECONDS, MAX_POLL_SECONDS = 0.002, 0.05  # polling interval
-TICKS = os.sysconf("SC_CLK_TCK")
 PRUNE_THRESHOLD = 64  # record count at which exited processes are pruned
 
 _RECORD = struct.Struct("qd")
@@ -26,7 +25,7 @@ class ProcessRecord(NamedTuple):
     """A process and the group that it may lead. A PID is never reused while that group exists."""
 
     pid: int
-    seen_at: float  # CLOCK_BOOTTIME; a process that started later has reused the PID
+    seen_at: float  # on `start_clock`; a process that started later has reused the PID
 
 
 class StepProcesses:
@@ -41,7 +40,7 @@ class StepProcesses:
 
     def add(self, pid: int) -> None:
         """Record a process. May be called in a fork of this process, and in any thread."""
-        process = ProcessRecord(pid, boottime())
+        process = ProcessRecord(pid, start_clock())
         if os.getpid() != self._owner_pid:
             with contextlib.suppress(OSError):
                 os.write(self._pipe[1] if self._pipe else -1, _RECORD.pack(*process))
@@ -98,20 +97,21 @@ class StepProcesses:
 
 
 def _state(process: ProcessRecord) -> str:
-    """Return the `ps` state letter, "" if the process is gone, or "?" if its PID was reused."""
+    """Return "R" for a running process, "Z" for a zombie, "" if it is gone, or "?" if its PID was reused."""
     try:
-        os.kill(process.pid, 0)  # cheaper than a failing `open`
-        with open(f"/proc/{process.pid}/stat", "rb", buffering=0) as stream:
-            fields = stream.read(1024).rpartition(b")")[2].split()
+        os.kill(process.pid, 0)  # cheaper than a failing lookup
     except OSError:
         return ""
-    return fields[0].decode() if int(fields[19]) / TICKS <= process.seen_at else "?"
+    if (status := process_status(process.pid)) is None:
+        return ""
+    is_zombie, started = status
+    return "?" if started / TICKS > process.seen_at else "Z" if is_zombie else "R"
 
 
 def _is_alive(process: ProcessRecord, groups: set[int]) -> bool:
     """Return whether a process or its group is alive. For a zombie, consult the live `groups`."""
     state = _state(process)
-    if state in ("", "Z", "X"):
+    if state in ("", "Z"):
         return process.pid in groups if state else _exists(process.pid)
     return state != "?"
 

@@ -2,7 +2,7 @@
 
 Graft cannot clean up after SIGKILL, so the supervisor kills all programs when Graft exits. On Linux it is a child
 subreaper, and therefore also adopts and kills orphaned daemons. It is single-threaded and imports very little, so it
-starts in about 12 ms. It is loaded by its file name, without the `graft` package.
+starts in about 12 ms. It is loaded by its file name, without `graft.worker`.
 
 Programs are started with `posix_spawn`, which saves 1 ms per step over `fork`, `PR_SET_PDEATHSIG` and `exec`. They
 therefore survive if only the supervisor is killed, in which case `supervisor_client` kills them.
@@ -39,6 +39,9 @@ import struct
 import sys
 import time
 
+from graft.platform.clocks import boottime
+from graft.platform.processes import become_subreaper, children_of, group_exists, processes, watch_exit
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # importing typing takes another 5 ms
     import signal
@@ -62,6 +65,7 @@ SWEEP_SECONDS = 0.05  # delay that batches the searches for leftover daemons
 POLL_SECONDS = 0.02  # between checks of a terminating group
 SCAN_BACKOFF_FACTOR = 20  # spend at most 1/20 of the time reading /proc
 LEASE_POLL_SECONDS = 0.2
+PARENT_POLL_SECONDS = 0.5  # where the system cannot report that Graft has exited
 MAX_START_BYTES = 8 * 1024 * 1024  # arguments plus environment; no system accepts more
 SHUTDOWN_SECONDS = 10.0  # time to keep killing processes after Graft exits
 NEVER = float("inf")
@@ -69,7 +73,6 @@ HEARTBEAT = "beat"
 HEARTBEAT_FD = 3  # shells accept only one digit in `>&$GRAFT_HEARTBEAT_FD`
 KEEPS_ZOMBIES = hasattr(os, "waitid")  # macOS has it since Python 3.13
 
-_PR_SET_CHILD_SUBREAPER = 36
 # Programs get the default action for all signals, because a shell or nohup may have ignored some.
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGHUP, signal.SIGTERM)
 _DEFAULT_SIGNALS = tuple(set(signal.valid_signals()) - {signal.SIGKILL, signal.SIGSTOP})
@@ -97,13 +100,6 @@ def take_frames(received: bytearray, max_bytes: int = 0xFFFFFFFF) -> list[bytear
     return frames
 
 
-def become_subreaper() -> None:
-    if process_table.LINUX:
-        from _ctypes import call_function, dlopen, dlsym  # `ctypes` itself would take 2 ms
-
-        call_function(dlsym(dlopen(None, 0), "prctl"), (_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))  # type: ignore[arg-type]
-
-
 class ProgramGroup:
     """A spawned program and its process group, both identified by `pid`."""
 
@@ -120,7 +116,7 @@ class ProgramGroup:
         self.killed_at = NEVER  # when SIGKILL was sent first
 
     def signal(self, number: int) -> None:
-        if not self.reaped:
+        if not self.reaped or not KEEPS_ZOMBIES:  # in the latter case, the group may outlive its reaped leader
             try:
                 os.killpg(self.pid, number)
             except (ProcessLookupError, PermissionError):  # macOS: EPERM when all are zombies
@@ -133,7 +129,8 @@ class Supervisor:
     def __init__(self, control: socket.socket, graft: int, root: str, files_limit: int) -> None:
         self.control = control
         self.root = root  # the prefix of all step tags
-        self.watches = False  # also kill the subprocesses of Python steps, which are not our children
+        self.adopts = become_subreaper()  # otherwise only their tags identify orphaned daemons
+        self.watches = not self.adopts  # also kill processes that are not our descendants, as those of Python steps
         self.strays: set[str] = set()  # tags of finished Python steps that may have left processes
         self.pid = os.getpid()
         self.environment: dict[bytes, bytes] = {}
@@ -160,7 +157,7 @@ class Supervisor:
         self.lease: float | None = None  # deadline, seconds of CLOCK_BOOTTIME
         self.wakeup = self._listen_for_signals()
         # End-of-file is not enough: when Python code of a step forks Graft, the fork keeps our socket open.
-        self.graft = _open_process(graft)
+        self.graft, self.graft_pid = watch_exit(graft), graft
         self.poll, self.poll_when_full = select.poll(), select.poll()
         for poll, events in ((self.poll, select.POLLIN), (self.poll_when_full, select.POLLIN | select.POLLOUT)):
             poll.register(control, events)
@@ -189,7 +186,7 @@ class Supervisor:
 
     def run(self) -> None:
         """Serve requests until Graft exits."""
-        while True:
+        while self.graft is not None or os.getppid() == self.graft_pid:
             for descriptor, events in (self.poll_when_full if self.is_full else self.poll).poll(self._timeout()):
                 if descriptor in self.readers:
                     self._read(descriptor)
@@ -202,7 +199,7 @@ class Supervisor:
                 elif descriptor == self.graft:
                     return
             self._report_stop()
-            if self.lease is not None and process_table.boottime() >= self.lease:
+            if self.lease is not None and boottime() >= self.lease:
                 self.lease = None
                 self._kill_everything()
                 self.child_ended = True
@@ -217,7 +214,7 @@ class Supervisor:
 
     def _timeout(self) -> float | None:
         now = time.monotonic()
-        waits = []
+        waits = [PARENT_POLL_SECONDS] if self.graft is None else []
         if self.terminating:
             due = min(
                 min(step.killed_at, self.scan_at if step.closing else step.deadline)
@@ -229,7 +226,7 @@ class Supervisor:
         if self.sweep_at is not None:
             waits.append(max(0.0, self.sweep_at - now, self.sweep_not_before - now))
         if self.lease is not None:
-            waits.append(min(max(0.0, self.lease - process_table.boottime()), LEASE_POLL_SECONDS))
+            waits.append(min(max(0.0, self.lease - boottime()), LEASE_POLL_SECONDS))
         return min(waits) * 1000 if waits else None
 
     # Requests
@@ -474,7 +471,7 @@ class Supervisor:
         for reader in list(step.outputs):  # held open by a daemon
             self._close_output(reader)
         del self.steps[step.number], self.terminating[step.number]
-        self.tags.add(step.tag)
+        (self.tags if self.adopts else self.strays).add(step.tag)
         self.sweep_at = self.sweep_at or time.monotonic() + SWEEP_SECONDS
         self._emit("exited", number=step.number, status=step.status, held_output=step.held_output)
 
@@ -484,10 +481,8 @@ class Supervisor:
         if started_at < self.scan_at:
             return set()
         exited = {step.pid for step in steps if step.status is not None}
-        if not process_table.LINUX:
-            return {pid for pid in exited if not process_table.group_exists(pid)}
         try:
-            busy = {group for _, _, group in process_table.processes()}
+            busy = {group for _, _, group in processes()}
         except OSError:  # too many open files
             return set()
         self.scan_at = time.monotonic() + SCAN_BACKOFF_FACTOR * (time.monotonic() - started_at)
@@ -500,11 +495,11 @@ class Supervisor:
                 _try_reap(step.pid)
                 step.reaped = True
             del self.leaders[step.pid]  # the PID can be reused once the group is gone
-        if not process_table.group_exists(step.pid):  # signal 0 is harmless if the ID was reused
+        if not group_exists(step.pid):  # signal 0 is harmless if the ID was reused
             return True
         while _try_reap(-step.pid, default=False):
             pass
-        return not process_table.group_exists(step.pid)
+        return not group_exists(step.pid)
 
     def _sweep(self) -> None:
         """Kill the daemons of finished steps, and reap those that have exited.
@@ -514,11 +509,11 @@ class Supervisor:
         """
         started_at = time.monotonic()
         self.sweep_at = None
-        if not self.strays and process_table.children_of(self.pid) <= self.leaders.keys():
+        if not self.strays and children_of(self.pid) <= self.leaders.keys():
             self.tags.clear()
             return
         try:
-            table = list(process_table.processes(zombies=True))
+            table = list(processes(zombies=True))
         except OSError:  # too many open files
             self.sweep_at = started_at + SWEEP_SECONDS
             return
@@ -544,10 +539,10 @@ class Supervisor:
         while time.monotonic() < deadline:
             for step in self.steps.values():
                 step.signal(signal.SIGKILL)
-            descendants = process_table.descendants(list(process_table.processes()), {self.pid})
+            descendants = process_table.descendants(list(processes()), {self.pid})
             for pid in descendants:
                 process_table.kill(pid)
-            if not descendants:
+            if not descendants and (self.adopts or not process_table.kill_below({self.root})):
                 return
             time.sleep(0.005)
 
@@ -568,10 +563,10 @@ class Supervisor:
             except ChildProcessError:  # as a subreaper, no children means no descendants
                 if not scans_left:
                     return
-            for pid in process_table.descendants(process_table.processes(), {self.pid}):
+            for pid in process_table.descendants(processes(), {self.pid}):
                 process_table.kill(pid)
             for step in self.steps.values():
-                step.reaped = step.reaped or not process_table.group_exists(step.pid)
+                step.reaped = step.reaped or not group_exists(step.pid)
             time.sleep(0.005)
 
 
@@ -605,14 +600,6 @@ def _try_reap(pid: int, default: bool = True) -> bool:
         return default
 
 
-def _open_process(pid: int) -> int | None:
-    """Return a descriptor that becomes readable when the process exits, or None if unsupported."""
-    try:
-        return os.pidfd_open(pid)
-    except (AttributeError, OSError):
-        return None
-
-
 def _drain(descriptor: int) -> None:
     try:
         os.read(descriptor, 4096)
@@ -624,7 +611,6 @@ def main() -> None:
     """Run the supervisor. The arguments are: socket descriptor, Graft's PID, open file limit for steps, root tag."""
     for number in (*_STOP_SIGNALS, signal.SIGPIPE):
         signal.signal(number, signal.SIG_IGN)
-    become_subreaper()
     ours = int(sys.argv[1])
     if ours == HEARTBEAT_FD:
         ours = os.dup(ours)

@@ -25,6 +25,7 @@ from typing import Any
 
 import trio
 
+from graft.platform import LINUX
 from graft.worker.processes import process_table, stop_signals
 from graft.worker.processes import supervisor as program
 from graft.worker.processes.process_table import process_tag
@@ -401,7 +402,8 @@ class SupervisorClient:
             await link.close()
 
 
-_RUN = "import sys; sys.path.append(sys.argv.pop(1)); import supervisor; supervisor.main()"
+_OPTIONS = "-IS" if LINUX else "-P"  # only Linux can do without site-packages and PYTHON* variables
+_RUN = "import sys; sys.path += sys.argv.pop(1), sys.argv.pop(1); import supervisor; supervisor.main()"
 """Importing the supervisor uses cached bytecode. Running it as a script would double its start-up time."""
 
 
@@ -410,9 +412,9 @@ def _start(root: str, nursery: trio.Nursery) -> _Connection:
     ours, theirs = socket.socketpair()
     with START_LOCK, theirs, contextlib.ExitStack() as failed:
         failed.enter_context(ours)
-        options = "-ISB" if sys.dont_write_bytecode else "-IS"  # -I ignores PYTHON* variables
-        directory = os.path.dirname(program.__file__)
-        arguments = (directory, theirs.fileno(), os.getpid(), INHERITED_FILES_LIMIT, root)
+        options = _OPTIONS + "B" * sys.dont_write_bytecode
+        parents = Path(program.__file__).parents
+        arguments = (parents[0], parents[3], theirs.fileno(), os.getpid(), INHERITED_FILES_LIMIT, root)
         process = subprocess.Popen(
             [sys.executable, options, "-c", _RUN, *map(str, arguments)],
             stdin=subprocess.DEVNULL,

@@ -54,8 +54,8 @@ def test_commands_work_with_limited_address_space(tmp_path, kibibytes):
 
 @pytest.mark.parametrize("group", ["", "docker/abc"])
 def test_cgroup_v1_limits_apply(tmp_path, monkeypatch, group):
-    monkeypatch.setattr(system, "CGROUP_ROOT", tmp_path)
-    monkeypatch.setattr(system, "OWN_CGROUPS", tmp_path / "own")
+    monkeypatch.setattr("graft.platform.limits.CGROUP_ROOT", tmp_path)
+    monkeypatch.setattr("graft.platform.limits.OWN_CGROUPS", tmp_path / "own")
     files = {
         "own": "5:memory:/docker/abc\n4:cpu,cpuacct:/docker/abc\n0::/",
         "cpu/docker/cpu.cfs_quota_us": -1,

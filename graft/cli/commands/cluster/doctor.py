@@ -10,7 +10,7 @@ import click
 
 from graft import exit_codes
 from graft.cli.render.terminal import note, out, out_json
-from graft.mounts import network_storage_warning
+from graft.platform.mounts import network_storage_warning
 from graft.safe_text import plain_text
 from graft.sdk.checks import check_directory
 from graft.sdk.data_directory import has_owner, require_data_directory

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import ctypes
 import os
-import sys
+from pathlib import Path
 from typing import Final
 
-LOCAL: Final = frozenset(
+from graft.platform import LINUX
+
+LOCAL: Final[frozenset[int | str]] = frozenset(
     {
         0xEF53,  # ext2, ext3, ext4
         0x58465342,  # xfs
@@ -22,11 +24,12 @@ LOCAL: Final = frozenset(
         0x9660,  # iso9660
         0x4D44,  # vfat
         0x9FA0,  # proc
+        *("apfs", "hfs", "msdos", "exfat"),
     }
 )
-"""The `statfs` types of local file systems (see `linux/magic.h`)."""
+"""The `statfs` types of local file systems (see `linux/magic.h`), and their names on macOS."""
 
-NETWORK: Final = {
+NETWORK: Final[dict[int | str | None, str]] = {
     0x6969: "NFS",
     0x517B: "SMB",
     0xFF534D42: "SMB",
@@ -37,15 +40,31 @@ NETWORK: Final = {
     0x01021997: "9P",
     0x0BD00BD0: "Lustre",
     0x47504653: "GPFS",
+    "nfs": "NFS",
+    "smbfs": "SMB",
+    "afpfs": "AFP",
+    "webdav": "WebDAV",
 }
 
 
-def file_system_type(path: str | os.PathLike[str]) -> int | None:
-    """Return the `f_type` of the file system that holds `path`, or None if it is unknown. May block."""
+def file_system_type(path: str | os.PathLike[str]) -> int | str | None:
+    """Return the type of the file system that holds `path`, or None if it is unknown. May block."""
+    if not LINUX:
+        import psutil
+
+        types = {mount.mountpoint: str(mount.fstype) for mount in psutil.disk_partitions(all=True)}
+        real = Path(os.path.realpath(path))
+        return next((types[str(parent)] for parent in (real, *real.parents) if str(parent) in types), None)
     status = ctypes.create_string_buffer(512)  # `struct statfs`; its first field is the type
-    if not sys.platform.startswith("linux") or ctypes.CDLL(None).statfs(os.fsencode(path), status) != 0:
+    if ctypes.CDLL(None).statfs(os.fsencode(path), status) != 0:
         return None
     return ctypes.c_ulong.from_buffer(status).value & 0xFFFFFFFF
+
+
+def is_local(directory: str) -> bool:
+    """Return whether a directory is local. An inaccessible one counts as local, because using it fails fast."""
+    kind = file_system_type(directory)
+    return kind is None or kind in LOCAL
 
 
 def network_storage_warning(directory: str | os.PathLike[str]) -> str:

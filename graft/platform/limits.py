@@ -1,0 +1,51 @@
+"""The CPUs and memory available to this process."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from graft.platform import LINUX
+
+CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
+OWN_CGROUPS: Final = Path("/proc/self/cgroup")
+
+
+def processors() -> float:
+    """Return the number of CPUs available to this process, honoring cgroup limits."""
+    allowed = float(len(os.sched_getaffinity(0)) if LINUX else os.cpu_count() or 1)
+    for text in (
+        *_cgroup_limits("cpu.max"),
+        *_cgroup_limits("cpu.cfs_quota_us", "cpu.cfs_period_us", controller="cpu"),
+    ):
+        quota, _, period = text.partition(" ")
+        if quota not in ("max", "-1"):
+            allowed = min(allowed, int(quota) / int(period))
+    return allowed
+
+
+def memory_bytes() -> int:
+    """Return the memory available to this process and its children, honoring cgroup limits."""
+    allowed = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    limits = (*_cgroup_limits("memory.max"), *_cgroup_limits("memory.limit_in_bytes", controller="memory"))
+    return min([allowed, *(int(text) for text in limits if text != "max")])
+
+
+def _cgroup_limits(*names: str, controller: str = "") -> Iterator[str]:
+    """Yield the space-joined contents of the files `names` for this process's cgroup and each of its ancestors.
+
+    `controller` selects a cgroup v1 hierarchy; the v2 hierarchy has none. See cgroups(7).
+    """
+    if not LINUX:
+        return
+    with suppress(OSError):
+        rows = (line.split(":", 2) for line in OWN_CGROUPS.read_text().splitlines())
+        own = next(
+            (Path(path.lstrip("/")) for _, controllers, path in rows if controller in controllers.split(",")), Path()
+        )
+        for group in (own, *own.parents):
+            with suppress(OSError):
+                yield " ".join((CGROUP_ROOT / controller / group / name).read_text().strip() for name in names)
