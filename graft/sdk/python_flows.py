@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from graft_dsl.python.locations import WrittenDocument
 
 DEFAULT_NAME = "flow.py"  # used when FLOW is a directory
+BUILD_SECONDS = 5.0  # for the flow function, excluding imports
 GRACE_SECONDS = 1.0  # time for the subprocess to report where it was stuck before it is killed
 
 
@@ -114,13 +115,15 @@ def _build_or_error(target: PythonTarget, seconds: float) -> dict[str, WrittenDo
 
 def build_in_process(target: PythonTarget, seconds: float) -> dict[str, WrittenDocument]:
     """Trace the flow in this process. Raises TargetProblem if its module is missing."""
+    from graft.targets.forked_resolver import configured_timeout
     from graft.targets.importer import import_module
     from graft_dsl.python.builder import build_flow
 
     def load() -> Any:
         return import_module(f"{target.module}:{target.name or 'flow'}", target.module, target.base)
 
-    return build_flow(load, target.name, target.display_name, target.base, inspection(), seconds)
+    build_seconds = min(seconds, configured_timeout(BUILD_SECONDS))
+    return build_flow(load, target.name, target.display_name, target.base, inspection(), build_seconds, seconds)
 
 
 def inspection() -> Inspection:

@@ -23,7 +23,7 @@ from graft.plan.signature import Signature
 from graft.targets.importer import TargetProblem
 from graft.targets.signatures import signature
 
-IMPORT_SECONDS = 5.0
+IMPORT_SECONDS = 120.0
 MAX_SECONDS = 1e6  # `select` rejects an infinite timeout
 POLL_SECONDS = 0.005
 TIMEOUT_VARIABLE = "GRAFT_IMPORT_SECONDS"
@@ -36,7 +36,7 @@ class ForkedResolver:
     """A `SignatureResolver` that imports targets in a child process. Use it as a context manager."""
 
     def __init__(self, seconds: float | None = None) -> None:
-        self.seconds = _import_timeout() if seconds is None else seconds
+        self.seconds = configured_timeout(IMPORT_SECONDS) if seconds is None else seconds
         self._pid = 0
         self._channel: socket.socket | None = None
         self._failures: dict[tuple[str, str], TargetProblem] = {}
@@ -159,8 +159,9 @@ def _describe_status(status: int) -> str:
     return f"exit code {code}" if code >= 0 else signal.Signals(-code).name
 
 
-def _import_timeout() -> float:
+def configured_timeout(default: float) -> float:
+    """Return the seconds that `TIMEOUT_VARIABLE` allows, or `default`."""
     try:
         return min(MAX_SECONDS, float(os.environ.get(TIMEOUT_VARIABLE, "")))
     except ValueError:
-        return IMPORT_SECONDS
+        return default

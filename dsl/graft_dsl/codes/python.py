@@ -58,7 +58,8 @@ CODES: tuple[Code, ...] = (
         "GR603",
         "building the flow takes too long",
         """
-        A flow function must finish within `GRAFT_IMPORT_SECONDS` (default: 5) and declare at most 20,000 steps. Move
+        A flow function must finish within five seconds and declare at most 20,000 steps. Imports do not count towards
+        that time, and may take two minutes. `GRAFT_IMPORT_SECONDS` replaces both time limits. Move
         slow work into tasks, and use `.map()` or `.repeat()` for repeated work.
         """,
         """

@@ -7,19 +7,18 @@ removed.
 from __future__ import annotations
 
 import re
-import signal
 import sysconfig
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection
 from pathlib import Path
-from types import FrameType, ModuleType
-from typing import Any, Final, NoReturn
+from types import ModuleType
+from typing import Any, Final
 
 from graft_dsl.python.documents import Inspection, iter_nodes, write_documents
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenPlace, WrittenProblem
 from graft_dsl.python.recording import CallSite, Recording
 from graft_dsl.python.references import RUNTIME_VALUE, Misuse, Reference
 from graft_dsl.python.steps import FlowFunction, Planned, PlannedScope
+from graft_dsl.python.time_limits import BuildTimeout, time_limits
 from graft_dsl.suggest import closest, format_names, quoted
 
 MAX_CALLERS: Final = 3
@@ -27,12 +26,14 @@ REFERENCES: Final = tuple(cls.__name__ for cls in (Reference, Planned, PlannedSc
 _INSTALLED: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib"))
 
 
-class _BuildTimeout(BaseException):
-    """The build timed out. A BaseException, so that `except Exception` in user code cannot swallow it."""
-
-
 def build_flow(
-    load: Callable[[], ModuleType], name: str, display_name: str, base: Path, inspection: Inspection, seconds: float
+    load: Callable[[], ModuleType],
+    name: str,
+    display_name: str,
+    base: Path,
+    inspection: Inspection,
+    seconds: float,
+    import_seconds: float | None = None,
 ) -> dict[str, WrittenDocument]:
     """Import a module with `load`, and return the documents of its flow `name`.
 
@@ -41,30 +42,16 @@ def build_flow(
     """
     file = display_name
     try:
-        with _time_limit(seconds):
+        with time_limits(seconds, import_seconds or seconds):
             module = load()
             file = module.__file__ or display_name
             return write_documents(_record_flow(module, name, display_name), inspection, base)
     except LookupError as error:
         if file == display_name and not _user_call_sites(error):
             raise
-        return {display_name: _error_document(error, file, seconds)}
-    except (Exception, SystemExit, _BuildTimeout) as error:
-        return {display_name: _error_document(error, file, seconds)}
-
-
-@contextmanager
-def _time_limit(seconds: float) -> Iterator[None]:
-    def stop(signum: int, frame: FrameType | None) -> NoReturn:
-        raise _BuildTimeout
-
-    previous = signal.signal(signal.SIGALRM, stop)
-    signal.setitimer(signal.ITIMER_REAL, seconds)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, previous)
+        return {display_name: _error_document(error, file)}
+    except (Exception, SystemExit, BuildTimeout) as error:
+        return {display_name: _error_document(error, file)}
 
 
 def _record_flow(module: ModuleType, name: str, display_name: str) -> Recording:
@@ -99,7 +86,7 @@ def _suggest_flow(guess: str | None, names: Collection[str]) -> str | None:
     return f"did you mean `{guess}`?" if guess else f"the file defines {format_names(names, 'and')}" if names else None
 
 
-def _error_document(error: BaseException, file: str, seconds: float) -> WrittenDocument:
+def _error_document(error: BaseException, file: str) -> WrittenDocument:
     positions = Positions()
     places = [positions.locate(site, WHOLE) for site in _user_call_sites(error)]
     if isinstance(error, SyntaxError) and error.filename:
@@ -108,19 +95,18 @@ def _error_document(error: BaseException, file: str, seconds: float) -> WrittenD
     if not places:
         places = [WrittenPlace(file, (1, 1, 0, 0), WHOLE)]
     callers = tuple(("called here", ("caller", number)) for number in range(1, min(len(places), MAX_CALLERS + 1)))
-    code, message, suggestion = _describe_error(error, seconds)
+    code, message, suggestion = _describe_error(error)
     problem = WrittenProblem(code, message, ("caller", 0), suggestion, callers)
     table: dict[Any, WrittenPlace] = {("caller", index): frame for index, frame in enumerate(places)}
     return WrittenDocument({}, {(): WrittenPlace(file, (1, 1, 0, 0), WHOLE)} | table, (problem,))
 
 
-def _describe_error(error: BaseException, seconds: float) -> tuple[str, str, str | None]:
+def _describe_error(error: BaseException) -> tuple[str, str, str | None]:
     """Return the diagnostic code, message and hint for an exception."""
     if isinstance(error, Misuse):
         return error.code, str(error), error.suggestion
-    if isinstance(error, _BuildTimeout):
-        advice = "check for an infinite loop, and move slow work into a task"
-        return "GR603", f"building the flow took more than {seconds:g} s", advice
+    if isinstance(error, BuildTimeout):
+        return "GR603", str(error), error.suggestion
     if isinstance(error, SyntaxError):
         return "GR601", f"invalid Python syntax: {error.msg}", None
     if isinstance(error, RecursionError):
