@@ -32,6 +32,7 @@ from graft.api.runs import (
 from graft.api.schedules import ScheduleView
 from graft.api.starts import Start
 from graft.api.wire import unpack
+from graft.client.asyncio_support import supports_asyncio
 from graft.client.bundles import SentBundle, send_bundle
 from graft.client.cluster import ClusterClient
 from graft.client.files import read_file
@@ -54,11 +55,12 @@ POLL_SECONDS: Final = 1.0  # how often `wait` checks whether the run needs user 
 T = TypeVar("T")
 
 
+@supports_asyncio
 class Client(ClusterClient):
     """An async connection to a Graft cluster, or to the process that owns a data directory.
 
     Any member accepts any request. If one fails, the client tries the next address, and takes care that no request is
-    applied twice. Use it as an async context manager under Trio::
+    applied twice. Use it as an async context manager under asyncio or Trio::
 
         async with graft.Client("10.0.0.1:7400", "10.0.0.2:7400", security=security) as client:
             run_id = await client.start(plan, {"order": 7}, bundle="flows")

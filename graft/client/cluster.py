@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, Self
 
@@ -12,12 +12,14 @@ import trio
 from graft.api.membership import ChangeResult, ClusterStatus, MemberView
 from graft.api.wire import unpack
 from graft.client.addresses import parse_addresses
+from graft.client.asyncio_support import supports_asyncio
 from graft.client.calls import ClientCalls
 from graft.client.files import back_up
 from graft.client.link import Link
 from graft.client.operations import remove_member
 from graft.client.starts import StartRequests
 from graft.client.streams import open_background_nursery
+from graft.client.trio_thread import TrioThread
 from graft.transport.limits import Limits
 from graft.transport.proto import graft_pb2 as pb
 
@@ -29,6 +31,7 @@ CALL_SECONDS: Final = 10.0
 CHANGE_SECONDS: Final = 60.0  # timeout for membership changes
 
 
+@supports_asyncio
 class ClusterClient:
     """Connection management and cluster administration. `Client` documents the arguments."""
 
@@ -48,19 +51,28 @@ class ClusterClient:
         self._limits = Limits() if limits is None else limits
         self._stack = AsyncExitStack()
         self._open: ClientCalls | None = None
+        self._thread: TrioThread | None = None  # under asyncio
         self._starts = StartRequests()
         self._environment = b""  # of a local command; see `SocketClient`
 
     async def __aenter__(self) -> Self:
-        nursery = await self._stack.enter_async_context(open_background_nursery())
-        link = self._new_link(self._addresses, nursery, self._patience_seconds)
-        self._open = ClientCalls(link, nursery, self._call_seconds, self._read, self._environment)
+        if trio.lowlevel.in_trio_task():
+            await self._stack.enter_async_context(self._connect())
+        else:
+            self._thread = await self._stack.enter_async_context(TrioThread(self._connect))
         return self
+
+    @asynccontextmanager
+    async def _connect(self) -> AsyncIterator[None]:
+        async with open_background_nursery() as nursery:
+            link = self._new_link(self._addresses, nursery, self._patience_seconds)
+            self._open = ClientCalls(link, nursery, self._call_seconds, self._read, self._environment)
+            yield
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
-        self._open = None
+        self._open = self._thread = None
         return await self._stack.__aexit__(kind, error, traceback)  # noqa: ASYNC102
 
     @property

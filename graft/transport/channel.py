@@ -2,37 +2,28 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import ssl
 from collections.abc import AsyncIterable, AsyncIterator
-from contextlib import asynccontextmanager
-from contextvars import copy_context
+from contextlib import asynccontextmanager, closing
 from typing import Any
 
 import grpclib.client
 import trio
 from grpclib.const import Status
-from grpclib.exceptions import GRPCError, StreamTerminatedError
-from grpclib.metadata import Deadline, decode_metadata
+from grpclib.metadata import decode_metadata
 from h2.exceptions import H2Error
 
-from graft.asyncio_bridge import trio_asyncio
 from graft.errors import Denied, GraftError, Rejected, Unreachable, UsageError
 from graft.interfaces import Entropy
 from graft.security.tls import ClientSecurity
 from graft.system import SystemEntropy
-from graft.transport import framing
 from graft.transport.alerts import alert_name, alert_to_error, decode_rejection
 from graft.transport.breaker import CircuitBreaker
-from graft.transport.bridge import Bridge, ToAsyncio, ToTrio, unwrap
-from graft.transport.calls import CARDINALITIES
-from graft.transport.compatibility import ReplyCodec, missing_method
-from graft.transport.grpclib_adapter import ConnectedChannel, http2_stream, skip_half_close
+from graft.transport.client_call import ClientCall
 from graft.transport.http2 import GraftProtocol
 from graft.transport.limits import Limits
-from graft.transport.loop import open_loop, start_with_loop
-from graft.transport.methods import METHODS, PACKAGE, Method
+from graft.transport.methods import METHODS, Method
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.peers import check_member, wait_any
 from graft.transport.sockets import SocketTransport, Tls, dial, parse_address
@@ -60,9 +51,9 @@ async def open_channel(
         parse_address(address)
     except ValueError as error:
         raise UsageError(str(error)) from None
-    failure: Exception | None = None  # re-raised outside the nurseries, to avoid an exception group
-    async with open_loop() as loop, trio.open_nursery() as nursery:
-        channel = Channel(address, loop, nursery, security, limits or Limits(), entropy or SystemEntropy())
+    failure: Exception | None = None  # re-raised outside the nursery, to avoid an exception group
+    async with trio.open_nursery() as nursery:
+        channel = Channel(address, nursery, security, limits or Limits(), entropy or SystemEntropy())
         try:
             yield channel
         except Exception as error:
@@ -83,7 +74,6 @@ class Channel:
     def __init__(
         self,
         address: str,
-        loop: asyncio.AbstractEventLoop,
         nursery: trio.Nursery,
         security: ClientSecurity | None,
         limits: Limits,
@@ -91,16 +81,14 @@ class Channel:
     ) -> None:
         self.address = address
         self.peer = ""
-        self._loop, self._nursery, self._security, self._limits = loop, nursery, security, limits
+        self._nursery, self._security, self._limits = nursery, security, limits
         self._entropy = entropy
-        self._bridge = Bridge(loop, nursery, copy_context())
         self._breaker = CircuitBreaker(
             limits.breaker_failures, limits.reconnect_min_seconds, limits.reconnect_max_seconds
         )
         self._connect_lock = trio.Lock()
         self._protocol: GraftProtocol | None = None
         self._is_closed = False
-        self._grpc: ConnectedChannel | None = None
         self._streams = 0
         self._calls = 0  # unary calls in flight
         self._is_idle = trio.Event()
@@ -116,11 +104,25 @@ class Channel:
             with trio.move_on_after(seconds):
                 spec = METHODS[f"{service}/{method}"]
                 await self._connect()
-                return await self._run_in_loop(self._unary(spec, request, seconds))
+                return await self._unary(spec, request, seconds)
         finally:
             self._calls -= 1
             self._notify_if_idle()
         raise Unreachable(f"{self.address}: no response within {seconds:g} s", address=self.address)
+
+    async def _unary(self, spec: Method, request: Any, seconds: float) -> Any:
+        assert self._protocol is not None
+        with closing(ClientCall(self._protocol, self.address, spec, seconds)) as call:
+            await call.send(request)
+            try:
+                reply = await anext(call, None)
+                await anext(call, None)  # raises the status in the trailers
+            except Unreachable:  # cancellation may be what closed the channel
+                await trio.lowlevel.checkpoint_if_cancelled()  # noqa: ASYNC120 - cancellation takes precedence
+                raise
+        if reply is None:
+            raise Unreachable(f"{self.address}: empty response", address=self.address)
+        return reply
 
     @asynccontextmanager
     async def stream(
@@ -139,15 +141,16 @@ class Channel:
         spec = METHODS[f"{service}/{method}"]
         await self.ensure_connected()
         self._check_stream_limit()
-        replies: ToTrio[Any] = ToTrio(self._loop)
-        task = self._loop.create_task(self._streaming(spec, request, replies, timeout))
+        assert self._protocol is not None
+        call = ClientCall(self._protocol, self.address, spec, timeout)
+        self._nursery.start_soon(call.send, request)
         self._streams += 1
         try:
-            yield replies
+            yield call
         finally:
             self._streams -= 1
             self._notify_if_idle()
-            task.cancel()
+            call.close()
 
     @asynccontextmanager
     async def messages(self, service: str, method: str) -> AsyncIterator[PeerStream]:
@@ -265,7 +268,7 @@ class Channel:
             sock.close()
             await trio.lowlevel.checkpoint_if_cancelled()
             raise ConnectionAbortedError("the channel is closed")
-        start_with_loop(self._loop, self._nursery, transport.run, protocol)
+        self._nursery.start_soon(transport.run, protocol)
         try:
             await wait_any(protocol.ready, protocol.lost)
         except BaseException:
@@ -274,9 +277,6 @@ class Channel:
         if not protocol.ready.is_set():
             raise self._handshake_error(protocol, problems)
         self._protocol, self.peer = protocol, peer
-        self._grpc = ConnectedChannel(
-            protocol, address.host or "localhost", address.port, codec=ReplyCodec(), is_secure=tls is not None
-        )
 
     def _handshake_error(self, protocol: GraftProtocol, problems: list[str]) -> Exception:
         """Return the error for a connection that the server closed before it was ready."""
@@ -304,102 +304,3 @@ class Channel:
             assert isinstance(error, OSError)
             reason = error.strerror or str(error)
         return Unreachable(f"{self.address}: {reason}", address=self.address, sent=False)
-
-    # The asyncio side
-
-    async def _run_in_loop(self, work: Any) -> Any:
-        try:
-            return await trio_asyncio.run_aio_future(self._loop.create_task(work))
-        except Unreachable:  # cancellation may be what closed the channel
-            await trio.lowlevel.checkpoint_if_cancelled()  # noqa: ASYNC120 - cancellation takes precedence
-            raise
-        except asyncio.CancelledError:
-            problem = Unreachable(f"{self.address}: the call was interrupted", address=self.address)
-            raise problem from None  # noqa: ASYNC104  # not a Trio cancellation
-
-    def _open_call(self, spec: Method, seconds: float | None) -> Any:
-        assert self._grpc is not None
-        deadline = None if seconds is None else Deadline.from_timeout(seconds)
-        path = f"/{PACKAGE}.{spec.service}/{spec.name}"
-        cardinality = CARDINALITIES[spec.client_streaming, spec.server_streaming]
-        return self._grpc.request(path, cardinality, spec.request, spec.reply, deadline=deadline)
-
-    async def _unary(self, spec: Method, request: Any, seconds: float) -> Any:
-        stream = self._open_call(spec, seconds)
-        try:
-            async with stream:
-                await stream.send_message(request, end=True)
-                reply = await stream.recv_message()
-                await stream.recv_trailing_metadata()
-        except Exception as error:
-            raise self._translate(error, stream) from None
-        if reply is None:
-            raise Unreachable(f"{self.address}: empty response", address=self.address)
-        return reply
-
-    async def _streaming(self, spec: Method, request: Any, replies: ToTrio[Any], seconds: float | None) -> None:
-        stream = self._open_call(spec, seconds)
-        sender: asyncio.Future[Any] | None = None
-        try:
-            async with stream:
-                if spec.client_streaming:
-                    await stream.send_request()
-                    sender = self._loop.create_task(self._send_requests(request, stream, replies))
-                else:
-                    await stream.send_message(request, end=True)
-                async for reply in stream:
-                    await replies.put(reply)
-                if sender is not None:
-                    skip_half_close(stream)  # the server has finished, so no more requests are needed
-        except Exception as error:
-            replies.close(self._translate(error, stream))
-        except asyncio.CancelledError:
-            replies.close(Unreachable(f"{self.address}: the call was interrupted", address=self.address))
-            raise
-        finally:
-            replies.close()
-            if sender is not None:
-                sender.cancel()
-
-    async def _send_requests(self, requests: AsyncIterable[Any], stream: Any, replies: ToTrio[Any]) -> None:
-        """Send `requests` and half-close the stream.
-
-        This task is never awaited, so errors from `requests` are delivered through `replies`.
-        """
-        queue: ToAsyncio[Any] = ToAsyncio(self._loop)
-        producer = self._bridge.start(_produce, requests, queue)
-        producer.add_done_callback(lambda done: queue.close())
-        try:
-            while batch := await queue.get_batch():
-                await framing.send_many(http2_stream(stream), batch)
-            await producer
-            await stream.end()
-        except (StreamTerminatedError, OSError, H2Error):
-            pass  # the reply reader sees the same error
-        except Exception as error:
-            replies.close(self._translate(error, stream))
-        finally:
-            producer.cancel()
-
-    def _translate(self, error: Exception, stream: Any) -> BaseException:
-        cause = unwrap(error)
-        if isinstance(cause, GRPCError):
-            if cause.status is Status.UNIMPLEMENTED:
-                return missing_method(self.address)
-            return status_to_error(cause.status, cause.message or "", _read_trailers(stream), self.address)
-        if isinstance(cause, (StreamTerminatedError, asyncio.TimeoutError, OSError, H2Error)):
-            return Unreachable(f"{self.address}: {cause or 'deadline exceeded'}", address=self.address)
-        return cause
-
-
-def _read_trailers(stream: Any) -> Any:
-    """Return the trailers, which grpclib leaves unread when an error response also resets the stream."""
-    raw = http2_stream(stream)
-    if stream.trailing_metadata is not None or raw is None:
-        return stream.trailing_metadata
-    return decode_metadata(raw.trailers or raw.headers or [])
-
-
-async def _produce(requests: AsyncIterable[Any], queue: ToAsyncio[Any]) -> None:
-    async for request in requests:
-        await queue.put(request)

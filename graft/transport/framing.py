@@ -62,6 +62,30 @@ def frame(data: bytes, *, compress: bool = False) -> bytes:
     return HEADER.pack(False, len(data)) + data
 
 
+def check_size(size: int, limits: Limits) -> None:
+    if size > limits.max_message_bytes:
+        bound = limits.max_message_bytes
+        raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a message of {size} bytes is larger than {bound}")
+
+
+def encode(data: bytes, limits: Limits, *, may_compress: bool) -> bytes:
+    """Frame a serialized message. Raises GRPCError if it is too large."""
+    check_size(len(data), limits)
+    return frame(data, compress=may_compress and limits.compresses(len(data)))
+
+
+def decode(data: bytes, stream: Any, codec: Any, message_type: Any, *, compressed: bool) -> Any:
+    """Decode the payload of a frame. Raises GRPCError."""
+    try:
+        return codec.decode(inflate(data, stream.limits, stream.encoding) if compressed else data, message_type)
+    except NotImplementedError as error:
+        raise GRPCError(Status.UNIMPLEMENTED, str(error)) from None
+    except OverflowError as error:
+        raise GRPCError(Status.RESOURCE_EXHAUSTED, str(error)) from None
+    except (ValueError, DecodeError) as error:
+        raise GRPCError(Status.INVALID_ARGUMENT, f"not a valid {message_type.DESCRIPTOR.name}: {error}") from None
+
+
 async def recv_message(stream: Any, codec: Any, message_type: Any) -> Any:
     limits: Limits | None = getattr(stream, "limits", None)
     if limits is None:
@@ -71,20 +95,11 @@ async def recv_message(stream: Any, codec: Any, message_type: Any) -> Any:
         if not header:
             return None
         compressed, length = HEADER.unpack(header)
-        if length > limits.max_message_bytes:
-            bound = limits.max_message_bytes
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a message of {length} bytes is larger than {bound}")
+        check_size(length, limits)
         data = await stream.recv_data(length)
     except AssertionError:  # grpclib raises this when the stream ends inside a message
         raise GRPCError(Status.INVALID_ARGUMENT, "the message is truncated") from None
-    try:
-        return codec.decode(inflate(data, limits, stream.encoding) if compressed else data, message_type)
-    except NotImplementedError as error:
-        raise GRPCError(Status.UNIMPLEMENTED, str(error)) from None
-    except OverflowError as error:
-        raise GRPCError(Status.RESOURCE_EXHAUSTED, str(error)) from None
-    except (ValueError, DecodeError) as error:
-        raise GRPCError(Status.INVALID_ARGUMENT, f"not a valid {message_type.DESCRIPTOR.name}: {error}") from None
+    return decode(data, stream, codec, message_type, compressed=compressed)
 
 
 async def send_message(stream: Any, codec: Any, message: Any, message_type: Any, *, end: bool = False) -> None:
@@ -92,20 +107,11 @@ async def send_message(stream: Any, codec: Any, message: Any, message_type: Any,
     if limits is None:
         return await grpclib.stream.send_message(stream, codec, message, message_type, end=end)
     data = codec.encode(message, message_type)
-    if len(data) > limits.max_message_bytes:
-        bound = limits.max_message_bytes
-        raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a message of {len(data)} bytes is larger than {bound}")
-    compress = stream.accepts_gzip and limits.compresses(len(data))
-    await stream.send_data(frame(data, compress=compress), end_stream=end)
+    await stream.send_data(encode(data, limits, may_compress=stream.accepts_gzip), end_stream=end)
 
 
 async def send_many(stream: Any, messages: Sequence[Any]) -> None:
     """Send several messages in one write. Raises GRPCError if one is too large."""
-    limits: Limits = stream.limits
-    frames = []
-    for message in messages:
-        data = message.SerializeToString()
-        if len(data) > limits.max_message_bytes:
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a message of {len(data)} bytes is too large")
-        frames.append(frame(data, compress=stream.accepts_gzip and limits.compresses(len(data))))
+    payloads = (message.SerializeToString() for message in messages)
+    frames = [encode(payload, stream.limits, may_compress=stream.accepts_gzip) for payload in payloads]
     await stream.send_data(b"".join(frames))

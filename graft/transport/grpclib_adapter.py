@@ -3,7 +3,7 @@
 Review this module when upgrading either library. tests/transport/test_grpclib_adapter.py checks that these names
 still exist and that no other module uses any. Importing it installs `framing` into grpclib.
 
-A *call* is grpclib's client or server `Stream`, which wraps an HTTP/2 *stream*.
+A *call* is grpclib's server `Stream`, which wraps an HTTP/2 *stream*.
 """
 
 from __future__ import annotations
@@ -11,32 +11,24 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-import grpclib.client
 import grpclib.server
 from google.protobuf import descriptor_pool
 from grpclib.config import Configuration
 from grpclib.const import Handler
 from grpclib.encoding.proto import ProtoCodec
 from grpclib.events import _DispatchServerEvents
-from grpclib.exceptions import StreamTerminatedError
-from grpclib.protocol import H2Protocol
 from grpclib.reflection.service import ServerReflection
 from h2.connection import H2Connection
 
 from graft.transport import framing
 from graft.transport.limits import Limits
 
-for _module in (grpclib.server, grpclib.client):
-    vars(_module).update(recv_message=framing.recv_message, send_message=framing.send_message)
+vars(grpclib.server).update(recv_message=framing.recv_message, send_message=framing.send_message)
 
 
 def make_configuration(limits: Limits, *, client_side: bool) -> Configuration:
     config = Configuration(
-        _keepalive_time=limits.keepalive_interval_seconds,
-        _keepalive_timeout=limits.keepalive_timeout_seconds,
-        _keepalive_permit_without_calls=True,
-        _http2_max_pings_without_data=0,  # unlimited
-        _http2_min_sent_ping_interval_without_data=limits.keepalive_interval_seconds / 2,
+        _keepalive_time=None,  # it needs asyncio, so `GraftProtocol` sends the pings
         http2_connection_window_size=limits.connection_window_bytes,
         http2_stream_window_size=limits.stream_window_bytes,
     )
@@ -53,7 +45,6 @@ def max_inbound_window(h2: H2Connection) -> int:
 
 
 def http2_stream(call: Any) -> Any:
-    """Return the stream of a call, or None if a client call has not sent its request."""
     return call._stream
 
 
@@ -63,25 +54,6 @@ def has_sent_message(call: grpclib.server.Stream[Any, Any]) -> bool:
 
 def can_send_trailers(call: grpclib.server.Stream[Any, Any]) -> bool:
     return not call._send_trailing_metadata_done and call._stream.closable
-
-
-def skip_half_close(call: grpclib.client.Stream[Any, Any]) -> None:
-    """Let a client call finish without ending its request stream."""
-    call._end_done = True
-
-
-class ConnectedChannel(grpclib.client.Channel):
-    """A grpclib channel over an existing connection."""
-
-    def __init__(self, protocol: H2Protocol, host: str, port: int, *, codec: ProtoCodec, is_secure: bool) -> None:
-        super().__init__(host, port, ssl=None, config=protocol.config, codec=codec)
-        self._scheme = "https" if is_secure else "http"
-        self.protocol = protocol
-
-    async def __connect__(self) -> H2Protocol:
-        if self.protocol.connection.is_closing():
-            raise StreamTerminatedError("Connection lost")
-        return self.protocol
 
 
 class ServerHandler(grpclib.server.Handler):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count
 from typing import Any
 
@@ -35,6 +36,7 @@ from hyperframe.frame import Frame
 from graft.transport.alerts import CERTIFICATE_REJECTED, alert_name
 from graft.transport.grpclib_adapter import make_configuration, max_inbound_window, partial_frame
 from graft.transport.limits import Limits
+from graft.transport.methods import PACKAGE
 from graft.transport.sockets import SocketTransport
 
 log = logging.getLogger(__name__)
@@ -52,7 +54,7 @@ SENDING = (StreamState.OPEN, StreamState.HALF_CLOSED_REMOTE)
 # h2 formats every incoming frame, including a hex dump, even when logging is disabled.
 Frame.__repr__ = object.__repr__  # type: ignore[method-assign]
 
-_ping_ids = count(1 << 62)  # disjoint from grpclib's ping payloads
+_ping_ids = count(1)  # 0 is for keepalive
 
 Headers = list[tuple[str, str]]
 ViolationCallback = Callable[[str, str], None]  # reason, text
@@ -68,6 +70,25 @@ def _h2_config(client_side: bool) -> H2Configuration:
         normalize_inbound_headers=False,
         normalize_outbound_headers=False,
     )
+
+
+def request_headers(method: str, scheme: str = "https", authority: str = "graft") -> Headers:
+    """Return the headers that start a call of `Service/Method`."""
+    return [
+        (":method", "POST"),
+        (":scheme", scheme),
+        (":path", f"/{PACKAGE}.{method}"),
+        (":authority", authority),
+        ("te", "trailers"),
+        ("content-type", "application/grpc"),
+    ]
+
+
+class Signal:
+    """A stand-in for an asyncio.Event that runs a callback when grpclib sets it."""
+
+    def __init__(self, callback: Callable[[], object]) -> None:
+        self.set = callback
 
 
 class GraftStream(Stream):
@@ -86,11 +107,6 @@ class GraftStream(Stream):
                 headers.append(("grpc-encoding", "gzip"))
         await super().send_headers(headers, end_stream)
 
-    async def send_request(self, headers: Headers, end_stream: bool = False, **more: Any) -> Callable[[], None]:
-        self.accepts_gzip = True  # all members support gzip
-        headers = [*headers, ("grpc-encoding", "gzip"), ACCEPT_ENCODING]
-        return await super().send_request(headers, end_stream, **more)
-
 
 class GraftConnection(Connection):
     caller: Any = None  # the authenticated client; server side only
@@ -98,6 +114,8 @@ class GraftConnection(Connection):
     def __init__(self, h2: H2Connection, transport: SocketTransport, config: Configuration, limits: Limits) -> None:
         super().__init__(h2, transport, config=config)
         self.h2, self.transport, self.limits = h2, transport, limits
+        self.stream_released = trio.lowlevel.ParkingLot()  # calls that are waiting for a free stream
+        self.stream_close_waiter: Any = Signal(self.stream_released.unpark_all)
 
     def create_stream(self, **arguments: Any) -> GraftStream:
         stream = GraftStream(self, self.h2, self.transport, **arguments)
@@ -141,6 +159,7 @@ class GraftProtocol(H2Protocol):
         self.limits, self.on_violation = limits, on_violation
         self.ready = trio.Event()  # set on the peer's first HTTP/2 event
         self.lost = trio.Event()
+        self._data_arrived = trio.Event()  # since the latest keepalive ping
         self.last_call_at = trio.current_time()  # when the latest call finished; server side only
         self.on_writable: list[Callable[[], None]] = []
         self._pending_pings: dict[bytes, trio.Event] = {}  # by payload
@@ -170,13 +189,13 @@ class GraftProtocol(H2Protocol):
         h2.increment_flow_control_window(limits.connection_window_bytes - 65535)
         self.connection = GraftConnection(h2, transport, self.config, limits)
         self.connection.flush()
-        self.connection.initialize()
+        transport.start_soon(self._keep_alive)
         self.processor = _Processor(self.handler, self.connection)
 
     def data_received(self, data: bytes) -> None:
         if self.connection.is_closing():
             return
-        self.connection.ping_ack_process()  # any data proves liveness; the ack may be queued behind it
+        self._data_arrived.set()  # any data proves liveness; the ack may be queued behind it
         if self.direct and not (data := self._deliver_direct(data)):
             return
         try:
@@ -297,6 +316,22 @@ class GraftProtocol(H2Protocol):
         pending = partial_frame(self.connection.h2)
         return len(pending) >= 9 and int.from_bytes(pending[:3], "big") > MAX_FRAME_BYTES
 
+    async def _keep_alive(self) -> None:
+        """Ping the peer periodically, and close the connection if it stays silent."""
+        while True:
+            await trio.sleep(self.limits.keepalive_interval_seconds)
+            if self.connection.is_closing():
+                return
+            self._data_arrived = trio.Event()
+            with suppress(H2Error):  # already closed
+                self.connection.h2.ping(bytes(8))
+            self.connection.flush()
+            with trio.move_on_after(self.limits.keepalive_timeout_seconds):
+                await self._data_arrived.wait()
+            await trio.lowlevel.checkpoint()  # if this process was stalled, let the reader catch up first
+            if not self._data_arrived.is_set():
+                self.connection.close()
+
     async def ping(self, seconds: float) -> bool:
         """Return whether the peer acknowledges a ping in time, which proves that its process is responsive."""
         data = next(_ping_ids).to_bytes(8, "big")
@@ -342,4 +377,5 @@ class GraftProtocol(H2Protocol):
             self.on_violation("tls", f"data was corrupted or replayed in transit: {exc.reason or exc}")
         if hasattr(self, "processor"):
             self.processor.close("Connection lost")
+            self.connection.stream_released.unpark_all()
         self.lost.set()

@@ -1,4 +1,4 @@
-"""The private asyncio loop of a server or channel.
+"""The private asyncio loop of a server.
 
 The loop runs in a dedicated task so that it never leaks into the caller's context. It is shielded and closed last,
 which lets a cancelled server shut down its connections cleanly.
@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from contextvars import copy_context
 from typing import Any
 
 import trio
@@ -46,15 +45,6 @@ async def open_loop() -> AsyncIterator[asyncio.AbstractEventLoop]:
             yield loops[0]
         finally:
             stop.set()
-
-
-def start_with_loop(
-    loop: asyncio.AbstractEventLoop, nursery: trio.Nursery, function: Callable[..., Awaitable[Any]], *arguments: Any
-) -> None:
-    """Start a Trio task with `loop` as its current asyncio loop."""
-    context = copy_context()
-    context.run(set_current_loop, loop)
-    context.run(nursery.start_soon, function, *arguments)
 
 
 def set_current_loop(loop: asyncio.AbstractEventLoop) -> None:

@@ -18,7 +18,7 @@ from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 
 from graft.transport.framing import HEADER, inflate
-from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, GraftStream, Headers
+from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, GraftStream, Headers, Signal, request_headers
 
 Receiver = Callable[[bytes], None]
 
@@ -27,13 +27,6 @@ ACCEPTED: Headers = [(":status", "200"), ("content-type", "application/grpc"), A
 
 class StreamClosed(Exception):
     """The stream is closed. The message gives the reason."""
-
-
-class _Signal:
-    """A stand-in for an asyncio.Event that runs a callback when grpclib sets it."""
-
-    def __init__(self, callback: Callable[[], None]) -> None:
-        self.set = callback
 
 
 class PeerStream:
@@ -58,9 +51,9 @@ class PeerStream:
         self._arrived = trio.Event()
         patched: Any = stream
         patched.buffer = patched.wrapper = self
-        patched.window_updated = _Signal(self._wake)
-        patched.headers_received = _Signal(self._on_headers)
-        patched.trailers_received = _Signal(self._on_headers)
+        patched.window_updated = Signal(self._wake)
+        patched.headers_received = Signal(self._on_headers)
+        patched.trailers_received = Signal(self._on_headers)
         protocol.on_writable.append(self._wake)
         protocol.direct[self._id] = self._feed
 
@@ -73,15 +66,7 @@ class PeerStream:
         stream = connection.create_stream()
         h2 = connection.h2
         id = h2.get_next_available_stream_id()
-        headers = [
-            (":method", "POST"),
-            (":scheme", "https"),
-            (":path", f"/graft.v1.{method}"),
-            (":authority", "graft"),
-            ("te", "trailers"),
-            ("content-type", "application/grpc"),
-        ]
-        h2.send_headers(id, headers)
+        h2.send_headers(id, request_headers(method))
         stream.init_stream(id, connection)
         peer_stream = cls(protocol, stream, protocol.processor.register(stream))
         connection.flush()

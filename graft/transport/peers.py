@@ -13,7 +13,6 @@ Delivery is best effort. Messages for an unreachable peer are dropped, since the
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import math
 import ssl
@@ -42,7 +41,6 @@ from graft.transport.compatibility import INCOMPATIBLE, member_conflict
 from graft.transport.framing import frame
 from graft.transport.http2 import GraftProtocol
 from graft.transport.limits import Limits
-from graft.transport.loop import set_current_loop
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.proto import graft_pb2
 from graft.transport.rpc_messages import RpcMessage
@@ -171,8 +169,7 @@ class PeerHub:
         self._repeats = RepeatFilter()
         self._peers: dict[str, _Peer] = {}
         self._nursery: trio.Nursery | None = None
-        self._context = copy_context()  # replaced in `run` by one that has the asyncio loop
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._context = copy_context()  # replaced in `run` by the hub's own
 
     # Sending
 
@@ -292,10 +289,8 @@ class PeerHub:
 
     # Dialling
 
-    async def run(self, loop: asyncio.AbstractEventLoop) -> None:
+    async def run(self) -> None:
         """Maintain the peer connections until cancelled."""
-        self._loop = loop
-        set_current_loop(loop)
         self._context = copy_context()
         async with trio.open_nursery() as self._nursery:
             now = trio.current_time()
@@ -308,7 +303,7 @@ class PeerHub:
                 self._nursery = None  # clear it first, since a peer may connect while it is closing
 
     def _start(self, function: Callable[..., Any], *arguments: Any) -> None:
-        """Start a task in the context that has the asyncio loop."""
+        """Start a task in the hub's context, rather than the caller's."""
         assert self._nursery is not None
         self._context.copy().run(self._nursery.start_soon, function, *arguments)
 

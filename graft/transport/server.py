@@ -193,7 +193,7 @@ class Server:
             nursery.start_soon(self._listen, listener.socket, listener.address)
         nursery.start_soon(self._sweep)
         if self._peers is not None:
-            nursery.start_soon(self._peers.run, self._loop)
+            nursery.start_soon(self._peers.run)
 
     async def _listen(self, listener: socket.socket, address: Address) -> None:
         while True:

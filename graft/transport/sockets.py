@@ -13,7 +13,7 @@ import math
 import os
 import socket
 import ssl
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
@@ -175,6 +175,11 @@ class SocketTransport(asyncio.Transport):
             self._socket.close()
             protocol.connection_lost(self._error)
 
+    def start_soon(self, function: Callable[[], Awaitable[None]]) -> None:
+        """Start a task that is cancelled when the transport closes."""
+        assert self._nursery is not None
+        self._nursery.start_soon(function)
+
     async def _read(self) -> None:
         while True:
             await trio.lowlevel.wait_readable(self._socket)
@@ -217,8 +222,7 @@ class SocketTransport(asyncio.Transport):
                 return
             data = data[sent:]
             self.unsent_since = trio.current_time()
-            assert self._nursery is not None
-            self._nursery.start_soon(self._drain)
+            self.start_soon(self._drain)
         self._unsent += data
         if len(self._unsent) > self._limits.max_unsent_bytes:
             return self._abort(ConnectionError("the peer is not reading"))

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
-import gc
 import os
 import re
 import socket
@@ -17,7 +15,6 @@ import attrs
 import pytest
 import trio
 import trio.testing
-from grpclib.exceptions import StreamTerminatedError
 
 from graft import errors
 from graft.errors import GraftError, Rejected, UnknownRun, Unreachable, UsageError
@@ -360,30 +357,6 @@ async def test_a_server_may_end_a_stream_of_requests() -> None:
             assert [reply.bundle async for reply in replies] == ["enough"]
 
 
-async def test_closing_a_broken_stream_logs_no_asyncio_warning(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """When a broken stream is cancelled, grpclib raises its own error, which must be retrieved."""
-
-    async def broken(stream: Any, batch: Any) -> None:
-        try:
-            await asyncio.sleep(3600)
-        except asyncio.CancelledError:
-            raise StreamTerminatedError("Connection lost") from None
-
-    async def requests() -> AsyncIterator[Any]:
-        yield graft_pb2.StartRequest(run_id="a")
-        await trio.sleep_forever()
-
-    monkeypatch.setattr(framing, "send_many", broken)
-    async with pair() as (_, channel):
-        async with channel.stream("Workflows", "StartMany", requests()):
-            await trio.testing.wait_all_tasks_blocked(0.05)
-        await trio.testing.wait_all_tasks_blocked(0.05)
-        gc.collect()
-    assert "never retrieved" not in caplog.text
-
-
 async def test_request_iterator_error_propagates() -> None:
     async def requests() -> AsyncIterator[Any]:
         yield graft_pb2.BundlePiece(data=b"a")
@@ -404,7 +377,7 @@ async def test_oversized_request_fails_the_stream() -> None:
         await trio.sleep_forever()
 
     async with pair() as (_, channel), channel.stream("Workflows", "StartMany", requests()) as replies:
-        with trio.fail_after(20), pytest.raises(GraftError, match="too large"):
+        with trio.fail_after(20), pytest.raises(GraftError, match="is larger than"):
             await anext(replies)
 
 

@@ -6,7 +6,6 @@ import tomllib
 from importlib.metadata import version
 from pathlib import Path
 
-import grpclib.client
 import grpclib.config
 import grpclib.events
 import grpclib.reflection.service
@@ -20,12 +19,7 @@ from graft.transport import grpclib_adapter
 ROOT = Path(__file__).parents[2]
 ADAPTER = Path(grpclib_adapter.__file__)
 USED = {
-    grpclib.client.Channel: {"_scheme"},
-    grpclib.client.Stream: {"_end_done", "_stream"},
-    grpclib.config.Configuration: {
-        *("_keepalive_time", "_keepalive_timeout", "_keepalive_permit_without_calls"),
-        *("_http2_max_pings_without_data", "_http2_min_sent_ping_interval_without_data"),
-    },
+    grpclib.config.Configuration: {"_keepalive_time"},
     grpclib.events: {"_DispatchServerEvents"},
     grpclib.reflection.service.ServerReflection: {"_service_names"},
     grpclib.server.Handler: {"_tasks"},
