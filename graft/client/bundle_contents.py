@@ -20,6 +20,7 @@ from graft.client.ignore_rules import IGNORE_FILE, IgnoreRules, ignores_itself
 from graft.errors import UsageError
 from graft.plan import Plan, encode
 from graft.plan.quantities import render_size
+from graft.targets.by_value.files import targets_in, task_file
 
 MAX_LISTED: Final = 5  # files to list when the bundle is too large
 PARENT_PATH: Final = re.compile(r"(?<![\w./])(?:\.\./)+[\w./-]*\w")
@@ -60,6 +61,10 @@ def collect_files(base: Path, plan: Plan) -> BundleContents:
     top, scan = Path(os.path.commonpath(roots)), _Scan()
     for root in roots:
         _Walk(root, top, secret_files, scan).run()
+    for target in targets_in(encode(plan).decode()):  # their directory is ignored, as it has other versions too
+        if (path := task_file(target, base)).is_file():
+            name = path.relative_to(top).as_posix()
+            scan.paths[name], scan.sizes[name] = path, path.stat().st_size
     _check_size(base, scan.sizes)
     files, paths = [], {}
     for name, path in sorted(scan.paths.items()):

@@ -72,9 +72,8 @@ def named_variables(candidates: list[str], plan: Plan, tasks: list[tuple[Node, s
     """Return the candidates that the tasks read by name, or that supply a secret other than a credential."""
     from graft.analysis.changed_files import literal_inputs
     from graft.worker.cache.command_files import CommandFiles
-    from graft.worker.cache.file_references import FileReference
     from graft.worker.cache.imported_modules import target_modules
-    from graft.worker.cache.variable_reads import variables_read
+    from graft.worker.cache.variable_reads import target_variables
 
     environment = dict.fromkeys(candidates, "") | dict(os.environ)
     secrets = (secret for block in plan.blocks for secret in block.secrets)
@@ -83,7 +82,7 @@ def named_variables(candidates: list[str], plan: Plan, tasks: list[tuple[Node, s
         action, base = node.action, Path(flow_base, directory).absolute()
         with suppress(OSError):
             if isinstance(action, PythonAction):
-                names |= variables_read(FileReference(file, "code") for file in target_modules(action.target, base))
+                names |= target_variables(action.target, base, target_modules(action.target, base))
             elif isinstance(action, (RunAction, ExecAction)):
                 names |= CommandFiles(action, literal_inputs(action), base, environment).inherited_variables()
     return names.intersection(candidates)

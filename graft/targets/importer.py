@@ -22,6 +22,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from graft.targets.by_value.files import is_by_value
 from graft.targets.registry import registered_nodes
 from graft.targets.source_tracking import is_project_code, loaded_sources, track_directory, track_loaded_modules
 
@@ -62,6 +63,8 @@ def import_target(target: str, base: Path) -> Any:
 
     Raises TargetProblem if the module or attribute is missing. Exceptions from the module itself propagate.
     """
+    if is_by_value(target):
+        return _load_by_value(target, base)
     module_name, name = split_target(target)
     module = import_module(target, module_name, base)
     attribute: Any = module
@@ -71,6 +74,16 @@ def import_target(target: str, base: Path) -> Any:
         except AttributeError:
             raise _no_such_name(target, module_name, part, attribute) from None
     return attribute
+
+
+def _load_by_value(target: str, base: Path) -> Any:
+    from graft.targets.by_value.loading import Unloadable, load_task
+
+    _enter_directory(base)
+    try:
+        return load_task(target, base)
+    except Unloadable as error:
+        raise TargetProblem(error.args[0], type="python.ImportError", hint=error.args[1]) from None
 
 
 def source_of(target: str, base: Path) -> Path | None:
@@ -90,15 +103,8 @@ def source_of(target: str, base: Path) -> Path | None:
 
 def import_module(target: str, name: str, base: Path) -> Any:
     """Import the module `name` for `target`. Raises like `import_target`."""
-    directory = str(base.resolve())
-    _put_first(directory)
-    track_directory(directory)
-    if directory not in _dependencies.guarded:
-        _dependencies.guard(directory)
-    top = name.partition(".")[0]
-    _check_not_shadowed(target, top, directory)
-    for entry in _top_names(_files(directory)) & sys.modules.keys():
-        _evict_conflicting(entry, directory)
+    directory = _enter_directory(base)
+    _check_not_shadowed(target, name.partition(".")[0], directory)
     try:
         module = importlib.import_module(name)
     except ModuleNotFoundError as error:
@@ -111,6 +117,18 @@ def import_module(target: str, name: str, base: Path) -> Any:
         ) from None
     track_loaded_modules(directory)
     return module
+
+
+def _enter_directory(base: Path) -> str:
+    """Make imports find the modules in `base`, and return its real path."""
+    directory = str(base.resolve())
+    _put_first(directory)
+    track_directory(directory)
+    if directory not in _dependencies.guarded:
+        _dependencies.guard(directory)
+    for entry in _top_names(_files(directory)) & sys.modules.keys():
+        _evict_conflicting(entry, directory)
+    return directory
 
 
 def _put_first(directory: str) -> None:

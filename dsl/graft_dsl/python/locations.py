@@ -7,6 +7,7 @@ argument or dict key is then looked up. The file is parsed only when there is a 
 from __future__ import annotations
 
 import ast
+import linecache
 import os
 from collections.abc import Iterator
 from functools import cached_property
@@ -128,7 +129,7 @@ class _Module:
             with open(self.file, encoding="utf-8", errors="replace") as file:
                 return file.read().split("\n")
         except (OSError, ValueError):
-            return []
+            return "".join(linecache.getlines(self.file)).split("\n")  # a notebook cell
 
     @cached_property
     def nodes(self) -> list[ast.AST]:

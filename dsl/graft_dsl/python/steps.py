@@ -9,6 +9,7 @@ reference to one"; `graft check` verifies them instead. `task.function` keeps th
 from __future__ import annotations
 
 import functools
+import importlib
 import inspect
 import typing
 from collections.abc import Callable, Coroutine, Iterable
@@ -376,6 +377,10 @@ class FlowFunction:
         call = _map_arguments(items, args, kwargs)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
 
+    def _repr_mimebundle_(self, **_: Any) -> Any:
+        """Display the flow as its graph in a notebook. Compiling it belongs to a higher layer."""
+        return importlib.import_module("graft.sdk.flow_objects").display_data(self)
+
     def __str__(self) -> str:
         """Return the flow's name on the command line."""
         module = self.function.__module__
@@ -424,7 +429,8 @@ class FlowFile:
     def __init__(self, name: str) -> None:
         if not name.endswith(".toml"):
             raise Misuse(f'"{name}" is not a flow file', 'pass a ".toml" file, or import the Python flow')
-        self.path = Path(call_site().code.co_filename).parent / name
+        caller = Path(call_site().code.co_filename)
+        self.path = (caller.parent if caller.is_file() else Path.cwd()) / name  # a notebook cell has no file
 
     @functools.cached_property
     def params(self) -> tuple[str, ...] | None:

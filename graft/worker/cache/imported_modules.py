@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from graft.files import read_file
+from graft.targets.by_value.files import is_by_value, read_header
 from graft.targets.importer import is_flow_directory, source_of
 from graft.targets.source_tracking import is_project_code
 from graft.worker.cache.digests import DIGESTS
@@ -29,6 +30,8 @@ _IMPORT_FUNCTIONS: Final = frozenset({"import_module", "__import__", "run_module
 
 def target_modules(target: str, base: Path) -> list[Path]:
     """Return the module of a Python step's target, followed by the project modules that it imports."""
+    if is_by_value(target):
+        return _by_value_modules(target, base)
     source = source_of(target, base)
     if source is None:
         return []
@@ -37,6 +40,16 @@ def target_modules(target: str, base: Path) -> list[Path]:
     roots = import_roots([base])
     packages = module_files(package, roots) if (package := target.partition(":")[0].rpartition(".")[0]) else ()
     return with_imports([source, *packages], roots, _NEVER_FROM_A_FLOW)
+
+
+def _by_value_modules(target: str, base: Path) -> list[Path]:
+    """Return the project modules that a by-value task imports. Its own code is identified by its target."""
+    if (header := read_header(target, base)) is None:
+        return []
+    roots = import_roots([base, *(Path(os.path.normpath(base / root)) for root in header.roots)])
+    names = (name for name in header.modules if name.partition(".")[0] not in _NEVER_FROM_A_FLOW)
+    files = (file for name in names for file in module_files(name, [base] if name == "*" else roots))
+    return with_imports(files, roots, _NEVER_FROM_A_FLOW)
 
 
 class TargetModules:

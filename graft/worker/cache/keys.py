@@ -31,7 +31,7 @@ from graft.worker.cache.function_inputs import (
     typed_arguments,
 )
 from graft.worker.cache.values import digest_of, expression_part, input_values
-from graft.worker.cache.variable_reads import variables_read
+from graft.worker.cache.variable_reads import target_variables
 from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.inputs import field_values
 
@@ -161,10 +161,9 @@ class CacheKey:
         if isinstance(action, PythonAction):
             from graft.worker.cache.imported_modules import modules_of_run
 
-            modules = modules_of_run(self._attempt.assignment.run_id, action.target, self._base)
-            references = [FileReference(file, "code") for file in modules.current()]
-            self._add_variables(variables_read(references))
-            return references
+            modules = modules_of_run(self._attempt.assignment.run_id, action.target, self._base).current()
+            self._add_variables(target_variables(action.target, self._base, modules))
+            return [FileReference(file, "code") for file in modules]
         if not isinstance(action, (RunAction, ExecAction)):
             return []
         environment = dict(os.environ) | ({SCRATCH_VARIABLE: self._scratch} if self._scratch else {})

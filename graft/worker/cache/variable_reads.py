@@ -8,6 +8,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
+from graft.targets.by_value.files import is_by_value, read_header
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.file_references import FileReference
 from graft.worker.files.access import AbandonFlag
@@ -20,6 +21,12 @@ def variables_read(references: Iterable[FileReference], inline_code: str = "") -
     """Return the names in `os.environ["X"]`, `getenv("X")`, `process.env.X` and the like. Blocks. Raises OSError."""
     files = (file for reference in references if reference.role == "code" for file in reference.files())
     return set(_READ.findall(inline_code)).union(*(_scan(file, DIGESTS.digest(file, AbandonFlag())) for file in files))
+
+
+def target_variables(target: str, base: Path, modules: Iterable[Path]) -> set[str]:
+    """Return the variables that a Python step reads, given its `target_modules`. Blocks. Raises OSError."""
+    header = read_header(target, base) if is_by_value(target) else None
+    return variables_read(FileReference(file, "code") for file in modules).union(header.variables if header else ())
 
 
 @lru_cache(maxsize=1024)

@@ -1,0 +1,104 @@
+"""Compiling a flow object in the process that defined it: a script, a notebook, a test or a service."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from attrs import evolve
+
+from graft.errors import GraftError
+from graft.plan import Plan, encode
+from graft.sdk.module_state import warn_of_reassigned_globals
+from graft.sdk.python_flows import flow_builder, inspection, lazy_inspector
+from graft.targets.by_value.files import targets_in, without_digests
+from graft.targets.by_value.origins import extra_root, import_root, is_importable
+from graft.targets.source_tracking import is_project_code
+from graft_dsl import Compiled, compile_documents, render_graph
+from graft_dsl.python.builder import build_object
+
+if TYPE_CHECKING:
+    from graft.plan.signature import Signature
+    from graft_dsl.python.steps import FlowFunction
+
+
+def compile_object(flow: FlowFunction) -> Compiled:
+    """Compile a flow, and store the tasks that workers cannot import in its directory. Any thread may call this.
+
+    Raises:
+        InvalidFlow: The flow has errors.
+        UsageError: A task cannot be pickled or stored.
+    """
+    base, tasks = base_of(flow), []
+
+    def target(task: Any) -> str:
+        tasks.append(function := _function(task))
+        if is_importable(function) and extra_root(function.__module__, base) is None:
+            return f"{function.__module__}:{function.__qualname__}"
+        from graft.targets.by_value.pickling import store_task
+
+        return store_task(task, base)
+
+    compiled = _compile(flow, base, target)
+    warn_of_reassigned_globals(tasks)
+    return compiled
+
+
+def base_of(flow: FlowFunction) -> Path:
+    """Return the import root of the flow's file, or the working directory if it has none or is installed."""
+    namespace = inspect.unwrap(flow.function).__globals__
+    file = namespace.get("__file__")
+    if isinstance(file, str) and os.path.isfile(file) and is_project_code(file):
+        return import_root(file, namespace.get("__package__"))
+    return Path.cwd()
+
+
+def changed_tasks(old: Plan, new: Plan) -> list[str] | None:
+    """Return the by-value tasks whose code or variables differ, or None if the plans also differ otherwise."""
+    before, after = encode(old).decode(), encode(new).decode()
+    if without_digests(before) != without_digests(after):
+        return None
+    pairs = zip(targets_in(before), targets_in(after), strict=True)
+    return sorted({current.partition(":")[2] for previous, current in pairs if previous != current})
+
+
+def display_data(flow: FlowFunction) -> dict[str, str]:
+    """Return the flow's graph, or its errors, by MIME type. Nothing is pickled or written."""
+    names: list[str] = []
+
+    def target(task: Any) -> str:
+        names.append(name := task.__name__.strip("<>"))
+        return f"task{names.count(name) if names.count(name) > 1 else ''}:{name}"
+
+    try:
+        plan = _compile(flow, base_of(flow), target).plan
+    except GraftError as error:
+        return {"text/plain": str(error)}
+    return {"text/plain": render_graph(plan, "text"), "image/svg+xml": render_graph(plan, "svg")}
+
+
+def _function(task: Any) -> Any:
+    return getattr(task, "__graft_function__", task)
+
+
+def _compile(flow: FlowFunction, base: Path, target_of: Callable[[Any], str]) -> Compiled:
+    hooks, functions = inspection(), {}
+
+    @functools.cache
+    def target(task: Any) -> str:
+        functions[name := target_of(task)] = _function(task)
+        return name
+
+    documents = build_object(flow, base, evolve(hooks, target_of=target))
+    with lazy_inspector() as inspector:
+
+        def signature(name: str, directory: str) -> Signature:
+            if name in functions and Path(directory).resolve() == base:
+                return hooks.signature_of(functions[name])
+            return inspector()(name, directory)
+
+        return compile_documents(documents, base, python=signature, flows=flow_builder(inspector), allow_outside=True)
