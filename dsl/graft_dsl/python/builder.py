@@ -54,6 +54,16 @@ def build_flow(
         return {display_name: _error_document(error, file)}
 
 
+def build_object(flow: FlowFunction, base: Path, inspection: Inspection) -> dict[str, WrittenDocument]:
+    """Return the documents of a flow in the caller's own process, without a time limit. See `build_flow`."""
+    try:
+        recording = flow.recorded({})
+    except Exception as error:
+        file = flow.function.__code__.co_filename
+        return {file: _error_document(error, file, 0)}
+    return write_documents(recording, inspection, base)
+
+
 def _record_flow(module: ModuleType, name: str, display_name: str) -> Recording:
     """Record the flow `name`, or the module's only root flow."""
     functions = {key: candidate for key, candidate in vars(module).items() if isinstance(candidate, FlowFunction)}

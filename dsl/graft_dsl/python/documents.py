@@ -97,6 +97,7 @@ class Inspection:
 
     type_of: Callable[[Any], Any]
     signature_of: Callable[[Callable[..., Any]], Signature]
+    target_of: Callable[[Any], str] | None = None  # names the tasks of a flow object, which need not be importable
 
 
 def write_documents(root: Recording, inspection: Inspection, base: Path = _HERE) -> dict[str, WrittenDocument]:
@@ -347,6 +348,8 @@ class _Writer:
         name: str = function.__qualname__
         own = name.rpartition(".")[2]
         is_method = "." in name and next(iter(getattr(function, "_params", ())), "") == "self"
+        if self.inspection.target_of is not None and not is_method:
+            return self.inspection.target_of(function)
         if "<" in name or is_method:
             noun = "a method" if is_method else "a nested function"
             text = "this task is a lambda" if own == "<lambda>" else f"the task `{own}` is {noun}"
