@@ -39,6 +39,11 @@ def unwrap_annotation(annotation: Any) -> Any:
     return annotation.__value__ if type(annotation).__name__ == "TypeAliasType" else annotation
 
 
+def is_model(cls: Any) -> bool:
+    """Return whether `cls` is a pydantic 2 model, without importing pydantic."""
+    return isinstance(cls, type) and hasattr(cls, "__pydantic_root_model__")
+
+
 def annotated_type(annotation: Any, seen: tuple[Any, ...] = ()) -> PythonType:
     """Return the type that an annotation declares. The recursive part of a recursive type is `Any`."""
     annotation = unwrap_annotation(annotation)

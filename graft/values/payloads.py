@@ -35,6 +35,7 @@ class PayloadWriter(io.RawIOBase):
         self._file: BinaryIO | None = None
         self._size = 0
         self._tail = b""  # a secret may span two writes
+        self.store_error: Exception | None = None  # a library may replace it with its own exception
 
     def writable(self) -> bool:
         return True
@@ -50,6 +51,14 @@ class PayloadWriter(io.RawIOBase):
         if self._secrets:
             self._check_secrets(chunk)
         self._size += len(chunk)
+        try:
+            self._append(chunk)
+        except Exception as error:
+            self.store_error = error
+            raise
+        return len(chunk)
+
+    def _append(self, chunk: memoryview) -> None:
         if self._file is None and self._store is not None and self._size > INLINE_BYTES:
             self._file = self._store.create()
             self._file.write(self._inline)
@@ -57,7 +66,6 @@ class PayloadWriter(io.RawIOBase):
             self._inline += chunk
         else:
             self._file.write(chunk)
-        return len(chunk)
 
     def _check_secrets(self, chunk: memoryview) -> None:
         for start in range(0, len(chunk), _SCAN_BYTES):
@@ -77,12 +85,3 @@ class PayloadWriter(io.RawIOBase):
         """Close the file, unless it was committed."""
         if self._file is not None:
             self._file.close()
-
-
-def open_payload(body: Body, store: PayloadStore | None) -> BinaryIO:
-    """Open the payload of a tag."""
-    if "data" in body:
-        return io.BytesIO(base64.b64decode(body["data"]))
-    if store is None:
-        raise ValueError("its content is in the blob store, which is not available here")
-    return store.open(body["blob"])

@@ -1,0 +1,60 @@
+"""References to classes, in the form `module:QualifiedName`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+Importer = Callable[[str], Any]
+"""A function that imports a module by name, or raises ImportError or LookupError."""
+
+
+def class_reference(cls: type) -> str:
+    return f"{cls.__module__}:{cls.__qualname__}"
+
+
+def class_name(cls: type) -> str:
+    """Return the name of a class for messages."""
+    return f"{cls.__module__}.{cls.__qualname__}".removeprefix("builtins.")
+
+
+def load_module(name: str, importer: Importer) -> Any:
+    """Import a module. Workers import a script under its file name, but in its own process it is `__main__`."""
+    main = sys.modules["__main__"]
+    spec = getattr(main, "__spec__", None)
+    file = Path(getattr(main, "__file__", None) or "")
+    is_main = name == "__main__" or (name == spec.name if spec else file.name == f"{name}.py")
+    return main if is_main else importer(name)
+
+
+def find_class(reference: str, importer: Importer) -> type:
+    """Return the class that a reference names. Raises ImportError or LookupError."""
+    module, _, name = reference.partition(":")
+    try:
+        found = load_module(module, importer)
+    except (ImportError, LookupError):
+        if cls := _loaded_class(reference):
+            return cls
+        raise
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    if cls := found if isinstance(found, type) else _loaded_class(reference):
+        return cls
+    raise LookupError(f"the class `{name}` is not defined at the top level of the module `{module}`")
+
+
+def _loaded_class(reference: str) -> type | None:
+    """Find the latest definition of a class that is local to a function, or was sent by value."""
+    name = reference.partition(":")[2]
+    matches = [cls for cls in subclasses(object) if cls.__qualname__ == name and class_reference(cls) == reference]
+    return matches[-1] if matches else None
+
+
+def subclasses(cls: type) -> Iterator[type]:
+    """Yield the direct and indirect subclasses of `cls`, older siblings first."""
+    direct: list[type] = type.__subclasses__(cls)
+    for subclass in direct:
+        yield subclass
+        yield from subclasses(subclass)

@@ -1,0 +1,108 @@
+"""Conversion of stored values back to Python values."""
+
+from __future__ import annotations
+
+import base64
+import io
+import sys
+from collections.abc import Iterable
+from importlib import import_module
+from typing import Any, BinaryIO
+
+from graft.errors import GraftError
+from graft.plan.tags import Body, describe, tag_body, view
+from graft.values.classes import Importer, class_reference, find_class, load_module
+from graft.values.payloads import PayloadStore
+from graft.values.registry import CodecError, codecs_of, registered
+
+
+def decode(
+    stored: Any, store: PayloadStore | None = None, *, pickle: bool = False, importer: Importer = import_module
+) -> Any:
+    """Return the Python value for a stored one. Pickles are loaded only with `pickle`. Raises CodecError."""
+    return Decoder(store, pickle=pickle, importer=importer).decode(stored)
+
+
+class Decoder:
+    """A decoder that imports the modules of users' classes with `importer`."""
+
+    def __init__(
+        self, store: PayloadStore | None = None, *, pickle: bool = False, importer: Importer = import_module
+    ) -> None:
+        self._store, self._pickle, self._importer = store, pickle, importer
+        self._classes: dict[str, type] = {}
+        self._store_error: Exception | None = None
+
+    def prefer(self, classes: Iterable[type]) -> None:
+        """Use these classes instead of importing them. A reloaded module may have others of the same names."""
+        self._classes.update((class_reference(cls), cls) for cls in classes)
+
+    def decode(self, stored: Any) -> Any:
+        """Return a new Python value that shares nothing with `stored`. Raises CodecError."""
+        if type(stored) is list:
+            return list(map(self.decode, stored))
+        if type(stored) is not dict:
+            return stored
+        if (body := tag_body(stored)) is None:
+            return dict(zip(stored, map(self.decode, stored.values()), strict=True))
+        try:
+            return view(stored) if body["codec"] == "float" else self._restore(body)
+        except ModuleNotFoundError as error:
+            hint = f"install `{str(error.name).partition('.')[0]}` in the environment of {sys.executable}"
+            raise CodecError(f"cannot restore {describe(body)}: {error}", hint=hint) from None
+        except Exception as error:
+            if isinstance(error, GraftError) or error is self._store_error:
+                raise
+            raise CodecError(f"cannot restore {describe(body)}: {error}") from error
+
+    def _restore(self, body: Body) -> Any:
+        if "module" in body:
+            return self._custom(body)
+        if body["codec"] == "dict":
+            return dict(self.decode(body["state"]))
+        if body["codec"] == "pickle":
+            return self._unpickle(body)
+        return codecs_of(body["codec"].partition(".")[0]).decode(body, self)
+
+    def _custom(self, body: Body) -> Any:
+        cls = self.find_class(body["type"])
+        if cls not in registered:
+            load_module(body["module"], self._importer)
+        if cls not in registered:
+            raise LookupError(f"importing `{body['module']}` does not register its codec")
+        with self.open(body) as file:
+            return registered[cls].read(file)
+
+    def _unpickle(self, body: Body) -> Any:
+        if not self._pickle:
+            raise ValueError("no task of this flow enables `pickle`")
+        import pickle
+
+        importer = self._importer
+
+        class Unpickler(pickle.Unpickler):
+            def find_class(self, module: str, name: str) -> Any:
+                return super().find_class(load_module(module, importer).__name__, name)
+
+        with self.open(body) as file:
+            return Unpickler(file).load()
+
+    def find_class(self, reference: str, base: type = object) -> Any:
+        """Return the subclass of `base` that a reference names."""
+        if reference not in self._classes:
+            self._classes[reference] = find_class(reference, self._importer)
+        if not issubclass(self._classes[reference], base):
+            raise TypeError(f"`{reference}` is not a subclass of {base.__name__}")
+        return self._classes[reference]
+
+    def open(self, body: Body) -> BinaryIO:
+        """Open the payload of a tag."""
+        if "data" in body:
+            return io.BytesIO(base64.b64decode(body["data"]))
+        if self._store is None:
+            raise ValueError("its content is in the blob store, which is not available here")
+        try:
+            return self._store.open(body["blob"])
+        except Exception as error:
+            self._store_error = error
+            raise

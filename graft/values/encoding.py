@@ -1,0 +1,218 @@
+"""Conversion of Python values to their stored form.
+
+Dates, decimals, tuples, dataclasses and the like have a documented JSON form, which unannotated parameters receive.
+They keep it next to tagged scalars such as NaN, so that the types in a result do not depend on its numbers. A value
+with anything else in it, such as a data frame or a model, is stored *exactly*: every part keeps its type.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Iterable, Sequence
+from datetime import timedelta
+from pathlib import PurePath
+from typing import Any, BinaryIO, Final, cast
+
+import msgspec
+
+from graft.plan.python_classes import field_values
+from graft.plan.tags import make_tag, wrap
+from graft.values.classes import class_name, class_reference
+from graft.values.payloads import PayloadStore, PayloadWriter
+from graft.values.registry import NO_CODEC_HINT, CodecError, builtin_codecs, registered
+
+JSON_SCALARS: Final = frozenset({str, int, bool, type(None)})
+MAX_SUMMARY_CHARS: Final = 120
+_NON_FINITE: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")  # in MessagePack
+
+
+def path_as_string(value: Any) -> str:
+    """Encode the one type with a JSON form that msgspec does not know. Raises TypeError for any other."""
+    if isinstance(value, PurePath):
+        return str(value)
+    raise TypeError(class_name(type(value)))
+
+
+def needs_tags(value: Any) -> bool:
+    """Return whether JSON cannot represent a part of `value`. Other defects, such as cycles, do not count."""
+    if type(value) in JSON_SCALARS:
+        return False
+    try:
+        data = msgspec.json.encode(value, enc_hook=path_as_string)
+        return _has_registered(value) or (b"null" in data and _has_non_finite(value))
+    except Exception as error:
+        return isinstance(error, TypeError)
+
+
+def _has_non_finite(value: Any) -> bool:
+    try:
+        if not _NON_FINITE.search(msgspec.msgpack.encode(value, enc_hook=path_as_string)):
+            return False
+    except OverflowError:  # an integer of more than 64 bits
+        pass
+    return _has_part(value, lambda part: type(part) is float and not math.isfinite(part))
+
+
+def _has_registered(value: Any) -> bool:
+    return bool(registered) and _has_part(value, lambda part: type(part) in registered)
+
+
+def _has_part(value: Any, predicate: Callable[[Any], bool]) -> bool:
+    """Search a value that has no cycles."""
+    pending = [value]
+    while pending:
+        part = pending.pop()
+        if type(part) in JSON_SCALARS:
+            continue
+        if predicate(part):
+            return True
+        if isinstance(part, dict):
+            pending += part.values()
+        elif isinstance(part, (list, tuple, set, frozenset)):
+            pending += part
+        elif type(part) is not float:
+            pending += field_values(part).values()
+    return False
+
+
+class _Scalar:
+    """A numpy or pandas scalar, wrapped so that msgspec passes it through."""
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+
+def _wrap_scalar(value: Any) -> Any:
+    is_numeric = type(value).__module__.partition(".")[0] in ("numpy", "pandas")
+    is_scalar = is_numeric and (isinstance(value, str) or not hasattr(value, "__len__"))
+    return _Scalar(value) if is_scalar else path_as_string(value)
+
+
+def encode(value: Any, store: PayloadStore | None = None, *, pickle: bool = False) -> Any:
+    """Return the stored form of a value. With `pickle`, parts without a codec are pickled. Raises CodecError."""
+    return Encoder(store, pickle=pickle).encode(value)
+
+
+class Encoder:
+    """An encoder for one result. It rejects payloads that contain one of `secrets`."""
+
+    def __init__(self, store: PayloadStore | None, *, pickle: bool = False, secrets: Sequence[bytes] = ()) -> None:
+        self._store, self._pickle, self._secrets = store, pickle, secrets
+        self._codecs: dict[type, Any] = {}
+        self.is_exact = False  # whether the last value was stored exactly
+
+    def encode(self, value: Any) -> Any:
+        """Return the stored form of a whole value. Raises CodecError."""
+        self.is_exact = False
+        try:
+            if not self._pickle and (stored := self._with_json_forms(value)) is not msgspec.NODEFAULT:
+                return stored
+            self.is_exact = True
+            return self.exact(value)
+        except RecursionError:
+            if self._pickle:
+                return self._pickled(value)
+            raise CodecError("contains itself or is nested too deeply") from None
+
+    def _with_json_forms(self, value: Any) -> Any:
+        """Tag only the scalars in a value. Return NODEFAULT if that is not enough."""
+        try:
+            builtins = msgspec.to_builtins(value, builtin_types=(timedelta, _Scalar), enc_hook=_wrap_scalar)
+            return msgspec.NODEFAULT if _has_registered(value) else self._tag_scalars(builtins)
+        except (TypeError, CodecError):
+            return msgspec.NODEFAULT
+
+    def _tag_scalars(self, value: Any) -> Any:
+        if type(value) in JSON_SCALARS:
+            return value
+        if isinstance(value, (list, tuple)):
+            return list(map(self._tag_scalars, value))
+        if isinstance(value, dict):
+            keys = msgspec.json.decode(msgspec.json.encode(dict.fromkeys(value)))
+            if len(keys) < len(value):
+                raise TypeError("the keys collide in JSON")
+            return wrap(dict(zip(keys, map(self._tag_scalars, value.values()), strict=True)))
+        if isinstance(value, timedelta):
+            return value.total_seconds()
+        return self.exact(value.value) if isinstance(value, _Scalar) else wrap(value)
+
+    def exact(self, value: Any, step: str | int | None = None) -> Any:
+        """Return a stored form that preserves every type. `step` is the value's key or index, for error messages."""
+        cls = type(value)
+        if cls in JSON_SCALARS:
+            return value
+        try:
+            if cls is float:
+                return wrap(value)
+            if cls is list:
+                return self.items(value)
+            if cls is not dict:
+                return self._tagged(value)
+            if all(type(key) is str for key in value):
+                return wrap(dict(zip(value, map(self.exact, value.values(), value), strict=True)))
+            return make_tag(
+                "dict", state=[[self.exact(key), self.exact(item, str(key))] for key, item in value.items()]
+            )
+        except CodecError as error:
+            if step is not None:
+                error.path = (f".{step}" if isinstance(step, str) else f"[{step}]") + error.path
+            raise
+
+    def items(self, values: Iterable[Any]) -> list[Any]:
+        return [self.exact(item, index) for index, item in enumerate(values)]
+
+    def _tagged(self, value: Any) -> Any:
+        cls = type(value)
+        if cls in registered:
+            return self._custom(value)
+        if cls not in self._codecs:
+            self._codecs[cls] = builtin_codecs(cls)
+        try:
+            if self._codecs[cls] is not None:
+                return self._codecs[cls].encode(value, self)
+            error = CodecError(f"is a {class_name(cls)}, which cannot be passed between tasks", hint=NO_CODEC_HINT)
+        except CodecError as inner:
+            error = inner
+        except (TypeError, ValueError, ArithmeticError, NotImplementedError) as reason:
+            error = _failure(value, reason)
+        if self._pickle:
+            return self._pickled(value)
+        raise error
+
+    def _custom(self, value: Any) -> Any:
+        cls, codec = type(value), registered[type(value)]
+        summary = str(codec.summary(value)) if codec.summary else ""
+        if any(secret in summary.encode() for secret in self._secrets):  # truncation could leave a part of it
+            summary = ""
+        fields = {"summary": summary[:MAX_SUMMARY_CHARS], "type": class_reference(cls), "module": codec.module}
+        return self.opaque(cls.__name__, value, codec.write, **fields)
+
+    def _pickled(self, value: Any) -> Any:
+        import cloudpickle
+
+        return self.opaque("pickle", value, cloudpickle.dump, summary=class_name(type(value)))
+
+    def opaque(self, codec: str, value: Any, write: Callable[[Any, BinaryIO], object], **fields: Any) -> Any:
+        """Return a tag whose payload is what `write(value, file)` writes."""
+        file = PayloadWriter(self._store, self._secrets)
+        try:
+            try:
+                write(value, cast("BinaryIO", file))
+            except Exception as error:
+                if file.store_error is not None:
+                    raise file.store_error from None
+                if isinstance(error, CodecError):
+                    raise
+                raise _failure(value, error) from error
+            return make_tag(codec, **fields, **file.commit())
+        finally:
+            file.discard()
+
+    def embedded(self) -> Encoder:
+        """Return an encoder for values inside a payload, which must not hide blob references or pickles."""
+        return Encoder(None, secrets=self._secrets)
+
+
+def _failure(value: Any, reason: Exception) -> CodecError:
+    return CodecError(f"is a {class_name(type(value))} that cannot be stored: {reason}")

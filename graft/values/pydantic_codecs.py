@@ -1,0 +1,100 @@
+"""Codecs for pydantic 2 models, and for pydantic's field types such as `HttpUrl`.
+
+A model is stored attribute by attribute. Dumping and validating it was rejected: validators would run twice, excluded
+fields would be lost, and a subclass in a field would become its base class.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
+
+import pydantic
+
+from graft.plan.python_classes import is_model
+from graft.plan.tags import Body, escape, make_tag
+from graft.values.classes import class_reference, subclasses
+
+if TYPE_CHECKING:
+    from graft.values.decoding import Decoder
+    from graft.values.encoding import Encoder
+
+
+def supports(cls: type) -> bool:
+    return is_model(cls) or (hasattr(cls, "__get_pydantic_core_schema__") and not hasattr(cls, "get_secret_value"))
+
+
+@lru_cache(maxsize=256)
+def _adapter(cls: Any) -> Any:
+    return pydantic.TypeAdapter(cls)
+
+
+def encode(value: Any, encoder: Encoder) -> Any:
+    cls: Any = type(value)
+    if not is_model(cls):
+        dumped = _adapter(cls).dump_python(value, mode="json")
+        if _adapter(cls).validate_python(dumped) != value:
+            raise ValueError("its JSON form does not restore it")
+        return make_tag("pydantic.value", type=class_reference(cls), value=escape(dumped))
+    fields = {name: part for name, part in vars(value).items() if name in cls.model_fields} | (value.model_extra or {})
+    state = {"unset": sorted(fields.keys() - value.model_fields_set), "private": value.__pydantic_private__}
+    fields |= {name: getattr(value, name) for name in cls.model_computed_fields}
+    body = {"value": encoder.exact(value.root if cls.__pydantic_root_model__ else fields)}
+    if any(state.values()):
+        body["state"] = encoder.exact(state)
+    if _customizes_json(cls):
+        try:
+            body["json"] = escape(value.model_dump(mode="json", warnings=False))
+        except ValueError:  # a field has no JSON form, so the model is opaque outside Python
+            body["json"] = make_tag(cls.__name__)
+    if origin := cls.__pydantic_generic_metadata__["origin"]:
+        body["generic"] = cls.__name__
+    return make_tag("pydantic.model", type=class_reference(origin or cls), **body)
+
+
+@lru_cache(maxsize=256)
+def _customizes_json(cls: Any) -> bool:
+    """Return whether a model configures its own serialization, which then applies to requests and output."""
+    decorators, fields = cls.__pydantic_decorators__, cls.model_fields.values()
+    serializers = (pydantic.PlainSerializer, pydantic.WrapSerializer)
+    return bool(
+        decorators.field_serializers
+        or decorators.model_serializers
+        or any(key.startswith(("ser", "json_encoders")) and setting for key, setting in cls.model_config.items())
+        or any(field.exclude or getattr(field, "exclude_if", None) for field in fields)
+        or any(isinstance(item, serializers) for field in fields for item in field.metadata)
+    )
+
+
+def decode(body: Body, decoder: Decoder) -> Any:
+    value = decoder.decode(body["value"])
+    if body["codec"] == "pydantic.value":
+        return _adapter(decoder.find_class(body["type"])).validate_python(value)
+    cls = decoder.find_class(body["type"], pydantic.BaseModel)
+    if "generic" in body:  # instances of `Page[Order]` and of `Page` are equal
+        cls = next((subclass for subclass in subclasses(cls) if subclass.__name__ == body["generic"]), cls)
+    state = decoder.decode(body.get("state", {"unset": [], "private": None}))
+    stored = {"root": value} if cls.__pydantic_root_model__ else value
+    stored = {name: part for name, part in stored.items() if name not in cls.model_computed_fields}
+    attributes = {"__pydantic_fields_set__": stored.keys() - state["unset"], "__dict__": _take_fields(cls, stored)}
+    allows_extra = cls.model_config.get("extra") == "allow"
+    if stored and not allows_extra:
+        raise TypeError(f"{cls.__name__} no longer has the field `{min(stored)}`")
+    model = cls.__new__(cls)
+    private = state["private"] or ({} if cls.__private_attributes__ else None)
+    model.__setstate__(
+        attributes | {"__pydantic_extra__": stored if allows_extra else None, "__pydantic_private__": private}
+    )
+    if private is not None:  # `RootModel.__setstate__` ignores them
+        object.__setattr__(model, "__pydantic_private__", private)
+    return model
+
+
+def _take_fields(cls: Any, stored: dict[str, Any]) -> dict[str, Any]:
+    """Remove the model's fields from `stored` and return them. A field that was added since gets its default."""
+    fields = {}
+    for name, field in cls.model_fields.items():
+        if name not in stored and field.is_required():
+            raise TypeError(f"{cls.__name__} requires the field `{name}`, which the stored value lacks")
+        fields[name] = stored.pop(name) if name in stored else field.get_default(call_default_factory=True)
+    return fields

@@ -1,0 +1,155 @@
+"""Exact codecs for the standard library's types and for record classes. A view is the documented JSON form."""
+
+from __future__ import annotations
+
+import base64
+import ipaddress
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable
+from datetime import date, datetime, time, timedelta, timezone, tzinfo
+from decimal import Decimal
+from enum import Enum
+from fractions import Fraction
+from importlib import import_module
+from pathlib import PosixPath, PurePosixPath, PureWindowsPath
+from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+from graft.plan.python_classes import field_annotations
+from graft.plan.tags import Body, make_tag
+from graft.values.classes import class_reference
+
+if TYPE_CHECKING:
+    from graft.values.decoding import Decoder
+    from graft.values.encoding import Encoder
+
+_NETWORKING: Final = [getattr(ipaddress, f"IPv{n}{kind}") for n in "46" for kind in ("Address", "Network", "Interface")]
+_STRINGS: Final = (Decimal, UUID, PosixPath, PurePosixPath, PureWindowsPath, *_NETWORKING)
+_NUMBERS: Final = (complex, Fraction)  # opaque, because expressions would compare them as strings
+_COLLECTIONS: Final = (tuple, set, frozenset)
+_TABLES: Final = (OrderedDict, Counter)
+_FACTORIES: Final = {cls.__name__: cls for cls in (list, set, dict, int, float, str, Counter)}
+_FROM_VIEW: Final[dict[type, Callable[[Any], Any]]] = {
+    **{cls: cls for cls in (*_STRINGS, *_COLLECTIONS, *_TABLES)},
+    date: date.fromisoformat,
+    bytes: base64.b64decode,
+    bytearray: lambda text: bytearray(base64.b64decode(text)),
+}
+_CLASSES: Final[dict[str, Any]] = {
+    cls.__name__: cls for cls in (*_FROM_VIEW, *_NUMBERS, datetime, time, timedelta, defaultdict, deque)
+}
+
+
+def supports(cls: type) -> bool:
+    return _CLASSES.get(cls.__name__) is cls or issubclass(cls, Enum) or field_annotations(cls) is not None
+
+
+def encode(value: Any, encoder: Encoder) -> Any:
+    cls = type(value)
+    if isinstance(value, Enum):
+        return make_tag("enum", type=class_reference(cls), value=encoder.exact(value.value))
+    if _CLASSES.get(cls.__name__) is cls:
+        return make_tag(cls.__name__, **_fields(value, encoder))
+    if isinstance(value, tuple):
+        return make_tag("namedtuple", type=class_reference(cls), value=encoder.items(value))
+    names = _stored_names(cls)
+    fields = {key: getattr(value, name) for key, name in names.items() if hasattr(value, name)}
+    others = {name: part for name, part in getattr(value, "__dict__", {}).items() if name not in names.values()}
+    others.pop("__orig_class__", None)
+    return make_tag("record", type=class_reference(cls), value=encoder.exact(fields), state=encoder.exact(others))
+
+
+def _fields(value: Any, encoder: Encoder) -> Body:
+    cls = type(value)
+    if cls in _NUMBERS:
+        return {"state": str(value)}
+    if cls is timedelta:
+        return {"value": value.total_seconds(), "type": [value.days, value.seconds, value.microseconds]}
+    if cls in (datetime, time):
+        return {"value": msgspec.to_builtins(value), "type": [encode_zone(value.tzinfo), value.fold]}
+    if cls in _COLLECTIONS:
+        items = encoder.items(value)
+        return {"value": items if cls is tuple else sorted(items, key=repr)}  # cache keys need a stable order
+    if cls is deque:
+        return {"value": encoder.items(value), "type": value.maxlen}
+    if cls is defaultdict:
+        if value.default_factory not in (None, *_FACTORIES.values()):
+            raise TypeError("its default factory is not a built-in type; convert it with `dict()`")
+        return {"value": encoder.exact(dict(value)), "type": getattr(value.default_factory, "__name__", "")}
+    if cls in _TABLES:
+        return {"value": encoder.exact(dict(value))}
+    return {"value": str(value) if cls in _STRINGS else msgspec.to_builtins(value)}
+
+
+def decode(body: Body, decoder: Decoder) -> Any:
+    codec, value = body["codec"], decoder.decode(body.get("value"))
+    match codec:
+        case "enum":
+            return decoder.find_class(body["type"], Enum)(value)
+        case "namedtuple":
+            return decoder.find_class(body["type"], tuple)._make(value)
+        case "record":
+            return _record(decoder.find_class(body["type"]), value, decoder.decode(body["state"]))
+        case "timedelta":
+            return timedelta(*body["type"])
+        case "datetime" | "time":
+            parsed, zone = _CLASSES[codec].fromisoformat(value), decode_zone(body["type"][0])
+            if codec == "datetime" and hasattr(zone, "localize"):  # pytz has one object for each offset
+                return parsed.astimezone(zone)
+            return parsed.replace(tzinfo=zone, fold=body["type"][1])
+        case "deque":
+            return deque(value, body["type"])
+        case "defaultdict":
+            return defaultdict(_FACTORIES.get(body["type"]), value)
+    if (cls := _CLASSES.get(codec)) is None:
+        raise LookupError("this version of Graft has no such codec")
+    return cls(body["state"]) if cls in _NUMBERS else _FROM_VIEW[cls](value)
+
+
+def _stored_names(cls: type) -> dict[str, str]:
+    """Return the attribute name for each key of a record's JSON form."""
+    names = field_annotations(cls)
+    if names is None:
+        raise TypeError(f"`{class_reference(cls)}` is not a record class")
+    return dict(zip(getattr(cls, "__struct_encode_fields__", names), names, strict=True))
+
+
+def _record(cls: Any, fields: dict[str, Any], others: dict[str, Any]) -> Any:
+    """Rebuild an instance with the attributes that it had, whatever its hooks would do to them."""
+    names = _stored_names(cls)
+    if removed := fields.keys() - names.keys():
+        raise TypeError(f"{cls.__name__} no longer has the field `{min(removed)}`")
+    attributes = {names[key]: part for key, part in fields.items()}
+    is_struct = issubclass(cls, msgspec.Struct)
+    instance = cls(**attributes) if is_struct else object.__new__(cls)
+    for name, part in (attributes | others).items():
+        (msgspec.structs.force_setattr if is_struct else object.__setattr__)(instance, name, part)
+    return instance
+
+
+def encode_zone(zone: tzinfo | None) -> Any:
+    """Return the JSON form of a time zone. Raises TypeError if it has neither a name nor a fixed offset."""
+    if zone is None:
+        return None
+    if isinstance(zone, ZoneInfo) and zone.key:
+        return zone.key
+    if type(zone).__module__.startswith("pytz") and (name := getattr(zone, "zone", None)):
+        return {"pytz": name}
+    if (offset := zone.utcoffset(None)) is None:
+        raise TypeError(f"the time zone {zone!r} has no name; use `zoneinfo.ZoneInfo`")
+    is_named = isinstance(zone, timezone) and zone.tzname(None) != timezone(offset).tzname(None)
+    return [offset.total_seconds(), *([zone.tzname(None)] if is_named else [])]
+
+
+def decode_zone(stored: Any) -> Any:
+    match stored:
+        case str():
+            return ZoneInfo(stored)
+        case {"pytz": name}:
+            return import_module("pytz").timezone(name)
+        case [seconds, *name]:
+            return timezone(timedelta(seconds=seconds), *name)
+    return None
