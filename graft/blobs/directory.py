@@ -19,11 +19,12 @@ import hashlib
 import os
 import shutil
 import tempfile
+import threading
 import time
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from graft.blobs.common import PIECE, RECOVERY_HINT, Pins, check_content
 from graft.errors import StorageError, StoreCorrupt, StoreFull
@@ -34,6 +35,7 @@ from graft.platform.disks import clone_file, sync_file
 
 FIXED_MTIME_NS: Final = 315_619_200 * 10**9  # 1980-01-02, the earliest day that every archive format supports
 TEMP_PREFIX: Final = ".new-"
+OVERLAP_BYTES: Final = 2 << 20  # from this size, a chunk is hashed in another thread while it is written
 LOCK: Final = ".lock"
 COPIES_DIRECTORY: Final = "handed"
 FREE_SPACE_HINT: Final = "free some space and try again; `graft prune` removes old runs and their artifacts"
@@ -47,26 +49,21 @@ class BlobDirectory:
         self._pins = Pins()
 
     def put(self, pieces: Iterable[bytes], sha256: str = "") -> Blob:
-        digest, size = hashlib.sha256(), 0
+        with closing(self.create()) as writer:
+            for chunk in pieces:
+                writer.write(chunk)
+            return writer.commit(sha256)
+
+    def create(self) -> BlobWriter:
+        """Start a blob. The caller must commit or close the writer."""
         with self._translate_errors():
             self.directory.mkdir(parents=True, exist_ok=True)
-            descriptor, name = tempfile.mkstemp(prefix=TEMP_PREFIX, dir=self.directory)
-        try:
-            for chunk in pieces:
-                digest.update(chunk)
-                size += len(chunk)
-                with self._translate_errors():
-                    _write(descriptor, chunk)
-            check_content(digest.hexdigest(), sha256)
-            with self._translate_errors():
-                self._finish(descriptor, name, digest.hexdigest())
-        except BaseException:
-            with suppress(OSError):
-                os.unlink(name)
-            raise
-        finally:
-            os.close(descriptor)
-        return Blob(digest.hexdigest(), size)
+            return BlobWriter(self, *tempfile.mkstemp(prefix=TEMP_PREFIX, dir=self.directory))
+
+    def open(self, sha256: str) -> BinaryIO:
+        """Open a blob for reading, without copying it."""
+        with self._translate_errors():
+            return open(self._verified_path(sha256), "rb", opener=_open_nofollow)
 
     def _finish(self, descriptor: int, name: str, sha256: str) -> None:
         """Make a file read-only, sync it and rename it to its hash, replacing any existing, possibly corrupt, copy."""
@@ -200,6 +197,46 @@ class BlobDirectory:
             if error.errno in DISK_FULL_ERRNOS:
                 raise StoreFull(f"no space left for the files in {self.directory}", hint=FREE_SPACE_HINT) from error
             raise StorageError(f"cannot use {self.directory}: {error.strerror or error}") from error
+
+
+class BlobWriter:
+    """A blob that is being written. Closing it without a commit discards it."""
+
+    def __init__(self, blobs: BlobDirectory, descriptor: int, name: str) -> None:
+        self._blobs, self._descriptor, self._name = blobs, descriptor, name
+        self._digest, self._size = hashlib.sha256(), 0
+
+    def write(self, chunk: bytes) -> int:
+        hashing = None
+        if len(chunk) < OVERLAP_BYTES:
+            self._digest.update(chunk)
+        else:
+            hashing = threading.Thread(target=self._digest.update, args=(chunk,), daemon=True)
+            hashing.start()
+        try:
+            with self._blobs._translate_errors():
+                _write(self._descriptor, chunk)
+        finally:
+            if hashing is not None:
+                hashing.join()  # the caller may reuse its buffer
+        self._size += len(chunk)
+        return len(chunk)
+
+    def commit(self, sha256: str = "") -> Blob:
+        """Store the blob durably and close the writer. Raises StoreCorrupt if `sha256` is given and does not match."""
+        with closing(self), self._blobs._translate_errors():
+            check_content(self._digest.hexdigest(), sha256)
+            self._blobs._finish(self._descriptor, self._name, self._digest.hexdigest())
+            self._name = ""
+        return Blob(self._digest.hexdigest(), self._size)
+
+    def close(self) -> None:
+        descriptor, self._descriptor = self._descriptor, -1
+        if descriptor >= 0:
+            if self._name:
+                with suppress(OSError):
+                    os.unlink(self._name)
+            os.close(descriptor)
 
 
 def _open_nofollow(path: str, flags: int) -> int:

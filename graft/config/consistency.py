@@ -14,6 +14,7 @@ from graft.config.settings import Settings
 from graft.config.units import format_size
 from graft.plan.actions import TASK_KINDS
 from graft.plan.amounts import CPU, MEMORY
+from graft.plan.spilled import INLINE_BYTES
 
 
 def contradictions(settings: Settings) -> list[Violation]:
@@ -63,11 +64,14 @@ def _check_limits(settings: Settings) -> Iterator[Violation]:
     if storage.snapshot_chunk * 2 > transport.max_message_size:
         expected = f"expected at most half of `transport.max_message_size` ({format_size(transport.max_message_size)})"
         yield Violation(("storage", "snapshot_chunk"), f"{expected}, got {format_size(storage.snapshot_chunk)}")
-    if engine.max_result_size * 4 > transport.max_message_size:
+    inline_size = min(engine.max_result_size or INLINE_BYTES, INLINE_BYTES)
+    if inline_size * 4 > transport.max_message_size:
         expected = (
             f"expected at most a quarter of `transport.max_message_size` ({format_size(transport.max_message_size)})"
         )
-        yield Violation(("engine", "max_result_size"), f"{expected}, got {format_size(engine.max_result_size)}")
+        yield Violation(
+            ("engine", "max_result_size"), f"{expected}, got {format_size(engine.max_result_size or inline_size)}"
+        )
 
 
 def _check_certificates(settings: Settings) -> Iterator[Violation]:

@@ -383,7 +383,10 @@ class EngineSettings:
         Seconds(30), "How long a member waits for running steps at shutdown.", check=at_least(0, "s")
     )
     max_result_size: Size = setting(
-        Size(MIB), "Maximum size of a step's result, as JSON.", check=between(1024, 64 * MIB, BYTES)
+        Size(0),
+        "Maximum size of a step's result, including its data frames and arrays. With 0, the default "
+        "[limits](limits.md) apply.",
+        check=lambda size: at_least(1024, BYTES)(size) if size else None,
     )
     result_buffer: Size = setting(
         Size(64 * MIB),

@@ -11,6 +11,7 @@ from graft.engine import Engine, StartAttempt
 from graft.engine.defaults import with_defaults
 from graft.engine.records import NONE, Run, Scope
 from graft.engine_driver.added_nodes import added_plan
+from graft.engine_driver.result_limits import ResultLimits
 from graft.engine_driver.state.cached_results import cache_lookup
 from graft.engine_driver.state.evaluation import Decider
 from graft.engine_driver.state.hooks import lookup_of
@@ -40,10 +41,10 @@ class Assigner:
         values: Values,
         paths: Paths,
         decider: Decider,
-        max_result_bytes: int,
+        limits: ResultLimits,
     ) -> None:
         self._engine, self._view, self._values, self._paths, self._decider = engine, view, values, paths, decider
-        self._max_result_bytes = max_result_bytes
+        self._limits = limits
         self._keys = IdempotencyKeys(view, values, paths)
         self._undo_inputs = UndoInputs(view, values)
         self._last: tuple[int, Assignment | None] = (0, None)  # with the log index it was built at
@@ -104,7 +105,9 @@ class Assigner:
             is_check=is_check,
             programs=self._decider.programs(plan),
             dataflow=self._decider.dataflow(plan, node),
-            max_result_bytes=self._max_result_bytes,
+            max_result_bytes=self._limits.max_bytes,
+            may_spill=self._limits.may_spill,
+            limits_payloads=bool(self._limits.configured),
             hidden=lookup.secrets(),
             state=flow.state if is_regular else (),
             recall=cache_lookup(self._view, state, node, effect.key, path),

@@ -20,7 +20,7 @@ from graft.worker.processes.process_table import process_tag
 if TYPE_CHECKING:
     from graft.transport.rpc_endpoint import RpcTransport
 
-MAX_RESULT_BYTES: Final = 1 << 20
+MAX_RESULT_BYTES: Final = 0  # the default of `engine.max_result_size`: not set (see `ResultLimits`)
 
 
 @frozen

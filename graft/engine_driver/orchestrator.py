@@ -46,13 +46,15 @@ from graft.engine_driver.assignments import Assigner
 from graft.engine_driver.attempts import Attempts
 from graft.engine_driver.decisions import Decisions
 from graft.engine_driver.engine_time import EngineTime
-from graft.engine_driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer
+from graft.engine_driver.environment import MemberEnvironment, Offer
 from graft.engine_driver.orders import Order, ReportReplaced, SubmitCommand
+from graft.engine_driver.result_limits import ResultLimits
 from graft.engine_driver.scheduler import Scheduler
 from graft.engine_driver.state.evaluation import Decider
 from graft.engine_driver.state.loader import Loader
 from graft.engine_driver.state.values import Values
 from graft.engine_driver.state.view import StateView
+from graft.plan.spilled import INLINE_BYTES, MAX_JSON_BYTES
 from graft.raft_driver.overlay import Overlay
 from graft.statuses import INTERRUPTED
 
@@ -70,7 +72,7 @@ class Orchestrator:
         offer: Offer,
         overlay: Overlay,
         *,
-        max_result_bytes: int = MAX_RESULT_BYTES,
+        max_result_bytes: int = MAX_JSON_BYTES,
         strict: bool = False,
         directory: int = 0,
     ) -> None:
@@ -82,10 +84,11 @@ class Orchestrator:
         self.values = Values(self.engine, self.view)
         self.paths = self.values.paths
         self.time = EngineTime(self.engine, site.flow_clock)
-        self.decider = decider = Decider(self.values, self.paths, max_result_bytes)
+        self.limits = ResultLimits(self.engine, max_result_bytes, has_blobs=site.blobs is not None)
+        self.decider = decider = Decider(self.values, self.paths, max_result_bytes or INLINE_BYTES)
         self.decisions = Decisions(self.engine, decider, self.time, site.flow_clock)
         self.scheduler = Scheduler(self.engine, self.view, self.values, self.time, site.flow_clock)
-        assigner = Assigner(self.engine, self.view, self.values, self.paths, decider, max_result_bytes)
+        assigner = Assigner(self.engine, self.view, self.values, self.paths, decider, self.limits)
         self.attempts = Attempts(site, self.engine, assigner, self.time)
         self._loader = Loader(self.engine, self.view)
         self._loader.load(site.store)

@@ -49,6 +49,7 @@ from graft.errors import RunConflict, UnknownRun, UsageError, too_old
 from graft.maintenance.removals import removal_batches, removal_command
 from graft.plan import Plan
 from graft.plan.migration import names_of
+from graft.plan.spilled import INLINE_BYTES
 from graft.plan.undo_blocks import undone_path
 from graft.queries.brief_events import brief_events
 from graft.queries.history import RunReader
@@ -377,7 +378,7 @@ class Runs(RunReader):
         return bool(id) and self._host.view.get("keys", answer_key(run.no, digest(id.encode()))) is not None
 
     async def _answer(self, run: Run, answer: WaitAnswer, id: str, description: str) -> None:
-        host, limit = self._host, self._host.max_result_bytes
+        host, limit = self._host, self._host.max_result_bytes or INLINE_BYTES
         if answer.value is not None and len(answer.value) > limit:
             raise UsageError(f"the answer has {len(answer.value)} bytes; the limit is {limit}")
         _, scope, ordinal = answer.step

@@ -12,6 +12,7 @@ import msgspec
 from graft.expressions.dataflow import NO_DATAFLOW, StepDataflow
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
+from graft.plan.spilled import INLINE_BYTES
 from graft.statuses import OutcomeStatus
 from graft.worker.workspace import NO_WORKSPACE, Workspace
 
@@ -55,6 +56,13 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     on_waiting: Callable[[bool], None] | None = None  # notifies the supervising process that the timeout is paused
     dataflow: StepDataflow = NO_DATAFLOW  # Python steps only
     undoes_replaced: bool = False  # it undoes a replaced map item, and further attempts undo the rest
+    may_spill: bool = False  # its values may be in the blob store
+    limits_payloads: bool = False  # codec payloads count toward `max_result_bytes`
+
+    @property
+    def max_inline_bytes(self) -> int:
+        """The limit of the result in its outcome."""
+        return INLINE_BYTES if self.may_spill else self.max_result_bytes
 
     def may_read_shared_results(self) -> bool:
         """Return whether earlier steps may have left files for it in a directory that runs share."""

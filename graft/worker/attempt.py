@@ -27,11 +27,13 @@ from graft.worker.failures import (
     shorten,
 )
 from graft.worker.files.artifacts import StepFiles
+from graft.worker.files.large_values import AttemptPayloads
 from graft.worker.heartbeat import MAX_TEXT, HeartbeatMonitor, ProgressNote
 from graft.worker.logs.store import StepLog
 from graft.worker.python.current_step import INIT_LOCK
 from graft.worker.results import encode_result
 from graft.worker.secrets import PREFIX
+from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
     from graft.worker.files.output_claim import OutputClaim
@@ -65,7 +67,8 @@ class RunningAttempt:
         self._log: StepLog | None = None
         self._seconds_left = math.inf  # while the timeout is paused
         self._redactor: Redactor | bool | None = False  # False until created
-        self.lookup: Callable[[str], Any] = self._lookup_secrets if assignment.secrets else assignment.lookup
+        blobs = resources.blobs if assignment.may_spill else None
+        self.payloads = None if blobs is None else AttemptPayloads(blobs, assignment)
 
     @property
     def log(self) -> StepLog:
@@ -191,12 +194,20 @@ class RunningAttempt:
         if tree == EMPTY_TABLE:
             return {}
         try:
-            return self.assignment.programs[tree](self.lookup)
+            program = self.assignment.programs[tree]
+            if self.payloads is None or not program.variables:
+                return program(self._stored_variable)
+            return InputLoader(self.payloads.read).evaluate(program, self._stored_variable)
         except ExpressionError as error:
             raise StepFailure("expression", error.message, error.hint or "") from None
 
-    def _lookup_secrets(self, name: str) -> Any:
-        if not name.startswith(PREFIX):
+    def lookup(self, name: str) -> Any:
+        """Return the value of a variable. Unlike `assignment.lookup`, this loads spilled values."""
+        value = self._stored_variable(name)
+        return value if self.payloads is None else InputLoader(self.payloads.read).load(value)
+
+    def _stored_variable(self, name: str) -> Any:
+        if not (self.assignment.secrets and name.startswith(PREFIX)):
             return self.assignment.lookup(name)
         secret = self.assignment.secrets.get(name.removeprefix(PREFIX))
         if secret is None:

@@ -135,6 +135,8 @@ class Worker:
                     outcome = replace(outcome, cache_key=())
             if outcome is None:
                 outcome = attempt.stopped()
+            elif attempt.payloads is not None:  # outside the scope, because the step has finished
+                outcome = await attempt.payloads.store_result(outcome)
         except trio.Cancelled as error:  # noqa: ASYNC103 - a stray Cancelled fails the step
             if is_cancelled():  # the worker is closing
                 raise
@@ -173,6 +175,8 @@ class Worker:
                     await attempt.files.store_failure_artifacts()  # noqa: ASYNC120 - bounded by the timeout
                 raise
             if type(value) is Outcome:
+                if assignment.node.cache is not None and attempt.payloads is not None and value.value:
+                    return replace(value, value=await attempt.payloads.load_result(value.value))  # the cache checks it
                 return value
             if assignment.node.artifacts:
                 await attempt.files.store_artifacts()

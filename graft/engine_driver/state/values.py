@@ -24,13 +24,13 @@ from graft.engine_driver.state.paths import Paths
 from graft.engine_driver.state.view import StateView, missing_error
 from graft.errors import AbsentValue
 from graft.plan import Block, ErrorRecord, Param
+from graft.plan.spilled import decode_stored
 from graft.plan.state import initial
 from graft.security.encryption import SecretCipher
 
 CACHED_MAPS: Final = 64
 
 _raw_list = msgspec.json.Decoder(list[msgspec.Raw]).decode
-_json = msgspec.json.Decoder().decode
 
 
 class _StoredItems(msgspec.Struct, array_like=True):
@@ -75,7 +75,7 @@ class MapItems:
         return {self.digest(index): index for index in range(len(self))}
 
     def item(self, index: int) -> Any:
-        return _json(self._items[index])
+        return decode_stored(self._items[index])
 
     def index(self, index: int) -> int | str:
         return index if self.keys is None else self.keys[index]
@@ -163,7 +163,7 @@ class Values:
     def reused_items(self, run: int, ordinal: int) -> dict[str, Any]:
         """Return a root node's reused item results by key. They apply only to the first generation."""
         data = self._view.reused_items(run, ordinal) if self.run(run).generation == 1 else None
-        return {} if data is None else _json(data)
+        return {} if data is None else decode_stored(data)
 
     def undo_inputs(self, run: int) -> bytes | None:
         """Return the run's encoded snapshot of undo inputs, if it has one."""
@@ -176,12 +176,12 @@ class Values:
         """
         data = self._view.out(run, scope, ordinal)
         if data is not None:
-            return _json(data)
+            return decode_stored(data)
         step = self.step(run, scope, ordinal)
         if step is None or step.status != "succeeded":
             raise AbsentValue("it has no result" if step is None else f"it was {step.status}, so it has no result")
         if step.answer and (data := self._view.answer(run, step.answer)) is not None:
-            return _json(data)
+            return decode_stored(data)
         return None if step.child == NONE else self._collect_results(self.scope(run, step.child))
 
     def _collect_results(self, scope: Scope) -> Any:
@@ -247,16 +247,18 @@ class Values:
     def params(self, run: int, scope: int) -> dict[str, Any]:
         """Return the stored params of a flow scope, or the payload of a hook."""
         data = self._view.params(run, scope)
-        return {} if data is None else _json(data)
+        return {} if data is None else decode_stored(data)
 
     def outputs(self, run: int) -> dict[str, Any]:
         data = self._view.outputs(run)
-        return {} if data is None else _json(data)
+        return {} if data is None else decode_stored(data)
 
     def state(self, run: int, scope: int) -> dict[str, Any]:
         """Return the shared state of a flow scope."""
         record = self.scope(run, scope)
-        stored: dict[str, Any] = _json(record.state) if record.state else initial(self.graph(record).block.state)
+        stored: dict[str, Any] = (
+            decode_stored(record.state) if record.state else initial(self.graph(record).block.state)
+        )
         return stored
 
     def run_table(self, run_no: int, scope_no: int) -> dict[str, Any]:

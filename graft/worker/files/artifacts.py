@@ -32,7 +32,7 @@ from graft.worker.files.write_ledger import WriteLedger
 from graft.worker.inputs import field_values
 
 if TYPE_CHECKING:
-    from graft.plan import Tree
+    from graft.plan import Node, Tree
     from graft.worker.assignment import Assignment
     from graft.worker.logs.store import StepLog
     from graft.worker.resources import WorkerResources
@@ -196,13 +196,7 @@ class StepFiles:
         except OSError as error:
             raise StepFailure("output_schema", f"the file {name} cannot be read: {error.strerror}") from None
         except StorageError as error:
-            raise self._lost(error) from None
-
-    def _lost(self, error: StorageError) -> AttemptLost:
-        """Report a storage error after the step has run, when a retry could repeat its side effect."""
-        node = self._attempt.assignment.node
-        has_effect = node.effect == "once" or node.undo is not None
-        return AttemptLost("lost_member" if has_effect else "shortage", error.message, error.hint or "")
+            raise storage_failure(self._attempt.assignment.node, error) from None
 
     def _store_result(self, name: str, abandoned: AbandonFlag) -> dict[str, Any]:
         file = self.locate(name)
@@ -265,7 +259,7 @@ class StepFiles:
             title = f"the file {error.filename}, which `{key}` matches, cannot be read: {error.strerror}"
             raise StepFailure("output_schema", title) from None
         except StorageError as error:
-            raise self._lost(error) from None
+            raise storage_failure(self._attempt.assignment.node, error) from None
 
     def _matching(self, key: str, patterns: Sequence[OutputPath]) -> dict[str, str]:
         """Return the matching files by name, and log the leftovers and the patterns that match nothing."""
@@ -331,19 +325,26 @@ class StepFiles:
                 self._blobs.hand_out(reference["sha256"], path)
                 with suppress(OSError):  # the file system has no modes
                     path.chmod(mode_of(reference) | stat.S_IRUSR)
-            except StoreCorrupt as error:
-                lost = AttemptLost(
-                    "shortage",
-                    f"the file {reference['path']} is not available on this member: {error.message}",
-                    error.hint or "",
-                )
-                lost.missing_blob = reference["sha256"]
-                raise lost from None
             except StorageError as error:
-                raise AttemptLost("shortage", error.message) from None
+                raise missing_input(f"the file {reference['path']}", reference["sha256"], error) from None
             self._staged[key] = path
 
     def close(self) -> None:
         """Remove the staged copies."""
         for path in self._copies:
             shutil.rmtree(path.parent, ignore_errors=True)
+
+
+def storage_failure(node: Node, error: StorageError) -> AttemptLost:
+    """Report a storage error after the step has run, when a retry could repeat its side effect."""
+    has_effect = node.effect == "once" or node.undo is not None
+    return AttemptLost("lost_member" if has_effect else "shortage", error.message, error.hint or "")
+
+
+def missing_input(subject: str, sha256: str, error: StorageError) -> AttemptLost:
+    """Report a blob that cannot be read before the step has started."""
+    if not isinstance(error, StoreCorrupt):
+        return AttemptLost("shortage", error.message)
+    lost = AttemptLost("shortage", f"{subject} is not available on this member: {error.message}", error.hint or "")
+    lost.missing_blob = sha256
+    return lost

@@ -144,7 +144,7 @@ class HostProcess:
         data = wire.start_frame(self._count, node.node_id, node.inputs, assignment, begin_by)
         attempt.number, attempt.host, attempt.start_deadline, attempt.accepted = self._count, self, begin_by, False
         self.attempts[self._count] = attempt
-        self._frames.limit = max(self._frames.limit, assignment.max_result_bytes + wire.FRAME_MARGIN)
+        self._frames.limit = max(self._frames.limit, assignment.max_inline_bytes + wire.FRAME_MARGIN)
         self._out += data
 
     def _define_node(self, node: Node, *, has_state: bool) -> _DefinedNode:

@@ -31,6 +31,7 @@ from graft.plan.added_nodes import MAX_ADDED_BYTES
 from graft.plan.artifacts import HASH, describes_stored_files
 from graft.plan.codec import frozen as frozen_value
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
+from graft.plan.spilled import decode_stored
 from graft.plan.state import MAX_STATE_BYTES, validate_update
 from graft.worker.assignment import Assignment, CacheHit, CacheLookup, Outcome
 from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
@@ -103,6 +104,8 @@ class Start(Message, frozen=True):
     state: tuple[StateField, ...]
     workspace: Workspace
     dataflow: StepDataflow
+    may_spill: bool
+    limits_payloads: bool
 
 
 class Cancel(Message, frozen=True):
@@ -230,7 +233,7 @@ def read_start(
     recall: CacheLookup | None = None,
     on_waiting: Callable[[bool], None] | None = None,
 ) -> Assignment:
-    values, missing = msgspec.json.decode(start.values), start.missing
+    values, missing = decode_stored(start.values), start.missing
 
     def lookup(name: str) -> Any:
         if name in values:
@@ -280,7 +283,7 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
 def _check_success(outcome: Outcome, assignment: Assignment) -> None:
     if outcome.error is not None or outcome.value is None:
         raise ProtocolError("a success with an error or without a result")
-    _parse_json(outcome.value, assignment.max_result_bytes)
+    _parse_json(outcome.value, assignment.max_inline_bytes)
     check_cache_key(outcome.cache_key)
     if outcome.state is not None and validate_update(assignment.state, _parse_json(outcome.state, MAX_STATE_BYTES)):
         raise ProtocolError("an invalid state update")
