@@ -212,7 +212,7 @@ class CacheKey:
 
 def _inputs(attempt: RunningAttempt, function: PythonFunction | None) -> dict[str, Any]:
     """Return the action's inputs, plus the item, index, path and state if its code can read them."""
-    node, lookup = attempt.assignment.node, attempt.assignment.lookup
+    node, lookup = attempt.assignment.node, attempt.lookup
     values = input_values(node, attempt.evaluate, lookup)
     if function is not None and node.layers and may_read_context(function, "index"):
         values["index"] = lookup("index")

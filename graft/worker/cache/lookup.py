@@ -134,7 +134,8 @@ async def _look_up(attempt: RunningAttempt, key: KeyParts) -> CacheHit | None:
 
     lookup(key, on_result)
     await done.wait()
-    return results[0]
+    hit = results[0]
+    return hit if hit is None or attempt.payloads is None else await attempt.payloads.load_cached(hit)
 
 
 async def _is_still_valid(attempt: RunningAttempt, data: bytes) -> bool:

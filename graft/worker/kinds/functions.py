@@ -284,7 +284,7 @@ def resolve_target(attempt: RunningAttempt, target: str) -> PythonFunction:
 def make_context(attempt: RunningAttempt) -> Context:
     assignment = attempt.assignment
     for_each = assignment.node.for_each
-    item = None if for_each is None else assignment.lookup(for_each.name)
+    item = None if for_each is None else attempt.lookup(for_each.name)
     index = assignment.lookup("index") if assignment.node.layers else None
     seconds_left, step = attempt.timeout_clock(), attempt.python_step
     return Context(
