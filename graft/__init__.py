@@ -14,6 +14,20 @@ if TYPE_CHECKING:
     from typing import Any
 
     from graft.client.client import Client as Client
+    from graft.sdk.library.exceptions import RunBlocked as RunBlocked
+    from graft.sdk.library.exceptions import RunCancelled as RunCancelled
+    from graft.sdk.library.exceptions import RunFailed as RunFailed
+    from graft.sdk.library.functions import aget_run as aget_run
+    from graft.sdk.library.functions import aresume_runs as aresume_runs
+    from graft.sdk.library.functions import arun as arun
+    from graft.sdk.library.functions import astart as astart
+    from graft.sdk.library.functions import get_run as get_run
+    from graft.sdk.library.functions import resume_runs as resume_runs
+    from graft.sdk.library.functions import run as run
+    from graft.sdk.library.functions import shutdown as shutdown
+    from graft.sdk.library.functions import start as start
+    from graft.sdk.library.handles import AsyncRun as AsyncRun
+    from graft.sdk.library.handles import Run as Run
     from graft.server.cluster import Cluster as Cluster
     from graft.server.cluster import Factory as Factory
     from graft.targets.context import Context as Context
@@ -54,6 +68,7 @@ _FLOW_API = """
     Param Planned Retry approval error_of errors_of exec_ expression fail finally_ flow fn http index item repeat scope
     secret shell signal sleep state status_of task template until value
 """
+_RUN_API = "aget_run aresume_runs arun astart get_run resume_runs run shutdown start"
 _MODULES = {
     "Client": "graft.client.client",
     "Cluster": "graft.server.cluster",
@@ -64,10 +79,14 @@ _MODULES = {
     "KeptFile": "graft.targets.context",
     "Secret": "graft.targets.secret",
     "Skip": "graft.targets.skip",
+    **dict.fromkeys(("RunBlocked", "RunCancelled", "RunFailed"), "graft.sdk.library.exceptions"),
+    **dict.fromkeys(("AsyncRun", "Run"), "graft.sdk.library.handles"),
+    **dict.fromkeys(_RUN_API.split(), "graft.sdk.library.functions"),
     **dict.fromkeys(_FLOW_API.split(), "graft_dsl.python"),
 }
 
-__all__ = [*_MODULES]  # for `from graft import *`
+# For `from graft import *`, which must not shadow the `run` or `start` of an existing program.
+__all__ = [name for name, module in _MODULES.items() if not module.startswith("graft.sdk.library")]
 
 
 def __getattr__(name: str) -> Any:

@@ -19,8 +19,9 @@
     |   +-- NoQuorum, NotReady, NoRoom
     +-- Unreachable
     +-- Denied
+    +-- graft.RunFailed, graft.RunBlocked
 
-A failed step does not raise any of these. Its error is recorded in the run as a `graft.plan.ErrorRecord`.
+A failed step's error is recorded in the run as a `graft.plan.ErrorRecord`, which `graft.RunFailed` carries.
 """
 
 from __future__ import annotations
@@ -44,6 +45,10 @@ class GraftError(Exception):
 
     def __str__(self) -> str:
         return self.message if self.hint is None else f"{self.message}\n  {self.hint}"
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """Support pickling. The default would call `__init__` without its keyword arguments."""
+        return Exception.__new__, (type(self), *self.args), vars(self)
 
 
 class UsageError(GraftError):

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 
 from graft import exit_codes
 from graft.cli.overview import COMPLETE_VAR
+from graft.clock import SWITCH_SECONDS
 
 HELP = (["--help"], ["-h"])
 STARTUP_GC_THRESHOLD = 1_000_000
@@ -22,9 +23,6 @@ STARTUP_GC_THRESHOLD = 1_000_000
 Imports allocate heavily but create no garbage, and collections took a tenth of the start-up time of `graft run`.
 Long-running commands lower the threshold again.
 """
-
-SWITCH_SECONDS = 0.001
-"""The GIL switch interval. Steps wait for the storage thread to get the GIL after each sync (docs/decisions/0003)."""
 
 
 def run(argv: Sequence[str] | None = None) -> int:

@@ -1,0 +1,145 @@
+"""The library's functions, re-exported by `graft`."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping
+from typing import Any
+
+from graft.api.run_ids import new_run_id
+from graft.api.validation import validate_run_id
+from graft.clock import now_ms
+from graft.errors import UsageError
+from graft.sdk.data_directory import LAST
+from graft.sdk.library.arguments import Data, Server, check_caller, resolve_location, stored_params
+from graft.sdk.library.calls import call, post
+from graft.sdk.library.handles import AsyncRun, Run
+from graft.sdk.library.loading import Flow, load_flow
+from graft.sdk.library.processes import engines
+from graft.sdk.library.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
+from graft.sdk.location import Location
+
+Params = Mapping[str, Any] | None
+
+
+def run(flow: Flow, params: Params = None, *, id: str | None = None, data: Data = None, server: Server = None) -> Any:
+    """Run a flow durably, and return what it returns. A TOML flow returns its outputs as a dict.
+
+    Ctrl-C cancels the run, unless it has an `id` by which it can be resumed.
+
+    Args:
+        flow: A function decorated with `flow`, or a target of `graft run`, such as `"etl.toml"` or `"etl.py:load"`.
+        params: Values for the flow's params.
+        id: The id of the run. Repeating it resumes that run, or returns its result if it has finished.
+        data: The data directory. Defaults to `GRAFT_DATA`, or `.graft` in the current directory.
+        server: The members of a cluster to use instead, as `HOST:PORT`. Defaults to `GRAFT_SERVER`.
+
+    Raises:
+        RunFailed: If the run failed, timed out or was cancelled.
+        RunBlocked: If it needs an operator to resolve or retry a step.
+        RunConflict: If `id` belongs to a run with a different flow or different params.
+        InvalidFlow: If the flow does not compile.
+        InvalidParams: If `params` does not match the flow.
+
+    Example::
+
+        report = graft.run(nightly, {"day": date(2026, 3, 2)}, id="nightly-2026-03-02")
+    """
+    return complete(_run(BLOCKING, flow, params, id, resolve_location(data, server)))
+
+
+async def arun(
+    flow: Flow, params: Params = None, *, id: str | None = None, data: Data = None, server: Server = None
+) -> Any:
+    """Run a flow like `run`, under asyncio or Trio. Cancelling the call cancels the run, unless it has an `id`."""
+    return await _run(EVENT_LOOP, flow, params, id, resolve_location(data, server))
+
+
+def start(flow: Flow, params: Params = None, *, id: str | None = None, data: Data = None, server: Server = None) -> Run:
+    """Start or resume a run like `run`, but return a handle as soon as the start is durable."""
+    return Run(complete(_start(BLOCKING, flow, params, id, resolve_location(data, server))))
+
+
+async def astart(
+    flow: Flow, params: Params = None, *, id: str | None = None, data: Data = None, server: Server = None
+) -> AsyncRun:
+    """Start or resume a run like `start`, under asyncio or Trio."""
+    return await _start(EVENT_LOOP, flow, params, id, resolve_location(data, server))
+
+
+def get_run(id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None) -> Run:
+    """Return a handle of an existing run. Raises UnknownRun.
+
+    `flow` supplies the types of the result. Without it, dataclasses, dates and the like stay in their JSON form.
+    """
+    return Run(complete(_get_run(BLOCKING, id, flow, resolve_location(data, server))))
+
+
+async def aget_run(id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None) -> AsyncRun:
+    """Return a handle like `get_run`, under asyncio or Trio."""
+    return await _get_run(EVENT_LOOP, id, flow, resolve_location(data, server))
+
+
+def resume_runs(flow: Flow, *, data: Data = None, server: Server = None) -> list[Run]:
+    """Resume the interrupted runs of a flow, and return all its unfinished runs. A service calls this at start-up."""
+    return [Run(handle) for handle in complete(_resume_runs(BLOCKING, flow, resolve_location(data, server)))]
+
+
+async def aresume_runs(flow: Flow, *, data: Data = None, server: Server = None) -> list[AsyncRun]:
+    """Resume runs like `resume_runs`, under asyncio or Trio."""
+    return await _resume_runs(EVENT_LOOP, flow, resolve_location(data, server))
+
+
+def shutdown() -> None:
+    """Stop this program's engine processes, as its exit does. Their unfinished runs can be resumed."""
+    engines.shutdown()
+
+
+async def _prepare(
+    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location
+) -> tuple[AsyncRun, tuple[Any, ...]]:
+    """Return the handle of a run, and the arguments that start it."""
+    check_caller()
+    if run_id is not None and validate_run_id(run_id := str(run_id)) in LAST:
+        raise UsageError(f"the id {run_id!r} is reserved for the newest run", hint="choose another id")
+    loaded = await waiter.compute(lambda: load_flow(flow))
+    plan = loaded.program.plan
+    # A repeated id would return another run's result, and a service can start hundreds of runs in one second.
+    run_id = run_id or new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
+    return AsyncRun(run_id, location, loaded, waiter), (loaded.program, stored_params(plan, params), run_id)
+
+
+async def _start(waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location) -> AsyncRun:
+    handle, arguments = await _prepare(waiter, flow, params, run_id, location)
+    await call(waiter, location, "start", *arguments)
+    return handle
+
+
+async def _run(waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location) -> Any:
+    handle, arguments = await _prepare(waiter, flow, params, run_id, location)
+    try:
+        await call(waiter, location, "start", *arguments)
+        return await handle.result()
+    except (Exception, GeneratorExit):
+        raise
+    except BaseException as interruption:  # Ctrl-C, or the cancellation of either event loop
+        if run_id is None:
+            complete((call if waiter is BLOCKING else post)(BLOCKING, location, "abandon", handle.id))
+        elif isinstance(interruption, KeyboardInterrupt):
+            interruption.add_note(f"run {run_id} was not cancelled; repeat the call to get its result")
+        raise
+
+
+async def _get_run(waiter: Waiter, run_id: str, flow: Flow | None, location: Location) -> AsyncRun:
+    check_caller()
+    loaded = None if flow is None else await waiter.compute(lambda: load_flow(flow))
+    handle = AsyncRun(str(run_id), location, loaded, waiter)
+    await handle.status()
+    return handle
+
+
+async def _resume_runs(waiter: Waiter, flow: Flow, location: Location) -> list[AsyncRun]:
+    check_caller()
+    loaded = await waiter.compute(lambda: load_flow(flow))
+    run_ids = await call(waiter, location, "recover", loaded.program.plan.name)
+    return [AsyncRun(run_id, location, loaded, waiter) for run_id in run_ids]

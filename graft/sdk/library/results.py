@@ -1,0 +1,184 @@
+"""Converting a run's outputs to the value that its flow function returns.
+
+Outputs are stored as JSON, in which a `Decimal` is a string and a dataclass a dict. Their types come from, in order:
+the flow's return annotation, the containers in its `return` statement, the annotations of the tasks whose results they
+hold, and the types that the compiler has inferred for other expressions.
+"""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from pathlib import Path
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
+
+from attrs import Factory, frozen
+
+from graft.errors import GraftError
+from graft.plan.python_classes import field_annotations, field_values
+from graft.plan.python_types import ANY, PythonType, part_type
+from graft.targets.structuring import converter, restorer
+from graft_dsl.python.declared_types import resolved_hints
+from graft_dsl.python.recording import NodeField, Recording
+from graft_dsl.python.references import Reference
+from graft_dsl.python.steps import FlowFunction, Planned, is_table
+
+if TYPE_CHECKING:
+    from graft_dsl import Compiled
+
+_CLASSES: Final[dict[str, Any]] = {
+    **{cls.__name__: cls for cls in (str, int, float, bool, bytes, list, set, tuple, dict)},
+    **{cls.__name__: cls for cls in (date, datetime, time, timedelta, Decimal, Path, UUID)},
+    "zoned": datetime,
+    "None": None,
+}
+
+
+@frozen
+class ResultType:
+    """What is known about the result of a flow.
+
+    Attributes:
+        shape: What the flow function returned. For a file, only its containers, with `...` for the rest.
+        inferred: The type of the outputs.
+        declared: The flow's return annotation.
+        classes: The classes that `inferred` may refer to, by label.
+    """
+
+    shape: Any
+    inferred: PythonType = ANY
+    declared: Any = Any
+    classes: dict[str, Any] = Factory(dict)
+
+    @classmethod
+    def of(cls, compiled: Compiled, function: FlowFunction | None) -> ResultType:
+        inferred = compiled.declared.lowering.analyze(ANY).result
+        if function is None:
+            document = next(iter(compiled.documents.values()), None)
+            return cls({} if document is None else document.result_shape, inferred)
+        recording = function.recorded({})
+        classes = _classes_in(_annotations(recording)) if inferred.rich_names else {}
+        return cls(recording.result, inferred, _return_annotation(function.function), classes)
+
+    @classmethod
+    def guess(cls, outputs: Any) -> ResultType:
+        """Return the result type of a run whose flow is not available."""
+        return cls(... if list(outputs or ()) == ["result"] else {} if outputs else None)
+
+    def restore(self, outputs: Any) -> Any:
+        """Return the result, given outputs whose typed values are decoded. Raises GraftError if they do not fit."""
+        if self.shape is None:
+            return None
+        value, type_ = outputs, self.inferred
+        if not is_table(self.shape):
+            if "result" not in outputs:
+                raise GraftError("the run has no output `result`", hint="pass the flow that it was started with")
+            value, type_ = outputs["result"], part_type(type_, "result")
+        with suppress(TypeError, ValueError):  # nothing enforces the annotation of a flow
+            if _is_specific(self.declared):
+                return _convert(self.declared, value)
+        return self._restore(self.shape, type_, value)
+
+    def _restore(self, shape: Any, type_: PythonType, value: Any) -> Any:
+        cls = type(shape)
+        if cls is dict and type(value) is dict:
+            keys = {str(key): key for key in shape}
+            return {
+                keys.get(name, name): self._restore(shape.get(keys.get(name), ...), part_type(type_, name), part)
+                for name, part in value.items()
+            }
+        if cls in (list, tuple) and type(value) in (list, tuple) and len(shape) == len(value):
+            return cls(self._restore(shape[index], part_type(type_, index), part) for index, part in enumerate(value))
+        exact = _step_annotation(shape) if isinstance(shape, Reference) else cls if field_annotations(cls) else Any
+        for annotation in (exact, self._annotation(type_)):
+            with suppress(TypeError, ValueError):  # a handler or a skipped step may have supplied the value
+                if annotation is not Any:
+                    return _convert(annotation, value)
+        return value
+
+    def _annotation(self, type_: PythonType) -> Any:
+        """Return the annotation for an inferred type. A record of an unknown class becomes a dict."""
+        args = tuple(map(self._annotation, type_.args))
+        if type_.label in self.classes and type_.name != "dict":
+            return self.classes[type_.label]
+        match type_.name:
+            case "union":
+                return typing.Union[args] if args and Any not in args else Any  # noqa: UP007 - built at run time
+            case "record" | "object":
+                return typing.TypedDict("Record", dict(zip(type_.fields, args, strict=True)), total=False)  # type: ignore[operator]
+            case "enum" | "key":
+                return args[0]
+            case "tuple" if self.shape.__class__ is dict and not self.shape:  # TOML has no tuples
+                return Any
+        cls = tuple if type_.name == "namedtuple" else _CLASSES.get(type_.name, Any)
+        return GenericAlias(cls, args) if args and cls is not Any else cls
+
+
+def _convert(annotation: Any, value: Any) -> Any:
+    restore = restorer(annotation)
+    return converter(annotation)(value) if restore is None else restore(value, lambda cls: True)
+
+
+def _is_specific(annotation: Any) -> bool:
+    """Return whether an annotation leaves no part of a value untyped."""
+    is_vague = annotation in (Any, object, dict, list, tuple, set) or Planned in (
+        annotation,
+        typing.get_origin(annotation),
+    )
+    return not is_vague and all(map(_is_specific, typing.get_args(annotation)))
+
+
+def _return_annotation(function: Any) -> Any:
+    return _hints(function).get("return", Any)
+
+
+def _hints(function: Any) -> dict[str, Any]:
+    return resolved_hints(function) if hasattr(function, "__annotations__") else {}
+
+
+def _step_annotation(reference: Reference) -> Any:
+    """Return the annotation of a task's whole result, which is more precise than the inferred type."""
+    match reference._tree:
+        case ("var", NodeField(node, "out")) if node.kind == "python":
+            annotation = _return_annotation(node.payload.function)
+            is_map = "for_each" in node.keys or "for_each" in node.kwargs
+            return GenericAlias(list, (annotation,)) if is_map and annotation is not Any else annotation
+    return Any
+
+
+def _annotations(root: Recording) -> list[Any]:
+    """Return the annotations of a flow, its sub-flows and their tasks, and the classes of their literals."""
+    from graft_dsl.python.documents import iter_nodes
+
+    flows = [flow for flow in root.flows.values() if flow is not None]
+    nodes = [node for flow in flows for node in iter_nodes(flow.root)]
+    functions = {flow.flow.function for flow in flows} | {
+        node.payload.function for node in nodes if node.kind == "python"
+    }
+    annotations = [hint for function in functions for hint in _hints(function).values()]
+    annotations += [node.kwargs.get("returns") for node in nodes]
+    literals = [flow.result for flow in flows] + [node.payload for node in nodes if node.kind == "value"]
+    for literal in literals:
+        if not isinstance(literal, Reference):
+            annotations.append(type(literal))
+            parts = literal if isinstance(literal, (dict, list, tuple, set)) else field_values(literal)
+            literals += parts.values() if isinstance(parts, dict) else parts
+    return annotations
+
+
+def _classes_in(annotations: Iterable[Any]) -> dict[str, Any]:
+    """Return the classes that annotations mention at any depth, by name, except those whose name is ambiguous."""
+    classes: set[type] = set()
+    pending = list(annotations)
+    for annotation in pending:
+        pending += typing.get_args(annotation)
+        if isinstance(annotation, type) and annotation not in classes:
+            classes.add(annotation)
+            pending += (field_annotations(annotation) or {}).values()
+    names = [cls.__qualname__ for cls in classes]
+    return {cls.__qualname__: cls for cls in classes if names.count(cls.__qualname__) == 1}

@@ -1,0 +1,214 @@
+"""The methods that a host calls in its engine process. All can be repeated safely."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from typing import Any, Final
+
+import trio
+from attrs import evolve
+
+from graft.api.json_records import walk_steps
+from graft.api.operations import Approve, Cancel, Operation, Reject, Resume
+from graft.api.protocol import Service
+from graft.api.run_query import RunQuery
+from graft.api.runs import END_CURSOR, EventView, RunView
+from graft.api.starts import Start
+from graft.errors import GraftError, RunConflict, UnknownRun, UsageError
+from graft.formatting import join_names
+from graft.sdk.bundles import prepare_base
+from graft.sdk.data_directory import find_step
+from graft.sdk.library.exceptions import RunBlocked, failure_of
+from graft.sdk.library.messages import Program, ReplyKind
+from graft.sdk.location import Location
+from graft.statuses import APPROVAL, FINAL
+from graft_dsl import Compiled
+
+Reply = Callable[[ReplyKind, object], Awaitable[None]]
+
+FOLLOW_SECONDS: Final = 0.25  # shorter runs print their output at the end, which is cheaper than polling for it
+POLL_SECONDS: Final = 0.05
+WAITING_POLL_SECONDS: Final = 1.0
+
+
+class Session:
+    """A host's view of a service.
+
+    `runs` has the ids of the local runs that the host started or continued, as an ordered set. It outlives the session,
+    so that they continue under the next owner of the data directory.
+    """
+
+    WAITS: Final = frozenset({"result", "events", "pending_approval"})
+    """The methods that are cancelled when the host stops waiting for them."""
+
+    def __init__(self, service: Service, location: Location, runs: dict[str, None]) -> None:
+        self._service, self._location, self._runs = service, location, runs
+        self._starting: list[str] = []
+
+    async def resume_runs(self, notify: Callable[[str], None]) -> None:
+        for run_id in list(self._runs):
+            try:
+                await self._resume(run_id)
+            except UsageError as error:
+                del self._runs[run_id]
+                notify(str(error))
+
+    async def has_unfinished_runs(self) -> bool:
+        """Check the runs in rotation, and forget those that have finished."""
+        for run_id in list(self._runs):
+            with suppress(UnknownRun):
+                if (await self._service.summary(run_id)).status not in FINAL:
+                    self._runs[run_id] = self._runs.pop(run_id)
+                    return True
+            del self._runs[run_id]
+        return False
+
+    def _track(self, run_id: str) -> None:
+        if not self._location.is_remote:
+            self._runs[run_id] = None
+
+    async def _resume(self, run_id: str) -> None:
+        if (await self._service.summary(run_id)).is_interrupted:
+            try:
+                await self._service.submit(Resume(run_id))
+            except RunConflict:
+                if (await self._service.summary(run_id)).is_interrupted:  # otherwise another caller was faster
+                    raise
+            self._track(run_id)
+
+    async def start(self, reply: Reply, program: Program, params: dict[str, Any], run_id: str) -> None:
+        """Start or resume a run."""
+        self._starting.append(run_id)
+        try:
+            try:
+                existing = await self._service.get(run_id, brief=True)
+            except UnknownRun:
+                notices: list[str] = []
+                compiled = Compiled(program.plan, program.base, None, (), program.path)
+                base = await prepare_base(self._service, compiled, self._location, notices.append, no_bundle=False)
+                for text in notices if len(notices) > 1 else ():  # files were skipped
+                    await reply("notice", text)
+                await self._service.start_run(Start(program.plan, params, base, run_id, retention=program.retention))
+                self._track(run_id)
+                return
+            await self._check_is_same(reply, existing, program, params)
+            await self._resume(run_id)
+        finally:
+            self._starting.remove(run_id)
+
+    async def _check_is_same(self, reply: Reply, run: RunView, program: Program, params: dict[str, Any]) -> None:
+        """Raise RunConflict if the run has another graph or other params. Only the service can compare secret ones."""
+        from graft.sdk.flow_objects import changed_tasks
+
+        changed = changed_tasks(run.plan, program.plan)
+        try:
+            await self._service.start_run(Start(run.plan if changed else program.plan, params, run_id=run.run_id))
+        except RunConflict as error:
+            error.hint = f"choose another `id`, or use `graft.get_run({run.run_id!r})` for the existing run"
+            raise
+        if changed:
+            names = join_names(changed)
+            await reply("notice", f"warning: run {run.run_id} keeps its original version of {names}; use a new `id`")
+
+    async def recover(self, reply: Reply, name: str) -> list[str]:
+        """Resume the interrupted runs of a flow, and return the ids of its unfinished ones, oldest first."""
+        run_ids = [run.run_id async for run in self._service.find(RunQuery(name=name, live=True))][::-1]
+        for run_id in run_ids:
+            try:
+                await self._resume(run_id)
+            except UsageError as error:
+                await reply("notice", f"warning: {error}")
+        return run_ids
+
+    async def status(self, reply: Reply, run_id: str) -> str:
+        return (await self._service.summary(run_id)).condition
+
+    async def submit(self, reply: Reply, operation: Operation) -> None:
+        if isinstance(operation, (Approve, Reject)):
+            with suppress(UsageError):  # the service also accepts the paths of steps that do not exist yet
+                view = await self._service.get(operation.run_id, brief=True)
+                operation = evolve(operation, path=find_step(view, operation.path))
+        await self._service.submit(operation)
+        await self._resume(operation.run_id)
+
+    async def pending_approval(self, reply: Reply, run_id: str) -> str:
+        """Wait until the run requests an approval, and return its path. Raises UsageError unless there is just one."""
+        while True:
+            view = await self._service.get(run_id, brief=True)
+            if view.status in FINAL:
+                raise RunConflict(f"run {run_id} has already finished: {view.status}")
+            paths = [step.path for step in walk_steps(view.steps) if step.reason.startswith(APPROVAL)]
+            if len(paths) == 1:
+                return paths[0]
+            if paths:
+                raise UsageError(f"run {run_id} is waiting for {join_names(paths)}", hint="pass one of them as `step`")
+            if view.waiting is not None:
+                raise RunConflict(f"run {run_id} is not waiting for an approval: {view.waiting}")
+            await self._resume(run_id)
+            await trio.sleep(POLL_SECONDS)
+
+    async def abandon(self, reply: Reply, run_id: str) -> None:
+        """Cancel a run whose start may still be in progress, and wait for its cleanup."""
+        await trio.sleep(POLL_SECONDS)
+        while run_id in self._starting:  # noqa: ASYNC110 - too rare to need an event
+            await trio.sleep(POLL_SECONDS)
+        with suppress(UnknownRun, RunConflict):
+            await self.submit(reply, Cancel(run_id, reason="its caller was interrupted"))
+            while (run := await self._service.summary(run_id)).status not in FINAL and run.waiting is None:  # noqa: ASYNC110
+                await trio.sleep(POLL_SECONDS)
+
+    async def events(self, reply: Reply, run_id: str, after: int, follow: bool) -> list[EventView]:
+        """Return the events after a cursor. With `follow`, the result is empty only if the run has finished."""
+        if follow:
+            await self._resume(run_id)
+            async with aclosing(self._service.watch(run_id, after)) as events:
+                await anext(events, None)
+        return list(await self._service.events(run_id, after))
+
+    async def result(self, reply: Reply, run_id: str, seconds: float | None, printed: Counter[str]) -> Any:
+        """Stream a run's log until it finishes, and return its outputs. `printed` counts the lines to skip by step."""
+        await self._resume(run_id)
+        async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.relative_deadline = math.inf if seconds is None else max(0.0, seconds)
+            nursery.start_soon(self._send_log, reply, run_id, printed, True)
+            nursery.start_soon(self._report_waiting, reply, run_id)
+            async with aclosing(self._service.watch(run_id, END_CURSOR)) as events:
+                await anext(events, None)
+            nursery.cancel_scope.cancel()
+        view = await self._service.get(run_id, brief=True)
+        await self._send_log(reply, run_id, printed, False)
+        if view.status not in FINAL:
+            if seconds is None:  # it was retried in the meantime
+                return await self.result(reply, run_id, seconds, printed)
+            raise TimeoutError(f"run {run_id} is still {view.condition} after {seconds:g} s")
+        if view.status != "succeeded":
+            raise failure_of(view, self._location.flags)
+        return view.outputs
+
+    async def _send_log(self, reply: Reply, run_id: str, printed: Counter[str], follow: bool) -> None:
+        if follow:
+            await trio.sleep(FOLLOW_SECONDS)
+        read: Counter[str] = Counter()
+        with suppress(GraftError):  # the result does not depend on the log
+            async with aclosing(self._service.logs(run_id, follow=follow)) as lines:
+                async for line in lines:
+                    read[line.path] += 1
+                    if read[line.path] > printed[line.path]:
+                        printed[line.path] += 1
+                        await reply("item", line)
+
+    async def _report_waiting(self, reply: Reply, run_id: str) -> None:
+        """Explain why the host is blocked. Raises RunBlocked if that is a failure, and not part of the flow."""
+        reported = None
+        while True:
+            await trio.sleep(WAITING_POLL_SECONDS)
+            waiting = (await self._service.summary(run_id)).waiting
+            if waiting not in (None, reported):
+                for item in await self._service.inbox():
+                    if item.run_id == run_id and item.kind in ("doubt", "parked"):
+                        raise RunBlocked(item, self._location.flags)
+                await reply("notice", f"run {run_id} is waiting: {waiting}")
+            reported = waiting
