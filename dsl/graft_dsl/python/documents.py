@@ -66,7 +66,7 @@ from graft_dsl.python.recording import (
     Recording,
 )
 from graft_dsl.python.references import Misuse, Reference, fields_of, needs_cast, simplified, tree_of, with_string_keys
-from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task, is_table
+from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task, is_table, result_shape
 from graft_dsl.python.verbs import ParamKeys
 from graft_dsl.reader.params import NULL
 from graft_dsl.suggest import closest, with_article
@@ -170,7 +170,8 @@ class _Writer:
                 table["outputs"] = {
                     str(key): self.value(TemplateText(), item, ("outputs", key)) for key, item in outputs.items()
                 }
-        return WrittenDocument(table, self.places, tuple(self.problems), self.signatures)
+        shape = None if any(problem.severity == "error" for problem in self.problems) else result_shape(result)
+        return WrittenDocument(table, self.places, tuple(self.problems), self.signatures, shape)
 
     @contextmanager
     def keeping_types(self, condition: bool = True) -> Iterator[None]:

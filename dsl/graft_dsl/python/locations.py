@@ -63,6 +63,7 @@ class WrittenDocument:
     places: dict[Path, WrittenPlace]
     problems: tuple[WrittenProblem, ...] = ()
     signatures: dict[str, Signature] = field(factory=dict)  # for commands that do not import the tasks
+    result_shape: Any = None  # the containers that the flow function returns
 
 
 @define(eq=False)

@@ -352,7 +352,7 @@ def task(function: Any = None, /, **keys: Any) -> Any:
 
 
 class FlowFunction:
-    """A function decorated with `flow`. Calling it inside another flow declares a sub-flow."""
+    """A function decorated with `flow`. Calling it runs it, or declares a sub-flow inside another flow."""
 
     def __init__(self, function: Callable[..., Any], keys: dict[str, Argument]) -> None:
         if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
@@ -369,7 +369,9 @@ class FlowFunction:
                 hint = "remove `/`, or use a `list` or `dict` param instead of `*args` or `**kwargs`"
                 raise Misuse(f"`{name}` cannot be a param: params are passed by name", hint, code="GR604")
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Planned[Any]:
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        if recording.get() is None:
+            return _run(self, args, kwargs)
         return self._plan(args, kwargs)
 
     def map(self, items: Any, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
@@ -439,7 +441,9 @@ class FlowFile:
 
         return param_names(self.path)
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Planned[Any]:
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        if recording.get() is None:
+            return _run(self, args, kwargs)
         return self._plan(args, kwargs)
 
     def map(self, items: Any, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
@@ -455,6 +459,22 @@ class FlowFile:
                 "flow", self, name, default_name, args=args, kwargs=kwargs, args_optional=self.params is None, **extra
             )
         )
+
+
+def _run(flow: FlowFunction | FlowFile, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    import graft
+
+    positional = dict(zip(flow.params or (), args, strict=False))
+    if len(args) > len(positional):
+        raise TypeError(f"too many positional arguments: the flow takes {len(positional)}")
+    return graft.run(flow, dict(**positional, **kwargs))
+
+
+def result_shape(result: Any) -> Any:
+    """Return the dicts, lists and tuples of a flow's return value, with `...` in place of other values but None."""
+    if is_table(result):
+        return result and {str(key): result_shape(part) for key, part in result.items()}
+    return type(result)(map(result_shape, result)) if type(result) in (list, tuple) else ...
 
 
 def is_table(result: Any) -> bool:
