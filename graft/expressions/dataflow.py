@@ -298,7 +298,7 @@ def _expression_parts(tree: Tree, path: ValuePath, site: _Site, is_whole: bool) 
             | ("call", "default" | "min" | "max" | "bit_and" | "bit_or", (*options,), _)
         ):
             operands = [(option, path) for option in options]
-        case ("python", inner, _, _):
+        case ("python", inner, _, _) | ("call", "datetime", (inner,), _):
             operands = [(inner, path)]
         case ("list", *items):
             operands = [
@@ -346,7 +346,7 @@ def _operations(tree: Tree) -> Iterator[tuple[Tree, ValuePath, str]]:
         case ("python", inner, types, _):
             name, operands = operation_of(inner)
             for operand, type_ in zip(operands, types, strict=True):
-                if name in ("+", "-") and "datetime" in type_:
+                if name == "date_replace" or (name in ("+", "-") and "datetime" in type_):
                     yield operand, (), "shift"
                 elif type_ == "Any":
                     yield from (use for use in _operand_uses(name, operands) if use[0] is operand)

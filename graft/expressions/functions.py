@@ -13,6 +13,7 @@ from typing import Any
 
 from attrs import evolve, frozen
 
+from graft.expressions import dates
 from graft.expressions import library as do
 from graft.plan.types import (
     Type,
@@ -376,7 +377,55 @@ _ALL = (
     Function("bit_not", (_any("x"),), "any", "Python's `~` of an int; `not` of other values."),
 )
 
-FUNCTIONS: dict[str, Function] = {function.name: function for function in _ALL}
+_DATE = FunctionParameter("x", ("date", "datetime", "string"))
+_DURATION = FunctionParameter("x", ("duration", "string"))
+_DATES = (
+    Function(
+        "duration",
+        (_DURATION,),
+        "duration",
+        "A duration from a string such as `'1d 12h'`, or from seconds.",
+        dates.to_seconds,
+    ),
+    Function("total_seconds", (_DURATION,), "float", "The length of a duration in seconds.", dates.to_seconds),
+    Function("date", (_DATE,), "date", "The date of a datetime, or of an ISO 8601 string.", dates.to_date),
+    Function("datetime", (_DATE,), "datetime", "A parsed ISO 8601 string, or midnight of a date.", dates.to_datetime),
+    Function(
+        "date_part",
+        (_one(*_DATE.accepts, "duration")("x"), _text("name")),
+        "int",
+        "An attribute such as `year`, `hour` or `days`. If the type of `x` is known, write `x.year`.",
+        dates.date_part,
+    ),
+    Function(
+        "date_replace",
+        (_DATE, *(FunctionParameter(name, ("int",), required=False, keyword=True) for name in dates.PARTS["datetime"])),
+        lambda types: types[0],
+        "The date or datetime with some parts replaced.",
+        dates.date_replace,
+        "any",
+    ),
+    Function("weekday", (_DATE,), "int", "The day of the week, from 0 for Monday to 6 for Sunday.", dates.weekday),
+    Function("isoformat", (_DATE,), "string", "The ISO 8601 form, with `+00:00` for UTC.", dates.isoformat),
+    Function(
+        "strftime",
+        (_DATE, _text("format")),
+        "string",
+        "The date or datetime formatted as in Python, without `%Z`, `%c`, `%x`, `%X` and `%s`.",
+        dates.strftime,
+    ),
+    Function("timestamp", (_DATE,), "float", "The Unix time of a datetime with a UTC offset.", dates.timestamp),
+    Function(
+        "astimezone",
+        (_DATE, _text("zone")),
+        "datetime",
+        "The same instant in an IANA time zone, or at an offset such as `'+09:00'`.",
+        dates.astimezone,
+    ),
+)
+
+DATE_FUNCTIONS: dict[str, Function] = {function.name: function for function in _DATES}
+FUNCTIONS: dict[str, Function] = {function.name: function for function in _ALL} | DATE_FUNCTIONS
 
 
 def column_type(records: Type, name: str) -> Type | None:

@@ -15,6 +15,7 @@ from graft.errors import AbsentValue, ExpressionError
 from graft.expressions import operators
 from graft.expressions.budget import Meter
 from graft.expressions.compiler import FAILURES, Compiler, Run, with_location
+from graft.expressions.functions import DATE_FUNCTIONS
 from graft.expressions.python_values import decode, encode
 from graft.expressions.text import MAX_WIDTH, spec_problem
 from graft.expressions.trees import Tree, operation_of
@@ -105,6 +106,8 @@ def _apply(meter: Meter, name: str, values: list[Any], types: list[PythonType], 
     if name == "index" and type(values[0]) is not str:
         return _look_up(meter, values[0], values[1], types)
     meter.spend(0, meter.visit(values, DECODING_COST))
+    if name in DATE_FUNCTIONS and (call := DATE_FUNCTIONS[name].call):
+        return call(meter, decode(values[0], types[0]), *values[1:], **options)
     if name in ("min", "max", "sorted"):
         return _select(name, values, types, options)
     if name in ("any", "all", "count") and len(values) == 1:

@@ -130,7 +130,7 @@ class HttpAction(Action):
     slots = 128
     errors = ("http",)
     shown = (("method", "method"),)
-    secrets = ("headers", "bearer")
+    secrets = ("url", "headers", "bearer")
     credentials = ("bearer",)
     color = "#2f9e8f"
 

@@ -64,6 +64,9 @@ PYTHON_FORM_SINCE: Final = 11
 """The cluster version that introduced the `python` expression form."""
 _PYTHON_FORM: Final = re.compile(rb'\["python",\["(?:binary|unary|compare|call|fmt|index|slice)",')
 
+SECRET_URL_SINCE: Final = 11
+"""The cluster version whose workers keep a secret URL out of logs and errors."""
+
 INNER = ("check", "undo")
 """The fields of a node that hold another node."""
 
@@ -129,7 +132,8 @@ def _version_of(node: Node) -> int:
     output = FILES_SINCE if getattr(node.action, "output", "") == "files" else 1
     texts = [getattr(node.action, name, "") for name in ("command", "cwd", "output_path")]
     scratch = WORKSPACES_SINCE if f"${SCRATCH_VARIABLE}" in f"{texts}{node.artifacts}" else 1
-    return max(node.action.since, output, scratch, RULES[node.join].since, *records, *inner)
+    url = SECRET_URL_SINCE if "('var', 'secrets." in str(getattr(node.action, "url", "")) else 1
+    return max(node.action.since, url, output, scratch, RULES[node.join].since, *records, *inner)
 
 
 def _fields_version(record: Any) -> int:

@@ -1,7 +1,8 @@
 """Inspection of user modules in a child process, since they may hang, exit or print on import.
 
 The child is a fork, which takes a few milliseconds rather than 150 for a new interpreter. It is reused for all targets
-of a flow, so each module is imported once. After a timeout it is killed and replaced.
+of a flow, so each module is imported once. After a timeout it is killed and replaced. Outside Linux, system
+libraries are not safe to use after a fork, so the child is a new interpreter.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from types import TracebackType
 from typing import Any, NoReturn, TypeVar
 
 from graft.plan.signature import Signature
+from graft.platform import LINUX
 from graft.targets.importer import TargetProblem
 from graft.targets.signatures import signature
 
@@ -97,7 +99,7 @@ class ForkedResolver:
                 stream.flush()  # otherwise the child would write it again
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)  # forking is safe: the child uses no threads
-            self._pid = os.fork()
+            self._pid = os.fork() if LINUX else _spawn(theirs)
         if self._pid == 0:
             ours.close()
             _serve(theirs)
@@ -119,6 +121,16 @@ class ForkedResolver:
                 os.kill(self._pid, signal.SIGKILL)
                 return os.waitpid(self._pid, 0)[1]
             time.sleep(POLL_SECONDS)
+
+
+def _spawn(channel: socket.socket) -> int:
+    """Start a new interpreter with this one's import path to serve `channel`, and return its process id."""
+    code = (
+        f"import sys; sys.path[:] = sys.argv[1:]; import os, socket; from {__name__} import _serve; "
+        "_serve(socket.socket(fileno=os.dup(0)))"
+    )
+    command = [sys.executable, "-Bc" if sys.dont_write_bytecode else "-c", code, *sys.path]
+    return os.posix_spawn(command[0], command, os.environ, file_actions=[(os.POSIX_SPAWN_DUP2, channel.fileno(), 0)])
 
 
 def _serve(channel: socket.socket) -> NoReturn:

@@ -13,6 +13,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import NamedTuple, TypedDict
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import attrs
 import pytest
@@ -148,7 +149,8 @@ BINARY = [
 ]
 SOURCES = ["annotated", "unannotated", "param", "literal"]
 IN_PYTHON = {"fn": builtins, "template": str.format, "expression": lambda text, **names: eval(text, names)}
-IN_FLOW = {"fn": graft.fn, "template": graft.template, "expression": graft.expression}
+ZONES = {"UTC": UTC, "EAST": EAST, "BERLIN": ZoneInfo("Europe/Berlin")}
+IN_FLOW = ZONES | {"fn": graft.fn, "template": graft.template, "expression": graft.expression}
 
 
 def stored(value):
@@ -278,3 +280,49 @@ def test_generated_expressions_agree_with_python(hint):
     wrong, right = differences(hint, seed=1, count=80)
     assert wrong == []
     assert right >= 5, "nearly everything was rejected"
+
+
+DATES = [
+    date(2024, 2, 29),
+    date(2027, 1, 1),
+    datetime.fromisoformat("2026-03-01T23:59:59.000005"),
+    datetime(2026, 3, 29, 0, 30, tzinfo=UTC),  # just before the clocks in Berlin go forward
+    datetime(2026, 10, 25, 2, 30, tzinfo=EAST),  # and back
+    datetime(2026, 3, 28, 12, tzinfo=ZONES["BERLIN"]),
+    datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZONES["BERLIN"]),
+]
+DATE_STEPS = [
+    *("({} + b)", "({} - b)", "({} - 2 * b)", "({} - a)", "{}.date()", "{}.replace(day=30)", "{}.replace(hour=4)"),
+    *(f"{{}}.astimezone({zone})" for zone in ZONES),
+]
+DATE_READS = [
+    *(f"{{}}.{name}" for name in ("year", "day", "hour", "microsecond", "days", "seconds")),
+    *(f"{{}}.{name}()" for name in ("weekday", "isoweekday", "isoformat", "timestamp", "total_seconds")),
+    *("{}", "{}.strftime('%a %-d %b %G-%V %z %%')", "template('at {{:%Y/%m/%d %H:%M}}', {})", "({} < a)"),
+]
+
+
+@pytest.mark.parametrize("start", DATES, ids=str)
+def test_generated_date_expressions_agree_with_python(start):
+    rng, right = random.Random(str(start)), 0
+    for _ in range(120):
+        text, shift = "a", timedelta(hours=rng.choice((1, 24, -25, 0.001)))
+        for template in (*rng.choices(DATE_STEPS, k=rng.randrange(3)), rng.choice(DATE_READS)):
+            text = template.format(text)
+        try:
+            expected = stored(eval(text, IN_PYTHON | ZONES | {"a": start, "b": shift}))
+        except (TypeError, ValueError, AttributeError):
+            continue
+        is_zoned = isinstance(getattr(start, "tzinfo", None), ZoneInfo)  # which a param cannot be
+        source = rng.choice(["annotated", "literal" if is_zoned else "param"])
+        operands = {"a": (type(start), start, source), "b": (timedelta, shift, rng.choice(["annotated", "param"]))}
+        try:
+            found = in_flow(text, operands)
+        except (InvalidFlow, StepFailure):
+            assert is_zoned or "BERLIN" in text, text
+        except ExpressionError:
+            assert start.tzinfo is None, text  # Python would use the machine's time zone
+        else:
+            assert str(found).replace("+00:00", "Z") == str(expected).replace("+00:00", "Z"), text
+            right += 1
+    assert right >= 15, "nearly everything was rejected"

@@ -201,7 +201,7 @@ PROBLEMS: dict[str, tuple[str, str, str | None]] = {
     "f'{x=}'": ("GR111", "x=", None),
     "f'{x:{a}}'": ("GR111", ":{a}", None),
     "f'{x:5000}'": ("GR111", ":5000", None),
-    "f'{x:%Y}'": ("GR111", ":%Y", None),
+    "f'{x:qq}'": ("GR111", ":qq", None),
     "[1 for len in x]": ("GR112", "len", None),
     "[1 for params in x]": ("GR112", "params", None),
     "[1 for i, i in x]": ("GR112", "i, i", None),

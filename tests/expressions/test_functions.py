@@ -20,6 +20,17 @@ def call(name: str, *arguments: Any, **keywords: Any) -> Any:
 
 ROWS = [{"a": 1, "b": None}, {"a": 2}]
 EXAMPLES: list[tuple[str, tuple[Any, ...], dict[str, Any], Any]] = [
+    ("duration", ("1h 30m",), {}, 5400.0),
+    ("total_seconds", (90,), {}, 90.0),
+    ("date", ("2026-03-01T00:30:00+02:00",), {}, "2026-03-01"),
+    ("datetime", ("2026-03-01",), {}, "2026-03-01T00:00:00"),
+    ("date_part", (-1, "days"), {}, -1),
+    ("date_replace", ("2026-03-09",), {"day": 1}, "2026-03-01"),
+    ("weekday", ("2026-03-01",), {}, 6),
+    ("isoformat", ("2026-03-01T00:00:00Z",), {}, "2026-03-01T00:00:00+00:00"),
+    ("strftime", ("2026-03-01", "%d.%m."), {}, "01.03."),
+    ("timestamp", ("1970-01-01T01:00:05+01:00",), {}, 5.0),
+    ("astimezone", ("2026-03-01T00:00:00Z", "-05:00"), {}, "2026-02-28T19:00:00-05:00"),
     ("len", ("é€",), {}, 2),
     ("len", ([1, 2],), {}, 2),
     ("len", ({"a": 1},), {}, 1),
@@ -156,7 +167,8 @@ def test_every_function_is_defined_and_documented() -> None:
     names = (
         "len min max sum sorted abs round range any all int float str bool list dict default join split lower upper "
         "strip replace starts_with ends_with json from_json hash count keys values column now_of_run "
-        "as_type bit_and bit_or bit_not"
+        "as_type bit_and bit_or bit_not "
+        "duration total_seconds date datetime date_part date_replace weekday isoformat strftime timestamp astimezone"
     )
     assert list(FUNCTIONS) == names.split()
     for name, function in FUNCTIONS.items():

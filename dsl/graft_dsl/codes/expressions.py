@@ -135,7 +135,8 @@ CODES: tuple[Code, ...] = (
     code(
         "GR124",
         "variable not allowed here",
-        "Secrets are allowed only in `env`, `headers`, `bearer`, `stdin` and the `with` of a Python function, to keep"
+        "Secrets are allowed only in `env`, `headers`, `bearer`, `stdin`, an HTTP `url` and the `with` of a Python "
+        "function, to keep"
         " them out of results, logs and keys.",
         "[secrets.token]\nenv = 'TOKEN'\n[nodes.a]\nvalue = '${ secrets.token }'",
         "[secrets.token]\nenv = 'TOKEN'\n[nodes.a]\nrun = 'true'\nenv = { TOKEN = '${ secrets.token }' }",

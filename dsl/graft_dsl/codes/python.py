@@ -198,7 +198,7 @@ CODES: tuple[Code, ...] = (
         "loop-carried variable",
         """
         The body of a repeated or mapped scope runs once, at compile time, so a Python variable that it updates has its
-        initial value in every iteration. Read the previous iteration's result from the scope instead. Map items are
+        initial value in every iteration. Declare it in `carry`, and assign it on the scope instead. Map items are
         independent, so combine their results after the scope.
         """,
         """
@@ -214,15 +214,15 @@ CODES: tuple[Code, ...] = (
             return n
         """,
         """
-        from graft import flow, fn, index, scope, value
+        from graft import flow, index, scope
 
 
         @flow
         def count():
-            with scope("turn") as turn:
-                n = value("n", fn.default(turn.n, 0) + 1)
+            with scope("turn", carry={"n": 0}) as turn:
+                turn.n += 1
             turn.repeat(until=index == 2, max=3)
-            return n
+            return turn.n
         """,
         language="python",
     ),

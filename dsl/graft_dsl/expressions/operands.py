@@ -84,7 +84,9 @@ def _unsupported_operands(op: str, left: Type, right: Type) -> TypeProblem:
     elif op == "**":
         message = f"cannot raise {format_type(left)} to the power of {format_type(right)}"
     suggestion = None
-    if op == "+" and (is_string(left) or is_string(right)):
+    if op in ("+", "-") and left in ("date", "datetime"):
+        suggestion = f"to shift a {left}, use `{op} duration('1d')`"
+    elif op == "+" and (is_string(left) or is_string(right)):
         suggestion = "convert with `str(…)`, or use f'{a}{b}'"
     elif op == "/" and is_string(left) and is_string(right):
         suggestion = "use f'{a}/{b}' to join paths"

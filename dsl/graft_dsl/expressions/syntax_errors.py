@@ -56,7 +56,7 @@ _FUNCTIONS: dict[str, Rejection] = {
     "now": (_NO_CLOCK, "now_of_run() is when the run started"),
     "today": (_NO_CLOCK, "now_of_run() is when the run started"),
     "time": (_NO_CLOCK, "now_of_run() is when the run started"),
-    "datetime": (_NO_CLOCK, "now_of_run() is when the run started"),
+    "timedelta": ("unknown function `timedelta`", "duration('1d')"),
     "random": (_NO_CLOCK, None),
     "uuid": (_NO_CLOCK, "run.id is unique"),
     "env": ("an expression cannot read the environment", "declare a param, or a secret"),

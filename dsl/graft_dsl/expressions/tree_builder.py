@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from string import ascii_lowercase
 from typing import Any
 
+from graft.expressions.dates import is_date_format
 from graft.expressions.functions import FUNCTIONS
 from graft.expressions.text import spec_problem
 from graft.expressions.trees import CONSTANTS, NODE_FIELDS, WORDS, node_text
@@ -452,6 +453,9 @@ class TreeBuilder:
         tree = self.expression(field.start, field.end, len(self.text))
         if not field.spec:
             return tree
+        if is_date_format(field.spec):
+            spec = self.record_span(("const", field.spec), field.end, field.end + 1 + len(field.spec))
+            return self.record_span(("call", "strftime", (tree, spec), ()), field.start, field.end)
         if problem := spec_problem(field.spec):
             return self.problem("GR111", f"`{field.spec[:40]}`: {problem}", field.end, field.end + 1 + len(field.spec))
         return self.record_span(("fmt", tree, field.spec), field.start, field.end)

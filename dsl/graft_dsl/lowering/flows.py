@@ -34,6 +34,7 @@ from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
 from graft_dsl.expressions import Parsed, Problem
 from graft_dsl.kinds.python import is_target
 from graft_dsl.lowering.inference import ExpressionLowering
+from graft_dsl.reader.schedules import SCHEDULE_TYPE
 from graft_dsl.suggest import quoted
 
 MAX_PASSES: Final = 8
@@ -183,7 +184,7 @@ class _Analysis:
         if name.endswith(".out"):
             return self.node_variable(block, node, name.removesuffix(".out"))
         if node is None:
-            return ANY
+            return from_stored(SCHEDULE_TYPE) if name == "schedule" else ANY
         if name == "index" and (layer := index_source(block, node, key)) is not None:
             items = self.items(layer[0])
             return key_type(items) if layer[1] == "map" and items.names & MAPPINGS else INT

@@ -8,6 +8,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from graft.errors import ExpressionError
+from graft.expressions.dates import PARTS
+from graft.expressions.functions import DATE_FUNCTIONS
 from graft.expressions.trees import COMPARE, Tree, operation_of, with_operands
 from graft.plan.python_types import (
     ANY,
@@ -25,6 +28,7 @@ from graft.plan.python_types import (
 )
 from graft.plan.types import kind
 from graft_dsl.expressions import Parsed, Problem
+from graft_dsl.lowering.dates import resolve_date_call
 from graft_dsl.lowering.rules import IN_TASK, Resolution, UnsupportedOperation, resolve_operation
 
 Typed = tuple[Tree, PythonType]
@@ -66,7 +70,7 @@ class ExpressionLowering:
         self._origins.append((lowered, tree))
         return lowered, type_
 
-    def _reject(self, tree: Tree, message: str, suggestion: str) -> Typed:
+    def _reject(self, tree: Tree, message: str, suggestion: str | None) -> Typed:
         self.problems.append(Problem("GR130", message, *self._parsed.span(tree), suggestion=suggestion))
         self._rejected.append(("list", tree))  # a new tree, which the type checker skips
         return self._rejected[-1], ANY
@@ -96,6 +100,8 @@ class ExpressionLowering:
 
     def _field(self, tree: Tree, base: Typed, name: str) -> Typed:
         inner, type_ = base
+        if type_.members and all(name in PARTS.get(member, ()) for member in type_.names):
+            return self._date_call(tree, ("call", "date_part", (), ()), [base, (("const", name), STR)])
         if len(type_.members) == 1:
             (member,) = type_.members
             if member.name == "namedtuple" and name in member.fields:
@@ -176,6 +182,8 @@ class ExpressionLowering:
             return self._column(tree, *operands)
         options = {key: self._lower(value) for key, value in keywords}
         call = ("call", name, arguments, tuple((key, value) for key, (value, _) in options.items()))
+        if name in DATE_FUNCTIONS:
+            return self._date_call(tree, call, operands)
         lowered, type_ = self._operation(call, operands)
         if name.startswith("bit_") and lowered[0] != "python":
             if name in _LOGIC:
@@ -185,6 +193,15 @@ class ExpressionLowering:
             type_ = either((type_, options["default"][1]))
             lowered = (*lowered[:3], str(type_)) if lowered[0] == "python" else lowered
         return lowered, type_
+
+    def _date_call(self, tree: Tree, call: Tree, operands: list[Typed]) -> Typed:
+        trees, types = _unzip(operands)
+        call = with_operands(call, trees)
+        try:
+            resolution = resolve_date_call(call, types)
+        except ExpressionError as error:
+            return self._reject(tree, error.message, None)
+        return _wrap(call, resolution), resolution.result
 
     def _column(self, tree: Tree, records: Typed, name: Typed) -> Typed:
         row, key = part_type(records[1]), _constant(name[0])

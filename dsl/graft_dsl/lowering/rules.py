@@ -53,7 +53,7 @@ _SAMPLES: Final[dict[str, Any]] = {
 }
 """Applying an operator to these tells whether Python defines it, and the type of its result."""
 _ADVICE: Final = {
-    "zoned": "only the UTC offset is stored: convert it with `.astimezone(UTC)`, or compute this in a task",
+    "zoned": "only the UTC offset is stored: compute in UTC or on the date, or do this in a task",
     "Decimal": "make both operands a `Decimal` (in a flow file `as_type('1.5', 'Decimal')`), or use `float(x)`",
     "Path": "use f'{a}/{b}' to join paths; compute anything else in a task",
     "enum": "use the member's `.value`, or compute this in a task",
@@ -221,7 +221,7 @@ def _case(name: str, members: Types, strict: bool) -> Resolution:
     except (TypeError, KeyError, ValueError):
         if rich == {"timedelta"} and not (strict and name == "//" and "Any" in names):  # computes with seconds
             return Resolution(ANY if "Any" in names else INT if name == "int" else FLOAT)
-        if (strict and rich and not (name == "+" and "Any" in names)) or "Decimal" in rich:
+        if (strict and rich and not (name == "+" and "Any" in names)) or rich & {"Decimal", "zoned"}:
             raise UnsupportedOperation(name, members) from None
         return Resolution(INT if name == "int" else ANY)
     if rich - {"timedelta"} and not is_python:

@@ -130,6 +130,8 @@ def _describe_error(error: BaseException) -> tuple[str, str, str | None]:
     hint: str | None = None
     if isinstance(error, (TypeError, AttributeError)) and any(name in text for name in REFERENCES):
         hint = "results are available only at run time; move this code into a `@task`"
+        if unit := re.search(r"timedelta (\w+) component", text):
+            hint = f"multiply by the run-time value instead: `timedelta({unit[1]}=1) * n`"
     if isinstance(error, ImportError) and "relative import" in text:
         hint = "load it as `package.module:flow` from the directory that contains the package"
     return "GR601", f"{type(error).__name__}{': ' if text else ''}{text}", hint

@@ -136,7 +136,9 @@ class ScopeWatch:
     def carried(self, scope: RecordedNode) -> tuple[str, Any] | None:
         """Return the source text and the new value of a variable that the body read, and then changed."""
         for text, name in self._body.read_first.items():
-            before = self._before[name]
+            before, variable = self._before[name], self._frame.f_locals.get(name)
+            if isinstance(variable, Reference) and getattr(variable, "_node", None) is scope:
+                continue  # the target of `as`, which may have named another scope before
             changes = [
                 (before.get(slot, _UNSET), new)
                 for slot, new in self._slots(name).items()
@@ -237,7 +239,7 @@ def reject_carried(scope: RecordedNode, *, is_map: bool) -> None:
     advice = (
         f'items run independently; after `{opening}`, combine their results: `fn.sum(loop.column("{step}"))`'
         if is_map
-        else f'inside `{opening}`, read the previous iteration: `fn.default(loop["{step}"], initial)`'
+        else _carry_hint(scope.name, text)
     )
     unit = "item" if is_map else "iteration"
     raise Misuse(
@@ -258,8 +260,11 @@ def reject_self_feeding(step: RecordedNode, until: Any) -> None:
         for text in sorted(accesses.written & accesses.read_first.keys()):
             raise Misuse(
                 f"every iteration of `{step.name}` would get the initial value of `{text}`",
-                f'to feed the result back, repeat `with scope("loop") as loop:` around '
-                f'`{step.name}(fn.default(loop["{step.name}"], '
-                f"{text}))`; otherwise assign it to another name",
+                f"{_carry_hint('loop', text)}; otherwise assign the result to another name",
                 code="GR608",
             )
+
+
+def _carry_hint(scope: str, variable: str) -> str:
+    name = variable if variable.isidentifier() else "value"
+    return f'repeat `with scope("{scope}", carry={{"{name}": …}}) as loop:`, and read and assign `loop.{name}` in it'

@@ -283,6 +283,9 @@ class _Writer:
                 self.modifier(table, key, option, at)
         for key, option in node.overrides.items():
             self.modifier(table, key, option, at)
+        if node.must_repeat and "repeat" not in table:
+            hint = "call `.repeat(until=…, max=…)` on it after the `with` block"
+            self.report(Misuse(f"the scope `{node.name}` has `carry`, but does not repeat", hint, code="GR608"), at)
         if node.catches:
             self.catches(table, node, at)
         if id(node) in self.needs:
@@ -539,7 +542,8 @@ class _Writer:
             hint = "read it inside the `with` block, or read it from the `scope` instead"
             raise Misuse(f"the `{name}` of `{node.name}` can be read only in its `scope`", hint, code="GR604")
         for child in reversed(chain):
-            if child.block.owner is not None and not MAPPING.isdisjoint(child.block.owner.kwargs):
+            is_own = child.block.owner is self.current  # `until` sees one item
+            if child.block.owner is not None and not is_own and not MAPPING.isdisjoint(child.block.owner.kwargs):
                 text = f"`{node.name}` runs once for each item of the scope `{child.block.owner.name}`"
                 hint = f'`with scope(…) as each:` gives the results of all items: `each.column("{child.name}")`'
                 raise Misuse(text, hint, code="GR604")

@@ -69,6 +69,7 @@ class RecordedNode:
     after: list[Argument] = field(factory=list, init=False)
     catches: list[Argument] = field(factory=list, init=False)
     inner: RecordedBlock | None = field(default=None, init=False)
+    must_repeat: bool = field(default=False, init=False)  # a scope with `carry`
     carried: tuple[str, Any] | None = field(default=None, init=False)  # see `ScopeWatch.carried`
 
 

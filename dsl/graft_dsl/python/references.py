@@ -11,9 +11,9 @@ import linecache
 import re
 import string
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
-from datetime import date, time, timedelta
+from datetime import date, time, timedelta, timezone
 from pathlib import PurePath
 from typing import Any, Final, NoReturn
 
@@ -21,6 +21,7 @@ import attrs
 import msgspec
 
 from graft.expressions import FUNCTIONS, Tree
+from graft.expressions.dates import is_date_format
 from graft.expressions.trees import is_plain
 from graft.plan.python_classes import class_kind, value_type
 from graft.plan.python_types import JSON_NAMES
@@ -53,7 +54,8 @@ _IN_TASK: Final = "move this computation into a `@task`"
 _STATEMENTS: Final[dict[str, str]] = {
     "if": "pass `when=…` to the conditional steps",
     "elif": "pass `when=…` to the conditional steps",
-    "while": "call `.repeat(until=…, max=…)` on a step or a `scope`",
+    "while": 'put the body in `with scope("loop", carry={"n": 0}) as loop:`, assign `loop.n` in it, and then call '
+    "`loop.repeat(until=…, max=…)`",
     "assert": "use `fail(…, when=…)`",
 }
 """Hints by statement keyword."""
@@ -64,6 +66,8 @@ _MEMBERSHIP: Final = re.compile(r" in [\[(]")
 _LOGIC: Final = re.compile(r"\b(and|or|not)\b")
 _UNGROUPED: Final = re.compile(r"(?:[<>]=?|[=!]=)\s*[^\s(),]+\s*[&|]|[&|]\s*[^\s(),]+\s*(?:[<>]|[=!]=)")
 """`a > 1 & b > 1`, which Python reads as `a > (1 & b) > 1`."""
+_UNPACKING: Final = re.compile(r"\s*[(\[]?\*?[\w.]+,[\w\s,.*()\[\]]* = ")
+_DATE_METHODS: Final = frozenset({"date", "isoformat", "strftime", "timestamp", "total_seconds", "weekday"})
 _COLUMN: Final = re.compile(r"\[(\w+)(?:\.(\w+)|\[['\"](\w+)['\"]\]) for \1 in ([^\[\] ]+)\]")
 
 
@@ -155,8 +159,10 @@ class Reference:
         """Select the field `name` from every item of a list, like `[row[name] for row in rows]`."""
         return Reference(("call", "column", (self._tree, tree_of(name)), ()))
 
-    def __call__(self, *_: Any, **__: Any) -> NoReturn:
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
         name = self._tree[2] if self._tree[0] == "attr" else ""
+        if name and (result := _call_date_method(Reference(self._tree[1]), name, args, kwargs)) is not None:
+            return result
         if name == "keys" and "**" in _caller_line():
             raise _runtime_value_error(
                 "cannot be unpacked with `**`", "pass it as one argument, or each field by its name"
@@ -168,6 +174,8 @@ class Reference:
         """Return a hint for a call of the unknown method `name`."""
         if name == "map":
             return _MAP_HINT
+        if name in ("append", "extend"):
+            return "build a new list instead: `items += [item]`"
         guess = closest(name, (attribute for attribute in dir(type(self)) if not attribute.startswith("_")))
         return f"did you mean `.{guess}()`?" if guess else "call it in a `@task`, which receives the Python value"
 
@@ -190,7 +198,14 @@ class Reference:
         hint = f"use `fn.{called[1]}(…)`" if called else "use `when=…` or `expression('x if y else z', …)`"
         raise _runtime_value_error("cannot be converted to a bool", hint)
 
-    def __iter__(self) -> NoReturn:
+    def __iter__(self) -> Iterator[Any]:
+        from graft_dsl.python.unpacking import tuple_length  # lazy: workers do not need the compiler
+
+        if (length := tuple_length(self._tree)) is not None:
+            return iter([self[position] for position in range(length)])
+        if _UNPACKING.match(_caller_line()):
+            hint = "annotate it as `tuple[A, B]` or a `NamedTuple`, or index it: `result[0]`"
+            raise _runtime_value_error("of unknown length cannot be unpacked", hint)
         hint = f"{_MAP_HINT}; to aggregate, use a function such as `fn.sum(…)` or `fn.join(…)`"
         if match := _COLUMN.search(_caller_line()):
             hint = f'use `{match[4]}.column("{match[2] or match[3]}")`'
@@ -239,6 +254,23 @@ class Reference:
 
     def __neg__(self) -> Any:
         return Reference(("unary", "-", self._tree))
+
+
+def _call_date_method(value: Reference, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    """Translate a method of a date, datetime or timedelta to a function. Return None for any other method."""
+    if name == "astimezone":
+        match [*args, *kwargs.values()]:
+            case [timezone() as zone]:
+                return fn.astimezone(value, time(tzinfo=zone).strftime("%z"))
+            case [zone] if isinstance(getattr(zone, "key", None), str):
+                return fn.astimezone(value, zone.key)
+        hint = "use `fn.astimezone(x, name)` if the zone is a run-time value"
+        raise Misuse("`.astimezone()` requires a `ZoneInfo` or a `timezone`", hint, code="GR604")
+    if name == "replace" and kwargs and not args:
+        return fn.date_replace(value, **kwargs)
+    if name == "isoweekday":
+        return fn.weekday(value, *args, **kwargs) + 1
+    return getattr(fn, name)(value, *args, **kwargs) if name in _DATE_METHODS else None
 
 
 def is_internal(names: Mapping[str, Any]) -> bool:
@@ -426,5 +458,8 @@ def template(text: str, /, *values: Any, **named: Any) -> Any:
             text = f"no value for the template field `{{{field}}}`"
             guess = closest(field, named) or next(iter(named), None)
             raise Misuse(text, guess and f"did you mean `{{{guess}}}`?", code="GR120") from None
-        parts.append(("fmt", tree, spec) if spec else without_cast(tree))
+        if spec and is_date_format(spec):
+            parts.append(("call", "strftime", (tree, ("const", spec)), ()))
+        else:
+            parts.append(("fmt", tree, spec) if spec else without_cast(tree))
     return Reference(("format", *(part for part in parts if part != ("const", ""))))

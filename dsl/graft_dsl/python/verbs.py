@@ -6,10 +6,11 @@ keys in a flow file, with a trailing underscore for Python keywords: `as_="order
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
+from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.recording import Argument, call_site, current_recording
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import Planned, PlannedScope
@@ -137,11 +138,13 @@ def signal(name: str, /, **keys: Any) -> Planned[Any]:
     return Planned(current_recording("`signal`").add("wait", "signal", step_name, name, kwargs=keys, keys=options))
 
 
-def scope(name: str, /, **keys: Any) -> PlannedScope:
+def scope(name: str, /, *, carry: Mapping[str, Any] | None = None, **keys: Any) -> PlannedScope:
     """Group the steps of a `with` block, so that they finish, fail and are undone as a unit.
 
     Args:
         name: The group name.
+        carry: The initial values that a repeated scope passes from one iteration to the next. Read and assign them as
+            attributes of the scope. After the block, they have their final values.
         **keys: Options for the whole group, such as `timeout`, `when` and `for_each`.
 
     Example::
@@ -149,8 +152,14 @@ def scope(name: str, /, **keys: Any) -> PlannedScope:
         with scope("ship", timeout="10m") as ship:
             hand_over(print_label(order))
         notify(order).after(ship)
+
+        with scope("turn", carry={"draft": ""}) as turn:
+            turn.draft = improve(turn.draft)
+        turn.repeat(until=fn.len(turn.draft) > 500, max=10)
     """
-    return PlannedScope(current_recording("`scope`").add("nodes", None, name, name, kwargs=keys))
+    is_mapped = any(key.rstrip("_") in ("for_each", "matrix") for key in keys)
+    values = CarriedValues({} if carry is None else carry, dir(PlannedScope), is_mapped=is_mapped)
+    return PlannedScope(current_recording("`scope`").add("nodes", None, name, name, kwargs=keys), values)
 
 
 @contextmanager
@@ -173,7 +182,7 @@ def finally_() -> Iterator[None]:
 def secret(name: str, /, **source: str) -> Any:
     """Declare a secret, which is resolved on the worker and redacted from logs and errors.
 
-    It can be passed to a task, or used in `env`, `stdin`, `headers` and `bearer`.
+    It can be passed to a task, or used in `env`, `stdin`, `headers`, `bearer` and the URL of `http`.
 
     Args:
         name: The secret's name, and by default the environment variable that holds it.

@@ -11,15 +11,14 @@ from typing import Any, Final
 
 from graft.plan import Param
 from graft.plan.types import Type, field_type, head, is_number, problems
-from graft.sim.flow.value_usage import STRING_FORMS, ValueUsage
+from graft.sim.flow.value_usage import DATES, STRING_FORMS, ValueUsage
 
 SCALARS: Final[dict[str, Any]] = {
     "string": "text",
     "int": 1,
     "float": 1.0,
     "bool": True,
-    "date": "2027-01-15",
-    "datetime": "2027-01-15T08:00:00+00:00",
+    **DATES,
     "duration": 1.0,
     "bytes": 1,
     "record": {},
@@ -49,17 +48,17 @@ def example_value(type_: Type, read: ValueUsage | None = None, *, number: int = 
         case "union":
             return part(next((variant for variant in type_[1:] if _can_be_read(variant, read)), "any"), read)
         case "list":
-            return [part(type_[1], read.items, i) for i in (1, 2)]
+            return [part(type_[1], usage, i) for i, usage in enumerate(_item_usages(read), 1)]
         case "table":
-            return {name: part(type_[1], read.items, i) for i, name in enumerate("ab", 1)}
+            return {name: part(type_[1], _item_usages(read)[0], i) for i, name in enumerate("ab", 1)}
         case "enum":
             return type_[1][0]
         case "record" if not isinstance(type_, str):
             return {name: part(member_type, read.fields.get(name)) for name, member_type in type_[1]}
         case "any" | "record" if read.fields:
             return {name: part("any", usage) for name, usage in read.fields.items()}
-        case "any" if read.items is not None:
-            return [part("any", read.items, i) for i in (1, 2)]
+        case "any" if read.items or read.positions:
+            return [part("any", usage, i) for i, usage in enumerate(_item_usages(read), 1)]
         case "any" if read.is_number:
             return number
         case "string" | "any" if number > 1:
@@ -67,6 +66,12 @@ def example_value(type_: Type, read: ValueUsage | None = None, *, number: int = 
         case "int":
             return number
     return SCALARS[head(type_)]
+
+
+def _item_usages(read: ValueUsage) -> list[ValueUsage | None]:
+    """Return the usage of each item of a mocked list: two items, or as many as are read by position."""
+    other = read.items or next(iter(read.positions.values()), None)
+    return [read.positions.get(position, other) for position in range(max([1, *read.positions]) + 1)]
 
 
 def _typed_example(read: ValueUsage, number: int) -> str:
@@ -80,7 +85,7 @@ def _can_be_read(type_: Type, read: ValueUsage) -> bool:
     """Return whether a type supports the way in which expressions use the value."""
     if read.fields:
         return all(field_type(type_, name) is not None for name in read.fields)
-    return head(type_) in ("list", "table") if read.items is not None else is_number(type_) or not read.is_number
+    return head(type_) in ("list", "table") if read.items or read.positions else is_number(type_) or not read.is_number
 
 
 def is_unconstrained(type_: Type) -> bool:

@@ -14,15 +14,17 @@ import attrs
 from attrs import Factory, define
 
 from graft.expressions import FUNCTIONS, Tree, walk
+from graft.expressions.functions import DATE_FUNCTIONS
 from graft.expressions.trees import operation_of
 from graft.plan import Block, Node, Plan
-from graft.plan.actions import FlowAction
-from graft.plan.python_types import PythonType, parse_python_type, part_type
+from graft.plan.actions import FlowAction, ValueAction
+from graft.plan.python_types import MAX_POSITIONS, PythonType, parse_python_type, part_type
 from graft.plan.types import Type
 
 PARAMS: Final = "params"
 NUMBERS: Final = frozenset({"-", "/", "//", "**"})
 """The operators whose operands must be numbers."""
+DATES: Final = {"date": "2027-01-15", "datetime": "2027-01-15T08:00:00+00:00"}
 STRING_FORMS: Final = {"Decimal": "{}", "UUID": "00000000-0000-4000-8000-{:012}", "time": "{:02}:00:00"}
 """The types that are stored as strings of a certain form, with a template for numbered examples."""
 
@@ -36,6 +38,7 @@ class ValueUsage:
 
     fields: dict[str, ValueUsage] = Factory(dict)
     items: ValueUsage | None = None
+    positions: dict[int, ValueUsage] = Factory(dict)  # the items of a tuple; merged into `items` once that is set
     is_number: bool = False
     preferred: Any = None
     same: ValueUsage | None = None
@@ -50,10 +53,16 @@ class ValueUsage:
     def field(self, name: str) -> ValueUsage:
         return self.known().fields.setdefault(name, ValueUsage())
 
+    def item_at(self, position: int) -> ValueUsage:
+        root = self.known()
+        return root.positions.setdefault(position, root.items or ValueUsage())
+
     def item(self) -> ValueUsage:
         root = self.known()
         if root.items is None:
             root.items = ValueUsage()
+            for usage in list(root.positions.values()):
+                usage.unify(root.items)
         return root.items
 
     def prefer(self, value: Any) -> None:
@@ -72,6 +81,12 @@ class ValueUsage:
             for name, part in zip(member.fields, member.args, strict=True):
                 if part.rich_names & STRING_FORMS.keys():
                     self.field(name).declare(part)
+        elif member.name in ("tuple", "namedtuple"):
+            for position, part in enumerate(member.args):
+                usage = self.item_at(position)
+                usage.declare(part)
+                usage.known().is_number |= part.name in ("int", "float", "timedelta")
+                usage.prefer(DATES.get(part.name))
         elif member.name != "enum" and member.rich_names & STRING_FORMS.keys():
             for part in part_type(member).members:
                 self.item().declare(part)
@@ -87,6 +102,8 @@ class ValueUsage:
         two.prefer(one.preferred)
         if one.items is not None:
             two.item().unify(one.items)
+        for position, value in one.positions.items():
+            two.item_at(position).unify(value)
         for name, value in one.fields.items():
             two.field(name).unify(value)
 
@@ -126,6 +143,8 @@ class _Reader:
             local_names[node.for_each.name] = _read(node.for_each.items, names).item()
         for tree in _trees(node):
             _read(tree, local_names)
+        if isinstance(node.action, ValueAction):
+            _value(node.action.value, local_names).unify(result)
         opened = node.action.opens()
         if opened is not None:
             inner = (
@@ -165,6 +184,9 @@ def _read_typed(tree: Tree, types: list[PythonType], names: Mapping[str, ValueUs
     for operand, type_ in zip(operation_of(tree)[1], types, strict=True):
         _value(operand, names).declare(type_)
     match tree:
+        case ("call", name, (first, *_), _) if name in DATE_FUNCTIONS and types[0].names <= {"str", "Any"}:
+            is_duration = DATE_FUNCTIONS[name].params[0].accepts[0] == "duration"
+            _value(first, names).prefer("1s" if is_duration else DATES["datetime"])
         case ("compare", left, ((op, ("const", str(limit))),)) if op != "==" and "Decimal" in types[1].names:
             with suppress(ValueError):
                 _value(left, names).prefer(_satisfying(op, float(limit)))
@@ -179,12 +201,16 @@ def _value(tree: Tree, names: Mapping[str, ValueUsage]) -> ValueUsage:
             return names.get(f" {name}", ValueUsage())
         case ("attr", owner, name) | ("index", owner, ("const", str(name))):
             return _value(owner, names).field(name)
+        case ("index", owner, ("const", int(position))) if 0 <= position < MAX_POSITIONS:
+            return _value(owner, names).item_at(position)
         case ("index", owner, _):
             return _value(owner, names).item()
         case ("call", "default" | "strip", (first, *_), _):
             return _value(first, names)
         case ("call", "column", (records, ("const", name)), _):
             return ValueUsage(items=_value(records, names).item().field(name))
+        case ("list", *items):
+            return ValueUsage(positions={position: _value(item, names) for position, item in enumerate(items)})
         case ("listcomp", item, _):
             return ValueUsage(items=_value(item, names))
         case ("dict", *pairs):
@@ -193,7 +219,7 @@ def _value(tree: Tree, names: Mapping[str, ValueUsage]) -> ValueUsage:
 
 
 def _constant(tree: Tree) -> Any:
-    return tree[1] if tree[0] == "const" else None
+    return tree[1] if tree[0] == "const" else [] if tree == ("list",) else None
 
 
 def _compare(left: Tree, op: str, right: Tree, names: Mapping[str, ValueUsage]) -> None:

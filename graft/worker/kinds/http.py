@@ -22,6 +22,7 @@ from typing import Any
 import httpx2
 import trio
 
+from graft.expressions import free_vars
 from graft.files import SHORTAGE_ERRNOS
 from graft.plan import Tree
 from graft.plan.actions import HttpAction
@@ -32,6 +33,7 @@ from graft.worker.files.access import MAX_DOWNLOAD_BYTES, Download, evaluate_pat
 from graft.worker.kinds.commands import as_json, as_text
 from graft.worker.kinds.decompression import Decoder, UnknownEncoding, should_decode_download
 from graft.worker.kinds.http_client import LOCATION, HttpClient
+from graft.worker.kinds.secret_urls import confidential_parts
 from graft.worker.kinds.url_templates import escape_values
 from graft.worker.kinds.urls import Url, parse_url
 from graft.worker.processes.shortage import Shortage, retry_shortage
@@ -53,9 +55,11 @@ async def run_http(attempt: RunningAttempt, action: HttpAction) -> Any:
     """Send the request and return the value of the response. Raises StepFailure."""
     client = attempt.resources.http_client
     assert client is not None, "the worker creates the client before the first request"
+    if secrets := _url_secrets(action):
+        attempt.hide({part for name in secrets for part in confidential_parts(attempt.evaluate(("var", name)))})
     request, url = build_request(attempt, action, client.http)
     output_path = evaluate_path(attempt, action.output_path, "output_path")
-    label = attempt.redact(f"{request.method} {_display_url(request.url)}")
+    label = attempt.redact(f"{request.method} {_display_url(action, request.url)}")
     exchange = _Exchange(attempt, action, client)
     retry, fetches = attempt.assignment.node.retry, 0
     while True:
@@ -69,6 +73,8 @@ async def run_http(attempt: RunningAttempt, action: HttpAction) -> Any:
                     with trio.move_on_after(1, shield=True):
                         await response.aclose()
         except StepFailure as failure:
+            if secrets:  # TLS and proxy errors name the host
+                failure.title = failure.title.replace(request.url.host, "***")
             # After a 303, `retry` applies to the GET alone: a new attempt would repeat the side effect.
             fetches += 1
             if retry is None or exchange.result_request is None or not failure.type.startswith("http."):
@@ -126,6 +132,10 @@ def build_request(
         url = url.with_query(_pairs(_table(attempt, action.query, "query")))
         return _request(client, action.method, url, headers, content), url
     except (ValueError, TypeError, httpx2.InvalidURL) as error:
+        if secrets := _url_secrets(action):  # the error may quote any part of the URL
+            raise _invalid_request(
+                ValueError(f"{', '.join(secrets)} does not give a valid http or https URL")
+            ) from None
         raise _invalid_request(error) from None
 
 
@@ -162,6 +172,10 @@ def _secret_headers(action: HttpAction) -> frozenset[str]:
         return frozenset({"*"}) if _reads_secret(action.headers) else frozenset()
     names = {str(key[1]) for key, value in action.headers[1:] if _reads_secret(value)}
     return frozenset({*names, "Authorization"} if action.bearer is not None else names)
+
+
+def _url_secrets(action: HttpAction) -> list[str]:
+    return sorted(name for name in free_vars(action.url) if name.startswith(PREFIX))
 
 
 def _reads_secret(tree: Any) -> bool:
@@ -224,7 +238,7 @@ class _Exchange:
             raise RedirectError(status, f"returned {status} with an invalid redirect: {error}") from None
         if _origin(redirected.url) != _origin(request.url):
             if method not in SAFE_METHODS:
-                target = _display_url(redirected.url)
+                target = _display_url(self._action, redirected.url)
                 raise RedirectError(status, f"returned {status}, but {method} is not sent to another origin: {target}")
             secret = _secret_headers(self._action)
             for name in list(redirected.headers) if "*" in secret else {*secret, "Authorization", "Cookie"}:
@@ -259,8 +273,10 @@ def _origin(url: httpx2.URL) -> tuple[str, bytes, int | None]:
     return url.scheme, url.raw_host, url.port
 
 
-def _display_url(url: httpx2.URL) -> str:
+def _display_url(action: HttpAction, url: httpx2.URL) -> str:
     """Format a URL without its credentials, query and fragment, which may be confidential."""
+    if _url_secrets(action):
+        return "***"
     return str(url.copy_with(username=None, password=None, query=None, fragment=None))
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+from contextvars import ContextVar
 from http.cookiejar import CookieJar
 from typing import Any
 
@@ -12,6 +14,10 @@ from graft.worker.kinds.decompression import ENCODINGS
 
 CONNECT_SECONDS = 30.0
 LOCATION = "graft.location"  # the response extension that holds the `Location` header
+
+# The library logs whole URLs, which may be secret. Requests that tasks send themselves are not affected.
+_is_sending = ContextVar("is_sending", default=False)
+logging.getLogger("httpx2").addFilter(lambda _: not _is_sending.get())
 
 
 class HttpClient:
@@ -61,12 +67,15 @@ class HttpClient:
 
 
 async def _send(client: httpx2.AsyncClient, request: httpx2.Request) -> httpx2.Response:
+    token = _is_sending.set(True)
     try:
         return await client.send(request, stream=True, follow_redirects=False)
     except Exception as error:
         if not type(error).__module__.startswith("socksio"):  # httpx2 lets the errors of its SOCKS library through
             raise
         raise httpx2.ProxyError(f"invalid response from the SOCKS proxy: {error}") from None
+    finally:
+        _is_sending.reset(token)
 
 
 class _NoCookies(CookieJar):

@@ -168,7 +168,7 @@ def test_a_flow_file_computes_with_decimals_and_keeps_durations_in_seconds(graft
     [
         ('return price("1") * 1.5', "", "make both operands a `Decimal`"),
         ('return price("1") > "500"', "", "make both operands a `Decimal`"),
-        ("return noon().year", "", "in a task"),
+        ("return noon().tzinfo", "", "in a task"),
         ("return noon() > date(2026, 1, 1)", "", "in a task"),
         ('return [double(price("1")), double("a")]', "", "annotate the params"),
         ('return price("1") + x', "x: Decimal | None = None", "may be null"),
