@@ -122,6 +122,13 @@ class RunningAttempt:
             )
         return self._redactor
 
+    def hide(self, values: set[str]) -> None:
+        """Also redact `values`, which derive from secrets, from this attempt's result and errors."""
+        assignment = self.assignment
+        self._redactor = self.resources.secrets.redactor(
+            assignment.secrets, assignment.base, assignment.hidden | values
+        )
+
     def close(self) -> None:
         self.python_step = None  # break the reference cycle
         if self.heartbeat is not None:

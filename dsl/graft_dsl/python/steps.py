@@ -18,6 +18,7 @@ from types import TracebackType
 from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
 from graft_dsl.python.carried_variables import ScopeWatch, reject_carried, reject_self_feeding
+from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.recording import (
     Argument,
     AttachedCall,
@@ -180,11 +181,37 @@ class _FieldOfStep(Reference):
 
 
 class PlannedScope(Planned[Any]):
-    """A group of steps, returned by `scope`. Its result has one field per step."""
+    """A group of steps, returned by `scope`. Its result has one field per step. Carried values are assignable."""
 
-    __slots__ = ("_outer", "_watch")
+    __slots__ = ("_carry", "_outer", "_watch")
     _outer: tuple[RecordedBlock, bool]
     _watch: ScopeWatch
+    _carry: CarriedValues
+
+    def __init__(self, node: RecordedNode, carry: CarriedValues) -> None:
+        super().__init__(node)
+        self._carry = carry
+        node.must_repeat = bool(carry.current)
+
+    def __getattr__(self, name: str) -> Any:
+        return self[name] if not name.startswith("_") and name in self._carry.current else super().__getattr__(name)
+
+    def __getitem__(self, key: Any) -> Any:
+        carried = self._carry.current
+        return carried[key] if isinstance(key, str) and key in carried else super().__getitem__(key)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name.startswith("_"):
+            super().__setattr__(name, value)
+        else:
+            self[name] = value
+
+    def column(self, name: str) -> Any:
+        """Select a step's result, or a carried value, from every item of a mapped scope."""
+        return super().column(self._carry.step_name(name))
+
+    def __setitem__(self, name: str, value: Any) -> None:
+        self._carry.assign(self._node, name, value)
 
     def __enter__(self) -> Self:
         flow = current_recording("`scope`")
@@ -192,6 +219,7 @@ class PlannedScope(Planned[Any]):
         self._node.inner = flow.block = RecordedBlock(self._node)
         flow.is_final = False
         self._watch = ScopeWatch()
+        self._carry.enter(self._node)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
@@ -199,6 +227,7 @@ class PlannedScope(Planned[Any]):
         flow.block, flow.is_final = self._outer
         if error is None:
             node = self._node
+            self._carry.exit(node)
             node.carried = self._watch.carried(node)
             if loops := {"for_each", "matrix", "repeat"} & {key.rstrip("_") for key in (*node.kwargs, *node.overrides)}:
                 reject_carried(node, is_map="repeat" not in loops)
