@@ -55,11 +55,11 @@ class StepDetails:
 
 
 async def fetch_step_details(
-    source: RunReader, view: RunView, path: str, updates: Sequence[StepProgress] = ()
+    source: RunReader, view: RunView, path: str, updates: Sequence[StepProgress] = (), *, summarize: bool = False
 ) -> StepDetails:
     step = next(entry for entry in walk_steps(view.steps) if entry.path == path)
     try:
-        result = await source.step(view.run_id, path)
+        result = await source.step(view.run_id, path, summarize=summarize)
     except UnknownRun:
         result = None
     events = list(await source.events(view.run_id, step=path))

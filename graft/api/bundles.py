@@ -93,7 +93,7 @@ def _find_problem(files: Sequence[BundledFile]) -> str | None:
         directories.update(map(str, PurePosixPath(file.path).parents))
     if conflicts := paths & directories:
         return f"{min(conflicts)[:80]!r} is both a file and a directory"
-    size = sum(file.size for file in files)
+    size = sum(file.size for file in files if file.path != file.sha256)  # large params are uploaded under their hash
     return f"its size is {render_size(size)}; the limit is {render_size(MAX_BYTES)}" if size > MAX_BYTES else None
 
 

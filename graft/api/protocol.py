@@ -67,10 +67,10 @@ class RunReader(Protocol):
     async def summary(self, run_id: str) -> RunSummary:
         """Return a run without its steps."""
 
-    async def get(self, run_id: str, *, around: str = "", brief: bool = False) -> RunView:
+    async def get(self, run_id: str, *, around: str = "", brief: bool = False, summarize: bool = False) -> RunView:
         """Return a run with its tree of steps."""
 
-    async def step(self, run_id: str, path: str) -> StepResult:
+    async def step(self, run_id: str, path: str, *, summarize: bool = False) -> StepResult:
         """Return the inputs and the result of a step."""
 
     async def output(self, run_id: str, path: str) -> Any:

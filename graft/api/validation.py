@@ -17,6 +17,7 @@ from graft.plan import Param, Plan
 from graft.plan.limits import limit_problems
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.schedules import DeclaredSchedule, check_names
+from graft.plan.spilled import decode_stored, is_spilled
 from graft.plan.types import convert, render_type
 
 MAX_BASE: Final = 4095  # bytes (PATH_MAX on Linux, without the terminator)
@@ -40,12 +41,15 @@ def validate_base(base: str) -> str:
     return base
 
 
-def read_json(data: bytes, description: str, *, wrappers: int = 0) -> Any:
-    """Decode a value. The outermost `wrappers` levels do not count toward the depth limit."""
+def read_json(data: bytes, description: str, *, wrappers: int = 0, spilled: bool = False) -> Any:
+    """Decode a value. The outermost `wrappers` levels do not count toward the depth limit.
+
+    With `spilled`, it may refer to values that the client has uploaded.
+    """
     if nests_deeper(data, MAX_JSON_DEPTH + wrappers):
         raise InvalidParams(f"{description}: nested deeper than {MAX_JSON_DEPTH} levels")
     try:
-        return msgspec.json.decode(data)
+        return decode_stored(data) if spilled else msgspec.json.decode(data)
     except ValueError as error:
         raise InvalidParams(f"{description}: invalid JSON: {error}") from None
 
@@ -63,7 +67,7 @@ def parse_params(plan: Plan, data: bytes) -> dict[str, Any]:
 
 def decode_params(data: bytes) -> dict[str, Any]:
     """Decode a JSON object of params. Raises InvalidParams."""
-    raw = read_json(data or b"{}", "the params", wrappers=1)
+    raw = read_json(data or b"{}", "the params", wrappers=1, spilled=True)
     if not isinstance(raw, dict):
         raise InvalidParams("the params must be a JSON object")
     return raw
@@ -96,6 +100,8 @@ def validate_values(params: Iterable[Param], raw: Mapping[str, Any], heading: st
 
 
 def _convert(param: Param, raw: Any) -> tuple[Any, list[str]]:
+    if is_spilled(raw) and not param.secret:  # it was validated before it was spilled
+        return raw, []
     try:
         value = convert(param.type, raw)
     except ValueError as error:

@@ -27,6 +27,7 @@ from graft.api.runs import (
 )
 from graft.api.schedules import MomentView, ScheduleView
 from graft.plan import ErrorRecord, Plan, decode, encode
+from graft.plan.spilled import decode_stored
 
 RECORDS: Final[tuple[type, ...]] = (
     *(RunSummary, RunView, AddedNodes, StepView, StepResult, StepProgress, Inputs, MapView, EventView, LogLine),
@@ -47,7 +48,7 @@ def encode_value(value: Any) -> bytes:
 def decode_value(data: bytes, kind: Any = Any) -> Any:
     """Decode a JSON field. Raises ValueError."""
     try:
-        return msgspec.json.decode(data or b"null", type=kind)
+        return decode_stored(data or b"null") if kind is Any else msgspec.json.decode(data or b"null", type=kind)
     except RecursionError:
         raise ValueError("a value is nested too deeply") from None
 

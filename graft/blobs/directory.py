@@ -160,6 +160,14 @@ class BlobDirectory:
     def hashes(self) -> list[str]:
         return sorted(entry.name for entry in self._entries())
 
+    def sizes(self) -> dict[str, int]:
+        """Return the size of each blob, by hash."""
+        sizes = {}
+        for entry in self._entries():
+            with suppress(OSError):  # already removed
+                sizes[entry.name] = entry.stat(follow_symlinks=False).st_size
+        return sizes
+
     def clear_leftovers(self) -> None:
         """Remove temporary files left by killed processes. Requires exclusive use of the directory."""
         shutil.rmtree(self.directory / COPIES_DIRECTORY, ignore_errors=True)

@@ -19,10 +19,12 @@ from attrs import frozen
 
 from graft.api.channels import acquire, put, take
 from graft.api.run_ids import new_run_id
+from graft.api.spilled_values import is_oversized
 from graft.api.starts import Start
 from graft.client.calls import ClientCalls
 from graft.client.link import is_transient
 from graft.client.start_stream import StartStream
+from graft.client.value_uploads import upload_start
 from graft.errors import GraftError, Rejected, Unreachable
 from graft.plan import Plan, encode
 from graft.plan.codec import hash_of_encoded
@@ -90,7 +92,7 @@ class StartRequests:
 
     async def start(self, calls: ClientCalls, start: Start) -> str:
         """Start a run, and return its id. A plan's first start is a unary call, and later ones share a stream."""
-        request = self.request(start)
+        request = self.request(await upload_start(calls, start) if is_oversized(start) else start)
         request.environment = calls.environment
 
         async def attempt(channel: Channel, _: int) -> None:

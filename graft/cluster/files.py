@@ -27,11 +27,12 @@ from graft.api.blob_fetch import fetch_all
 from graft.cluster.shared_files import SharedFiles
 from graft.engine_driver.host import AttemptRunner, Host
 from graft.errors import GraftError, StorageError, StoreCorrupt
-from graft.ids import StepKey
+from graft.ids import KeyParts, StepKey
 from graft.interfaces import BlobStore
 from graft.maintenance.blob_collector import missing_files
 from graft.plan import ErrorRecord
 from graft.plan.artifacts import stored_bytes, stored_hashes
+from graft.plan.spilled import value_blobs
 from graft.raft.quorum import Voters, has_quorum
 from graft.security.tls import FILES, ClientSecurity
 from graft.transport.channel import Channel, open_channel
@@ -41,7 +42,9 @@ from graft.transport.proto import graft_pb2 as pb
 from graft.transport.rpc import PeerRpc
 from graft.transport.rpc_messages import RpcRequest
 from graft.worker import Assignment, Outcome, Settle
+from graft.worker.assignment import CacheHit, CacheLookup
 from graft.worker.heartbeat import ProgressNote
+from graft.worker.inputs import names_read
 
 KIND: Final = "keep_files"
 MIN_VERSION: Final = 4  # the cluster version that introduced replication
@@ -153,6 +156,8 @@ class FileExchange:
         self._download_limiter = trio.CapacityLimiter(MAX_DOWNLOADS)
         self._nursery: trio.Nursery | None = None  # set while `run` is active
         self.missing = 0  # referenced files that this member does not have yet
+        assert host.large_decisions is not None
+        host.large_decisions.fetch, host.large_decisions.replicate = self.fetch, self.replicate
         rpc.on(KIND, self._receive)
 
     async def run(self) -> None:
@@ -211,6 +216,10 @@ class FileExchange:
         finally:
             del self._fetching[sha256]
             done.set()
+
+    async def prefetch(self, hashes: Collection[str]) -> None:
+        """Fetch those of the files that are available now."""
+        await fetch_all(self._blobs, partial(self.fetch, seconds=0), hashes)
 
     async def _fetch_once(self, sha256: str, source: str) -> bool:
         """Try shared storage and then each peer. Raises `StorageError` for a local disk failure."""
@@ -337,10 +346,23 @@ class ReplicatingWorker:
 
     def start(self, assignment: Assignment, settle: Settle) -> None:
         if (assignment.key, assignment.token) not in self._transfers:
+            if assignment.recall is not None:
+                assignment = msgspec.structs.replace(assignment, recall=partial(self._look_up, assignment.recall))
             self._worker.start(assignment, partial(self._finished, settle))
 
+    def _look_up(self, lookup: CacheLookup, key: KeyParts, respond: Callable[[CacheHit | None], None]) -> None:
+        """Look up a cached result, and fetch its large values, which another member may have produced."""
+
+        async def fetch(hit: CacheHit) -> None:
+            await self._files.prefetch(value_blobs(hit.value))
+            respond(hit)
+
+        lookup(
+            key, lambda hit: self._nursery.start_soon(fetch, hit) if hit and value_blobs(hit.value) else respond(hit)
+        )
+
     def _finished(self, settle: Settle, assignment: Assignment, outcome: Outcome) -> None:
-        payloads = [data for data in (outcome.value, outcome.artifacts) if data]
+        payloads = [data for data in (outcome.value, outcome.artifacts, outcome.state) if data]
         hashes = {sha256 for data in payloads for sha256 in stored_hashes(data)}
         if not hashes and not outcome.lacks:
             settle(assignment, outcome)
@@ -362,6 +384,7 @@ class ReplicatingWorker:
             if outcome.lacks:
                 try:
                     await self._files.fetch(outcome.lacks)
+                    await self._files.prefetch(_input_blobs(assignment))  # instead of one restart for each
                     is_fetched = True
                 except StorageError:
                     pass  # the attempt is lost; another member may reach the file
@@ -391,6 +414,15 @@ class ReplicatingWorker:
 
     def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
         return self._worker.progress(run_no)
+
+
+def _input_blobs(assignment: Assignment) -> set[str]:
+    """Return the hashes of the large values that an attempt may read."""
+    hashes = set[str]()
+    for name in names_read(assignment.node):
+        with suppress(GraftError):
+            hashes.update(value_blobs(msgspec.json.encode(assignment.lookup(name))))
+    return hashes
 
 
 def _without_files(assignment: Assignment, outcome: Outcome, error: StorageError) -> Outcome:

@@ -10,7 +10,7 @@ import math
 from collections import deque
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from graft.engine import Decide, Engine
 from graft.engine.commands import Decided, Decision
@@ -18,11 +18,21 @@ from graft.engine.records import NONE
 from graft.engine_driver.engine_time import EngineTime
 from graft.engine_driver.orders import ProposeCommand
 from graft.engine_driver.state.evaluation import Decider
+from graft.engine_driver.state.spilled_values import NeedsThread
 from graft.interfaces import Clock
+from graft.plan import Block, Node
 
 MAX_DECIDED_BYTES: Final = 256 << 10  # per batched command
 MAX_DECIDING_SECONDS: Final = 0.005  # per time slice; this blocks Raft, and proposing takes as long again
 RETRY_SECONDS: Final = 0.05
+
+
+class DecisionRequest(NamedTuple):
+    """The arguments of `Decider.decide`."""
+
+    effect: Decide
+    block: Block
+    node: Node | None
 
 
 class Decisions:
@@ -33,6 +43,7 @@ class Decisions:
         self._waiting: deque[Decide] = deque()
         self._backlog: Iterator[Decide] = iter(())  # left by earlier leaders
         self._rejected: list[Decide] = []  # evaluated, but rejected by the log
+        self._large: deque[Decide] = deque()  # the host evaluates these in a thread
         self._retry_at = math.inf
         self.is_standalone = False
         self.has_more = False  # the last time slice left work to do
@@ -43,6 +54,7 @@ class Decisions:
     def end_term(self) -> None:
         self._backlog, self._retry_at, self.has_more = iter(()), math.inf, False
         self._waiting.clear()
+        self._large.clear()
         self._rejected.clear()
 
     def add(self, effect: Decide) -> None:
@@ -83,7 +95,36 @@ class Decisions:
         return self._waiting.popleft() if self._waiting else next(self._backlog, None)
 
     def _decide(self, effect: Decide) -> Decision | None:
-        """Evaluate a decision, or return None if it is obsolete. A paused run requests it again on resume."""
+        """Evaluate a decision, or return None if it is obsolete or large."""
+        request = self._request(effect)
+        try:
+            return None if request is None else self._decider.decide(*request)
+        except NeedsThread:
+            self._large.append(effect)
+            return None
+
+    @property
+    def has_large(self) -> bool:
+        return bool(self._large)
+
+    def next_large(self) -> DecisionRequest | None:
+        """Take the next decision that involves spilled values. Pass its result to `finish_large`."""
+        while self._large:
+            if (request := self._request(self._large.popleft())) is not None:
+                return request
+        return None
+
+    def finish_large(self, effect: Decide, decision: Decision) -> ProposeCommand | None:
+        """Return the proposal for a large decision, unless it has become obsolete."""
+        if not self.is_awaited(effect):
+            return None
+        return self._proposal(effect.key[0], effect.generation, [(effect, decision)])
+
+    def is_awaited(self, effect: Decide) -> bool:
+        return self._time.leads and self._request(effect) is not None
+
+    def _request(self, effect: Decide) -> DecisionRequest | None:
+        """Return what to evaluate, or None if the decision is obsolete. A paused run requests it again on resume."""
         run_no, scope_no, ordinal = effect.key
         state = self._engine.state
         run, scope = state.runs.get(run_no), state.scopes.get((run_no, scope_no))
@@ -94,8 +135,8 @@ class Decisions:
             return None
         graph = state.graph_of(scope)
         if step is not None:
-            return self._decider.decide(effect, graph.block, state.node_of(step))
-        return self._decider.decide(effect, graph.block, None if scope.node == NONE else graph.nodes[scope.node])
+            return DecisionRequest(effect, graph.block, state.node_of(step))
+        return DecisionRequest(effect, graph.block, None if scope.node == NONE else graph.nodes[scope.node])
 
     def _proposal(self, run: int, generation: int, decided: list[tuple[Decide, Decision]]) -> ProposeCommand:
         command = Decided(run, generation, tuple(decision for _, decision in decided), **self._time.stamp())

@@ -29,6 +29,7 @@ from graft.engine.commands import (
 )
 from graft.engine_driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer
 from graft.engine_driver.fencing import fence
+from graft.engine_driver.large_decisions import LargeDecisions
 from graft.engine_driver.observer import MemberObserver
 from graft.engine_driver.orchestrator import Orchestrator
 from graft.engine_driver.orders import (
@@ -119,6 +120,7 @@ class Host:
         )
         self.attempts = orchestrator.attempts
         self.attempts.may_batch = lambda: self.driver.version >= SINCE[SucceedAttempts]
+        self.large_decisions = None if site.blobs is None else LargeDecisions(orchestrator, site.blobs)
         self.watchers = Watchers()
         self.submitter: Submitter = _LocalSubmitter(self)
         self.admission_check: Callable[[Command], Rejected | None] = lambda command: None
@@ -173,6 +175,12 @@ class Host:
 
     async def lead(self) -> None:
         """Fire timers and work through the decision backlog until cancelled."""
+        async with trio.open_nursery() as nursery:
+            if self.large_decisions is not None:
+                nursery.start_soon(self.large_decisions.run, self._propose)
+            await self._poll_forever()
+
+    async def _poll_forever(self) -> None:
         clock = self.environment.flow_clock
         while True:
             self._leader_wakeup = trio.Event()
@@ -327,6 +335,8 @@ class Host:
     def _execute(self, orders: Sequence[Order]) -> None:
         for order in orders:
             _ORDER_HANDLERS[type(order)](self, order)
+        if self.large_decisions is not None and self.orchestrator.decisions.has_large:
+            self.large_decisions.wake()
 
     def _begin_attempt(self, order: BeginAttempt) -> None:
         assert self._worker is not None, "no worker is attached"

@@ -54,7 +54,7 @@ from graft.engine_driver.state.evaluation import Decider
 from graft.engine_driver.state.loader import Loader
 from graft.engine_driver.state.values import Values
 from graft.engine_driver.state.view import StateView
-from graft.plan.spilled import INLINE_BYTES, MAX_JSON_BYTES
+from graft.plan.spilled import MAX_JSON_BYTES
 from graft.raft_driver.overlay import Overlay
 from graft.statuses import INTERRUPTED
 
@@ -85,7 +85,7 @@ class Orchestrator:
         self.paths = self.values.paths
         self.time = EngineTime(self.engine, site.flow_clock)
         self.limits = ResultLimits(self.engine, max_result_bytes, has_blobs=site.blobs is not None)
-        self.decider = decider = Decider(self.values, self.paths, max_result_bytes or INLINE_BYTES)
+        self.decider = decider = Decider(self.values, self.paths, self.limits)
         self.decisions = Decisions(self.engine, decider, self.time, site.flow_clock)
         self.scheduler = Scheduler(self.engine, self.view, self.values, self.time, site.flow_clock)
         assigner = Assigner(self.engine, self.view, self.values, self.paths, decider, self.limits)

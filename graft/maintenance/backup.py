@@ -24,7 +24,7 @@ from graft.engine_driver.state.view import StateView
 from graft.errors import StorageError
 from graft.interfaces import TABLES, BlobStore, Dump, Store
 from graft.maintenance.backup_format import MAGIC, FileWriter
-from graft.maintenance.blob_collector import ROOT_TABLES, FileCollector, run_number
+from graft.maintenance.blob_collector import ROOT_TABLES, VALUE_TABLES, FileCollector, run_number
 from graft.plan.artifacts import stored_hashes
 from graft.queries.history import FILES, replay_unapplied
 from graft.raft_driver.bootstrap import version_at
@@ -64,7 +64,7 @@ class FileReferences:
 
     def track(self, rows: Iterator[Row]) -> Iterator[Row]:
         for table, key, value in rows:
-            if table == "values":
+            if table in VALUE_TABLES:
                 self._hashes.update(stored_hashes(value) if run_number(key) not in self._removed else ())
             elif table in ROOT_TABLES:
                 self._bundles.update(referenced_bundles(value))

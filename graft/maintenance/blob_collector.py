@@ -28,11 +28,13 @@ from graft.ids import StepKey
 from graft.interfaces import BlobStore, Reader
 from graft.maintenance.retention import IDLE_FACTOR
 from graft.plan.artifacts import named_hashes, stored_file, stored_hashes
+from graft.plan.spilled import value_blobs
 
 INTERVAL_SECONDS: Final = 3600.0
 MTIME_LAG_SECONDS: Final = 0.05  # how far file timestamps can lag the clock
 SKEW_SECONDS: Final = 3600.0  # tolerated clock skew between members, or backward adjustment
-ROOT_TABLES: Final = ("values", "runs", "meta")  # tables with file references; "meta" holds the schedules
+VALUE_TABLES: Final = ("values", "scopes")  # a scope holds its flow's shared state
+ROOT_TABLES: Final = (*VALUE_TABLES, "runs", "meta")  # tables with file references; "meta" holds the schedules
 ROWS: Final = 64  # per scan
 LARGE_ROWS: Final = 4  # per scan, after a large row
 CHUNK_BYTES: Final = 4 << 20  # scanned between pauses
@@ -126,6 +128,8 @@ class FileCollector(MemberObserver):
             return None
         if starts and max(state.meta.clock / 1000, *starts) - now > SKEW_SECONDS:
             return None  # the clock went back, so new files look older than their attempts
+        if any(not state.runs[effect.key[0]].paused for effect in self.host.engine.undecided()):
+            starts.append(now)  # the leader may be spilling a value
         return min([now, *(start - SKEW_SECONDS for start in starts)])
 
 
@@ -146,7 +150,8 @@ def read_roots(
     `removed` runs are skipped, and `pending` holds unflushed changes by table.
     """
     pending = {table: {} for table in ROOT_TABLES} if pending is None else pending
-    yield from _rows(store, "values", removed, pending["values"])
+    for table in VALUE_TABLES:
+        yield from _rows(store, table, removed, pending[table])
     seen = set[str]()
     for run, row in chain(_rows(store, "runs", removed, pending["runs"]), _rows(store, "meta", (), pending["meta"])):
         for bundle in referenced_bundles(row):
@@ -207,6 +212,11 @@ async def filter_referenced(host: Host, hashes: frozenset[str]) -> frozenset[str
     if not hashes:
         return hashes
     return frozenset(await _find_in_state(host, lambda value: hashes.intersection(named_hashes(value)), len(hashes)))
+
+
+async def referenced_values(host: Host) -> set[str]:
+    """Return the hashes of the spilled values and codec payloads that the state references."""
+    return await _find_in_state(host, value_blobs)
 
 
 async def missing_files(host: Host) -> list[str]:

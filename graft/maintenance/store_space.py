@@ -20,6 +20,7 @@ from graft.engine.records import id_key
 from graft.engine_driver.host import Host
 from graft.errors import MAKE_ROOM, NoRoom
 from graft.interfaces import Usage
+from graft.maintenance.value_usage import ValueUsage
 from graft.statuses import FINAL, STORE_FULL
 from graft.storage.space import Level, describe, level_of
 
@@ -55,13 +56,13 @@ class SpaceMonitor:
 
     def __init__(self, host: Host, rpc: PeerRpc | None = None) -> None:
         self._host, self._rpc = host, rpc
-        self._store, self._clock = host.environment.store, host.environment.clock
+        self._values, self._clock = ValueUsage(host), host.environment.clock
         self._logged_level, self._improved_at = Level.FREE, math.inf
         self._reports: dict[str, tuple[SpaceReport, float]] = {}  # by peer, with the time of receipt
         self._sent_level, self._sent_at = 0, 0.0  # the last report sent
         self._paused: set[int] = set()  # runs that this process paused
         self._polled, self._checked_at = trio.Event(), -math.inf
-        self._own = self._report(self._store.usage())
+        self._own = self._report(self._values.usage())
         host.admission_check = self.check_admission
         if rpc is not None:
             rpc.on(KIND, self._receive_report)
@@ -99,7 +100,7 @@ class SpaceMonitor:
             return None
         now = self._clock.monotonic()
         if now - self._checked_at >= USAGE_TTL_SECONDS:  # many runs may have started since the last poll
-            self._checked_at, self._own = now, self._report(self._store.usage())
+            self._checked_at, self._own = now, self._report(self._values.usage())
         member, report = self._fullest()
         if report.level < threshold or self._is_existing_work(command):
             return None
@@ -118,9 +119,15 @@ class SpaceMonitor:
 
     async def run(self) -> None:
         """Poll the store and report changes until cancelled."""
+        async with trio.open_nursery() as nursery:
+            if self._rpc is not None:  # an embedded engine's quota is fixed, so only the disk limits its values
+                nursery.start_soon(self._values.run)
+            await self._poll_forever()
+
+    async def _poll_forever(self) -> None:
         applied = 0
         while True:
-            self._own = self._report(self._store.usage())
+            self._own = self._report(self._values.usage())
             self._log_change()
             if self._own.level >= Level.WARNING:
                 self._compact_log()

@@ -83,7 +83,7 @@ def spill_fields(table: Mapping[str, Any], limit: int, write: Write, exempt: Con
     encoded = {name: _encode(value) for name, value in table.items()}
     excess, result = sum(len(name) + len(data) + 4 for name, data in encoded.items()) - limit, dict(table)
     for name, data in sorted(encoded.items(), key=lambda field: -len(field[1])):
-        if excess > 0 and len(data) > _MIN_FIELD_BYTES and name not in exempt and not is_spilled(table[name]):
+        if excess > 0 and len(data) > _MIN_FIELD_BYTES and name not in exempt and not data.startswith(MARK):
             result[name] = msgspec.Raw(spill(data, write))
             excess -= len(data) - len(result[name])
     return result

@@ -33,7 +33,7 @@ from graft.engine_driver.state.undo_inputs import UndoInputs
 from graft.engine_driver.state.values import Values
 from graft.engine_driver.state.view import StateView
 from graft.errors import StoreCorrupt, UnknownRun
-from graft.interfaces import Reader
+from graft.interfaces import BlobStore, Reader
 from graft.plan import Node
 from graft.queries.artifacts import list_artifacts
 from graft.queries.brief_events import brief_events
@@ -55,6 +55,7 @@ from graft.queries.search import RunFilter, run_details
 from graft.queries.waits import WaitInspector
 from graft.statuses import FINAL
 from graft.storage import DiskReader, open_reader
+from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
     from graft.raft_driver.overlay import Overlay
@@ -77,6 +78,7 @@ class RunReader:
 
     def __init__(self, view: StateView, values: Values, paths: Paths, waits: WaitInspector | None = None) -> None:
         self._view, self._values, self._paths, self._waits = view, values, paths, waits
+        self.blobs: BlobStore | None = None
         self.address_of: WebhookUrl | None = None  # builds a step's webhook URL
         self.candidates: CandidateSource | None = None  # narrows searches
         self.expired_by = 0  # wall ms: waits that expired by then are shown as timed out before that is recorded
@@ -228,6 +230,19 @@ class RunReader:
 
     def output(self, run_id: str, path: str) -> Any:
         """Return a step's result. Raises AbsentValue if it has none, or UnknownRun if the step does not exist."""
+        return self._load(self.stored_output(run_id, path))
+
+    def _load(self, value: Any) -> Any:
+        """Load the spilled parts of a value from the local blob store. Raises StorageError."""
+        return InputLoader(lambda sha256, _: b"".join(self._read_blob(sha256))).load(value)
+
+    def _read_blob(self, sha256: str) -> Iterator[bytes]:
+        if self.blobs is None:
+            raise StoreCorrupt(f"the stored value {sha256} is not available here")
+        return self.blobs.read(sha256)
+
+    def stored_output(self, run_id: str, path: str) -> Any:
+        """Like `output`, with references in place of spilled values."""
         run = self._run(run_id)
         key = self._paths.find(run.no, path)
         if key is None:

@@ -6,6 +6,7 @@ shows what the step would receive now.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -14,11 +15,13 @@ from graft.api.runs import Inputs
 from graft.engine_driver.state.secret_params import mask
 from graft.engine_driver.state.values import Lookup
 from graft.errors import GraftError
-from graft.expressions import Tree, evaluate
+from graft.expressions import Tree, compile_tree
 from graft.plan import Node
 from graft.plan.actions import FlowAction, evaluated_fields
+from graft.plan.spilled import MARK, summarize
 from graft.worker.logs.redaction import MASK_TEXT
 from graft.worker.secrets import PREFIX
+from graft.worker.spilled_inputs import InputLoader
 
 MAX_BYTES: Final = 256 * 1024  # per input
 
@@ -42,12 +45,17 @@ def _display_value(node: Node, field: str, expression: Tree | str, lookup: Looku
         return expression
     if field in node.action.credentials:
         return MASK_TEXT
-    value = evaluate(expression, lambda name: _masked_lookup(name, lookup))
+    variables = partial(_masked_lookup, lookup=lookup)
+    value = InputLoader(_reject_read).evaluate(compile_tree(expression), variables, forwards=True)
     if isinstance(node.action, FlowAction) and isinstance(value, dict):
         value = mask(lookup.block(node.action.block).params, value)
-    if len(msgspec.json.encode(value)) > MAX_BYTES:
+    if len(data := msgspec.json.encode(value)) > MAX_BYTES:
         raise GraftError(f"it is larger than {MAX_BYTES} bytes")
-    return value
+    return msgspec.json.decode(summarize(data)) if MARK in data else value
+
+
+def _reject_read(sha256: str, size: int) -> bytes:
+    raise GraftError("it is computed from a large value")
 
 
 def _masked_lookup(name: str, lookup: Lookup) -> Any:

@@ -31,6 +31,7 @@ from graft.ids import StepKey
 from graft.plan import Node, plan_hash
 from graft.plan.artifacts import is_file
 from graft.plan.migration import as_written
+from graft.plan.spilled import MARK, decode_stored
 from graft.statuses import FINAL, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
 
 MAX_NAME: Final = 40  # characters
@@ -40,6 +41,8 @@ MAX_ITERATIONS: Final = 1000  # only the latest iterations of a loop are read
 
 def item_name(value: Any) -> str:
     """Return a short label for a map item, such as `3.10` or `py=3.10 os=debian`, or "" if it is too complex."""
+    if MARK in msgspec.json.encode(value):
+        return ""
     if is_file(value):
         value = value["path"]
     if isinstance(value, dict):
@@ -148,8 +151,8 @@ def run_view(
     outputs = view.outputs(run.no) if run.out else None
     return RunView(
         **asdict(summary(run, waiting), recurse=False),
-        params={} if params is None else mask(plan.root.params, msgspec.json.decode(params)),
-        outputs=None if outputs is None else msgspec.json.decode(outputs),
+        params={} if params is None else mask(plan.root.params, decode_stored(params)),
+        outputs=None if outputs is None else decode_stored(outputs),
         error=None if run.error is None else paths.resolve_error(run.no, run.error),
         plan=plan,
         plan_hash=plan_hash(plan) if run.previous_plans else run.plan,

@@ -8,8 +8,6 @@ from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, Final
 
-import msgspec
-
 from graft.api.run_query import FIELDS, CandidateRun, RunDetails, RunQuery
 from graft.engine.records import Run
 from graft.engine_driver.state.reasons import plain_reason
@@ -18,6 +16,7 @@ from graft.errors import ExpressionError, UsageError
 from graft.expressions import Tree, compile_tree, walk
 from graft.ids import HOOK_MARK
 from graft.plan.codec import frozen as without_lists
+from graft.plan.spilled import decode_stored, is_spilled
 
 _WORD: Final = re.compile(r"\w+")
 MAX_TEXT: Final = 20_000  # searchable characters per run
@@ -52,7 +51,8 @@ def _scalars(value: Any) -> Iterator[str]:
 def run_details(view: StateView, run: Run) -> RunDetails:
     plan = view.plan_of(run).plan
     stored = None if run.caller else view.params(run.no, 0)  # a hook's params describe its parent run
-    values: Mapping[str, Any] = {} if stored is None else msgspec.json.decode(stored)
+    values: Mapping[str, Any] = {} if stored is None else decode_stored(stored)
+    values = {name: value for name, value in values.items() if not is_spilled(value)}
     public = {param.name: values[param.name] for param in plan.root.params if not param.secret and param.name in values}
     leaves = [] if run.error is None else list(run.error.leaves())
     text = "; ".join(f"{leaf.title} {leaf.detail}".strip() for leaf in leaves)

@@ -34,7 +34,7 @@ async def resolve_run_id(source: RunReader, name: str) -> str:
 
 
 async def find_target(
-    source: RunReader, run: str, step: str | None = None, *, brief: bool = False
+    source: RunReader, run: str, step: str | None = None, *, brief: bool = False, summarize: bool = True
 ) -> tuple[RunView, str | None]:
     """Resolve `RUN STEP` or `RUN/STEP` to a run and a step name.
 
@@ -42,17 +42,19 @@ async def find_target(
     """
     if step is None and "/" in run:
         run, _, step = run.partition("/")  # run ids contain no slash
-    return await find_run(source, run, step or "", brief=brief), step
+    return await find_run(source, run, step or "", brief=brief, summarize=summarize), step
 
 
-async def find_run(source: RunReader, name: str, around: str = "", *, brief: bool = False) -> RunView:
+async def find_run(
+    source: RunReader, name: str, around: str = "", *, brief: bool = False, summarize: bool = False
+) -> RunView:
     """Fetch the run that `name` refers to. Raises UnknownRun, or UsageError for an ambiguous prefix."""
     if name and name not in LAST:
         try:
-            return await source.get(name, around=around, brief=brief)
+            return await source.get(name, around=around, brief=brief, summarize=summarize)
         except UnknownRun:
             pass
-    return await source.get(await resolve_run_id(source, name), around=around, brief=brief)
+    return await source.get(await resolve_run_id(source, name), around=around, brief=brief, summarize=summarize)
 
 
 async def generation_started_at(engine: Service, run_id: str, after: int) -> int | None:

@@ -121,6 +121,14 @@ class Bundles:
         self._durable_until = {hash: until for hash, until in self._durable_until.items() if until > now}
         self._durable_until[bundle] = now + RECHECK_SECONDS
 
+    def store_value(self, data: bytes) -> str:
+        """Store and pin a spilled value, and return its hash once it is durable. Call this in a worker thread."""
+        hashes = [sha256(data).hexdigest()]
+        if trio.from_thread.run(self._pin, hashes):
+            self._blobs.put([data])
+        trio.from_thread.run(self._replicate, hashes)
+        return hashes[0]
+
     async def _pin(self, hashes: Collection[str]) -> list[str]:
         """Pin files against garbage collection, and return those that this member lacks."""
         until = self._runs.wall_time() / 1000 + PIN_SECONDS

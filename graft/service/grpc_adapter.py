@@ -58,7 +58,7 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
         "Events": _event_page,
         "File": _file,
         "Summary": lambda service, request: service.summary(request.run_id),
-        "Step": lambda service, request: service.step(request.run_id, request.path),
+        "Step": lambda service, request: service.stored_step(request.run_id, request.path),
         "Progress": lambda service, request: service.progress(request.run_id),
         "Watch": lambda service, request: service.watch(request.run_id, request.after),
         "Logs": lambda service, request: service.logs(request.run_id, request.path or None, follow=request.follow),
@@ -154,7 +154,10 @@ class _StartHandlers:
             decode_params(request.params),
             base=request.base,
             run_id=request.run_id or None,
-            given={path: read_json(data, f"the result given for {path[:80]}") for path, data in request.given.items()},
+            given={
+                path: read_json(data, f"the result given for {path[:80]}", spilled=True)
+                for path, data in request.given.items()
+            },
             excluded=frozenset(request.excluded),
             schedule=request.schedule,
             moment=request.moment,
@@ -244,9 +247,9 @@ async def _pause_schedule(service: LocalService, request: pb.PauseScheduleReques
 # Reads
 
 
-async def _get(service: LocalService, request: pb.GetRequest) -> RunView:
+async def _get(service: LocalService, request: pb.GetRequest) -> RunView:  # noqa: ASYNC124 - handlers are async
     check_get_request(request)
-    return await service.get(request.run_id, around=request.around, brief=request.brief)
+    return service.stored_run(request.run_id, around=request.around, brief=request.brief)
 
 
 async def _list_page(service: LocalService, request: pb.ListRequest) -> pb.ListReply:

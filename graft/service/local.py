@@ -20,9 +20,11 @@ from graft.api import operations
 from graft.api.blob_fetch import Fetch, no_fetch
 from graft.api.bundles import reads_files, split_base
 from graft.api.protocol import OnMemberLost, ignore_lost
+from graft.api.spilled_values import is_oversized, spill_start
 from graft.api.validation import check_nodes, validate_base, validate_params, validate_run_id, validate_schedules
 from graft.engine_driver.state.paths import split_item
 from graft.errors import RunConflict, UsageError
+from graft.plan.spilled import MAX_ENTRY_BYTES, spill
 from graft.security.roles import CALLERS, ROLES
 from graft.service.bundles import Bundles, Replicate, no_replication
 from graft.service.reader import StateReader
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
         EventView,
         InboxItem,
         StepProgress,
+        StepResult,
     )
     from graft.api.starts import Start
     from graft.plan import Plan
@@ -107,6 +110,13 @@ class LocalService(StateReader):
         """Return the `scan` cursor that selects the runs older than `run_id`."""
         return self._runs.number_of(run_id)
 
+    async def stored_step(self, run_id: str, path: str) -> StepResult:
+        """Like `step`, with references in place of spilled values, so that it fits in a response."""
+        step = self._runs.step_result(run_id, path)
+        if step.out is None or len(step.out) <= MAX_ENTRY_BYTES or not self._runs.may_spill:
+            return step
+        return evolve(step, out=await trio.to_thread.run_sync(spill, step.out, self.bundles.store_value))  # of a map
+
     async def capacities(self) -> Sequence[MemberCapacity]:
         return [self._runs.offer]
 
@@ -174,6 +184,8 @@ class LocalService(StateReader):
         check_nodes(start.plan, [*(split_item(path)[0] for path in start.given), *start.excluded])
         start = evolve(start, params=validate_params(start.plan, start.params))
         await self._accept_base(start.base)
+        if self._runs.may_spill and is_oversized(start):
+            start = await trio.to_thread.run_sync(spill_start, start, self.bundles.store_value)
         return await self._runs.start_run(start, plan_hash)
 
     async def submit(self, operation: Operation) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import sys
+from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import evolve
 
+from graft.api.spilled_values import load_run, load_step, load_value
 from graft.statuses import FINAL, INTERRUPTED
 
 if TYPE_CHECKING:
@@ -31,7 +33,7 @@ if TYPE_CHECKING:
 R = TypeVar("R", "RunSummary", "RunView")
 
 
-class StateReader:
+class StateReader(ABC):
     """The methods of `RunReader` that need only the replicated state. `now` returns Unix time in milliseconds."""
 
     def __init__(self, history: RunReader, now: Callable[[], int]) -> None:
@@ -73,14 +75,22 @@ class StateReader:
     def is_finished(self, run_id: str) -> bool:
         return self._history.status(run_id) in FINAL
 
-    async def get(self, run_id: str, *, around: str = "", brief: bool = False) -> RunView:
+    async def get(self, run_id: str, *, around: str = "", brief: bool = False, summarize: bool = False) -> RunView:
+        return await load_run(self.stored_run(run_id, around, brief=brief), None if summarize else self.file)
+
+    def stored_run(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
+        """Like `get`, with references in place of spilled values."""
         return _mark(self._stopped_at(), self._history.run_view(run_id, around, brief=brief))
 
-    async def step(self, run_id: str, path: str) -> StepResult:
-        return self._history.step_result(run_id, path)
+    async def step(self, run_id: str, path: str, *, summarize: bool = False) -> StepResult:
+        return await load_step(self._history.step_result(run_id, path), None if summarize else self.file)
 
     async def output(self, run_id: str, path: str) -> Any:
-        return self._history.output(run_id, path)
+        return await load_value(self._history.stored_output(run_id, path), self.file)
+
+    @abstractmethod
+    def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
+        """Yield the contents of a stored file."""
 
     async def map_items(self, run_id: str, path: str) -> MapView | None:
         return self._history.map_items(run_id, path)

@@ -16,6 +16,7 @@ from graft.api.bundles import MIN_CLUSTER_VERSION as BUNDLES_SINCE
 from graft.api.bundles import absolute_base
 from graft.api.run_ids import new_run_id
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
+from graft.api.spilled_values import load_run
 from graft.api.starts import Start
 from graft.engine.commands import (
     DECIDED_SINCE,
@@ -101,6 +102,11 @@ class Runs(RunReader):
     def is_standalone(self) -> bool:
         """True if this is the only member, so that every step runs here."""
         return len(self._host.driver.configuration.members) <= 1
+
+    @property
+    def may_spill(self) -> bool:
+        """True if large values can go to the blob store."""
+        return self._host.orchestrator.limits.may_spill
 
     def number_of(self, run_id: str) -> int:
         """Return the run's sequence number, or 0 if it does not exist."""
@@ -223,8 +229,13 @@ class Runs(RunReader):
             with trio.move_on_after(POLL_SECONDS) as scope:
                 await self._host.watchers.wait_ended(run.no)
             if scope.cancelled_caught and self._only_waits(run.no) and self.summary(run_id).waiting is not None:
-                return self.run_view(run_id)
-        return self.run_view(run_id)
+                break
+        return await load_run(self.run_view(run_id), self._open_blob)
+
+    async def _open_blob(self, sha256: str) -> AsyncGenerator[bytes, None]:
+        if self._host.large_decisions is not None:
+            await self._host.large_decisions.fetch(sha256)
+        yield await trio.to_thread.run_sync(b"".join, self._read_blob(sha256))
 
     def _only_waits(self, run: int) -> bool:
         """Check cheaply whether the run is queued, or is waiting for a user or disk space with no attempt running."""

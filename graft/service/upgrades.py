@@ -12,9 +12,10 @@ from graft.engine.commands import UpgradeRun
 from graft.engine.records import Run
 from graft.engine_driver.state.secret_params import decrypt
 from graft.engine_driver.state.values import Values
-from graft.errors import RunConflict, UsageError
+from graft.errors import InvalidParams, RunConflict, UsageError
 from graft.plan import Plan, plan_hash
 from graft.plan.migration import align_plan, compare_plans, nodes_to_rerun, short_hash
+from graft.plan.spilled import is_spilled
 
 
 def plan_upgrade(
@@ -52,4 +53,8 @@ def _migrate_params(values: Values, run: Run, old: Plan, new: Plan) -> dict[str,
     names = {param.name for param in new.root.params}
     heading = f"the params of run {run.id} do not match the new flow:"
     retained = {name: value for name, value in current.items() if name in names}
+    declared = {param.name: param for param in old.root.params}
+    for param in new.root.params:
+        if is_spilled(retained.get(param.name)) and param != declared[param.name]:
+            raise InvalidParams(f"{heading} `{param.name}` has a large value, so its declaration cannot change")
     return values.encrypt_params(run.id, new.root, validate_values(new.root.params, retained, heading, "param"))

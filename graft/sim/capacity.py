@@ -34,7 +34,8 @@ from graft.engine.commands import (
 from graft.engine.graph import constant_key, constant_priority
 from graft.engine.records import NONE
 from graft.engine_driver.state.loader import Loader
-from graft.engine_driver.state.values import Values, encode_items
+from graft.engine_driver.state.map_items import encode_items
+from graft.engine_driver.state.values import Values
 from graft.engine_driver.state.view import StateView
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node, Plan, encode, plan_hash

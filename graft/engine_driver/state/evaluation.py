@@ -20,17 +20,26 @@ from graft.engine.commands import Decision
 from graft.engine.effects import Decide
 from graft.engine.graph import PlanGraph, is_item, needs_decision
 from graft.engine.records import NONE
+from graft.engine_driver.result_limits import ResultLimits
 from graft.engine_driver.state.answers import encode_question, timeout_answer
 from graft.engine_driver.state.bounded_cache import LruCache
 from graft.engine_driver.state.item_keys import item_keys
+from graft.engine_driver.state.map_items import encode_items
 from graft.engine_driver.state.moved_items import find_moved_item, find_replaced_item
 from graft.engine_driver.state.paths import Paths
 from graft.engine_driver.state.reasons import brief_value, reason_of
 from graft.engine_driver.state.secret_params import plaintext_secrets, redact_decision, redactor_of
+from graft.engine_driver.state.spilled_values import (
+    DecisionBlobs,
+    LoadingPrograms,
+    NeedsThread,
+    require_thread,
+    spill_decision,
+)
 from graft.engine_driver.state.undo_inputs import OVERFLOWED
-from graft.engine_driver.state.values import Lookup, Values, encode_items
-from graft.errors import ExpressionError, InvalidParams, UsageError
-from graft.expressions import ProgramCache, evaluate, render
+from graft.engine_driver.state.values import Lookup, Values
+from graft.errors import ExpressionError, InvalidParams, StorageError, UsageError
+from graft.expressions import ProgramCache, compile_tree, render
 from graft.expressions.dataflow import NO_DATAFLOW, PlanDataflow, StepDataflow
 from graft.plan import Block, ErrorRecord, ForEach, Node, Plan
 from graft.plan.actions import FailAction, FlowAction, SleepAction, UntilAction, ValueAction, WaitAction
@@ -38,8 +47,10 @@ from graft.plan.limits import limit_problems
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.pools import key_text
 from graft.plan.quantities import MAX_DURATION_MS
+from graft.plan.spilled import INLINE_BYTES, MAX_ENTRY_BYTES, decode_stored, spill_fields
 from graft.plan.types import convert, kind, parse_timestamp, problems
 from graft.statuses import NO_ANSWER
+from graft.worker.spilled_inputs import InputLoader
 
 CACHED_PLANS: Final = 64
 MAX_PRIORITY: Final = 100
@@ -74,7 +85,7 @@ class StartLookup(Lookup):
     def __call__(self, name: str) -> Any:
         if name != "params":
             raise NotKnownYet(name)
-        return msgspec.json.decode(self._params_json)
+        return decode_stored(self._params_json)
 
     def reused_items(self, ordinal: int) -> dict[str, Any]:
         raise NotKnownYet(ordinal)
@@ -91,11 +102,14 @@ class StartLookup(Lookup):
 
 
 class Decider:
-    """An evaluator of `Decide` effects, with caches of compiled expressions."""
+    """An evaluator of `Decide` effects, with caches of compiled expressions.
 
-    def __init__(self, values: Values, paths: Paths, max_result_bytes: int) -> None:
+    Without `blobs`, a decision that reads or writes a spilled value raises NeedsThread.
+    """
+
+    def __init__(self, values: Values, paths: Paths, limits: ResultLimits, blobs: DecisionBlobs | None = None) -> None:
         self._values, self._paths = values, paths
-        self._max_bytes = max_result_bytes
+        self._limits, self._blobs = limits, blobs
         self._programs = LruCache[str, tuple[PlanGraph, ProgramCache]](CACHED_PLANS)
         self._dataflows = LruCache[str, PlanDataflow](CACHED_PLANS)
 
@@ -118,30 +132,56 @@ class Decider:
     def decide(self, effect: Decide, block: Block, node: Node | None) -> Decision:
         """Evaluate a step's expressions or, for ordinal NONE, a loop's `until` or (without `node`) a flow's outputs."""
         lookup = self._values.lookup(*effect.key)
-        decision = self._decide(effect, lookup, block, node)
         run, scope, ordinal = effect.key
+        hidden = lookup.secrets()
+        programs = self._loading_programs(self._values.plan_in(self._values.scope(run, scope)), redacts=bool(hidden))
+        try:
+            decision = self._decide(effect, lookup, block, node, programs)
+            decision = self._spill(redact_decision(decision, hidden) if hidden else decision)
+        except (ExpressionError, InvalidValue) as error:
+            decision = self._failure(effect, error, hidden)
+        except StorageError as error:
+            if self._blobs is None:  # the state itself is damaged
+                raise
+            problem = ExpressionError(f"a large value cannot be read or stored: {error.message}", hint=error.hint)
+            decision = self._failure(effect, problem, hidden)
         if node is not None and ordinal == NONE:
             decision = replace(decision, number=self._values.scope(run, scope).created)
-        hidden = lookup.secrets()
-        return redact_decision(decision, hidden) if hidden else decision
+        return decision
 
-    def _decide(self, effect: Decide, lookup: Lookup, block: Block, node: Node | None) -> Decision:
+    def _loading_programs(self, graph: PlanGraph, *, redacts: bool) -> LoadingPrograms:
+        return LoadingPrograms(self.programs(graph), self._blobs, may_spill=self._limits.may_spill, redacts=redacts)
+
+    def _decide(
+        self, effect: Decide, lookup: Lookup, block: Block, node: Node | None, programs: LoadingPrograms
+    ) -> Decision:
         _, scope_no, ordinal = effect.key
-        programs = self.programs(self._values.plan_in(self._values.scope(effect.key[0], scope_no)))
-        try:
-            if node is None:
-                assert block.outputs is not None
-                outputs = self._encode_checked(programs[block.outputs](lookup), "outputs")
-                return Decision(scope_no, NONE, "outputs", data=outputs)
-            if ordinal == NONE:
-                return self._until(effect, node, lookup, programs)
-            return self._decide_step(effect, node, lookup, programs)
-        except ExpressionError as error:
+        if node is None:
+            assert block.outputs is not None
+            outputs = self._encode_checked(programs.forward(block.outputs, lookup), "outputs")
+            return Decision(scope_no, NONE, "outputs", data=outputs)
+        if ordinal == NONE:
+            return self._until(effect, node, lookup, programs)
+        return self._decide_step(effect, node, lookup, programs)
+
+    def _spill(self, decision: Decision) -> Decision:
+        if not self._limits.may_spill:
+            return decision
+        decision = spill_decision(decision, self._blobs)
+        if len(decision.data or b"") > MAX_ENTRY_BYTES:
+            title = f"the item names, secrets and file references of this step exceed {MAX_ENTRY_BYTES} bytes"
+            hint = "a map can have about 300,000 items, or fewer with keys; process them in batches"
+            raise InvalidValue(ErrorRecord("too_large", title, hint))
+        return decision
+
+    def _failure(self, effect: Decide, error: ExpressionError | InvalidValue, hidden: frozenset[str]) -> Decision:
+        if isinstance(error, InvalidValue):
+            record = error.error
+        else:
             record = ErrorRecord("expression", error.message, error.hint or error.where or "")
-        except InvalidValue as failure:
-            record = failure.error
         record = evolve(record, node=self._paths.path(*effect.key))
-        return Decision(scope_no, ordinal, "fail", reason=reason_of(record), error=record)
+        decision = Decision(effect.key[1], effect.key[2], "fail", reason=reason_of(record), error=record)
+        return redact_decision(decision, hidden) if hidden else decision
 
     def decide_initial(self, graph: PlanGraph, run_id: str, params: bytes) -> tuple[Decision, ...]:
         """Evaluate the initial decisions that depend only on params, which saves a log entry.
@@ -152,19 +192,22 @@ class Decider:
         undecided = [ordinal for ordinal in block.sources if needs_decision(block.nodes[ordinal], 0)]
         if not undecided or len(undecided) > MAX_INITIAL or any(param.secret for param in block.block.params):
             return ()
-        lookup, programs = StartLookup(self._values, graph, run_id, params), self.programs(graph)
+        lookup, programs = (
+            StartLookup(self._values, graph, run_id, params),
+            self._loading_programs(graph, redacts=False),
+        )
         decisions: list[Decision] = []
         for ordinal in undecided:
-            with suppress(NotKnownYet, ExpressionError, InvalidValue):
+            with suppress(NotKnownYet, NeedsThread, ExpressionError, InvalidValue):
                 decisions.append(self._decide_step(Decide((0, 0, ordinal), 1), block.nodes[ordinal], lookup, programs))
         return tuple(decisions) if sum(len(decision.data or b"") for decision in decisions) <= MAX_INITIAL_BYTES else ()
 
-    def _decide_step(self, effect: Decide, node: Node, lookup: Lookup, programs: ProgramCache) -> Decision:
+    def _decide_step(self, effect: Decide, node: Node, lookup: Lookup, programs: LoadingPrograms) -> Decision:
         decision = self._decide_node(effect, node, lookup, programs)
         proceeds = decision.kind in ("go", "params") and is_item(node, effect.level)
         return with_scheduling(decision, node, lookup, programs) if proceeds else decision
 
-    def _decide_node(self, effect: Decide, node: Node, lookup: Lookup, programs: ProgramCache) -> Decision:
+    def _decide_node(self, effect: Decide, node: Node, lookup: Lookup, programs: LoadingPrograms) -> Decision:
         _, scope, ordinal = effect.key
         if isinstance(node.action, WaitAction) and self._has_timed_out(effect):
             assert node.action.default is not None, f"{node.name} has no `on_timeout` value"
@@ -177,9 +220,8 @@ class Decider:
             return self._items(effect, node.for_each, lookup, programs)
         match node.action:
             case ValueAction(value):
-                return Decision(
-                    scope, ordinal, "value", data=self._encode_checked(programs[value](lookup), "value", node)
-                )
+                result = programs.forward(value, lookup) if node.returns in (None, "any") else programs[value](lookup)
+                return Decision(scope, ordinal, "value", data=self._encode_checked(result, "value", node))
             case SleepAction(duration):
                 return Decision(scope, ordinal, "sleep", number=_milliseconds(programs[duration](lookup)))
             case UntilAction(timestamp):
@@ -188,9 +230,9 @@ class Decider:
                 data, line = encode_question("" if wait.ask is None else _text(programs[wait.ask](lookup)))
                 return Decision(scope, ordinal, "wait", data=data, reason=line)
             case FailAction(message, error_type):
-                raise InvalidValue(ErrorRecord(error_type, _text(programs[message](lookup))))
+                raise InvalidValue(ErrorRecord(error_type, _text(programs[message](lookup))[:INLINE_BYTES]))
             case FlowAction(block, with_):
-                params = self._params(lookup.block(block), programs[with_](lookup))
+                params = self._params(lookup.block(block), programs.forward(with_, lookup), programs)
                 return Decision(scope, ordinal, "params", data=self._encode_params(lookup, lookup.block(block), params))
         return Decision(scope, ordinal, "go")
 
@@ -215,11 +257,15 @@ class Decider:
             redactor = redactor_of(hidden)
             params = {name: value if name in secret else redactor.value(value) for name, value in params.items()}
         try:
-            return _check_depth(_encode(self._values.encrypt_params(lookup.run_id, block, params)), "`with`")
+            params = self._values.encrypt_params(lookup.run_id, block, params)
         except UsageError as error:
             raise InvalidValue(ErrorRecord("expression", error.message, error.hint or "")) from None
+        data = _check_depth(_encode(params), "`with`")
+        if len(data) <= INLINE_BYTES or not self._limits.may_spill:
+            return data
+        return _encode(spill_fields(params, INLINE_BYTES, require_thread(self._blobs).write, secret))
 
-    def _until(self, effect: Decide, node: Node, lookup: Lookup, programs: ProgramCache) -> Decision:
+    def _until(self, effect: Decide, node: Node, lookup: Lookup, programs: LoadingPrograms) -> Decision:
         """Decide whether a loop is done. Attach an error if it is not, and has no iterations left."""
         run, no, _ = effect.key
         assert node.repeat is not None, "only loops conclude with a node"
@@ -234,9 +280,9 @@ class Decider:
         error = ErrorRecord("failed", title, f"until: {render(node.repeat.until)}", self._paths.path(*effect.key))
         return Decision(no, NONE, "again", reason=reason_of(error), error=error)
 
-    def _items(self, effect: Decide, for_each: ForEach, lookup: Lookup, programs: ProgramCache) -> Decision:
+    def _items(self, effect: Decide, for_each: ForEach, lookup: Lookup, programs: LoadingPrograms) -> Decision:
         _, scope, ordinal = effect.key
-        items = programs[for_each.items](lookup)
+        items = programs.open(programs.forward(for_each.items, lookup))
         if not isinstance(items, (list, dict)):
             raise InvalidValue(ErrorRecord("expression", f"for_each: expected a list or a table, got {kind(items)}"))
         keys, reusable = None, {}
@@ -273,22 +319,24 @@ class Decider:
         return data
 
     def _check_limits(self, data: bytes, label: str) -> None:
-        if len(data) > self._max_bytes:
-            raise InvalidValue(
-                ErrorRecord("too_large", f"{label} has {len(data)} bytes; the limit is {self._max_bytes}")
-            )
+        if len(data) > (limit := self._limits.max_bytes):
+            raise InvalidValue(ErrorRecord("too_large", f"{label} has {len(data)} bytes; the limit is {limit}"))
+        if len(data) > INLINE_BYTES and self._limits.may_spill:
+            require_thread(self._blobs)
         _check_depth(data, label)
 
-    def _params(self, block: Block, arguments: dict[str, Any]) -> dict[str, Any]:
+    def _params(self, block: Block, arguments: dict[str, Any], programs: LoadingPrograms) -> dict[str, Any]:
         """Validate a sub-flow's `with` values and fill in defaults."""
         params: dict[str, Any] = {}
         errors: list[str] = []
         for param in block.params:
             if param.name in arguments:
                 value = arguments[param.name]
+                if param.type != "any" or param.secret or param.values:
+                    value = programs.load(value)
                 type_errors = problems(param.type, value, param.name)
                 errors += type_errors or [f"`{param.name}`: {problem}" for problem in limit_problems(param, value)]
-                params[param.name] = value
+                params[param.name] = value if param.secret else arguments[param.name]
             elif param.default is not None:
                 params[param.name] = convert(param.type, msgspec.json.decode(param.default))
             else:
@@ -310,7 +358,7 @@ def _text(value: Any) -> str:
     return value if isinstance(value, str) else _encode(value).decode()
 
 
-def with_scheduling(decision: Decision, node: Node, lookup: Lookup, programs: ProgramCache) -> Decision:
+def with_scheduling(decision: Decision, node: Node, lookup: Lookup, programs: LoadingPrograms) -> Decision:
     """Add the step's priority and concurrency key to a decision."""
     priority, key = 0, ""
     if node.priority is not None:
@@ -337,7 +385,12 @@ def concurrency_key(plan: Plan, run_id: str, params: Mapping[str, Any], started:
         return ""
     started_at = datetime.fromtimestamp(started / 1000, UTC).isoformat(timespec="milliseconds")
     names = {"params": dict(params), "run": {"id": run_id, "name": plan.name, "started_at": started_at}}
-    return redact_key(evaluate(concurrency.key, names.__getitem__), plaintext_secrets(plan.root.params, params))
+    key = InputLoader(_reject_large_param).evaluate(compile_tree(concurrency.key), names.__getitem__)
+    return redact_key(key, plaintext_secrets(plan.root.params, params))
+
+
+def _reject_large_param(sha256: str, size: int) -> bytes:
+    raise ExpressionError("`concurrency.key` cannot read a large param", hint="pass the key as a separate param")
 
 
 def _epoch_ms(value: Any) -> int:

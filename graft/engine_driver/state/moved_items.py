@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from graft.engine.records import NONE, Scope, Step
-from graft.engine_driver.state.values import MapItems, Values
+from graft.engine_driver.state.map_items import MapItems
+from graft.engine_driver.state.values import Values
 from graft.ids import StepKey
 from graft.plan import Node
 

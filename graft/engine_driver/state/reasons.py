@@ -9,6 +9,7 @@ import msgspec
 
 from graft.plan import ErrorRecord
 from graft.plan.error_types import PLAIN
+from graft.plan.spilled import summarize
 from graft.statuses import APPROVAL, CHECK_INCONCLUSIVE
 
 MAX_VALUE: Final = 80  # characters
@@ -90,7 +91,7 @@ def display_title(error_type: str, title: str) -> str:
 
 def brief_value(value: Any) -> str:
     """Return a value as truncated JSON."""
-    text = msgspec.json.encode(value).decode()
+    text = summarize(msgspec.json.encode(value)).decode()
     return text if len(text) <= MAX_VALUE else text[: MAX_VALUE - 1] + "…"
 
 

@@ -30,6 +30,7 @@ from graft.errors import AbsentValue, ExpressionError, RunConflict
 from graft.ids import StepKey
 from graft.plan import Node, Param, Tree
 from graft.plan.actions import ExecAction, PythonAction, RunAction
+from graft.plan.spilled import decode_stored, fingerprint
 from graft.worker.inputs import names_read
 
 MAX_BYTES: Final = 4 << 20  # of a snapshot, which has to fit in a log entry
@@ -73,7 +74,7 @@ class _SavedLookup(Lookup):
         index = self._inputs.get(name)
         if isinstance(index, str):
             raise AbsentValue(index)
-        return super().__call__(name) if index is None or name == "params" else msgspec.json.decode(self._saved[index])
+        return super().__call__(name) if index is None or name == "params" else decode_stored(bytes(self._saved[index]))
 
     def encoded(self, name: str) -> bytes:
         """Return a variable as JSON, with secret params still encrypted."""
@@ -82,7 +83,7 @@ class _SavedLookup(Lookup):
     def stored_params(self) -> tuple[tuple[Param, ...], dict[str, Any]]:
         declared, params = super().stored_params()
         index = self._inputs.get("params")
-        saved = msgspec.json.decode(self._saved[index]) if isinstance(index, int) else {}
+        saved = decode_stored(bytes(self._saved[index])) if isinstance(index, int) else {}
         return declared, saved | params if self._flow_scope().no == 0 else params | saved  # only a sub-flow's change
 
 
@@ -187,11 +188,11 @@ class UndoInputs:
         if node.undo is not None and isinstance(node.undo.action, PythonAction):
             names.discard("index")  # every function may read it
 
-        def inputs(subject: Step, effect: _Effect) -> dict[str, bytes]:
+        def inputs(subject: Step, effect: _Effect) -> dict[str, str]:
             lookup, values = _SavedLookup(self._values, subject, effect, self._snapshot(run).values), {}
             for name in names:
                 with suppress(ExpressionError):
-                    values[name] = lookup.encoded(name)
+                    values[name] = fingerprint(lookup.encoded(name))
             return values
 
         return any(

@@ -1,25 +1,24 @@
 """Resolution of expression variables such as `params`, `fetch.out`, `item` and `run`.
 
 Names resolve from the innermost scope outwards and stop at the step's flow, so a sub-flow cannot see its caller. Every
-lookup decodes a fresh copy, so steps may mutate their inputs.
+lookup decodes a fresh copy, so steps may mutate their inputs. Spilled values remain references, which
+`graft.worker.spilled_inputs` loads.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
-from functools import cached_property
-from hashlib import blake2b
 from typing import Any, Final
 
 import attrs
-import msgspec
 
 from graft.engine import Engine
 from graft.engine.graph import BlockGraph, PlanGraph, Role
 from graft.engine.records import NONE, UNDO_INPUTS, Run, Scope, Step, value_key
 from graft.engine_driver.state import secret_params
 from graft.engine_driver.state.bounded_cache import LruCache
+from graft.engine_driver.state.map_items import MapItems
 from graft.engine_driver.state.paths import Paths
 from graft.engine_driver.state.view import StateView, missing_error
 from graft.errors import AbsentValue
@@ -29,62 +28,6 @@ from graft.plan.state import initial
 from graft.security.encryption import SecretCipher
 
 CACHED_MAPS: Final = 64
-
-_raw_list = msgspec.json.Decoder(list[msgspec.Raw]).decode
-
-
-class _StoredItems(msgspec.Struct, array_like=True):
-    """The stored form of map items. `names` is present only with `each_key`."""
-
-    keys: list[str] | None
-    items: msgspec.Raw
-    names: list[str] | None = None
-
-
-class MapItems:
-    """The lazily decoded items of a map.
-
-    `keys` is set for a map over a table. `names`, used in paths, are the `each_key` results or else the keys.
-    """
-
-    def __init__(self, data: bytes) -> None:
-        stored = msgspec.json.decode(data, type=_StoredItems)
-        self.keys = stored.keys
-        self.names = stored.keys if stored.names is None else stored.names
-        self._data = stored.items
-
-    @cached_property
-    def _items(self) -> list[msgspec.Raw]:
-        return _raw_list(self._data)  # paths need only the keys
-
-    def __len__(self) -> int:
-        return len(self._items)
-
-    def identities(self, *, by_name: bool) -> list[str | bytes]:
-        """Return the names of the items, or their JSON."""
-        return list(self.names or ()) if by_name else [bytes(item) for item in self._items]
-
-    def digest(self, index: int) -> str:
-        """Return a short identity of an item: the hash of its name, or of its JSON."""
-        data = self._items[index] if self.names is None else self.names[index].encode()
-        return blake2b(data, digest_size=8).hexdigest()
-
-    @cached_property
-    def positions(self) -> dict[str, int]:
-        """The index of each item, by its `digest`."""
-        return {self.digest(index): index for index in range(len(self))}
-
-    def item(self, index: int) -> Any:
-        return decode_stored(self._items[index])
-
-    def index(self, index: int) -> int | str:
-        return index if self.keys is None else self.keys[index]
-
-
-def encode_items(items: list[Any] | dict[str, Any], names: list[str] | None = None) -> tuple[bytes, int]:
-    """Return the stored form of a map's items, and their count."""
-    keys, values = (list(items), list(items.values())) if isinstance(items, dict) else (None, items)
-    return msgspec.json.encode((keys, values) if names is None else (keys, values, names)), len(values)
 
 
 class Values:

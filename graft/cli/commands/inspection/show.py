@@ -43,16 +43,17 @@ def command(
     """Show a run (default: the last) with its steps, attempts, durations, errors and outputs.
 
     RUN is an id, an id prefix or `last`. With STEP (or `RUN/STEP`), a path such as `pick[3]/pack`, show that step's
-    inputs, attempts, result or error, and log tail.
+    inputs, attempts, result or error, and log tail. Large values are summarized; --json prints them in full.
     """
 
     async def body(source: RunReader) -> StepDetails | tuple[RunView, Sequence[StepProgress]]:
-        view, named = await find_target(source, run or "last", step, brief=not (everything or as_json))
+        brief = not (everything or as_json)
+        view, named = await find_target(source, run or "last", step, brief=brief, summarize=not as_json)
         updates = await source.progress(view.run_id) if may_have_progress(view) else ()
         return (
             (view, updates)
             if named is None
-            else await fetch_step_details(source, view, find_step(view, named), updates)
+            else await fetch_step_details(source, view, find_step(view, named), updates, summarize=not as_json)
         )
 
     details = read_or_stale(location, body, stale=stale, quiet=as_json)

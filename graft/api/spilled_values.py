@@ -1,0 +1,74 @@
+"""Spilled values in requests and responses. They travel as blobs, so message limits do not apply to them."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from attrs import evolve
+
+from graft.errors import StoreCorrupt
+from graft.plan.spilled import (
+    INLINE_BYTES,
+    MARK,
+    MAX_ENTRY_BYTES,
+    Write,
+    expand,
+    spill_fields,
+    spilled_hashes,
+    summarize,
+)
+
+if TYPE_CHECKING:
+    from graft.api.runs import RunView, StepResult
+    from graft.api.starts import Start
+
+OpenBlob = Callable[[str], AsyncGenerator[bytes, None]]
+"""See `RunReader.file`."""
+
+
+async def load_json(data: bytes, open_blob: OpenBlob | None) -> bytes:
+    """Replace the references in JSON with their content, or without `open_blob` with summaries. Raises StorageError."""
+    if open_blob is None:
+        return summarize(data)
+    contents: dict[str, bytes] = {}
+    while hashes := spilled_hashes(data):
+        for sha256 in hashes:
+            async with aclosing(open_blob(sha256)) as chunks:
+                contents[sha256] = b"".join([chunk async for chunk in chunks])
+            if hashlib.sha256(contents[sha256]).hexdigest() != sha256:
+                raise StoreCorrupt(f"the stored value {sha256} does not match its checksum", hint="see `graft doctor`")
+        data = expand(data, lambda sha256, _: contents[sha256])
+    return data
+
+
+async def load_value(value: Any, open_blob: OpenBlob | None) -> Any:
+    """Apply `load_json` to a decoded value."""
+    data = msgspec.json.encode(value)
+    return msgspec.json.decode(await load_json(data, open_blob)) if MARK in data else value
+
+
+async def load_run(run: RunView, open_blob: OpenBlob | None) -> RunView:
+    """Apply `load_json` to the params and outputs of a run."""
+    params, outputs = await load_value((run.params, run.outputs), open_blob)
+    return run if params is run.params else evolve(run, params=params, outputs=outputs)
+
+
+async def load_step(step: StepResult, open_blob: OpenBlob | None) -> StepResult:
+    """Apply `load_json` to the result of a step."""
+    return step if step.out is None else evolve(step, out=await load_json(step.out, open_blob))
+
+
+def is_oversized(start: Start) -> bool:
+    """Return whether the params and given results of a start do not fit in a log entry."""
+    return len(msgspec.json.encode((dict(start.params), dict(start.given)))) > MAX_ENTRY_BYTES
+
+
+def spill_start(start: Start, write: Write) -> Start:
+    """Spill the largest params, which must be valid, and given results. Blobs are not encrypted, so secrets stay."""
+    secret = {param.name for param in start.plan.root.params if param.secret}
+    params = spill_fields(start.params, INLINE_BYTES, write, secret)
+    return evolve(start, params=params, given=spill_fields(start.given, INLINE_BYTES, write))
