@@ -30,6 +30,7 @@ from graft.api.runs import (
     StepResult,
 )
 from graft.api.schedules import ScheduleView
+from graft.api.spilled_values import load_run, load_step
 from graft.api.starts import Start
 from graft.api.wire import unpack
 from graft.client.asyncio_support import supports_asyncio
@@ -41,6 +42,7 @@ from graft.client.logs import LogMerger, log_pump
 from graft.client.operations import submit
 from graft.client.pagination import find_runs, read_events
 from graft.client.starts import Started, generate_run_id, retention_message
+from graft.client.value_uploads import upload_values
 from graft.errors import AbsentValue, GraftError, UnknownRun
 from graft.plan import Plan
 from graft.plan.retention import RunRetention
@@ -152,6 +154,10 @@ class Client(ClusterClient):
         """
         return await send_bundle(self._call, plan, Path(directory))
 
+    async def send_values(self, directory: Path) -> None:
+        """Upload the blobs of typed params, as `graft.run` does. They are retained for 15 minutes, or by a run."""
+        await upload_values(self._call, directory)
+
     def start_many(self, starts: Iterable[Start] | AsyncIterable[Start]) -> AsyncGenerator[Started, None]:
         """Start many runs over one stream, and yield their results in order of completion.
 
@@ -162,25 +168,30 @@ class Client(ClusterClient):
 
     # Reading
 
-    async def get(self, run_id: str, *, around: str = "", brief: bool = False, stale: bool = False) -> RunView:
+    async def get(
+        self, run_id: str, *, around: str = "", brief: bool = False, stale: bool = False, summarize: bool = False
+    ) -> RunView:
         """Return a run with its tree of steps.
 
         Args:
             around: The path of a step. Steps unrelated to it may be omitted, which is faster for large runs.
             brief: In maps of more than 100 items, only count the plainly successful ones (`StepView.left_out`).
+            summarize: Describe large params and outputs in a string each, instead of downloading them.
         """
         request = pb.GetRequest(run_id=run_id, read=self._call.consistency(stale), around=around, brief=brief)
-        return unpack(RunView, await self._call("Workflows", "Get", request))
+        run = unpack(RunView, await self._call("Workflows", "Get", request))
+        return await load_run(run, None if summarize else self.file)
 
     async def summary(self, run_id: str, *, stale: bool = False) -> RunSummary:
         """Return a run without its steps."""
         request = pb.GetRequest(run_id=run_id, read=self._call.consistency(stale))
         return unpack(RunSummary, await self._call("Workflows", "Summary", request))
 
-    async def step(self, run_id: str, path: str, *, stale: bool = False) -> StepResult:
-        """Return the inputs of a step, and its result if it has one."""
+    async def step(self, run_id: str, path: str, *, stale: bool = False, summarize: bool = False) -> StepResult:
+        """Return the inputs of a step, and its result if it has one. For `summarize`, see `get`."""
         request = pb.StepRequest(run_id=run_id, path=path, read=self._call.consistency(stale))
-        return unpack(StepResult, await self._call("Workflows", "Step", request))
+        step = unpack(StepResult, await self._call("Workflows", "Step", request))
+        return await load_step(step, None if summarize else self.file)
 
     async def output(self, run_id: str, path: str) -> Any:
         """Return the decoded result of the step at `path`.
@@ -196,7 +207,7 @@ class Client(ClusterClient):
     async def map_items(self, run_id: str, path: str) -> MapView | None:
         """Return the items of the map at `path`, or None if they are not known yet or there is no such map."""
         with suppress(UnknownRun):
-            return (await self.step(run_id, path)).items
+            return (await self.step(run_id, path, summarize=True)).items
         await self.summary(run_id)  # a missing run is an error, but a missing step is not
         return None
 
