@@ -40,12 +40,12 @@ from graft.embedded.engine import SLOTS
 from graft.engine import lifecycle
 from graft.engine.commands import COMMANDS
 from graft.engine.scopes import FINALLY_MS
-from graft.engine_driver.environment import MAX_RESULT_BYTES
 from graft.engine_driver.host import MAX_WAITING_BYTES
 from graft.expressions.budget import DEFAULT_BUDGET, MAX_VALUE_DEPTH
 from graft.expressions.functions import FUNCTIONS
 from graft.interfaces import Counter, Gauge, Histogram, Metric
 from graft.observability.instruments import Reading
+from graft.plan import spilled
 from graft.plan.error_types import FAMILIES, GROUP, PLAIN
 from graft.plan.joins import READY, RULES, Rule
 from graft.plan.nesting import MAX_JSON_DEPTH
@@ -213,7 +213,10 @@ def kinds_and_modifiers() -> str:
 def limits() -> str:
     slots, worker = dict(SLOTS), WorkerSettings()
     rows = [
-        ("step result, as JSON", format_size(MAX_RESULT_BYTES)),
+        ("step result, as JSON", format_size(spilled.MAX_JSON_BYTES)),
+        ("result stored inline; larger ones go to the blob store", format_size(spilled.INLINE_BYTES)),
+        ("large results that one expression outside a task reads", format_size(spilled.MAX_EVALUATED_BYTES)),
+        ("signal payload or approval form", format_size(spilled.INLINE_BYTES)),
         ("results buffered in memory, per member", format_size(MAX_WAITING_BYTES)),
         ("`http` download", format_size(MAX_DOWNLOAD_BYTES)),
         ("nesting depth of a result or parameter", f"{MAX_JSON_DEPTH:,}"),

@@ -133,6 +133,9 @@ class Service(RunReader, Protocol):
     async def start_run(self, start: Start) -> str:
         """Start a run, and return its id once the start is durable."""
 
+    async def send_values(self, directory: Path) -> None:
+        """Store the blobs in a local directory, which the params of the next start refer to."""
+
     async def submit(self, operation: Operation) -> None:
         """Apply an operation to a run, and return once it is durable."""
 

@@ -19,6 +19,8 @@ from typing import Any, Final
 
 import msgspec
 
+from graft.plan.tags import TAG, describe, tag_body
+
 INLINE_BYTES: Final = 1 << 20  # larger results are spilled
 MAX_JSON_BYTES: Final = 512 << 20  # the default limit of a result, which is held in memory as JSON
 MAX_EVALUATED_BYTES: Final = 64 << 20  # spilled JSON that the leader loads for one expression
@@ -74,6 +76,8 @@ def _describe(data: bytes) -> str:
     size = f"{len(data) / (1 << 20):.1f} MiB" if len(data) >= 1 << 20 else f"{len(data):,} bytes"
     if data[:1] not in b"[{":
         return f"string, {size}" if data[:1] == b'"' else size
+    if data.startswith(b'{"%b":' % TAG.encode()) and (body := tag_body(decode_stored(data, gradually=True))):
+        return describe(body)[1:-1]
     count = len(_split(data))
     return f"{'list' if data[:1] == b'[' else 'table'} of {count:,} item{'s' * (count != 1)}, {size}"
 

@@ -21,6 +21,7 @@ import trio
 from graft.api.blob_fetch import Fetch, fetch_all, no_fetch, read_bundle
 from graft.api.bundles import BundledFile, decode_manifest, split_base
 from graft.api.channels import items_in_thread
+from graft.blobs import BlobDirectory
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.ids import short_hash
 from graft.interfaces import BlobStore
@@ -120,6 +121,13 @@ class Bundles:
         now = trio.current_time()
         self._durable_until = {hash: until for hash, until in self._durable_until.items() if until > now}
         self._durable_until[bundle] = now + RECHECK_SECONDS
+
+    async def copy_values(self, source: BlobDirectory) -> None:
+        """Store and pin the blobs of a local directory, and wait until they are durable."""
+        hashes = source.hashes()
+        for missing in await self._pin(hashes):
+            await trio.to_thread.run_sync(self._blobs.put, source.read(missing), missing)
+        await self._replicate(hashes)
 
     def store_value(self, data: bytes) -> str:
         """Store and pin a spilled value, and return its hash once it is durable. Call this in a worker thread."""

@@ -22,6 +22,7 @@ from graft.api.bundles import reads_files, split_base
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.spilled_values import is_oversized, spill_start
 from graft.api.validation import check_nodes, validate_base, validate_params, validate_run_id, validate_schedules
+from graft.blobs import BlobDirectory
 from graft.engine_driver.state.paths import split_item
 from graft.errors import RunConflict, UsageError
 from graft.plan.spilled import MAX_ENTRY_BYTES, spill
@@ -187,6 +188,9 @@ class LocalService(StateReader):
         if self._runs.may_spill and is_oversized(start):
             start = await trio.to_thread.run_sync(spill_start, start, self.bundles.store_value)
         return await self._runs.start_run(start, plan_hash)
+
+    async def send_values(self, directory: Path) -> None:
+        await self.bundles.copy_values(BlobDirectory(directory))
 
     async def submit(self, operation: Operation) -> None:
         runs, user, roles = await self._current_runs(), self._user, self._roles

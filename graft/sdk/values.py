@@ -1,0 +1,52 @@
+"""Typed values in the params and outputs of a run, as seen by the program that starts it.
+
+Only that program has the user's classes, while another process may hold the connection. So conversion and transfer are
+separate steps, with a blob directory between them.
+"""
+
+from __future__ import annotations
+
+from contextlib import aclosing, closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from graft.blobs import BlobDirectory
+from graft.blobs.payloads import BlobPayloads
+from graft.plan.spilled import spill
+from graft.plan.tags import has_tags, tags_in
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
+
+
+def payload_store(directory: Path) -> BlobPayloads:
+    """Return the store to pass to `graft.values.decode`."""
+    return BlobPayloads(BlobDirectory(directory))
+
+
+def encode_param(value: Any, directory: Path) -> msgspec.Raw:
+    """Encode a param that has no JSON form, and return a reference to it. Raises CodecError or StorageError.
+
+    Pass `directory` to `Service.send_values` before the start. Even a small value is spilled, because a tag that
+    appears in a param itself is only data.
+    """
+    from graft.values import encode
+
+    store = payload_store(directory)
+    return msgspec.Raw(spill(msgspec.json.encode(encode(value, store)), store.write))
+
+
+async def download_payloads(source: RunReader, stored: Any, directory: Path) -> None:
+    """Copy the payloads of a stored value that `directory` lacks. Raises StorageError."""
+    import trio
+
+    blobs = BlobDirectory(directory)
+    for body in tags_in(stored) if has_tags(stored) else ():
+        if "blob" in body and not blobs.has(sha256 := body["blob"]["sha256"]):
+            with closing(blobs.create()) as writer:
+                async with aclosing(source.file(sha256)) as chunks:
+                    async for chunk in chunks:
+                        await trio.to_thread.run_sync(writer.write, chunk)
+                await trio.to_thread.run_sync(writer.commit, sha256)
