@@ -6,6 +6,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from graft.environments.flow_files import record_flow_file
+from graft.environments.header import read_header
+from graft.plan import plan_hash
 from graft.plan.quantities import render_size
 
 if TYPE_CHECKING:
@@ -18,17 +21,36 @@ MAX_LISTED: Final = 5  # skipped files, per reason
 
 
 async def prepare_base(
-    service: Service, compiled: Compiled, location: Location, notify: Callable[[str], None], *, no_bundle: bool
+    service: Service,
+    compiled: Compiled,
+    location: Location,
+    notify: Callable[[str], None],
+    *,
+    no_bundle: bool,
+    ephemeral: bool = False,
 ) -> Path:
     """Return the base directory for the flow's runs, after uploading it as a bundle if a server needs it."""
     from graft.api.bundles import absolute_base, reads_files
+    from graft.storage.failures import translate
 
+    file = compiled.path
     if no_bundle or not location.is_remote or not reads_files(compiled.plan):
-        return Path(absolute_base(compiled.base))
+        base = absolute_base(compiled.base)
+        if file is not None and not location.is_remote:
+            try:
+                record_flow_file(None if ephemeral else Path(location.data), base, plan_hash(compiled.plan), file)
+            except OSError as error:
+                raise translate(error, Path(location.data)) from error
+        elif file is not None and no_bundle and read_header(file):
+            notify(f"warning: with --no-bundle, members ignore the script header of {file}")
+        return Path(base)
     from graft.client import Client
 
     assert isinstance(service, Client)
-    bundle = await service.send_bundle(compiled.plan, compiled.base)
+    is_in_base = file is not None and file.parent.resolve() == compiled.base.resolve()
+    bundle = await service.send_bundle(
+        compiled.plan, file if file and is_in_base and read_header(file) else compiled.base
+    )
     for line in describe_upload(bundle):
         notify(line)
     return Path(bundle.base)

@@ -13,10 +13,12 @@ from msgspec.structs import replace
 from graft.api.operations import Cancel, Operation, Pause, Upgrade, operation_name
 from graft.embedded.environment_fingerprints import Fingerprint, FingerprintFiles, name_of
 from graft.embedded.run_environments import CONTINUING
-from graft.errors import RunConflict
+from graft.environments import ENV_FILE_VARIABLE
+from graft.errors import RunConflict, UsageError
 from graft.formatting import join_names
 from graft.platform.processes import initial_variables
 from graft.sdk.data_directory import is_served
+from graft.sdk.env_files import read_env_files
 from graft.sdk.environment_changes import named_variables, remaining_tasks, selects_service
 from graft.statuses import FINAL
 from graft.storage import LOCK, read_holder
@@ -53,10 +55,12 @@ class EnvironmentChecks:
         """
         run_id = operation.run_id
         before, caller = self._fingerprints.read(run_id), self._caller
+        if before and before.env_files and ENV_FILE_VARIABLE not in os.environ:
+            caller = self._with_env_files(os.fsdecode(before.env_files), operation)
         changed = [] if before is None else before.differences(caller)
         withheld: list[str] = []
         if before and changed and not _is_accepted(self._location) and await self._rebinds(operation, before):
-            withheld = self._check_changes(await self._service.get(run_id), operation, before)
+            withheld = self._check_changes(await self._service.get(run_id), operation, before, caller)
         if withheld:
             variables = caller.variables.items()
             caller = replace(caller, variables={key: value for key, value in variables if name_of(key) not in withheld})
@@ -74,6 +78,18 @@ class EnvironmentChecks:
                     f"which differs in {join_names(names)}"
                 )
 
+    def _with_env_files(self, paths: str, operation: Operation) -> CallerEnvironment:
+        """Return this command's environment plus the run's `.env` files. Raises UsageError if one is unreadable."""
+        try:
+            variables = read_env_files(paths.split(os.pathsep)) | {ENV_FILE_VARIABLE: paths}
+        except UsageError as error:
+            if isinstance(operation, (Pause, Cancel)) or os.environ.get(ACCEPT_VARIABLE) == "1":
+                return self._caller
+            hint = f"restore the file, pass another with --env-file, or set {ACCEPT_VARIABLE}=1 to do without"
+            raise UsageError(f"run {operation.run_id} needs its env file: {error.message}", hint=hint) from None
+        added = {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
+        return replace(self._caller, variables=added | self._caller.variables)
+
     async def _rebinds(self, operation: Operation, fingerprint: Fingerprint) -> bool:
         """Return whether the run will take this command's environment, because the owner does not have its own."""
         run = await self._service.summary(operation.run_id)
@@ -83,11 +99,13 @@ class EnvironmentChecks:
         has_same_owner = self._service.is_remote and owner is not None and owner.pid == fingerprint.owner_pid
         return run.is_interrupted or not has_same_owner
 
-    def _check_changes(self, run: RunView, operation: Operation, before: Fingerprint) -> list[str]:
+    def _check_changes(
+        self, run: RunView, operation: Operation, before: Fingerprint, caller: CallerEnvironment
+    ) -> list[str]:
         """Return the new variables to withhold from the run. Raises RunConflict if that is not enough."""
         if not (tasks := _tasks_after(operation, run)):
             return []
-        changed = before.differences(self._caller)
+        changed = before.differences(caller)
         added = set(changed) - before.digests.keys() if before.digests else set()  # a damaged one has no names
         plan, base = (operation.plan, operation.base) if isinstance(operation, Upgrade) else (run.plan, "")
         named = named_variables(changed, plan, tasks, base or run.flow_base)

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from attrs import evolve
+
 from graft.errors import UsageError
 from graft.sdk.files import TESTS_SUFFIX, closest_flow, flows_in, read_error
+from graft.sdk.flow_environments import flow_environment
 from graft.sdk.python_flows import build, flow_builder, lazy_inspector, python_target
 
 if TYPE_CHECKING:
@@ -35,6 +39,14 @@ def find_flow(target: str) -> Path:
     return path
 
 
+def locate_flow(target: str) -> tuple[Path, Path]:
+    """Return the directory and the file of a flow, without importing it. Raises UsageError."""
+    if python_flow := python_target(target):
+        return python_flow.base, python_flow.base / f"{python_flow.module.replace('.', '/')}.py"
+    file = find_flow(target)
+    return file.parent, file
+
+
 def is_flow_file(word: str) -> bool:
     """Return whether an argument is a flow file rather than the name of a flow or schedule."""
     return word.partition(":")[0].endswith((".toml", ".py"))
@@ -61,7 +73,11 @@ def compile_flow(
         raise UsageError(f"{target} is a test file, not a flow", hint="run it with `graft test`")
     python_flow = python_target(target)
     path = find_flow(target) if python_flow is None else python_flow.base
-    with lazy_inspector() as apart:
+    base, file = locate_flow(target)
+    environment = cache(lambda: flow_environment(base, file))
+    if resolve_python:
+        environment()  # commands need it too, so report problems before a run starts
+    with lazy_inspector(environment) as apart:
 
         def signature(target: str, base: str) -> Signature:
             return apart()(target, base)
@@ -71,7 +87,7 @@ def compile_flow(
         try:
             if python_flow is None:
                 return graft_dsl.compile_file(path, **options)
-            return graft_dsl.compile_documents(build(python_flow, apart()), path, **options)
+            return evolve(graft_dsl.compile_documents(build(python_flow, apart()), path, **options), path=file)
         except OSError as error:
             raise read_error(path, error) from error
 

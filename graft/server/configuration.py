@@ -119,4 +119,5 @@ def host_settings(settings: Settings, directory: Path) -> HostSettings:
         lease_grace_ms=int(min(MAX_LEASE_GRACE, engine.grace / (1 + engine.max_clock_drift)) * 1000),
         user=resources.worker_user or None,
         pass_environment=resources.worker_environment,
+        builds_environments=resources.build_environments,
     )

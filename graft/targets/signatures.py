@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
 from pathlib import Path
 from typing import Any, get_args, get_origin
 
+from graft.errors import import_hint
 from graft.plan.python_classes import annotated_type
 from graft.plan.python_types import PythonType
 from graft.plan.signature import Signature
@@ -81,4 +83,5 @@ def _import_failed(target: str, error: BaseException) -> TargetProblem:
     return TargetProblem(
         f"importing module `{module}` (required by `{target}`) failed: {type(error).__name__}: {text}{location}",
         type=f"python.{type(error).__name__}",
+        hint=import_hint(sys.executable) if isinstance(error, ImportError) else "",
     )

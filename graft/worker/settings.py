@@ -34,5 +34,6 @@ class HostSettings:
     group: str | None = None  # name or GID; defaults to the user's group
     environment: Mapping[str, str] = field(factory=dict)  # extra variables for hosts and their steps
     pass_environment: tuple[str, ...] = ()  # variables inherited from the member; `*` is a wildcard
+    builds_environments: bool = False  # install the Python dependencies that flows declare
     hang_seconds: float = 0.5  # a host that is unresponsive for this long gets no new attempts
     lease_grace_ms: int = 500  # between lease expiry and SIGKILL

@@ -24,6 +24,7 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
     since_ns: int = 0  # a file in the working directory that last changed before this is not the run's work
     records_modes: bool = True  # every member understands the `mode` of a stored file
     follows_reuse: bool = False  # the result of an earlier step came from the cache or from another run
+    packages: str = ""  # a digest of the Python environment that the flow declares
 
     @property
     def ledger(self) -> str:

@@ -5,19 +5,31 @@ The flow is compiled during argument parsing, because it determines which option
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import copy
+import os
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
+from itertools import pairwise
+from typing import TYPE_CHECKING
 
 import click
 
+from graft.cli.options.env_file import ENV_FILE, load_env_files
 from graft.cli.options.params import Flags, build_flags, flag_name
+from graft.environments import ENV_FILE_VARIABLE
 from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.safe_text import plain_text
 from graft.sdk.flows import ALLOW_OUTSIDE, compile_flow
 from graft.sdk.interrupts import Interrupts
 
+if TYPE_CHECKING:
+    from graft_dsl import Compiled
+
 COMPILED, FLAGS, PROBLEM, INTERRUPTS = (f"graft.cli.{name}" for name in ("compiled", "flags", "problem", "interrupts"))
 NO_FLAGS = Flags((), ())
+LATER_OPTIONS = frozenset({ENV_FILE, "--pdb"})
+"""Options that existing flows may use as parameters. The parameter keeps the flag; the option has a variable."""
 
 
 class RunCommand(click.Command):
@@ -48,10 +60,11 @@ class RunCommand(click.Command):
         if target is None:
             return
         allow_outside = ALLOW_OUTSIDE in _options_in(args, self.params)
-        compiled = compile_flow(target, resolve_python=resolve_python, allow_outside=allow_outside)
+        compile_target = partial(compile_flow, target, resolve_python=resolve_python, allow_outside=allow_outside)
+        compiled = _compile_with_env_files(ctx, args, compile_target)
         own = frozenset(opt for param in super().get_params(ctx) for opt in (*param.opts, *param.secondary_opts))
         ctx.meta[COMPILED] = compiled
-        ctx.meta[FLAGS] = build_flags(compiled.plan.root.params, own)
+        ctx.meta[FLAGS] = build_flags(compiled.plan.root.params, own - LATER_OPTIONS)
 
     def get_help(self, ctx: click.Context) -> str:
         return plain_text(super().get_help(ctx))  # includes untrusted text from the flow
@@ -60,10 +73,14 @@ class RunCommand(click.Command):
         return ["FLOW", "[OPTIONS]"]
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
-        return [*super().get_params(ctx), *ctx.meta.get(FLAGS, NO_FLAGS).options]
+        return [*self._own_params(ctx), *ctx.meta.get(FLAGS, NO_FLAGS).options]
+
+    def _own_params(self, ctx: click.Context) -> list[click.Parameter]:
+        taken = LATER_OPTIONS & {flag for option in ctx.meta.get(FLAGS, NO_FLAGS).options for flag in option.opts}
+        return [param if taken.isdisjoint(param.opts) else _without_flag(param) for param in super().get_params(ctx)]
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        own = [param.get_help_record(ctx) for param in super().get_params(ctx) if isinstance(param, click.Option)]
+        own = [param.get_help_record(ctx) for param in self._own_params(ctx) if isinstance(param, click.Option)]
         flags: Flags = ctx.meta.get(FLAGS, NO_FLAGS)
         if COMPILED in ctx.meta:
             with formatter.section(f"Parameters of {ctx.meta[COMPILED].plan.name}"):
@@ -83,6 +100,39 @@ class RunCommand(click.Command):
             formatter.write_dl(rows)
         else:
             formatter.write_text("(none)")
+
+
+def _without_flag(param: click.Parameter) -> click.Parameter:
+    assert isinstance(param, click.Option)
+    option = copy.copy(param)
+    option.opts, option.hidden = [], True
+    return option
+
+
+def _compile_with_env_files(ctx: click.Context, args: list[str], compile_target: Callable[[], Compiled]) -> Compiled:
+    """Compile a flow whose modules may read variables on import, before it is known who owns `--env-file`."""
+
+    def compile_with(paths: list[str]) -> Compiled:
+        with click.Context(ctx.command) as scope:
+            load_env_files(scope, paths)
+            return compile_target()
+
+    def owns_flag(compiled: Compiled) -> bool:
+        return any(flag_name(param.name) == ENV_FILE for param in compiled.plan.root.params)
+
+    inherited = list(filter(None, os.environ.get(ENV_FILE_VARIABLE, "").split(os.pathsep)))
+    words = [word for arg in args for word in (arg.split("=", 1) if arg.startswith(f"{ENV_FILE}=") else [arg])]
+    given = [value for flag, value in pairwise(words) if flag == ENV_FILE]
+    if not given:
+        return compile_with(inherited)
+    try:
+        compiled = compile_with(given)
+    except GraftError:
+        with suppress(GraftError):
+            if owns_flag(compiled := compile_with(inherited)):
+                return compiled
+        raise
+    return compile_with(inherited) if owns_flag(compiled) else compiled
 
 
 def _describe_problem(problem: GraftError) -> str:

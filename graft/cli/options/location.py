@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from graft.cli.options.env_file import env_file_option
 from graft.errors import Unreachable, UsageError
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
 
@@ -67,7 +68,7 @@ def location_options(command: F) -> F:
             raise
 
     result: Any = wrapper
-    for option in reversed((_DATA, *_SERVER)):
+    for option in reversed((_DATA, *_SERVER, env_file_option)):
         result = option(result)
     return result  # type: ignore[no-any-return]
 

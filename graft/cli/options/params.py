@@ -108,8 +108,8 @@ def shadowed_params(ctx: click.Context, flags: Flags) -> list[Param]:
     return [param for param in flags.only_in_file if flag_name(param.name) in spellings]
 
 
-def read_params_file(name: str) -> dict[str, Any]:
-    """Read parameters from a TOML or JSON file, or from JSON on standard input (`-`). Raises UsageError."""
+def read_params_file(name: str, params: Iterable[Param] = ()) -> dict[str, Any]:
+    """Read parameters from a TOML, YAML or JSON file, or from JSON on standard input (`-`). Raises UsageError."""
     if name == "-":
         text, path = read_stdin(), Path("standard input")
     else:
@@ -117,13 +117,19 @@ def read_params_file(name: str) -> dict[str, Any]:
         text = read_text(path)
     try:
         text = text.removeprefix("\ufeff")  # byte order mark
-        table = _toml(text) if path.suffix == ".toml" else read_json(text, wrappers=1)
+        if path.suffix.lower() in (".yaml", ".yml"):
+            from graft.cli.options.yaml_params import parse_yaml_params
+
+            table = parse_yaml_params(text, params)
+        else:
+            table = _toml(text) if path.suffix == ".toml" else read_json(text, wrappers=1)
     except RecursionError:
         raise UsageError(f"{path} is nested too deeply") from None
     except ValueError as error:
         reason = "an integer has too many digits" if "set_int_max_str_digits" in str(error) else error
         raise UsageError(
-            f"{path}: {reason}", hint="a params file is TOML when its name ends in .toml, else JSON"
+            f"{path}: {reason}",
+            hint="a params file is TOML when its name ends in .toml, YAML for .yaml or .yml, else JSON",
         ) from None
     if not isinstance(table, dict):
         raise UsageError(f"{path}: expected a table of parameters, got {kind(table)}")

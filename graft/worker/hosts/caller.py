@@ -20,9 +20,7 @@ SESSION_VARIABLES: Final = (
 )
 """Variables that vary between terminals. Steps receive them, but they do not count when environments are compared."""
 
-_BOOTSTRAP: Final = (
-    "import sys; sys.path[:] = sys.argv[1:]; del sys.argv[1:]; from graft.worker.hosts.__main__ import main; main()"
-)
+_BOOTSTRAP: Final = "import sys; sys.path[:] = sys.argv[1:] or sys.path; del sys.argv[1:]; from {} import main; main()"
 
 
 class CallerEnvironment(msgspec.Struct, frozen=True):
@@ -30,7 +28,7 @@ class CallerEnvironment(msgspec.Struct, frozen=True):
 
     variables: dict[bytes, bytes]
     interpreter: bytes
-    import_path: tuple[bytes, ...]
+    import_path: tuple[bytes, ...]  # empty: the interpreter's default
     directory: bytes
     umask: int
     version: str  # the Graft version in that interpreter
@@ -74,9 +72,10 @@ class CallerEnvironment(msgspec.Struct, frozen=True):
                 raise UsageError(f"{owner} cannot access {os.fsdecode(path)}, which this run needs", hint=hint)
         return caller
 
-    def host_command(self) -> tuple[str, ...]:
-        """Return the command line of a worker host."""
-        return (os.fsdecode(self.interpreter), "-u", "-P", "-c", _BOOTSTRAP, *map(os.fsdecode, self.import_path))
+    def host_command(self, package: str = "graft.worker.hosts") -> tuple[str, ...]:
+        """Return the command line of a worker host, or of another `package` with a `__main__`."""
+        code = _BOOTSTRAP.format(f"{package}.__main__")
+        return (os.fsdecode(self.interpreter), "-u", "-P", "-c", code, *map(os.fsdecode, self.import_path))
 
     def host_directory(self) -> Path:
         """Return the working directory of a worker host. The caller's may have been removed since."""

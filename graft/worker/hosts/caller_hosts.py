@@ -38,7 +38,7 @@ class CallerHosts:
     """A pool of hosted workers that start on demand. Cancelling `nursery` stops them."""
 
     def __init__(self, settings: HostSettings, supervisor: SupervisorClient, nursery: trio.Nursery) -> None:
-        self._settings, self._nursery = evolve(settings, hosts=1), nursery
+        self.settings, self.nursery = evolve(settings, hosts=1), nursery
         self._supervisor = supervisor
         self._entries: list[_Entry] = []
         self._by_run: dict[str, tuple[CallerEnvironment, _Entry]] = {}
@@ -69,13 +69,13 @@ class CallerHosts:
         from graft.worker.hosts.environment import resolve_user
         from graft.worker.hosts.pool import HostedWorker
 
-        user = resolve_user(self._settings.user, self._settings.group)
-        entry = _Entry(environment, flow, HostedWorker(self._settings, self._supervisor, user, environment))
+        user = resolve_user(self.settings.user, self.settings.group)
+        entry = _Entry(environment, flow, HostedWorker(self.settings, self._supervisor, user, environment))
         entry.worker.lease(self._lease)
         entry.worker.limit_slots(self._slots)
         self._entries.append(entry)
-        self._nursery.start_soon(entry.worker.run)
-        self._nursery.start_soon(_stop_when_retired, entry)
+        self.nursery.start_soon(entry.worker.run)
+        self.nursery.start_soon(_stop_when_retired, entry)
         return entry
 
     def retire_unused(self, live_runs: Collection[str]) -> None:

@@ -194,7 +194,7 @@ class HostedWorker:
 
     def _make_run_host(self) -> HostedWorker:
         single = attrs.evolve(self._settings, hosts=1, worker=attrs.evolve(self._settings.worker, serves_one_run=True))
-        worker = HostedWorker(single, self._supervisor, self._user)
+        worker = HostedWorker(single, self._supervisor, self._user, self._caller)
         worker._lease, worker._slots = self._lease, self._slots
         return worker
 

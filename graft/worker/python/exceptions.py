@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import linecache
+import sys
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 from types import TracebackType
 
+from graft.errors import import_hint
 from graft.plan import ErrorRecord
 from graft.targets import CannotStart, Skip
 from graft.worker.failures import StepDeferred, StepFailure, StepSkipped
@@ -106,6 +108,8 @@ def _remaining_lines(error: BaseException) -> str:
 
 
 def _hint(error: BaseException) -> str:
+    if isinstance(error, ImportError):
+        return import_hint(sys.executable)
     text = _message(error)
     return next((hint for fragment, hint in HINTS.items() if fragment in text), "")
 

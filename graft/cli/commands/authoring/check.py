@@ -9,6 +9,7 @@ import click
 
 from graft import exit_codes
 from graft.cli.options.common import outside_option
+from graft.cli.options.env_file import env_file_option
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.errors import GraftError, InvalidFlow
 from graft.sdk.flows import compile_flow, short_secret_warnings
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per problem.")
 @click.option("--no-python", is_flag=True, help="Do not import the flow's Python functions.")
 @outside_option
+@env_file_option
 def command(flows: tuple[str, ...], as_json: bool, no_python: bool, allow_outside: bool) -> int:
     """Check flows and report all errors, without running anything.
 

@@ -11,6 +11,7 @@ import click
 
 from graft import exit_codes
 from graft.cli.options.common import outside_option
+from graft.cli.options.env_file import env_file_option
 from graft.cli.render.counterexample_page import write_page
 from graft.cli.render.counterexamples import ReportedRun, TracePrinter, summary_lines
 from graft.cli.render.junit import write_junit
@@ -18,6 +19,8 @@ from graft.cli.render.terminal import is_terminal, note, out, out_json
 from graft.errors import UsageError
 from graft.plan.quantities import duration_ms
 from graft.plan.sim_settings import FAULT_CLASSES, FAULTS
+from graft.sdk.flow_environments import restart_in_environment
+from graft.sdk.flows import locate_flow
 from graft.sdk.simulation import SEEDS, SimulationOptions, SweepSummary, TierRuns, simulate
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.traffic import record_traffic
@@ -89,6 +92,7 @@ def _seeds(ctx: click.Context, param: click.Parameter, text: str | None) -> rang
 @click.option("--slots", metavar="KIND=N", multiple=True, help="With --workload: slots per member, such as run=8.")
 @click.option("--json", "as_json", is_flag=True, help="Print each finding and a final summary as JSON Lines.")
 @outside_option
+@env_file_option
 def command(
     flow: str | None,
     workload: str | None,
@@ -119,6 +123,7 @@ def command(
         raise UsageError("--only works with --seed or --explore", hint="it names the faults of one run")
     selected = None if only is None else frozenset(only) - {"none"}
     options = SimulationOptions(SEEDS if seeds is None else seeds, faults=faults or (), only=selected, **given)
+    restart_in_environment(*locate_flow(flow))  # for tasks with `real = true`
     return simulate(flow, options, SimulationReport(flow, options))
 
 

@@ -13,6 +13,7 @@ from attrs import frozen
 
 from graft import exit_codes
 from graft.cli.options.common import outside_option
+from graft.cli.options.env_file import env_file_option
 from graft.cli.render.counterexamples import TracePrinter
 from graft.cli.render.junit import write_suite
 from graft.cli.render.styles import style, symbol
@@ -31,6 +32,7 @@ from graft_dsl.reader.flow_tests import FlowCase, find_flow_tests
 @click.option("--junit", metavar="FILE", help="Also write the results to FILE as JUnit XML.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per case.")
 @outside_option
+@env_file_option
 def command(
     paths: tuple[str, ...], wanted: str, trace: bool, junit: str | None, as_json: bool, allow_outside: bool
 ) -> int:

@@ -8,6 +8,7 @@ from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 import click
+from attrs import evolve
 
 from graft import exit_codes, formatting
 from graft.api.protocol import MAX_SUGGESTION_RUNS
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
 
 @click.command("run", cls=RunCommand)
 @click.argument("flow", metavar="FLOW")
-@click.option("--params-file", metavar="FILE", help="Parameters from a TOML or JSON file; `-` is JSON on stdin.")
+@click.option("--params-file", metavar="FILE", help="Parameters from a TOML, YAML or JSON file; `-` is JSON on stdin.")
 @click.option(
     "--id", "run_id", metavar="KEY", help="The run id. Repeating an id with the same parameters reuses that run."
 )
@@ -98,6 +99,8 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         raise UsageError(f"--ephemeral and {'--detach' if options['detach'] else '--server'} are mutually exclusive")
     if options["ui"] and options["detach"]:
         raise UsageError("--ui and --detach are mutually exclusive", hint="`graft ui` shows all runs in a browser")
+    if location.is_remote and ctx.get_parameter_source("env_file") is click.core.ParameterSource.COMMANDLINE:
+        warn("--env-file applies only to this command: steps use the server's environment")
     if options["run_id"] is not None:
         check_id(options["run_id"])
     params = _params(ctx, compiled, flags, options["params_file"])
@@ -121,7 +124,7 @@ def _params(ctx: click.Context, compiled: Compiled, flags: Flags, params_file: s
     """Return the validated parameters. Command-line values override the file."""
     from graft_dsl import coerce_params
 
-    values = read_params_file(params_file) if params_file is not None else {}
+    values = read_params_file(params_file, compiled.plan.root.params) if params_file is not None else {}
     for name in (param.name for param in shadowed_params(ctx, flags) if param.name not in values):
         warn(f"{flag_name(name)} is an option of `graft run`, and does not set the param `{name}`: use --params-file")
     try:
@@ -193,7 +196,8 @@ def _start(
         finished = None if options["run_id"] is None else await find_finished_run(engine, run_id)
         base = compiled.base
         if finished is None:
-            base = await prepare_base(engine, compiled, location, note, no_bundle=options["no_bundle"])
+            modes = {name: options[name] for name in ("no_bundle", "ephemeral")}
+            base = await prepare_base(engine, evolve(compiled, plan=plan), location, note, **modes)
         interrupts.note = ""  # from now on there may be something to resume
         request = Start(
             plan,

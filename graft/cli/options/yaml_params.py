@@ -1,0 +1,96 @@
+"""YAML params files, in which the declared type decides what an unquoted value means.
+
+YAML 1.1 reads `NO` as false, `010` as 8, `1.10` as 1.1 and `12:30` as 750. Here a value for a typed parameter stays
+text, and is converted like a command-line argument. An untyped one is a number only if JSON would spell it that way.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+from typing import Any, Final
+
+from graft.errors import UsageError
+from graft.plan import Param
+from graft.plan.types import head
+
+MAX_EXPANSION: Final = 100_000  # values that aliases may add
+_TAG: Final = "tag:yaml.org,2002:"
+_UNQUOTED: Final = "unquoted"
+_NULL: Final = ("", "~", "null", "Null", "NULL")
+_JSON_SCALAR: Final = re.compile(r"true|True|TRUE|false|False|FALSE|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+
+
+def parse_yaml_params(text: str, params: Iterable[Param]) -> Any:
+    """Return the document as input for `coerce_params`. Raises ValueError, or UsageError without PyYAML."""
+    try:
+        import yaml  # type: ignore[import-untyped]
+    except ImportError:
+        raise UsageError("YAML requires PyYAML", hint="install Graft's `yaml` extra, or use TOML or JSON") from None
+
+    try:
+        loader = yaml.BaseLoader(text)
+        loader.yaml_implicit_resolvers = {None: [(_UNQUOTED, re.compile(""))]}
+        root = loader.get_single_node()
+    except yaml.MarkedYAMLError as error:
+        reason = ", ".join(filter(None, (error.context, error.problem)))
+        raise ValueError(f"line {error.problem_mark.line + 1}: {reason}") from None
+    except yaml.YAMLError as error:
+        raise ValueError(str(error).partition("\n")[0]) from None
+    types = {param.name: param.type for param in params}
+    table = root and _Reader(len(text) + MAX_EXPANSION).value(root, ("record", tuple(types.items())))
+    if isinstance(table, dict):  # a string for an untyped parameter is parsed as JSON, so "12" needs its quotes
+        for name, value in table.items():
+            if isinstance(value, str) and head(_required(types.get(name, "string"))) == "any":
+                table[name] = json.dumps(value)
+    return {} if table is None else table
+
+
+def _required(type_: Any) -> Any:
+    return type_[1] if head(type_) == "optional" else type_
+
+
+class _Reader:
+    def __init__(self, limit: int) -> None:
+        self._remaining = limit
+
+    def value(self, node: Any, type_: Any) -> Any:
+        self._remaining -= 1
+        if self._remaining < 0:
+            raise _error(node, "aliases expand to too many values")
+        if node.tag.removeprefix(_TAG) not in (_UNQUOTED, "str", "seq", "map"):
+            raise _error(node, f"the tag {node.tag} is not supported")
+        type_ = _required(type_)
+        if node.id == "mapping":
+            return self._mapping(node, type_)
+        if node.id == "sequence":
+            return [self.value(item, type_[1] if type_[0] == "list" else "any") for item in node.value]
+        if node.tag != _UNQUOTED:
+            return node.value
+        if node.value in _NULL:
+            return None
+        is_text = head(type_) not in ("any", "union", "int", "float", "bool")
+        return node.value if is_text or not _JSON_SCALAR.fullmatch(node.value) else json.loads(node.value.lower())
+
+    def _mapping(self, node: Any, type_: Any) -> dict[str, Any]:
+        fields = dict(type_[1]) if type_[0] == "record" else {}
+        table: dict[str, Any] = {}
+        merged: dict[str, Any] = {}
+        for key, value in node.value:
+            if key.id != "scalar":
+                raise _error(key, "expected a string as the key")
+            if key.value in table:
+                raise _error(key, f"duplicate key `{key.value}`")
+            if (key.tag, key.value) != (_UNQUOTED, "<<"):
+                table[key.value] = self.value(value, type_[1] if type_[0] == "table" else fields.get(key.value, "any"))
+                continue
+            for source in value.value if value.id == "sequence" else [value]:
+                if source.id != "mapping":
+                    raise _error(source, "only a mapping can be merged with `<<`")
+                merged = self.value(source, type_) | merged
+        return merged | table
+
+
+def _error(node: Any, message: str) -> ValueError:
+    return ValueError(f"line {node.start_mark.line + 1}: {message}")

@@ -1,0 +1,200 @@
+"""Commands in real environments, which uv builds offline from wheels that these tests write."""
+
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import zipfile
+from contextlib import contextmanager
+
+import pytest
+from uv import find_uv_bin
+
+from tests.support.waiting import until_sync
+
+pytestmark = pytest.mark.slow
+
+STEPS = """
+import os, tiny
+def record():
+    with open(os.environ["SEEN"], "a") as file:
+        print(tiny.VERSION, file=file)
+"""
+COMMAND = """run = "python -c 'import steps; steps.record()'" """
+NODES = f"""
+graft = 1
+[nodes.thread]
+python = "steps:record"
+cache = "1h"
+[nodes.process]
+python = "steps:record"
+executor = "process"
+[nodes.shell]
+{COMMAND}
+"""
+
+
+def header(*dependencies):
+    return f"# /// script\n# dependencies = {list(dependencies)}\n# ///\n"
+
+
+class Project:
+    def __init__(self, root):
+        self.root, self.directory = root, root / "project"
+        self.variables = {name: value for name, value in os.environ.items() if not name.startswith(("UV_", "GRAFT_"))}
+        self.variables |= {"UV_OFFLINE": "1", "UV_PYTHON": sys.executable, "PATH": os.defpath}
+        paths = {"UV_FIND_LINKS": "wheels", "UV_CACHE_DIR": "uv", "GRAFT_ENVIRONMENT_CACHE": "cache", "SEEN": "seen"}
+        self.variables |= {name: str(root / path) for name, path in paths.items()}
+        self.write("steps.py", STEPS)
+        (root / "wheels").mkdir()
+        for version in "12":
+            with zipfile.ZipFile(root / f"wheels/tiny-{version}-py3-none-any.whl", "w") as wheel:
+                info = f"tiny-{version}.dist-info"
+                wheel.writestr("tiny.py", f"VERSION = {version}")
+                wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: tiny\nVersion: {version}\n")
+                wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+                wheel.writestr(f"{info}/RECORD", "")
+
+    def write(self, name, text):
+        (self.directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.directory / name).write_text(text)
+
+    def start(self, line, output=subprocess.PIPE):
+        command = [sys.executable, "-m", "graft", *line.split()]
+        streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": subprocess.STDOUT}
+        return subprocess.Popen(command, cwd=self.directory, env=self.variables, text=True, **streams)
+
+    def graft(self, line, code=0):
+        with self.start(line) as process:
+            output = process.communicate()[0]
+        assert process.returncode == code, output
+        return output
+
+    def uv(self, line):
+        subprocess.run([find_uv_bin(), *line.split()], cwd=self.directory, env=self.variables, check=True)
+
+    def lock(self, requirement):
+        self.write("pyproject.toml", f'[project]\nname = "p"\nversion = "1"\ndependencies = ["{requirement}"]')
+        self.uv("lock")
+
+    def seen(self):
+        file = self.root / "seen"
+        text = file.read_text().replace("\n", "")
+        file.write_text("")
+        return text
+
+    @contextmanager
+    def member(self, builds):
+        with socket.create_server(("127.0.0.1", 0)) as reserved:
+            address = f"127.0.0.1:{reserved.getsockname()[1]}"
+        settings = f"--set resources.worker_environment=SEEN --set resources.build_environments={builds}"
+        settings += " --name a --set discovery.founders=a --set resources.worker_processes=1 --set engine.lease=60s"
+        line, log = f"serve --plaintext --data ../member-{builds} --listen {address} {settings}", self.root / "log"
+        with log.open("w") as output, self.start(line, output) as process:
+            try:
+                until_sync(lambda: "joined the cluster" in log.read_text() or process.poll() is not None)
+                assert process.poll() is None, log.read_text()
+                yield f"--server {address}"
+            finally:
+                process.terminate()
+
+
+@pytest.fixture
+def project(tmp_path):
+    return Project(tmp_path)
+
+
+def test_header_applies_to_steps_hooks_and_cache_keys(project):
+    project.write("flow.toml", header("tiny==1", "graft-flow") + NODES + f"[on.success]\n{COMMAND}")
+    outputs = [process.communicate()[0] for process in [project.start("check flow.toml") for _ in range(2)]]
+    assert all("ok" in output for output in outputs), outputs
+    assert "".join(outputs).count("building") == 1
+    project.graft("run flow.toml")
+    assert project.seen() == "1111"
+    project.graft("run flow.toml")
+    assert project.seen() == "111"
+    project.write("flow.toml", header("tiny==2") + NODES)
+    project.graft("run flow.toml")
+    assert project.seen() == "222"
+    project.graft("run flow.toml --only shell")
+    assert project.seen() == "2"
+
+
+def test_python_flow(project):
+    flow = "import graft, steps\n@graft.task\ndef work(): steps.record()\n@graft.flow\ndef main(): work()\n"
+    project.write("flow.py", flow)
+    assert sys.executable in project.graft("check flow.py", 2)
+    project.write("flow.py", header("tiny==3") + flow)
+    assert "tiny==3" in project.graft("check flow.py", 2)
+    project.write("flow.py", header("tiny==1") + flow)
+    project.write("flow.flowtest.toml", "[tests.succeeds]")
+    for line in ("run flow.py --ephemeral", "sim flow.py --seeds 1", "test flow.py"):
+        project.graft(line)
+    assert project.seen() == "1"
+
+
+def test_retry_reads_a_new_header_and_the_original_env_file(project):
+    project.write("late.py", "import os\nos.environ['SEEN']\ndef work(token):\n    import steps; steps.record()")
+    project.write("prod.env", f"SEEN={project.variables.pop('SEEN')}\nTOKEN=very-secret-value")
+    flow = """graft = 1
+        secrets.token.env = "TOKEN"
+        nodes.a = { python = "late:work", with.token = "${ secrets.token }" }
+    """
+    project.write("flow.toml", flow)
+    assert sys.executable in project.graft("run flow.toml --env-file prod.env", 1)
+    project.write("flow.toml", header("tiny==1") + flow)
+    assert "warning" not in project.graft("retry last")
+    assert project.seen() == "1"
+    (project.directory / "prod.env").unlink()
+    assert "needs its env file" in project.graft("retry last a", 2)
+
+
+def test_project_environment_is_used_but_never_changed(project):
+    def snapshot():
+        files = (project.directory / ".venv").rglob("*")
+        return {file: file.stat().st_mtime_ns for file in files if file.is_file() and file.suffix != ".pyc"}
+
+    project.write("flow.toml", NODES)
+    project.uv("venv")
+    project.uv("pip install --python .venv tiny==1")
+    before = snapshot()
+    project.graft("run flow.toml")
+    assert project.seen() == "111"
+    project.lock("tiny==2")
+    project.graft("run flow.toml")
+    assert project.seen() == "222"
+    assert snapshot() == before
+
+
+def test_satisfied_header_builds_nothing_and_provides_python(project):
+    project.write("flow.toml", header("trio") + """graft = 1\nnodes.a.run = "python -c 'import trio'" """)
+    project.graft("run flow.toml")
+    assert not (project.root / "cache").exists()
+
+
+def test_member_builds_only_if_enabled(project):
+    project.write("flow.toml", header("tiny==1") + NODES)
+    project.write("flows/flow.toml", NODES)
+    shutil.copy(project.directory / "steps.py", project.directory / "flows")
+    project.lock("tiny==2")
+    with project.member("false") as server:
+        assert "resources.build_environments" in project.graft(f"run flow.toml {server}", 1)
+    with project.member("true") as server:
+        project.variables["GRAFT_ENVIRONMENT_CACHE"] += "-client"
+        shutil.rmtree(project.root / "cache")
+        project.graft(f"run flow.toml {server}")
+        assert project.seen() == "111"
+        project.graft(f"run flows {server}")
+        assert project.seen() == "222"
+
+
+def test_param_keeps_the_env_file_flag(project):
+    flow = """graft = 1
+        params.env_file.type = "string"
+        nodes.a = { run = 'test "$A$B" = 1absent', env.B = "${ params.env_file }" }
+    """
+    project.write("flow.toml", flow)
+    project.write(".env", "A=1")
+    project.variables["GRAFT_ENV_FILE"] = ".env"
+    project.graft("run flow.toml --env-file absent")
