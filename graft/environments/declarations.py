@@ -40,6 +40,8 @@ def is_switched_off(variables: Mapping[bytes, bytes] = os.environb) -> bool:
 
 def find_declaration(base: Path, file: Path | None) -> Declaration | None:
     """Return the declaration for the flow `file` in the directory `base`, if there is one. Raises UsageError."""
+    if file == Path(os.devnull):  # a live flow object stays in the interpreter that defined it
+        return None
     if file is not None and (header := read_header(file)) is not None:
         return Declaration(os.path.realpath(file.parent), header)
     base = Path(os.path.realpath(base))

@@ -131,7 +131,9 @@ def test_python_flow(project):
     project.write("flow.flowtest.toml", "[tests.succeeds]")
     for line in ("run flow.py --ephemeral", "sim flow.py --seeds 1", "test flow.py"):
         project.graft(line)
-    assert project.seen() == "1"
+    script = [sys.executable, "-c", "import graft; graft.run('flow.py')"]
+    subprocess.run(script, cwd=project.directory, env=project.variables, check=True)
+    assert project.seen() == "11"
 
 
 def test_retry_reads_a_new_header_and_the_original_env_file(project):
