@@ -251,3 +251,8 @@ class Denied(GraftError):
     def __init__(self, message: str, *, reason: str, hint: str | None = None) -> None:
         super().__init__(message, hint=hint)
         self.reason = reason
+
+
+def import_hint(interpreter: str) -> str:
+    """Return the hint for an ImportError in a flow's code."""
+    return f"the interpreter is {interpreter}; declare missing packages in the flow's `# /// script` header"

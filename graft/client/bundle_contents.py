@@ -17,6 +17,8 @@ from attrs import define, field, frozen
 
 from graft.api.bundles import MAX_BYTES, MAX_FILES, BundledFile
 from graft.client.ignore_rules import IGNORE_FILE, IgnoreRules, ignores_itself
+from graft.environments import ENV_FILE_VARIABLE
+from graft.environments.declarations import files_for_bundle
 from graft.errors import UsageError
 from graft.plan import Plan, encode
 from graft.plan.quantities import render_size
@@ -52,8 +54,9 @@ class BundleContents:
 
 
 def collect_files(base: Path, plan: Plan) -> BundleContents:
-    """Collect and hash the files of the flow in `base`. Raises UsageError."""
-    base = base.resolve()
+    """Collect and hash the files of the flow in `base`, which is its directory or its file. Raises UsageError."""
+    flow_file = base if base.suffix in (".py", ".toml") and base.is_file() else None
+    base = (base.parent if flow_file else base).resolve()
     if not base.is_dir():
         raise UsageError(f"{base} is not a directory")
     roots = _roots(base, plan)
@@ -65,6 +68,8 @@ def collect_files(base: Path, plan: Plan) -> BundleContents:
         if (path := task_file(target, base)).is_file():
             name = path.relative_to(top).as_posix()
             scan.paths[name], scan.sizes[name] = path, path.stat().st_size
+    for copy, source in files_for_bundle(base, flow_file, top).items():
+        scan.paths[copy.relative_to(top).as_posix()] = source
     _check_size(base, scan.sizes)
     files, paths = [], {}
     for name, path in sorted(scan.paths.items()):
@@ -107,7 +112,7 @@ def _outside_references(base: Path, plan: Plan, roots: Sequence[Path]) -> list[s
 
 def _secret_files(base: Path, plan: Plan) -> frozenset[Path]:
     """Return the files that hold declared secrets. They are read on the members and never uploaded."""
-    files = set()
+    files = {Path(name).resolve() for name in os.environ.get(ENV_FILE_VARIABLE, "").split(os.pathsep) if name}
     for block in plan.blocks:
         for secret in block.secrets:
             if secret.source != "file":

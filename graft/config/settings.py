@@ -332,6 +332,9 @@ class ResourcesSettings:
         "patterns. Must include any secrets that flows read from the environment.",
     )
     threads: int = setting(64, "Threads per process for synchronous Python functions.", check=between(1, 4096))
+    build_environments: bool = setting(
+        False, "Install the Python dependencies that a flow declares in its script header or `uv.lock`, using uv."
+    )
 
     def kinds(self) -> tuple[tuple[str, int], ...]:
         """Return the slot counts by node kind, with the total under `*`."""

@@ -12,6 +12,7 @@ from typing import Final
 import trio
 
 from graft.blobs import BlobDirectory
+from graft.embedded.python_environments import PythonEnvironments
 from graft.embedded.run_environments import RunEnvironments
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.records import Run
@@ -185,9 +186,8 @@ async def _open_engine(
                     environments = None if caller is None else RunEnvironments(host, worker, hosts, data, caller)
                     if environments is not None:
                         await nursery.start(environments.run)
-                    await host.serve_standalone(
-                        _with_bundles(environments or worker, host, directory, nursery), stopped_at
-                    )
+                    runner = environments or PythonEnvironments(host, worker, hosts, None if ephemeral else data)
+                    await host.serve_standalone(_with_bundles(runner, host, directory, nursery), stopped_at)
                     if not ephemeral:
                         nursery.start_soon(_record_liveness, lock)
                     nursery.start_soon(host.lead)

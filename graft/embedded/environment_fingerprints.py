@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from graft.environments import ENV_FILE_VARIABLE
 from graft.files import sync_directory
 from graft.ids import HOOK_MARK
 from graft.storage.failures import translate
@@ -40,6 +41,7 @@ class Fingerprint(msgspec.Struct, frozen=True):
     salt: bytes
     digests: dict[str, bytes]
     owner_pid: int = 0  # of the process that has the environment in memory
+    env_files: bytes = b""  # the paths from `--env-file`, which are read again when the run continues
 
     @classmethod
     def of(cls, environment: CallerEnvironment, salt: bytes | None = None) -> Fingerprint:
@@ -47,7 +49,7 @@ class Fingerprint(msgspec.Struct, frozen=True):
         values = {name_of(name): value for name, value in environment.variables.items()}
         values[INTERPRETER] = os.path.dirname(environment.interpreter)  # `python` and `python3` are the same
         digests = {name: blake2b(salt + value, digest_size=DIGEST_BYTES).digest() for name, value in values.items()}
-        return cls(salt, digests, os.getpid())
+        return cls(salt, digests, os.getpid(), values.get(ENV_FILE_VARIABLE, b""))
 
     def differences(self, environment: CallerEnvironment) -> list[str]:
         """Return the names of the variables that are changed, added or missing in `environment`."""

@@ -26,6 +26,7 @@ from attrs import Factory, frozen
 from msgspec.structs import replace
 
 from graft.embedded.environment_fingerprints import Fingerprint, FingerprintFiles, root_run_id
+from graft.embedded.python_environments import PythonEnvironments
 from graft.engine.commands import PauseRun, UnpauseRun
 from graft.engine.records import Run
 from graft.engine_driver.host import AttemptRunner, Host
@@ -62,7 +63,8 @@ class RunEnvironments(MemberObserver):
     def __init__(
         self, host: Host, worker: AttemptRunner, hosts: CallerHosts, data: Path, own: CallerEnvironment | None = None
     ) -> None:
-        self._host, self._worker, self._hosts, self.own = host, worker, hosts, own
+        self._host, self._hosts, self.own = host, hosts, own
+        self._worker = PythonEnvironments(host, worker, hosts, data.absolute(), is_server=own is None)
         self._fingerprints = FingerprintFiles(data)
         self._bindings: dict[str, _Binding] = {}
         self._schedules: dict[str, CallerEnvironment] = {}
@@ -236,12 +238,7 @@ class RunEnvironments(MemberObserver):
                 return
         binding = self._bindings.get(root)
         environment = self._unbound_environment(root) if binding is None else binding.environment
-        if environment is None or environment is self.own:
-            self._worker.start(assignment, settle)
-        else:
-            run = self._host.engine.state.runs.get(assignment.key[0])
-            flow = "" if run is None else f"{run.base}/{run.name}"
-            self._hosts.worker_for(root, flow, environment).start(assignment, settle)
+        self._worker.start(assignment, settle, None if environment is self.own else environment)
 
     def _unbound_environment(self, run_id: str) -> CallerEnvironment | None:
         if self.own is None:
@@ -260,16 +257,11 @@ class RunEnvironments(MemberObserver):
         title = "the run's environment was lost with the process that ran it"
         settle(assignment, Outcome("lost", error=ErrorRecord("lost_member", title, "", assignment.path)))
 
-    def _workers(self) -> tuple[AttemptRunner, ...]:
-        return (self._worker, *self._hosts)
-
     def cancel(self, key: StepKey, token: int) -> None:
-        for worker in self._workers():
-            worker.cancel(key, token)
+        self._worker.cancel(key, token)
 
     def limit_slots(self, count: int | None) -> None:
         self._worker.limit_slots(count)
-        self._hosts.limit_slots(count)
 
     def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
-        return [note for worker in self._workers() for note in worker.progress(run_no)]
+        return self._worker.progress(run_no)

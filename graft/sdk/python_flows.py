@@ -16,6 +16,7 @@ from graft.errors import UsageError
 from graft.sdk.files import closest_flow
 
 if TYPE_CHECKING:
+    from graft.environments.selection import PythonEnvironment
     from graft.plan.signature import Signature
     from graft.targets.forked_resolver import ForkedResolver
     from graft.targets.registry import RegisteredNode
@@ -79,13 +80,17 @@ def build(target: PythonTarget, apart: ForkedResolver) -> dict[str, WrittenDocum
 
 
 @contextmanager
-def lazy_inspector() -> Iterator[Callable[[], ForkedResolver]]:
+def lazy_inspector(
+    environment: Callable[[], PythonEnvironment | None] = lambda: None,
+) -> Iterator[Callable[[], ForkedResolver]]:
     """Yield a function that starts the inspection subprocess on first use. Many TOML flows never need it."""
     with ExitStack() as stack:
 
         def begin() -> ForkedResolver:
             from graft.targets.forked_resolver import ForkedResolver
 
+            if other := environment():
+                return stack.enter_context(ForkedResolver(None, other.interpreter, other.activate(os.environb)))
             return stack.enter_context(ForkedResolver())
 
         yield functools.cache(begin)

@@ -3,11 +3,13 @@
 The child is a fork, which takes a few milliseconds rather than 150 for a new interpreter. It is reused for all targets
 of a flow, so each module is imported once. After a timeout it is killed and replaced. Outside Linux, system
 libraries are not safe to use after a fork, so the child is a new interpreter.
+So is the child for a flow with its own environment, which may have another version of Python.
 """
 
 from __future__ import annotations
 
 import contextlib
+import io
 import os
 import pickle
 import select
@@ -16,7 +18,8 @@ import socket
 import sys
 import time
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from pathlib import Path
 from types import TracebackType
 from typing import Any, NoReturn, TypeVar
 
@@ -37,7 +40,10 @@ Response = Signature | tuple[str, str, str]  # message, type and hint of a Targe
 class ForkedResolver:
     """A `SignatureResolver` that imports targets in a child process. Use it as a context manager."""
 
-    def __init__(self, seconds: float | None = None) -> None:
+    def __init__(
+        self, seconds: float | None = None, interpreter: str = "", variables: Mapping[bytes, bytes] = os.environb
+    ) -> None:
+        self._interpreter, self._variables = interpreter, variables
         self.seconds = configured_timeout(IMPORT_SECONDS) if seconds is None else seconds
         self._pid = 0
         self._channel: socket.socket | None = None
@@ -74,12 +80,14 @@ class ForkedResolver:
         Raises TargetProblem, mentioning `description`, if the child exits or exceeds the timeout plus `extra_seconds`.
         """
         channel = self._start() if self._channel is None else self._channel
-        channel.sendall(pickle.dumps((function, arguments)))
+        channel.sendall(_dumps((function, arguments)))
         deadline = time.monotonic() + self.seconds + extra_seconds
         data = b""
         while not data.endswith(pickle.STOP) or not _is_complete(data):
             ready, _, _ = select.select([channel], [], [], max(0.0, deadline - time.monotonic()))
-            chunk = channel.recv(1 << 16) if ready else b""
+            chunk = b""
+            with contextlib.suppress(ConnectionResetError):  # it exited before reading the request
+                chunk = channel.recv(1 << 16) if ready else b""
             if not chunk:
                 status = self._stop(deadline if ready else 0.0)
                 if ready:
@@ -99,7 +107,9 @@ class ForkedResolver:
                 stream.flush()  # otherwise the child would write it again
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)  # forking is safe: the child uses no threads
-            self._pid = os.fork() if LINUX else _spawn(theirs)
+            self._pid = (
+                os.fork() if LINUX and not self._interpreter else _spawn(theirs, self._interpreter, self._variables)
+            )
         if self._pid == 0:
             ours.close()
             _serve(theirs)
@@ -123,14 +133,29 @@ class ForkedResolver:
             time.sleep(POLL_SECONDS)
 
 
-def _spawn(channel: socket.socket) -> int:
-    """Start a new interpreter with this one's import path to serve `channel`, and return its process id."""
+def _spawn(channel: socket.socket, interpreter: str, variables: Mapping[bytes, bytes]) -> int:
+    """Start `interpreter`, or else this one with its import path, to serve `channel`, and return its process id."""
     code = (
-        f"import sys; sys.path[:] = sys.argv[1:]; import os, socket; from {__name__} import _serve; "
+        f"import sys; sys.path[:] = sys.argv[1:] or sys.path; import os, socket; from {__name__} import _serve; "
         "_serve(socket.socket(fileno=os.dup(0)))"
     )
-    command = [sys.executable, "-Bc" if sys.dont_write_bytecode else "-c", code, *sys.path]
-    return os.posix_spawn(command[0], command, os.environ, file_actions=[(os.POSIX_SPAWN_DUP2, channel.fileno(), 0)])
+    arguments = ["-BPc" if sys.dont_write_bytecode else "-Pc", code]
+    command = [interpreter, *arguments] if interpreter else [sys.executable, *arguments, *sys.path]
+    return os.posix_spawn(command[0], command, variables, file_actions=[(os.POSIX_SPAWN_DUP2, channel.fileno(), 0)])
+
+
+class _Pickler(pickle.Pickler):
+    def reducer_override(self, value: Any) -> Any:
+        return (_path, (str(value),)) if isinstance(value, Path) else NotImplemented  # Python 3.13 moved the class
+
+
+def _path(text: str) -> Path:
+    return Path(text)
+
+
+def _dumps(value: object) -> bytes:
+    _Pickler(buffer := io.BytesIO()).dump(value)
+    return buffer.getvalue()
 
 
 def _serve(channel: socket.socket) -> NoReturn:
@@ -144,7 +169,7 @@ def _serve(channel: socket.socket) -> NoReturn:
         sys.stdout = sys.stderr
         while data := channel.recv(1 << 16):
             function, arguments = pickle.loads(data)
-            channel.sendall(pickle.dumps(function(*arguments)))
+            channel.sendall(_dumps(function(*arguments)))
     finally:
         with contextlib.suppress(Exception):
             sys.stderr.flush()

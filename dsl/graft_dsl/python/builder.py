@@ -7,12 +7,14 @@ removed.
 from __future__ import annotations
 
 import re
+import sys
 import sysconfig
 from collections.abc import Callable, Collection
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+from graft.errors import import_hint
 from graft_dsl.python.documents import Inspection, iter_nodes, write_documents
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenPlace, WrittenProblem
 from graft_dsl.python.recording import CallSite, Recording
@@ -134,6 +136,8 @@ def _describe_error(error: BaseException) -> tuple[str, str, str | None]:
             hint = f"multiply by the run-time value instead: `timedelta({unit[1]}=1) * n`"
     if isinstance(error, ImportError) and "relative import" in text:
         hint = "load it as `package.module:flow` from the directory that contains the package"
+    elif isinstance(error, ImportError):
+        hint = import_hint(sys.executable)
     return "GR601", f"{type(error).__name__}{': ' if text else ''}{text}", hint
 
 

@@ -141,6 +141,7 @@ class CacheKey:
             if file not in declared
         ]
         if part == CODE:
+            entries += filter(None, [self._attempt.assignment.workspace.packages])
             return part, digest_of([encode_action(self._action).decode(), *entries])
         return part, digest_of(dict(sorted(self._inputs.items())) | ({"files": entries} if entries else {}))
 

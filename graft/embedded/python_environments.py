@@ -1,0 +1,235 @@
+"""Routing of attempts to the interpreter that has the dependencies of their flow (see `graft.environments`).
+
+An environment is selected once per generation of a run, and its attempts wait for that. Builds run in a subprocess
+with the user and variables of the steps, because installing a package can execute its code.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+import trio
+from attrs import define
+from msgspec.structs import replace
+
+from graft.api.bundles import split_base
+from graft.embedded.environment_fingerprints import root_run_id
+from graft.engine.records import Run
+from graft.engine_driver.host import AttemptRunner, Host
+from graft.environments.declarations import Declaration, find_declaration, find_in_bundle, is_switched_off
+from graft.environments.flow_files import flow_file
+from graft.errors import UsageError
+from graft.ids import StepKey
+from graft.plan import ErrorRecord
+from graft.plan.actions import ExecAction, PythonAction, RunAction
+from graft.worker import Assignment, Outcome, Settle
+from graft.worker.heartbeat import ProgressNote
+from graft.worker.hosts.caller import CallerEnvironment
+from graft.worker.hosts.caller_hosts import CallerHosts
+
+if TYPE_CHECKING:
+    from graft.environments.selection import PythonEnvironment
+
+BUILD_SECONDS: Final = 3600.0
+MAX_BUILDS: Final = 4
+MAX_ROUTES: Final = 4096  # the oldest are selected again when needed
+
+log = logging.getLogger("graft.environments")
+
+
+@define
+class _Route:
+    """The environments for the attempts of one run. None stands for the default worker."""
+
+    version: object  # the route is replaced when this changes
+    flow: str
+    caller: CallerEnvironment | None
+    for_python: CallerEnvironment | None
+    for_commands: CallerEnvironment | None
+    digest: str = ""
+    error: UsageError | None = None
+    is_ready: bool = True
+
+
+class PythonEnvironments:
+    """An `AttemptRunner` that uses `worker` unless the flow needs another interpreter or PATH.
+
+    `data` is None for an ephemeral engine. `is_server` means that `worker` has a member's configured environment
+    rather than that of this process.
+    """
+
+    def __init__(
+        self, host: Host, worker: AttemptRunner, hosts: CallerHosts, data: Path | None, *, is_server: bool = False
+    ) -> None:
+        self._host, self._worker, self._hosts, self._data, self._is_server = host, worker, hosts, data, is_server
+        self._routes: dict[int, _Route] = {}  # by run number
+        self._selecting: dict[object, list[_Route]] = {}  # equal selections in progress are shared
+        self._waiting: dict[tuple[StepKey, int], tuple[_Route, Assignment, Settle]] = {}
+        self._builds = trio.CapacityLimiter(MAX_BUILDS)
+
+    def start(self, assignment: Assignment, settle: Settle, caller: CallerEnvironment | None = None) -> None:
+        """Start an attempt, in an environment derived from that of `caller` if there is one."""
+        run = self._host.engine.state.runs.get(assignment.key[0])
+        if run is None or not isinstance(assignment.node.action, (PythonAction, RunAction, ExecAction)):
+            route = _Route(None, "" if run is None else f"{run.base}/{run.name}", caller, caller, caller)
+        else:
+            route = self._route(run, assignment, caller)
+        if route.is_ready:
+            self._dispatch(route, assignment, settle)
+        else:
+            self._waiting[assignment.key, assignment.token] = route, assignment, settle
+
+    def _route(self, run: Run, assignment: Assignment, caller: CallerEnvironment | None) -> _Route:
+        version, route = (run.generation, run.plan, run.base), self._routes.get(run.no)
+        is_current = route and route.version == version and route.caller is caller and route.error is None
+        if route and is_current and (route.for_python is None or os.path.exists(route.for_python.interpreter)):
+            return route
+        if len(self._routes) >= MAX_ROUTES:
+            del self._routes[next(iter(self._routes))]
+        route = self._routes[run.no] = _Route(version, f"{run.base}/{run.name}", caller, caller, caller)
+        if is_switched_off(os.environb if caller is None else caller.variables):
+            return route
+        try:
+            declaration = self._declaration(run, assignment)
+        except UsageError as error:
+            declaration, route.error = None, error
+        if declaration is not None:
+            route.is_ready, key = False, (run.base, repr(declaration.header), id(caller))
+            if key not in self._selecting:
+                self._hosts.nursery.start_soon(self._prepare, key, declaration, caller)
+            self._selecting.setdefault(key, []).append(route)
+        return route
+
+    def _declaration(self, run: Run, assignment: Assignment) -> Declaration | None:
+        if bundled := split_base(run.base):
+            top = Path(os.fsdecode(assignment.workspace.bundle))
+            return find_in_bundle(top, top / bundled[1], bundled[0])
+        if run.caller:  # a hook
+            run = self._host.view.run_by_id(root_run_id(run.id)) or run
+        return find_declaration(Path(run.base), flow_file(self._data, run.base, run.plan))
+
+    async def _prepare(self, key: object, declaration: Declaration, caller: CallerEnvironment | None) -> None:
+        """Complete the routes that wait for a selection, and start their attempts."""
+        origin = caller or self._default_environment()
+        may_build = caller is not None or not self._is_server or self._hosts.settings.builds_environments
+        try:
+            selected = await self._select(declaration, origin, may_build)
+        except UsageError as error:
+            for route in self._selecting[key]:
+                route.error = error
+        else:
+            if selected.warning and self._is_server:  # a command warns when it compiles the flow
+                log.warning("%s", selected.warning)
+            activated = replace(origin, variables=selected.activate(origin.variables))
+            if selected.interpreter:
+                activated = replace(activated, interpreter=os.fsencode(selected.interpreter), import_path=())
+            for route in self._selecting[key]:
+                route.digest, route.flow = selected.digest, f"{route.flow}/{selected.digest}"
+                if activated != origin:
+                    route.for_commands = activated
+                    route.for_python = activated if selected.interpreter or caller else None
+        for route in self._selecting.pop(key):
+            route.is_ready = True
+        for identity in [identity for identity, (route, _, _) in self._waiting.items() if route.is_ready]:
+            self._dispatch(*self._waiting.pop(identity))
+
+    def _default_environment(self) -> CallerEnvironment:
+        from graft.worker.hosts.environment import host_environment
+
+        own, settings = CallerEnvironment.capture(), self._hosts.settings
+        if not self._is_server:
+            return own
+        variables = host_environment(os.environ, settings.pass_environment, settings.environment, None)
+        return replace(own, variables=variables)
+
+    async def _select(self, declaration: Declaration, origin: CallerEnvironment, may_build: bool) -> PythonEnvironment:
+        from graft.environments.installed import Unsatisfied
+        from graft.environments.selection import current_environment, select_environment
+
+        if not may_build:
+            return await trio.to_thread.run_sync(lambda: select_environment(declaration, may_build=False))
+        if origin.interpreter == os.fsencode(sys.executable):
+            with suppress(Unsatisfied):
+                return await trio.to_thread.run_sync(current_environment, declaration)
+        reason = f"it took more than {BUILD_SECONDS:g} s"
+        try:
+            async with self._builds:
+                with trio.move_on_after(BUILD_SECONDS):
+                    return await self._select_in_subprocess(declaration, origin)
+        except (OSError, ValueError) as error:
+            reason = str(error)
+        raise UsageError(f"cannot build the Python environment for {declaration.source}", hint=reason)
+
+    async def _select_in_subprocess(self, declaration: Declaration, origin: CallerEnvironment) -> PythonEnvironment:
+        from graft.environments.__main__ import Response
+        from graft.environments.store import DIRECTORY_VARIABLE
+        from graft.worker.hosts.environment import resolve_user
+
+        prefixes = ("UV_", "XDG_CACHE_HOME", DIRECTORY_VARIABLE)
+        variables = {name: value for name, value in os.environ.items() if name.startswith(prefixes)}
+        variables |= {os.fsdecode(name): os.fsdecode(value) for name, value in origin.variables.items()}
+        options: dict[str, Any] = {"env": variables, "cwd": origin.host_directory(), "start_new_session": True}
+        if user := resolve_user(self._hosts.settings.user, self._hosts.settings.group):
+            variables.update(user.variables)
+            options |= {"user": user.uid, "group": user.gid, "extra_groups": user.groups, "cwd": "/"}
+        result = await trio.run_process(
+            origin.host_command("graft.environments"),
+            stdin=msgspec.json.encode(declaration),
+            capture_stdout=True,
+            capture_stderr=True,
+            check=False,
+            deliver_cancel=_kill_group,
+            **options,
+        )
+        if result.returncode:
+            raise OSError(result.stderr.decode(errors="replace")[-500:] or f"exit status {result.returncode}")
+        response: Response = msgspec.json.decode(result.stdout.rpartition(b"\n")[2], type=Response)
+        if isinstance(response, tuple):
+            raise UsageError(response[0], hint=response[1])
+        return response
+
+    def _dispatch(self, route: _Route, assignment: Assignment, settle: Settle) -> None:
+        if (error := route.error) is not None:
+            record = ErrorRecord(
+                "python.ImportError", error.message, error.hint or "", assignment.path, assignment.attempt
+            )
+            trio.lowlevel.current_trio_token().run_sync_soon(settle, assignment, Outcome("failed", error=record))
+            return
+        if route.digest:
+            assignment = replace(assignment, workspace=replace(assignment.workspace, packages=route.digest))
+        environment = route.for_python if isinstance(assignment.node.action, PythonAction) else route.for_commands
+        if environment is None:
+            self._worker.start(assignment, settle)
+        else:
+            self._hosts.worker_for(root_run_id(assignment.run_id), route.flow, environment).start(assignment, settle)
+
+    def cancel(self, key: StepKey, token: int) -> None:
+        if waiting := self._waiting.pop((key, token), None):
+            _, assignment, settle = waiting
+            trio.lowlevel.current_trio_token().run_sync_soon(settle, assignment, Outcome("cancelled"))
+        for worker in self._workers():
+            worker.cancel(key, token)
+
+    def limit_slots(self, count: int | None) -> None:
+        self._worker.limit_slots(count)
+        self._hosts.limit_slots(count)
+
+    def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
+        return [note for worker in self._workers() for note in worker.progress(run_no)]
+
+    def _workers(self) -> tuple[AttemptRunner, ...]:
+        return (self._worker, *self._hosts)
+
+
+async def _kill_group(process: trio.Process) -> None:
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    await process.wait()
