@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from attrs import frozen
 
+from graft.analysis.changed_functions import FunctionChanges
 from graft.analysis.outline import plan_path
 from graft.analysis.previous_run import MAX_RUNS_SEARCHED
 from graft.api.bundles import BundledFile, decode_manifest, split_base
@@ -73,8 +74,9 @@ def walk_nodes(plan: Plan, block: Block, prefix: str = "", directory: str = "") 
 async def changed_files(source: RunReader, run: RunView, base: Path, roots: Iterable[str]) -> list[FileChange]:
     """Return one change for each affected task in the root nodes `roots`. `base` is the flow's directory now."""
     names = set(roots)
-    baseline = _Baseline(run, base, await _bundled(source, run))
+    baseline = _Baseline(run, base, await bundled_files(source, run))
     nodes = {path: (node, baseline.base / directory) for path, node, directory in walk_nodes(run.plan, run.plan.root)}
+    functions = FunctionChanges(source, baseline.bundled)
     changes: dict[str, FileChange] = {}
     for root in (step for step in run.steps if step.node in names):
         run_id, origin = await _origin(source, run, root)
@@ -86,7 +88,12 @@ async def changed_files(source: RunReader, run: RunView, base: Path, roots: Iter
             if has_computed_inputs(node.action) and plan_path(step.path) == path:
                 inputs |= (await source.step(run_id, step.path)).inputs.values
             references = _references(node, inputs, directory)
-            if candidates := list(baseline.changes(path, references, step if origin is root else root)):
+            candidates = list(baseline.changes(path, references, step if origin is root else root))
+            if candidates and isinstance(node.action, PythonAction):
+                module = await functions.unaffected_module(node.action.target, directory, run_id, step)
+                references = [item for item in references if (item.path, item.role) != (module, "code")]
+                candidates = list(baseline.changes(path, references, step if origin is root else root))
+            if candidates:
                 changes[path] = max(candidates, key=lambda change: (not change.suspicion, change.is_code, change.file))
     return list(changes.values())
 
@@ -141,7 +148,7 @@ def _references(node: Node, inputs: Mapping[str, Any], directory: Path) -> list[
     return [reference for reference in references if reference.role != "output" and reference.path != result]
 
 
-async def _bundled(source: RunReader, run: RunView) -> Sequence[BundledFile]:
+async def bundled_files(source: RunReader, run: RunView) -> Sequence[BundledFile]:
     """Return the files of the run's bundle, if it has one that is still stored."""
     if (bundle := split_base(run.flow_base)) is not None:
         with suppress(GraftError):
@@ -155,8 +162,8 @@ class _Baseline:
     def __init__(self, run: RunView, base: Path, bundled: Sequence[BundledFile]) -> None:
         self.base = base = base.resolve()
         below = run.flow_base.partition("/")[2] or "."
-        self._bundled = {os.path.normpath(base / os.path.relpath(file.path, below)): file.sha256 for file in bundled}
-        self._deleted = [file for file in self._bundled if not os.path.exists(file)]
+        self.bundled = {os.path.normpath(base / os.path.relpath(file.path, below)): file.sha256 for file in bundled}
+        self._deleted = [file for file in self.bundled if not os.path.exists(file)]
         self._is_in_place = Path(run.flow_base).resolve() == base
         tasks = (step for step in walk_steps(run.steps) if step.kind in TASK_KINDS and not step.children)
         self._busy = [(step.started_at, step.ended_at or math.inf) for step in tasks if step.started_at]
@@ -189,7 +196,7 @@ class _Baseline:
 
     def _has_changed(self, file: str, step: StepView, *, is_code: bool = False) -> bool:
         try:
-            if (digest := self._bundled.get(os.path.normpath(file))) is not None:
+            if (digest := self.bundled.get(os.path.normpath(file))) is not None:
                 return DIGESTS.digest(file, AbandonFlag()) != digest
             status = os.stat(file)
         except OSError:

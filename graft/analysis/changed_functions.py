@@ -24,7 +24,7 @@ CLOCK_SKEW_MS: Final = 100  # between engine time and a worker's clock; widening
 
 
 class FunctionChanges:
-    """A comparison of functions with their earlier source. `bundled` has the digest of each file in the run's bundle."""
+    """A comparison of functions with their earlier source. `bundled` has the digests of the run's bundle."""
 
     def __init__(self, source: RunReader, bundled: Mapping[str, str]) -> None:
         self._source, self._bundled = source, bundled

@@ -202,7 +202,7 @@ def describe_retry(view: RunView, path: str | None) -> list[str]:
             raise RunConflict(f"{path} of run {view.run_id} is not waiting for a retry", hint=hint)
         if not parked:
             raise RunConflict(f"run {view.run_id} has not finished", hint=f"`graft resume {view.run_id}` continues it")
-        return [f"retry {view.run_id} ({view.name}): resets the attempts of {join_names(parked)}"]
+        return [f"retry {view.run_id} ({view.name}): resets the attempts of {join_names(parked)}", *_file_changed(view)]
     if path is None and view.status == "succeeded":
         failed = [f"--from {quote(error.node)}" for error in tolerated_errors(view)][:MAX_SUGGESTIONS]
         what = f"{', '.join(failed)} (tolerated failures)" if failed else "--from NODE"
@@ -255,12 +255,14 @@ def _handlers_warning(view: RunView, scopes: list[ReopenedScope]) -> list[str]:
 
 def _file_changed(view: RunView) -> list[str]:
     file = changed_flow(view)
-    if file is None:
-        return []
-    name = os.path.relpath(file)
+    return [] if file is None else upgrade_hint(view, os.path.relpath(file), os.path.relpath(file))
+
+
+def upgrade_hint(view: RunView, file: str, flow: str, fixed: str = "plan") -> list[str]:
+    """Report that a retry ignores the edit to `file`, and suggest an upgrade to `flow`."""
     return [
-        f"  {name} has changed, but a retry uses the run's existing plan",
-        f"    to use the current file: graft upgrade {view.run_id} --to {quote(name)}",
+        f"  {file} has changed, but a retry uses the run's existing {fixed}",
+        f"    to use the current file: graft upgrade {view.run_id} --to {quote(flow)}",
     ]
 
 

@@ -36,9 +36,11 @@ async def retry_run(engine: Service, run_id: str, from_node: str | None, reason:
 
 
 async def preview_retry(source: RunReader, run: str, from_node: str | None) -> list[str]:
+    from graft.sdk.changed_flows import describe_python_changes
+
     view = await source.get(await resolve_run_id(source, run))
     path = None if from_node is None else await _resolve_step_path(source, view.run_id, from_node)
-    return describe_retry(view, path)
+    return describe_retry(view, path) + await describe_python_changes(source, view)
 
 
 async def _resolve_step_path(source: RunReader, run_id: str, name: str) -> str:

@@ -33,14 +33,14 @@ class LoadedSource:
 
     def __init__(self, file: str) -> None:
         self._file = Path(file)
-        self._content = self._file.read_bytes()
+        self.content = self._file.read_bytes()
         self._verified: tuple[int, int] | None = None  # an inode and ctime that prove the content is the same
 
     def has_changed(self) -> bool:
         try:
             now, status = time.time_ns(), self._file.stat()
             stamp = status.st_ino, status.st_ctime_ns
-            if stamp != self._verified and self._file.read_bytes() != self._content:
+            if stamp != self._verified and self._file.read_bytes() != self.content:
                 return True
         except OSError:
             return True

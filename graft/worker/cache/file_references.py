@@ -13,9 +13,13 @@ from typing import Final, Literal
 
 from attrs import frozen
 
+from graft.targets.by_value.files import DIRECTORY as TASKS_DIRECTORY
+
 MAX_PATH_CHARS: Final = 1024
 SYSTEM_DIRECTORIES: Final = ("/dev/", "/proc/", "/sys/", "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/")
-TOOL_DIRECTORIES: Final = frozenset({".git", ".hg", ".svn", ".jj", ".graft", "__pycache__", "node_modules"})
+TOOL_DIRECTORIES: Final = frozenset(
+    {".git", ".hg", ".svn", ".jj", ".graft", TASKS_DIRECTORY, "__pycache__", "node_modules"}
+)
 TOOL_MARKERS: Final = ({"pyvenv.cfg"}, {"CACHEDIR.TAG"}, {"format", "lock", ".gitignore"})
 """The files that identify a virtual environment, a cache and a data directory of Graft."""
 

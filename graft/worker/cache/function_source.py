@@ -97,7 +97,7 @@ def _graft_names(body: list[ast.stmt]) -> set[str]:
         for node in [statement] if isinstance(statement, _FUNCTIONS) else ast.walk(statement):
             if isinstance(node, ast.Import | ast.ImportFrom):
                 for alias in node.names:
-                    is_graft = getattr(node, "module", alias.name) == "graft" and "codec" not in alias.name
+                    is_graft = getattr(node, "module", alias.name) == "graft"
                     (graft if is_graft else others).add(alias.asname or alias.name)
             elif isinstance(node, (*_FUNCTIONS, ast.ClassDef)):
                 others.add(node.name)

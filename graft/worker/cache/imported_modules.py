@@ -12,6 +12,7 @@ import sys
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
+from hashlib import sha256
 from importlib.machinery import all_suffixes
 from pathlib import Path
 from typing import Final
@@ -21,6 +22,7 @@ from graft.targets.by_value.files import is_by_value, read_header
 from graft.targets.importer import is_flow_directory, source_of
 from graft.targets.source_tracking import is_project_code
 from graft.worker.cache.digests import DIGESTS
+from graft.worker.cache.function_source import function_digest, is_self_contained
 from graft.worker.files.access import AbandonFlag
 
 _OWN_PACKAGES: Final = frozenset({"graft", "graft_dsl"})
@@ -58,6 +60,7 @@ class TargetModules:
     def __init__(self, target: str, base: Path) -> None:
         self._target, self._base = target, base
         self._cached: tuple[list[Path], object] = [], None
+        self._digests: tuple[dict[str, str], object] = {}, None
 
     def current(self) -> list[Path]:
         files, fingerprint = self._cached
@@ -67,6 +70,17 @@ class TargetModules:
         files = target_modules(self._target, self._base)
         self._cached = files, self._fingerprint(files)
         return files
+
+    def function_digests(self) -> dict[str, str]:
+        """Map the digest of the target's module, as of `current`, to that of the part which the target uses."""
+        files, fingerprint = self._cached
+        if self._digests[1] != fingerprint:
+            digests = {}
+            if files and not is_by_value(self._target) and is_project_code(str(files[0])) and is_self_contained(files):
+                source = read_file(files[0])
+                digests[sha256(source).hexdigest()] = function_digest(source, self._target)
+            self._digests = digests, fingerprint
+        return self._digests[0]
 
     def _fingerprint(self, files: list[Path]) -> object:
         names, abandoned = list(map(str, files)), AbandonFlag()

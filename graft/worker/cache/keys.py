@@ -81,6 +81,7 @@ class CacheKey:
             self._arguments = typed_arguments(function, self._arguments, self._inputs.get("state", {}))
         self._typed = () if function is None else annotated_parameters(function)
         self._contents: Contents = {}
+        self._function_digests: dict[str, str] = {}
         self._scratch = os.fsdecode(attempt.assignment.workspace.scratch)
         self._reads_scratch = bool(self._scratch and function and may_read_context(function, "scratch"))
 
@@ -124,14 +125,22 @@ class CacheKey:
 
     @property
     def parts(self) -> KeyParts:
-        return tuple(map(self._part, self._key))
+        return tuple(self._part(part, self._function_digests) for part in self._key)
 
-    def _part(self, part: str | Tree) -> tuple[str, bytes]:
+    @property
+    def released_parts(self) -> KeyParts | None:
+        """The key under which earlier releases stored a function's result. It covers the whole module."""
+        return tuple(self._part(part, {}) for part in self._key) if self._function_digests else None
+
+    def _part(self, part: str | Tree, function_digests: dict[str, str]) -> tuple[str, bytes]:
         if isinstance(part, tuple):
             return self._values[part]
         files = self._files([part])
         if part.startswith(FILES):
             return part, digest_of(sorted((ascii(self._name(file)), digest) for file, digest in files.items()))
+        if part == CODE and function_digests and files:
+            module = next(iter(files))
+            files[module] = function_digests.get(files[module], files[module])
         # A file counts once, so that `graft explain` names the part that the author wrote for it.
         declared = self._files(name for name in self._references if name.startswith(FILES))
         scripts = {str(reference.path) for reference in self._references[part] if reference.role == "code"}
@@ -162,7 +171,9 @@ class CacheKey:
         if isinstance(action, PythonAction):
             from graft.worker.cache.imported_modules import modules_of_run
 
-            modules = modules_of_run(self._attempt.assignment.run_id, action.target, self._base).current()
+            search = modules_of_run(self._attempt.assignment.run_id, action.target, self._base)
+            modules = search.current()
+            self._function_digests = search.function_digests()
             self._add_variables(target_variables(action.target, self._base, modules))
             return [FileReference(file, "code") for file in modules]
         if not isinstance(action, (RunAction, ExecAction)):
