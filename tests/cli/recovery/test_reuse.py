@@ -92,6 +92,7 @@ def test_changed_script_is_reported(graft: Graft, write: Any, tmp_path: Path, no
     write("flow.toml", chain(node))
     assert graft("run", "flow.toml", "--id", "first").code == 0
     assert graft("run", "flow.toml", "--from", "b").code == 0
+    write("amodule.py", "def f():\n    return 2\n")
     later = time.time() + 60
     os.utime(tmp_path / file, (later, later))
     refused = graft("run", "flow.toml", "--from", "b")
