@@ -44,6 +44,8 @@ async def describe_python_changes(source: RunReader, run: RunView) -> list[str]:
     below = run.flow_base.partition("/")[2] or "."
     bundled = {os.path.relpath(file.path, below): file.sha256 for file in await bundled_files(source, run)}  # noqa: ASYNC240
     with suppress(OSError):
+        if not trio.lowlevel.in_trio_run():  # `--plan` reads a data directory without an event loop
+            return _describe(run, targets, bundled)
         return await trio.to_thread.run_sync(_describe, run, targets, bundled)
     return []
 

@@ -17,8 +17,11 @@ from graft.targets.source_tracking import is_project_code
 def project_file(module: str) -> str | None:
     """Return the file of a loaded module, unless it belongs to Graft or is installed."""
     file = getattr(sys.modules.get(module), "__file__", None)
-    is_graft = module.partition(".")[0] in ("graft", "graft_dsl")
-    return file if isinstance(file, str) and not is_graft and is_project_code(file) else None
+    return file if isinstance(file, str) and not _is_library(module, file) else None
+
+
+def _is_library(module: str, file: str) -> bool:
+    return module.partition(".")[0] in ("graft", "graft_dsl") or not is_project_code(file)
 
 
 def is_importable_module(name: str) -> bool:
@@ -26,12 +29,12 @@ def is_importable_module(name: str) -> bool:
     module = sys.modules.get(name)
     if module is None or name in ("__main__", "__mp_main__"):
         return False
+    spec = getattr(module, "__spec__", None)
+    if spec and type(spec.loader).__name__ == "AssertionRewritingHook" and not _is_library(name, spec.origin):
+        return False  # a pytest module
     if project_file(name) is None:
-        return True
-    spec = module.__spec__
+        return spec is not None or "." in name  # extension modules create submodules without a spec
     if spec is None or getattr(spec, "_initializing", False):  # its top level is what runs the flow
-        return False
-    if type(spec.loader).__name__ == "AssertionRewritingHook":  # a pytest module
         return False
     return _is_on_path(name.partition(".")[0], tuple(sys.path))
 

@@ -111,6 +111,7 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def _function(self, function: FunctionType) -> Any:
         reduced = self._dynamic_function_reduce(function)
+        reduced[1][1].pop("__file__", None)  # it is among the variables if the code uses it
         slots, code, namespace = reduced[2][1], function.__code__, function.__globals__
         closure = dict(
             zip(code.co_freevars, map(cloudpickle._get_cell_contents, function.__closure__ or ()), strict=True)
@@ -160,6 +161,11 @@ class _CanonicalPickler(TaskPickler):
         if type(value) is str:
             return value.encode(errors="surrogatepass")
         return (type(value), sorted(value, key=repr)) if type(value) in (set, frozenset) else None
+
+    def reducer_override(self, value: Any) -> Any:
+        if type(value).__module__.startswith("pydantic.") and type(value).__name__ == "Decorator":
+            return type(value), (value.cls_var_name, value.func, value.info)  # without the address of its class
+        return super().reducer_override(value)
 
     def _class(self, cls: type) -> Any:
         reduced = super()._class(cls)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from graft.targets.loaded_modules import unload_if_changed
 from graft.worker.cache.imported_modules import TargetModules
 from tests.support.background import background_server
 
@@ -27,6 +28,7 @@ FIX = '{}["k"]', "sum(xs)"
 
 def edit(old, new):
     Path("chain.py").write_text(Path("chain.py").read_text().replace(old, new))
+    unload_if_changed(Path())  # the commands run in this process
 
 
 def result(ended):
