@@ -62,7 +62,7 @@ def build_object(flow: FlowFunction, base: Path, inspection: Inspection) -> dict
         recording = flow.recorded({})
     except Exception as error:
         file = flow.function.__code__.co_filename
-        return {file: _error_document(error, file, 0)}
+        return {file: _error_document(error, file)}
     return write_documents(recording, inspection, base)
 
 

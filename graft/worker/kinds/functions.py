@@ -15,6 +15,7 @@ from graft.plan.actions import PythonAction
 from graft.targets import ArgumentProblem, Context, NodeResult, PythonFunction, Skip, TargetProblem, resolve
 from graft.targets.loaded_modules import unload_if_changed
 from graft.targets.path_prediction import PathPrediction, may_return_paths, predict_returned_paths, predict_stored_paths
+from graft.worker.cache.source_history import record_step
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
 from graft.worker.hosts.run_directory import NEEDS_NEW_HOST
 from graft.worker.inputs import secret_arguments
@@ -50,7 +51,10 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
     if (_is_first_in_run(attempt) or attempt.assignment.recall) and unload_if_changed(attempt.assignment.base):
         process_state.forget_imports()
     with process_state.importing(action.target, attempt.assignment.base):
-        return resolve_target(attempt, action.target)
+        function = resolve_target(attempt, action.target)
+    if attempt.assignment.workspace.is_shared:
+        record_step(function, attempt.assignment.base, attempt.assignment.run_id, attempt.assignment.path)
+    return function
 
 
 async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
