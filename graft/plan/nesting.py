@@ -6,26 +6,21 @@ member accepts, so depth is checked before decoding.
 
 from __future__ import annotations
 
-import re
-
 MAX_JSON_DEPTH = 500
 """The nesting limit for results and params: half of what Python 3.11 can decode on an empty stack."""
 
-# Matches a string or a bracket. Possessive quantifiers prevent backtracking.
-_MARKS = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"?|[\[{]|[\]}]', re.DOTALL)
+_OTHER_BYTES = bytes(set(range(256)) - set(b'"[]{}'))
 
 
 def nests_deeper(data: bytes, levels: int) -> bool:
     """Return whether a JSON document is nested more than `levels` deep."""
     if data.count(b"[") + data.count(b"{") <= levels:
         return False
+    unescaped = data.replace(b"\\\\", b"").replace(b'\\"', b"")
+    marks = unescaped.translate(None, _OTHER_BYTES).replace(b'""', b"")
     depth = 0
-    for match in _MARKS.finditer(data):
-        mark = match[0]
-        if mark in (b"[", b"{"):
-            depth += 1
-            if depth > levels:
-                return True
-        elif mark in (b"]", b"}"):
-            depth -= 1
+    for bracket in b"".join(marks.split(b'"')[::2]):  # those outside strings
+        depth += 1 if bracket in b"[{" else -1
+        if depth > levels:
+            return True
     return False

@@ -36,7 +36,7 @@ CASES: dict[str, tuple[str, tuple[str, ...], int]] = {
     "a script that fails": (STEP + "run = 'echo oops >&2; exit 3'\n", (), 1),
     "a script that is killed": (STEP + "run = 'kill -9 $$'\n", (), 1),
     "not json": (STEP + "run = 'echo {nope'\noutput = 'json'\n", (), 1),
-    "result too large": (STEP + "run = 'head -c 3000000 /dev/zero'\n", (), 1),
+    "result too large": (STEP + "run = 'cat /dev/zero'\n", (), 1),
     "division by zero": (PARAM, ("--n", "0"), 1),
     "nests 10,000 deep": (STEP + f"value = '${{ {DEEP} }}'\n", (), 2),
     "a huge string": (STEP + "value = \"${ 'a' * 10 ** 10 }\"\n", (), 1),

@@ -26,6 +26,7 @@ from graft.engine_driver.orders import (
     SubmitCommand,
 )
 from graft.errors import StorageError
+from graft.plan.spilled import MAX_JSON_BYTES
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft_driver.actions import Action as RaftOrder
@@ -66,6 +67,7 @@ class FlowProcess:
             max_version=CLUSTER_VERSION,
             election_timeout_seconds=ELECTION_SECONDS,
             heartbeat_seconds=HEARTBEAT_SECONDS,
+            max_entry_bytes=2 * MAX_JSON_BYTES,  # there is no blob store, so large values stay inline
         )
         core = raft.Raft(config, recovered, rng.u64, cluster.time.monotonic())
         self.replica = Replica(core, store, self, cluster.time, snapshots=None, entropy=rng)

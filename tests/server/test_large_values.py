@@ -1,0 +1,69 @@
+"""Values above the inline limit, on members."""
+
+from __future__ import annotations
+
+import pytest
+
+from graft.errors import NoRoom
+from graft.server.restore import restore
+from graft_dsl import compile_file, compile_text
+from tests.server.harness import Field
+from tests.support.large_flows import has_outputs, write_flow
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+SIZED = """
+params = { size.type = "int", count = { type = "int", default = 1 }, text = { type = "string", default = "" } }
+outputs.length = "${ len(params.text) }"
+[nodes.make]
+for_each = "${ range(params.count) }"
+run = "head -c $SIZE /dev/zero | tr '\\\\0' x"
+env.SIZE = "${ params.size }"
+"""
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_values_survive_the_member_that_made_them(tmp_path, is_shared):
+    flow = write_flow(tmp_path / "flow", 'wait = "approval"')
+    field, settings = Field(tmp_path, "abc"), {"storage.files": str(tmp_path / "shared")} if is_shared else {}
+    async with field.together("abc", **settings) as members, field.client() as client:
+        await until(lambda: all(member.has_joined for member in members.values()))
+        run_id = await client.start(compile_file(flow).plan, bundle=flow.parent)
+        view = await client.wait(run_id)
+        assert view.waiting, view.error
+        field.scopes[next(step.member for step in view.steps if step.path == "rows")].cancel()
+        await client.approve(run_id, "gate")
+        view = await client.wait(run_id)
+        assert view.status == "succeeded", view.error
+        assert has_outputs(view.outputs)
+        assert (await client.get(run_id, summarize=True)).outputs["rows"] == "<list of 4 items, 1.5 MiB>"
+        again = await client.wait(await client.start(view.plan, bundle=flow.parent))
+        assert next(step.reason for step in again.steps if step.path == "rows").startswith("taken from")
+        with open(tmp_path / "backup", "wb") as file:  # noqa: ASYNC230 - a test
+            await client.backup(file)
+    assert restore(tmp_path / "backup", tmp_path / "new").missing == 0
+
+
+async def test_values_exceed_the_message_size_but_not_a_configured_limit(tmp_path):
+    field, plan = Field(tmp_path, "a"), compile_text(SIZED, filename="flow.toml", base=tmp_path).plan
+    async with field.together("a", **{"engine.max_result_size": "2MiB"}) as members, field.client() as client:
+        await until(lambda: members["a"].has_joined)
+        params = {"size": 1_000_000, "count": 17, "text": "p" * 17_000_000}
+        view = await client.wait(await client.start(plan, params, base=tmp_path))
+        assert view.outputs == {"length": len(view.params["text"])} == {"length": 17_000_000}, view.error
+        assert list(map(len, await client.output(view.run_id, "make"))) == [1_000_000] * 17
+        view = await client.wait(await client.start(plan, {"size": 3_000_000}, base=tmp_path))
+        assert [error.type for error in view.error.leaves()] == ["too_large"]
+
+
+async def test_values_count_toward_the_quota(tmp_path):
+    field, plan = Field(tmp_path, "a"), compile_text(SIZED, filename="flow.toml", base=tmp_path).plan
+    async with field.together("a", **{"storage.quota": "32MiB"}) as members, field.client() as client:
+        await until(lambda: members["a"].has_joined)
+        view = await client.wait(await client.start(plan, {"size": 29 << 20}, base=tmp_path))
+        await until(members["a"].member.space.warnings)
+        with pytest.raises(NoRoom):
+            await client.start(plan, {"size": 1}, base=tmp_path)
+        await client.remove([view.run_id])
+        await until(lambda: not members["a"].member.space.warnings())
