@@ -13,7 +13,7 @@ from graft.expressions import compile_tree
 from graft.plan.artifacts import stored_file, stored_hashes
 from graft.plan.spilled import decode_stored, spill
 from graft.worker.spilled_inputs import InputLoader
-from graft_dsl.expressions import parse
+from graft_dsl.expressions.parser import parse_expression
 
 PARAMS = {"rows": [[1, 2], [], ["a"]], "table": {"k": "text", "empty": ""}, "file": stored_file('a"}', 1, "f" * 64)}
 EXPRESSIONS = [
@@ -50,7 +50,7 @@ def spill_randomly(value, rng, blobs):
 
 @pytest.mark.parametrize("source", EXPRESSIONS)
 def test_spilling_does_not_change_a_value(source):
-    program = compile_tree(parse(source))
+    program = compile_tree(parse_expression(source).tree)
     expected = program(lambda _: PARAMS)
     for seed in range(30):
         blobs = Blobs()
@@ -64,7 +64,10 @@ def test_spilling_does_not_change_a_value(source):
 def test_the_budget_grows_with_a_large_input():
     blobs = Blobs()
     numbers = msgspec.Raw(spill(msgspec.json.encode([1] * 1_100_000), blobs.write))
-    assert InputLoader(blobs.read).evaluate(compile_tree(parse("sum(params)")), lambda _: numbers) == 1_100_000
+    assert (
+        InputLoader(blobs.read).evaluate(compile_tree(parse_expression("sum(params)").tree), lambda _: numbers)
+        == 1_100_000
+    )
 
 
 def test_spilled_map_items_keep_their_values_and_identities():
