@@ -50,7 +50,7 @@ class TrioThread:
         try:
             await _wait(self._started)
         except BaseException:
-            await self.__aexit__()
+            await self.__aexit__()  # noqa: ASYNC102 - asyncio
             raise
         return self
 
@@ -59,7 +59,7 @@ class TrioThread:
             self._is_open = False
             self._cancel(self._nursery.cancel_scope)
         try:
-            await _wait(self._finished)
+            await _wait(self._finished)  # noqa: ASYNC102 - asyncio
         finally:
             if self._finished.done():
                 self._thread.join()
@@ -67,7 +67,7 @@ class TrioThread:
     def _run(self) -> None:
         try:
             trio.run(self._serve)
-        except BaseException as error:
+        except BaseException as error:  # noqa: ASYNC103 - raised in the owner
             self._finished.set_exception(error)
             if not self._started.done():
                 self._started.set_exception(error)
@@ -117,7 +117,7 @@ class TrioThread:
                 yield item
         finally:
             try:
-                await self.call(generator.aclose)
+                await self.call(generator.aclose)  # noqa: ASYNC102 - asyncio
             except RuntimeError:
                 if self._is_open:  # otherwise Trio closes it on exit
                     raise
@@ -133,6 +133,6 @@ async def _wait(future: Future[T], on_cancel: Callable[[], None] = lambda: None)
         on_cancel()
         while not future.done():
             with suppress(asyncio.CancelledError):  # the first one is re-raised
-                await done.wait()
+                await done.wait()  # noqa: ASYNC102 - asyncio
         raise
     return future.result()

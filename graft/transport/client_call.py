@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import AsyncIterable, Sequence
+from collections.abc import AsyncIterable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -51,7 +51,7 @@ class ClientCall:
         self._address, self._method, self._seconds = address, method, seconds
         self._deadline = math.inf if seconds is None else trio.current_time() + seconds
         self._stream: Any = self._connection.create_stream()
-        self._release = lambda: None
+        self._release: Callable[[], None] = lambda: None
         self._unread: deque[tuple[bytes, int]] = deque()  # data, and its size for flow control
         self._incoming = bytearray()  # acknowledged, but not decoded yet
         self._readable, self._writable = trio.lowlevel.ParkingLot(), trio.lowlevel.ParkingLot()

@@ -122,10 +122,6 @@ def cyclic():
 def big():
     return "x" * 2_000_000
 
-async def uses_asyncio():
-    import asyncio
-    await asyncio.sleep(1)
-
 def talk():
     print("hello", "there")
     print("oh", file=sys.stderr)

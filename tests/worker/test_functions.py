@@ -135,13 +135,6 @@ async def test_causes(bench: Bench) -> None:
     assert sorted(each.title for each in record.cause) == ["Declined: one", "Declined: two"]
 
 
-@everywhere
-async def test_asyncio_gets_a_hint(bench: Bench) -> None:
-    record = error(await bench.call("steps:uses_asyncio"))
-    assert record.type == "python.RuntimeError"
-    assert "steps run on Trio" in record.detail or "async steps run on Trio" in record.detail
-
-
 async def test_settle_callback_output_is_not_captured(bench: Bench, capsys: pytest.CaptureFixture[str]) -> None:
     ended = trio.Event()
 

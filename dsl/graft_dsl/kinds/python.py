@@ -84,7 +84,9 @@ def _suggest_target(target: str) -> str | None:
 
 def build(node: NodeDecl, numbers: dict[int, int]) -> PythonAction:
     get = node.keys.get
-    return PythonAction(node.keys["python"], tree(get("with")) or EMPTY, get("executor", "thread"))
+    return PythonAction(
+        node.keys["python"], tree(get("with")) or EMPTY, get("executor", "thread"), event_loop=get("event_loop", "auto")
+    )
 
 
 EXECUTOR = Modifier(
@@ -96,6 +98,16 @@ EXECUTOR = Modifier(
     'executor = "process"',
     "every",
     instead="remove it: commands always run in a subprocess, and requests do not need one",
+)
+EVENT_LOOP = Modifier(
+    "event_loop",
+    OneOf(("auto", "asyncio", "trio"), "auto"),
+    "opt-in",
+    "per attempt",
+    "the event loop of an async function; `auto` infers it from the code",
+    'event_loop = "asyncio"',
+    "every",
+    instead="remove it: only Python functions run in an event loop",
 )
 EXPANDS = Modifier(
     "expands",
@@ -112,5 +124,5 @@ KIND = NodeKind(
     'python = "shop.pricing:quote"',
     check,
     build,
-    (WITH, EXECUTOR, HEARTBEAT, ARTIFACTS, EXPANDS),
+    (WITH, EXECUTOR, EVENT_LOOP, HEARTBEAT, ARTIFACTS, EXPANDS),
 )

@@ -47,7 +47,7 @@ HARMLESS: Final = frozenset({"graft.platform.processes", "graft.worker.processes
 """Exempt modules. These only identify processes, and the simulator starts none."""
 
 ALTERNATIVES: Final = (
-    "`trio.sleep`, `trio.current_time` and `trio.to_thread` are simulated; pass other values as arguments"
+    "the clock, `sleep` and `to_thread` of Trio and asyncio are simulated; pass other values as arguments"
 )
 
 LIBRARIES: Final = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})

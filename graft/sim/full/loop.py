@@ -42,7 +42,7 @@ ITERATION_US: Final = 10  # duration of a loop iteration
 MAX_ITERATIONS: Final = 5_000  # consecutive iterations without going idle
 MAX_QUIET: Final = 100_000  # consecutive events that wake no task
 MAX_IDLE: Final = 100  # waits with nothing scheduled; a few occur at startup and shutdown
-PRIVATE: Final = ("_ALLOW_DETERMINISTIC_SCHEDULING", "_r", "Deadlines", "GLOBAL_RUN_CONTEXT")
+PRIVATE: Final = ("_ALLOW_DETERMINISTIC_SCHEDULING", "_r", "Deadlines", "GLOBAL_RUN_CONTEXT", "sniffio_library")
 """The Trio internals that this module depends on."""
 
 
@@ -165,7 +165,7 @@ class TaskShuffler:
 def _livelock_error(tasks: list[Task]) -> Exception:
     """Build the error for a livelock, blaming a real task if one is involved."""
     if path := max((task.context.get(in_step, "") for task in tasks), default=""):
-        hint = "virtual time advances only when all tasks wait: call `trio.sleep` with a positive duration"
+        hint = "virtual time advances only when all tasks wait: sleep for a positive duration"
         return not_simulated(path, "its function never waits", hint)
     return Stalled(f"livelock in these tasks: {', '.join(sorted({task.name for task in tasks}))}")
 

@@ -1,4 +1,4 @@
-"""The handler for `python` nodes. Async functions run on Trio, and synchronous ones in threads or processes.
+"""The handler for `python` nodes. Async functions run on Trio or asyncio, and others in threads or processes.
 
 A function's subprocesses are terminated when it finishes (see `graft.worker.processes.hooks`).
 """
@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import inspect
 import os
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -174,14 +176,35 @@ async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonF
     await _claim_outputs(attempt, function, bound, context)
     if function.is_async:
         attempt.mark_started()
-        attempt.resources.watchdog.enter()
+        return await _run_async(attempt, action, function, partial(function.call, bound, context))
+    result = await _run_in_thread(attempt, function, bound, context)
+    if inspect.iscoroutine(result):  # an async function behind a synchronous decorator
+        return await _run_async(attempt, action, function, lambda: result)
+    return result
+
+
+async def _run_async(
+    attempt: RunningAttempt, action: PythonAction, function: PythonFunction, start: Callable[[], Awaitable[Any]]
+) -> Any:
+    """Await `start()` in the event loop that the function needs."""
+    from graft.targets.event_loops import uses_asyncio
+
+    async def call() -> Any:
         try:
-            return await function.call(bound, context)
+            return await start()
         finally:
-            attempt.resources.watchdog.exit()
             if os.getpid() != attempt.resources.pid:  # the function forked; the child shares our event loop and store
                 os._exit(FORK_EXIT_CODE)
-    return await _run_in_thread(attempt, function, bound, context)
+
+    if uses_asyncio(function, attempt.assignment.base, action.event_loop):
+        from graft.worker.python.asyncio_loop import AsyncioCall, shared_loop
+
+        return await AsyncioCall(shared_loop(), attempt, function).run(call)
+    attempt.resources.watchdog.enter()
+    try:
+        return await call()
+    finally:
+        attempt.resources.watchdog.exit()
 
 
 async def _claim_outputs(
@@ -245,8 +268,6 @@ async def _run_in_thread(
         raise
     if error is not None:
         raise classify_exception(error, attempt.assignment.base, attempt.cause) from None
-    if inspect.iscoroutine(result):  # an async function behind a synchronous decorator
-        return await result
     return result
 
 

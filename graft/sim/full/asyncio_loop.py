@@ -1,0 +1,102 @@
+"""An asyncio loop in virtual time, for real tasks.
+
+It has no thread: the Trio tasks that wait for it take turns running one iteration. Modules are imported once for all
+runs, so their semaphores and locks also need the same loop in every run.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import selectors
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from functools import cache
+from typing import Any
+
+import trio
+from trio._core import _run
+
+from graft.sim.full.guards import ALTERNATIVES, in_step, not_simulated
+from graft.sim.full.sandbox import Sandbox
+from graft.worker.python.asyncio_loop import StepLoop
+
+
+class VirtualLoop(StepLoop):
+    """A loop that uses Trio's clock and the simulated threads."""
+
+    _ready: deque[asyncio.Handle]
+    _scheduled: list[asyncio.TimerHandle]
+
+    def __init__(self) -> None:
+        super().__init__(selectors.SelectSelector())
+        self._idle = trio.lowlevel.ParkingLot()
+        self._sandbox = Sandbox()
+
+    def enter(self, sandbox: Sandbox) -> VirtualLoop:
+        """Prepare for a step of the run that owns `sandbox`, dropping the callbacks of earlier runs."""
+        if sandbox is not self._sandbox:
+            self._sandbox = sandbox
+            self._ready.clear()
+            self._scheduled.clear()
+        return self
+
+    def time(self) -> float:
+        return trio.current_time()
+
+    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+        return super().run_in_executor(None, func, *args)
+
+    def _make_self_pipe(self) -> None:
+        """Do nothing, because the loop never blocks in its selector."""
+
+    _close_self_pipe = _make_self_pipe
+
+    def __del__(self, *_: Any) -> None:
+        """Do not warn that the loop is still open, since it holds no resources."""
+
+    def _write_to_self(self) -> None:
+        if trio.lowlevel.in_trio_run():
+            self._idle.unpark_all()
+
+    async def wait_from_trio(self, future: Future[Any]) -> None:
+        future.add_done_callback(lambda _: self._idle.unpark_all())  # another task may have to take over the timers
+        while True:
+            self._run_iteration()
+            if future.done():
+                return
+            if self._ready:
+                await trio.lowlevel.checkpoint()
+            else:
+                with trio.move_on_at(self._scheduled[0].when() if self._scheduled else math.inf):
+                    await self._idle.park()
+
+    def _run_iteration(self) -> None:
+        sandbox, count = self._sandbox, len(self._sandbox.threads)
+        self.stop()
+        with _outside_trio(), suppress(SystemExit):
+            self.run_forever()
+        if any(map(threading.Thread.is_alive, sandbox.threads[count:])):  # virtual time would not wait for it
+            error = not_simulated(in_step.get(), "it uses a library that starts a thread", ALTERNATIVES)
+            sandbox.violation = sandbox.violation or error
+
+
+@contextmanager
+def _outside_trio() -> Iterator[None]:
+    """Hide the current Trio task, so that sniffio and trio-asyncio find the asyncio loop."""
+    state, library = _run.GLOBAL_RUN_CONTEXT, vars(_run)["sniffio_library"]
+    task, name = state.task, library.name
+    del state.task
+    library.name = None
+    try:
+        yield
+    finally:
+        state.task, library.name = task, name
+
+
+@cache
+def virtual_loop() -> VirtualLoop:
+    return VirtualLoop()
