@@ -117,7 +117,8 @@ class PythonAction(Action):
 
     target: str
     with_: Tree = ("dict",)
-    isolation: Literal["thread", "process"] = "thread"  # for sync functions; coroutines run on Trio
+    isolation: Literal["thread", "process"] = "thread"  # for sync functions
+    event_loop: Literal["auto", "asyncio", "trio"] = "auto"  # for async functions
 
     def summary(self) -> str:
         return self.target

@@ -19,7 +19,7 @@ import attrs
 import msgspec
 
 from graft.errors import PlanError, PlanFormatUnknown
-from graft.plan.actions import ACTIONS, Action, ExecAction, RunAction
+from graft.plan.actions import ACTIONS, Action, ExecAction, PythonAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE, WORKSPACES_SINCE
 from graft.plan.caching import Cache
 from graft.plan.joins import RULES
@@ -53,6 +53,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
     Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5},
     RunAction: {"shell": 1, "skip_on": 1},
     ExecAction: {"skip_on": 1},
+    PythonAction: {"event_loop": 11},
     Plan: {"hooks": 4},
 }
 """Fields added to format 1, with the cluster version that introduced each. Kinds and join rules have `since`."""

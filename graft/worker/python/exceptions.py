@@ -17,9 +17,15 @@ from graft.worker.failures import StepDeferred, StepFailure, StepSkipped
 MAX_FRAMES = 12
 MAX_CAUSES = 20  # per exception group
 MAX_DEPTH = 5  # nesting of causes
+_SET_LOOP = 'if the step needs {0}, set `event_loop = "{1}"` on its node, or use `@task(event_loop="{1}")`'
+_NEEDS_ASYNCIO = f"async steps run on Trio unless they clearly use asyncio: {_SET_LOOP.format('asyncio', 'asyncio')}"
+_NEEDS_TRIO = _SET_LOOP.format("Trio", "trio")
 HINTS = {
-    "no running event loop": "async steps run on Trio, not asyncio: use trio, or write the step as a plain `def`",
-    "trio.run received unrecognized yield message": "the step awaited an asyncio object, but steps run on Trio",
+    "no running event loop": _NEEDS_ASYNCIO,
+    "no current event loop": _NEEDS_ASYNCIO,
+    "trio.run received unrecognized yield message": _NEEDS_ASYNCIO,
+    "must be called from async context": _NEEDS_TRIO,
+    "Task got bad yield": _NEEDS_TRIO,
 }
 
 _GRAFT = str(Path(__file__).resolve().parents[2])
@@ -110,7 +116,7 @@ def _remaining_lines(error: BaseException) -> str:
 def _hint(error: BaseException) -> str:
     if isinstance(error, ImportError):
         return import_hint(sys.executable)
-    text = _message(error)
+    text = _message(error) + (_message(error.__cause__) if error.__cause__ is not None else "")  # libraries wrap errors
     return next((hint for fragment, hint in HINTS.items() if fragment in text), "")
 
 
