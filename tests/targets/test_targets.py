@@ -115,7 +115,7 @@ def test_a_module_that_fails_when_imported(tmp_path: Path, name: str, source: st
     with pytest.raises(TargetProblem) as caught:
         signature(f"{name}:f", str(tmp_path))
     wanted = f"importing module `{name}` (required by `{name}:f`) failed: {message.format(file=file, name=name)}"
-    assert str(caught.value) == wanted
+    assert caught.value.message == wanted
 
 
 def test_two_flows_with_modules_of_the_same_name(tmp_path: Path, name: str) -> None:
