@@ -71,6 +71,7 @@ class _Engine:
         self._accepted, self._backlog = trio.open_memory_channel[int](math.inf)
         self._waits: set[trio.CancelScope] = set()
         self._calls, self._used_at, self._idle_seconds = 0, time.monotonic(), IDLE_SECONDS
+        self._answered = 0
         self._directory: int | None = None
         self._is_closing = threading.Event()
 
@@ -109,7 +110,7 @@ class _Engine:
 
     async def _serve(self, service: Service) -> int:
         """Serve calls until the control socket closes. If the owner exits, the host repeats its calls."""
-        session = Session(service, self._location, self._runs)
+        session, answered = Session(service, self._location, self._runs), self._answered
         if self._directory is None and not self._location.is_remote:
             self._directory = os.open(self._location.data, os.O_RDONLY)
         try:
@@ -126,7 +127,9 @@ class _Engine:
                     calls.cancel_scope.relative_deadline = HOOK_SECONDS
                 monitor.cancel_scope.cancel()
         except ExceptionGroup as group:
-            raise _first_error(group) from None
+            if isinstance(error := _first_error(group), Unreachable):
+                error.sent |= self._answered > answered  # this owner was responsive, so the next one gets a new timeout
+            raise error from None
         return await self._exit_code(service)
 
     async def _exit_code(self, service: Service) -> int:
@@ -162,6 +165,7 @@ class _Engine:
         try:
             if (request := await call.request()) is not None:
                 await self._dispatch(session, call, *request)
+                self._answered += 1
         except Exception as raised:
             error = _first_error(raised)
             if isinstance(error, Unreachable) and not self._location.is_remote:

@@ -52,7 +52,7 @@ class RunBlocked(GraftError):
         self.run_id, self.step = item.run_id, item.path
 
 
-def failure_of(run: RunView, flags: str) -> RunFailed:
+def failure_of(run: RunView) -> RunFailed:
     """Return the exception for a run that finished unsuccessfully."""
     errors = () if run.error is None else tuple(run.error.leaves())
     lines = [
@@ -62,6 +62,6 @@ def failure_of(run: RunView, flags: str) -> RunFailed:
     if len(errors) > MAX_LISTED:
         lines.append(f"and {len(errors) - MAX_LISTED} more")
     message = f"run {run.run_id} {run.status.replace('_', ' ')}: " + ("\n".join(lines) or run.reason)
-    hint = f"`graft retry {run.run_id}{flags}` or `Run.retry` reruns the steps that did not succeed"
+    hint = f"`graft.get_run({run.run_id!r}, flow).retry()` reruns the steps that did not succeed"
     cls = RunCancelled if run.status == "cancelled" else RunFailed
     return cls(message, run_id=run.run_id, status=run.status, errors=errors, hint=hint)

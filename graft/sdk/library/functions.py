@@ -9,7 +9,7 @@ from typing import Any
 from graft.api.run_ids import new_run_id
 from graft.api.validation import validate_run_id
 from graft.clock import now_ms
-from graft.errors import UsageError
+from graft.errors import RunConflict, UsageError
 from graft.sdk.data_directory import LAST
 from graft.sdk.library.arguments import Data, Server, check_caller, resolve_location, stored_params
 from graft.sdk.library.calls import call, post
@@ -133,9 +133,10 @@ async def _run(waiter: Waiter, flow: Flow, params: Params, run_id: str | None, l
 async def _get_run(waiter: Waiter, run_id: str, flow: Flow | None, location: Location) -> AsyncRun:
     check_caller()
     loaded = None if flow is None else await waiter.compute(lambda: load_flow(flow))
-    handle = AsyncRun(str(run_id), location, loaded, waiter)
-    await handle.status()
-    return handle
+    summary = await call(waiter, location, "summary", str(run_id))
+    if loaded is not None and summary.name != loaded.program.plan.name:
+        raise RunConflict(f"run {run_id} belongs to the flow {summary.name}, not {loaded.program.plan.name}")
+    return AsyncRun(summary.run_id, location, loaded, waiter)
 
 
 async def _resume_runs(waiter: Waiter, flow: Flow, location: Location) -> list[AsyncRun]:

@@ -54,7 +54,7 @@ class AsyncRun:
 
     async def status(self) -> str:
         """Return the current status. See `Run.status`."""
-        return str(await self._call("status", self.id))
+        return str((await self._call("summary", self.id)).condition)
 
     def events(self, *, follow: bool = False) -> AsyncIterator[EventView]:
         """Iterate over the history with `async for`. See `Run.events`."""
@@ -66,7 +66,7 @@ class AsyncRun:
 
     async def retry(self, step: str | None = None) -> None:
         """Run failed steps again. See `Run.retry`."""
-        await self._call("submit", operations.Retry(self.id, step))
+        await self._call("retry", self.id, step, self._flow and self._flow.program)
 
     async def approve(self, step: str | None = None, data: Any = None, *, reason: str = "") -> None:
         """Grant an approval. See `Run.approve`."""

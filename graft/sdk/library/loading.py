@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Hashable
 from functools import lru_cache
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from attrs import frozen
@@ -35,16 +36,16 @@ class LoadedFlow:
     def of(cls, compiled: Compiled, function: FlowFunction | None = None) -> LoadedFlow:
         from graft_dsl import render
 
-        program = Program(compiled.plan, compiled.base.absolute(), compiled.path, compiled.retention)
+        path = compiled.path if function is None else Path(function.function.__code__.co_filename)
+        path = path.absolute() if path and path.is_file() else None
+        program = Program(compiled.plan, compiled.base.absolute(), path, compiled.retention, function is not None)
         return cls(program, ResultType.of(compiled, function), render(compiled.warnings) if compiled.warnings else "")
 
 
 def load_flow(flow: Flow) -> LoadedFlow:
     """Compile a flow. Raises UsageError."""
     if isinstance(flow, FlowFunction):
-        from graft.sdk.flow_objects import compile_object
-
-        loaded = LoadedFlow.of(compile_object(flow), flow)
+        loaded = _flow_object(flow).load()
     elif isinstance(flow, (FlowFile, str, os.PathLike)):
         loaded = _flow_file(os.fspath(flow.path if isinstance(flow, FlowFile) else flow), host_state()).load()
     else:
@@ -56,6 +57,25 @@ def load_flow(flow: Flow) -> LoadedFlow:
 
 
 _warn_once = lru_cache(MAX_CACHED)(notify)
+
+
+class _CachedObject:
+    """A flow object. `compile_object` traces it every time, and returns the same plan if nothing has changed."""
+
+    def __init__(self, function: FlowFunction) -> None:
+        self._function = function
+        self._cached: LoadedFlow | None = None
+
+    def load(self) -> LoadedFlow:
+        from graft.sdk.flow_objects import compile_object
+
+        compiled, loaded = compile_object(self._function), self._cached
+        if loaded is None or loaded.program.plan is not compiled.plan:
+            loaded = self._cached = LoadedFlow.of(compiled, self._function)
+        return loaded
+
+
+_flow_object = lru_cache(MAX_CACHED)(_CachedObject)
 
 
 class _CachedFile:

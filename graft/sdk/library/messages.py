@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import pickle
 import struct
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from attrs import frozen
+from attrs import astuple, frozen
 
 if TYPE_CHECKING:
     from graft.plan import Plan
@@ -29,12 +30,28 @@ ReplyKind = Literal["notice", "item", "result", "error"]
 
 @frozen
 class Program:
-    """The parts of a compiled flow that are needed to start it."""
+    """The parts of a compiled flow that are needed to start it.
+
+    The receiver gets the same object for the same content, because the service caches the hash of a plan by identity.
+    """
 
     plan: Plan
     base: Path
     path: Path | None
     retention: RunRetention
+    is_object: bool  # it comes from a flow object, and not from a file
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _load_program, (self._pickled,)
+
+    @cached_property
+    def _pickled(self) -> bytes:
+        return pickle.dumps(astuple(self, recurse=False))
+
+
+@lru_cache(16)
+def _load_program(data: bytes) -> Program:
+    return Program(*pickle.loads(data))
 
 
 def encode(message: object) -> bytes:

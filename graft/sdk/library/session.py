@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import math
+import os
+import re
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
+from pathlib import Path
 from typing import Any, Final
 
 import trio
 from attrs import evolve
 
 from graft.api.json_records import walk_steps
-from graft.api.operations import Approve, Cancel, Operation, Reject, Resume
+from graft.api.operations import Approve, Cancel, Operation, Reject, Resume, Retry, Upgrade
 from graft.api.protocol import Service
 from graft.api.run_query import RunQuery
-from graft.api.runs import END_CURSOR, EventView, RunView
+from graft.api.runs import END_CURSOR, EventView, RunSummary, RunView
 from graft.api.starts import Start
 from graft.errors import GraftError, RunConflict, UnknownRun, UsageError
 from graft.formatting import join_names
+from graft.plan.migration import align_plan, compare_plans
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import find_step
 from graft.sdk.library.exceptions import RunBlocked, failure_of
@@ -32,6 +36,13 @@ Reply = Callable[[ReplyKind, object], Awaitable[None]]
 FOLLOW_SECONDS: Final = 0.25  # shorter runs print their output at the end, which is cheaper than polling for it
 POLL_SECONDS: Final = 0.05
 WAITING_POLL_SECONDS: Final = 1.0
+_ITEM: Final = re.compile(r"\[[^]]*]")  # in the path of a step
+
+
+def _changed_tasks(run: RunView, program: Program) -> list[str] | None:
+    from graft.sdk.flow_objects import changed_tasks
+
+    return changed_tasks(run.plan, align_plan(run.plan, program.plan) if run.upgrades else program.plan)
 
 
 class Session:
@@ -86,11 +97,7 @@ class Session:
             try:
                 existing = await self._service.get(run_id, brief=True)
             except UnknownRun:
-                notices: list[str] = []
-                compiled = Compiled(program.plan, program.base, None, (), program.path)
-                base = await prepare_base(self._service, compiled, self._location, notices.append, no_bundle=False)
-                for text in notices if len(notices) > 1 else ():  # files were skipped
-                    await reply("notice", text)
+                base = await self._prepare_base(reply, program)
                 await self._service.start_run(Start(program.plan, params, base, run_id, retention=program.retention))
                 self._track(run_id)
                 return
@@ -99,19 +106,50 @@ class Session:
         finally:
             self._starting.remove(run_id)
 
-    async def _check_is_same(self, reply: Reply, run: RunView, program: Program, params: dict[str, Any]) -> None:
-        """Raise RunConflict if the run has another graph or other params. Only the service can compare secret ones."""
-        from graft.sdk.flow_objects import changed_tasks
+    async def _prepare_base(self, reply: Reply, program: Program) -> Path:
+        # Without a file to declare dependencies, a flow object stays in the interpreter that defined it.
+        path = Path(os.devnull) if program.is_object and not self._location.is_remote else program.path
+        compiled, notices = Compiled(program.plan, program.base, None, (), path), list[str]()
+        base = await prepare_base(self._service, compiled, self._location, notices.append, no_bundle=False)
+        for text in notices if len(notices) > 1 else ():  # files were skipped
+            await reply("notice", text)
+        return base
 
-        changed = changed_tasks(run.plan, program.plan)
-        try:
-            await self._service.start_run(Start(run.plan if changed else program.plan, params, run_id=run.run_id))
-        except RunConflict as error:
-            error.hint = f"choose another `id`, or use `graft.get_run({run.run_id!r})` for the existing run"
-            raise
+    async def _check_is_same(self, reply: Reply, run: RunView, program: Program, params: dict[str, Any]) -> None:
+        """Raise RunConflict if the run has another graph or other params, and warn if only its tasks were redefined."""
+        changed = _changed_tasks(run, program)
+        if changed is None or not await self._has_params(run, params):
+            raise RunConflict(
+                f"run {run.run_id} already exists with {'a different flow' if changed is None else 'different params'}",
+                hint=f"choose another `id`, or use `graft.get_run({run.run_id!r})` for the existing run",
+            )
         if changed:
-            names = join_names(changed)
-            await reply("notice", f"warning: run {run.run_id} keeps its original version of {names}; use a new `id`")
+            await reply("notice", f"warning: run {run.run_id} keeps its earlier version of {join_names(changed)}")
+
+    async def _has_params(self, run: RunView, params: dict[str, Any]) -> bool:
+        if run.upgrades:  # the service would compare them together with the original plan
+            return all(param.secret or run.params[param.name] == params[param.name] for param in run.plan.root.params)
+        try:
+            await self._service.start_run(Start(run.plan, params, run_id=run.run_id))  # this covers secret ones too
+        except RunConflict:
+            return False
+        return True
+
+    async def retry(self, reply: Reply, run_id: str, step: str | None, program: Program | None) -> None:
+        """Retry a run. Tasks that were sent by value are part of the plan, so their new code takes an upgrade."""
+        view = await self._service.get(run_id, brief=True)
+        path = step and find_step(view, step)
+        if program is None or not _changed_tasks(view, program):
+            await self.submit(reply, Retry(run_id, path))
+        else:
+            steps = [(_ITEM.sub("", step.path), step.status) for step in walk_steps(view.steps)]
+            rerun = [_ITEM.sub("", path)] if path else []
+            unfinished = {node for node, status in steps if status != "succeeded"}
+            nodes = {change.path for change in compare_plans(view.plan, align_plan(view.plan, program.plan), (), ())}
+            keep = sorted(nodes & {node for node, _ in steps} - unfinished - set(rerun))
+            base = str(await self._prepare_base(reply, program))
+            await self.submit(reply, Upgrade(run_id, program.plan, base, keep, data=rerun))
+        self._track(run_id)
 
     async def recover(self, reply: Reply, name: str) -> list[str]:
         """Resume the interrupted runs of a flow, and return the ids of its unfinished ones, oldest first."""
@@ -123,8 +161,8 @@ class Session:
                 await reply("notice", f"warning: {error}")
         return run_ids
 
-    async def status(self, reply: Reply, run_id: str) -> str:
-        return (await self._service.summary(run_id)).condition
+    async def summary(self, reply: Reply, run_id: str) -> RunSummary:
+        return await self._service.summary(run_id)
 
     async def submit(self, reply: Reply, operation: Operation) -> None:
         if isinstance(operation, (Approve, Reject)):
@@ -185,7 +223,7 @@ class Session:
                 return await self.result(reply, run_id, seconds, printed)
             raise TimeoutError(f"run {run_id} is still {view.condition} after {seconds:g} s")
         if view.status != "succeeded":
-            raise failure_of(view, self._location.flags)
+            raise failure_of(view)
         return view.outputs
 
     async def _send_log(self, reply: Reply, run_id: str, printed: Counter[str], follow: bool) -> None:

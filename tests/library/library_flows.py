@@ -1,0 +1,103 @@
+"""Flows for the library's tests, which copy this file to a temporary directory."""
+
+import os
+import time
+from dataclasses import dataclass
+from datetime import date, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import Path
+
+from graft import approval, finally_, flow, signal, task
+
+
+class Size(Enum):
+    SMALL = "s"
+
+
+@dataclass
+class Order:
+    price: Decimal
+    day: date
+    size: Size
+    wait: timedelta
+
+
+@task
+def same(order: Order) -> Order:
+    print("copying")
+    return order
+
+
+@task
+def digits(count: int) -> tuple[int, ...]:
+    return tuple(range(count))
+
+
+@flow
+def typed(order: Order, count: int = 2):
+    copy = same(order)
+    return copy, copy.price * 2, [copy.size, 1], {"all": same.map([order]), "digits": digits(count)}
+
+
+@task
+def invert(number: int) -> float:
+    return 1 / (number + Path("fixed").exists())
+
+
+@flow
+def inverse(number: int):
+    return {"result": invert(number)}
+
+
+@task
+def mark(name: str, step: str) -> None:
+    with open(f"{name}.log", "a") as log:
+        print(step, file=log)
+
+
+@task
+def hold(name: str) -> str:
+    Path(f"{name}.held").touch()
+    while not Path(f"{name}.go").exists():
+        time.sleep(0.01)
+    return name
+
+
+@flow
+def gated(name: str):
+    result = hold(name, grace="10ms").after(mark(name, "first"))
+    with finally_():
+        mark(name, "cleanup")
+    return result
+
+
+@flow
+def reviewed():
+    review = approval("review", "Continue?", fields={"cents": int})
+    return review.cents, signal("go").after(review)
+
+
+@task
+def inspect() -> list[str]:
+    return [os.environ.get("COLOR", ""), str(os.getpid()), os.getcwd()]
+
+
+@flow
+def surroundings():
+    return inspect()
+
+
+@task
+def die() -> None:
+    os._exit(9)
+
+
+@flow
+def crash():
+    die()
+
+
+@flow
+def crash_once():
+    die(effect="once")

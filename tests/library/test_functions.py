@@ -1,0 +1,142 @@
+import asyncio
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+from datetime import date, timedelta
+from decimal import Decimal
+from pathlib import Path
+
+import pytest
+import trio
+
+import graft
+from graft.errors import InvalidFlow, InvalidParams, RunConflict, StorageError, UnknownRun, UsageError
+from tests.support.waiting import until, until_sync
+
+
+def test_params_and_results_are_python_values(flows, capsys):
+    order = flows.Order(Decimal("1.10"), date(2026, 3, 2), flows.Size.SMALL, timedelta(minutes=1))
+    expected = (order, Decimal("2.20"), [flows.Size.SMALL, 1], {"all": [order], "digits": (0, 1)})
+    assert flows.typed(order) == graft.run(flows.typed, {"order": order}, id="typed") == expected
+    out, err = capsys.readouterr()
+    assert (out, err.count("[same] copying\n")) == ("", 2)
+    assert graft.run(flows.typed, {"order": order, "count": 2}, id="typed") == expected
+    assert graft.get_run("typed", flows.typed).result() == expected
+    assert graft.get_run("typed").result()[1] == "2.20"
+    assert capsys.readouterr() == ("", "")
+    assert graft.run("library_flows.py:typed", {"order": order})[:2] == (vars(order) | {"size": "s"}, Decimal("2.20"))
+
+
+def test_a_failure_carries_the_traceback_and_can_be_retried(flows):
+    with pytest.raises(graft.RunFailed, match="return 1 / ") as raised:
+        graft.run(flows.inverse, {"number": 0}, id="zero")
+    error = pickle.loads(pickle.dumps(raised.value))
+    assert (error.run_id, error.step, error.error.type) == ("zero", "invert", "python.ZeroDivisionError")
+    assert "library_flows.py" in error.traceback
+    Path("fixed").touch()
+    graft.get_run("zero").retry()
+    assert graft.run(flows.inverse, {"number": 0}, id="zero") == {"result": 1.0}
+    Path("fixed").unlink()
+
+
+def test_retry_uses_a_redefined_task(flows):
+    def version(divisor):
+        @graft.task
+        def first() -> int:
+            return 10 + divisor
+
+        @graft.task
+        def second(number: int) -> int:
+            return number // divisor
+
+        @graft.flow
+        def divide(unused: int = 0):
+            return second(first())
+
+        return divide
+
+    with pytest.raises(graft.RunFailed):
+        graft.run(version(0), id="edited")
+    graft.get_run("edited", version(2)).retry()
+    assert graft.run(version(2), id="edited") == 5
+    assert version(2)() == 6
+    with pytest.raises(RunConflict):
+        graft.run(version(2), {"unused": 1}, id="edited")
+
+
+def test_bad_calls(flows):
+    graft.run(flows.inverse, {"number": 2}, id="taken")
+    Path("bad.toml").write_text("graft = 1\n[nodes.a]\nrnu = 'true'\n")
+    for error, text, call in [
+        (RunConflict, "different", lambda: graft.run(flows.inverse, {"number": 3}, id="taken")),
+        (RunConflict, "different", lambda: graft.run(flows.surroundings, id="taken")),
+        (InvalidParams, "missing", flows.inverse),
+        (InvalidParams, "`number`.*object", lambda: flows.inverse(object())),
+        (TypeError, "too many", lambda: flows.inverse(1, 2)),
+        (UsageError, "invert is not a flow", lambda: graft.run(flows.invert)),
+        (UsageError, "valid run id", lambda: graft.run(flows.surroundings, id="a/b")),
+        (UsageError, "exclusive", lambda: graft.run(flows.surroundings, data="a", server="b")),
+        (InvalidFlow, "rnu", lambda: graft.run("bad.toml")),
+        (StorageError, "bad.toml", lambda: graft.run(flows.surroundings, data="bad.toml")),
+        (UnknownRun, "absent", lambda: graft.get_run("absent")),
+    ]:
+        with pytest.raises(error, match=text):
+            call()
+
+
+def test_a_file_is_compiled_again_only_after_a_change(flows, monkeypatch):
+    Path("outer.toml").write_text("graft = 1\nnodes.a.flow = 'inner.toml'\noutputs.result = '${ a.out.n }'\n")
+    for number in (1, 2):
+        Path("inner.toml").write_text(f"graft = 1\nnodes.b.value = {number}\noutputs.n = '${{ b.out }}'\n")
+        assert graft.run(Path("outer.toml")) == {"result": number}
+    monkeypatch.delattr("subprocess.Popen")
+    assert graft.run("outer.toml") == {"result": 2}
+
+
+def test_handle(flows):
+    run = graft.start(flows.reviewed)
+    with pytest.raises(TimeoutError, match=run.id):
+        run.result(timeout=0.01)
+    until_sync(lambda: run.status() == "waiting")
+    with pytest.raises(InvalidParams):
+        run.approve(data={"cents": "many"})
+    run.approve("review", {"cents": 3})
+    run.signal("go", {"day": date(2026, 3, 2)})
+    assert list(run.events(follow=True))[-1].what == "succeeded"
+    assert run.result(timeout=0) == (3, {"day": "2026-03-02"})
+    for stop, error in ((graft.Run.cancel, graft.RunCancelled), (graft.Run.reject, graft.RunFailed)):
+        stop(run := graft.start(flows.reviewed))
+        with pytest.raises(error):
+            run.result()
+
+
+def test_concurrent_callers(flows):
+    async def gather():
+        return await asyncio.gather(*(graft.arun(flows.inverse, {"number": number}) for number in numbers))
+
+    numbers = range(1, 30)
+    with ThreadPoolExecutor(8) as pool:
+        assert list(pool.map(flows.inverse, numbers)) == [{"result": 1 / number} for number in numbers]
+    assert asyncio.run(gather()) == [{"result": 1 / number} for number in numbers]
+
+
+@pytest.mark.parametrize("id", [None, "named"])
+async def test_cancelling_the_caller_cancels_only_an_anonymous_run(flows, id):
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(lambda: graft.arun(flows.gated, {"name": str(id)}, id=id))
+        await until(Path(f"{id}.held").exists)
+        (run,) = await graft.aresume_runs(flows.gated)
+        nursery.cancel_scope.cancel()
+    if id:
+        await trio.Path("named.go").touch()
+    assert [event.what async for event in run.events(follow=True)][-1] == ("succeeded" if id else "cancelled")
+    assert await trio.Path(f"{id}.log").read_text() == "first\ncleanup\n"
+
+
+def test_each_run_gets_the_current_environment(flows, monkeypatch, tmp_path):
+    data = Path(".graft").absolute()
+    assert flows.surroundings() == flows.surroundings()
+    waiting = graft.start(flows.reviewed)
+    monkeypatch.setenv("COLOR", "red")
+    monkeypatch.chdir(tmp_path)
+    assert graft.run(flows.surroundings, data=data)[::2] == ["red", str(tmp_path)]
+    waiting.cancel()

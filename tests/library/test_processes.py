@@ -1,0 +1,137 @@
+"""The lifetime of the engine process, and what the host program sees of it."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import graft
+from graft.errors import GraftError, InvalidFlow
+from graft.sdk.data_directory import has_owner
+from graft.storage import LOCK, read_holder
+from tests.support.waiting import until_sync
+
+pytestmark = pytest.mark.slow
+
+UNTOUCHED = """
+import asyncio, builtins, gc, logging, signal, sys, threading, trio, warnings
+
+def state():
+    return (
+        asyncio.get_event_loop_policy(), asyncio.get_event_loop, asyncio.get_running_loop, asyncio.new_event_loop,
+        [signal.getsignal(number) for number in signal.valid_signals()], threading.enumerate(),
+        logging.root.level, logging.root.handlers[:], sys.stdin, sys.stdout, sys.stderr, builtins.open,
+        [os.fstat(fd).st_ino for fd in range(3)], dict(os.environ), os.getcwd(), sys.path[:], sys.meta_path[:],
+        gc.isenabled(), gc.get_threshold(), sys.getswitchinterval(), warnings.filters[:], sys.excepthook,
+    )
+
+async def main():
+    inside = state()
+    assert await graft.arun(inverse, {"number": 2}) == inverse(2) == {"result": 0.5}
+    assert state() == inside
+
+before = state()
+inverse(1)
+asyncio.run(main())
+trio.run(main)
+assert state() == before and "trio_asyncio" not in sys.modules
+"""
+
+
+@pytest.fixture
+def host(flows):
+    """Return a function that starts a host program."""
+
+    def start(code):
+        command = [sys.executable, "-Werror", "-c", f"import graft\nfrom library_flows import *\n{code}"]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        process = stack.enter_context(subprocess.Popen(command, text=True, **pipes))
+        stack.callback(process.kill)
+        return process
+
+    with ExitStack() as stack:
+        yield start
+    graft.shutdown()
+    until_sync(lambda: not has_owner(".graft"))
+
+
+def test_the_host_is_untouched(host):
+    assert host(UNTOUCHED).communicate() == ("", "")
+    assert not has_owner(".graft")
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
+def test_the_engine_stops_with_its_host_and_the_run_resumes(host, flows, number):
+    name = number.name
+    process = host(f"graft.run(gated, {{'name': '{name}'}}, id='{name}')")
+    until_sync(Path(f"{name}.held").exists)
+    process.send_signal(number)
+    until_sync(lambda: not has_owner(".graft"))
+    assert graft.get_run(name).status() == "interrupted"
+    Path(f"{name}.go").touch()
+    assert graft.run(flows.gated, {"name": name}, id=name) == name
+    assert Path(f"{name}.log").read_text() == "first\ncleanup\n"
+
+
+def test_ctrl_c_cleans_up_an_anonymous_run(host):
+    process = host("gated('anonymous')")
+    until_sync(Path("anonymous.held").exists)
+    process.send_signal(signal.SIGINT)
+    assert "KeyboardInterrupt" in process.communicate()[1]
+    assert Path("anonymous.log").read_text() == "first\ncleanup\n"
+
+
+@pytest.mark.parametrize("ending", ["exit", "kill"])
+def test_a_run_outlives_the_host_that_owns_the_directory(host, flows, ending):
+    owner = host("print(surroundings()[1], flush=True); input()")
+    engine = int(owner.stdout.readline())
+    run = graft.start(flows.gated, {"name": ending})
+    until_sync(Path(f"{ending}.held").exists)
+    if ending == "kill":
+        os.kill(engine, signal.SIGKILL)
+    assert owner.communicate("\n") == ("", "")
+    Path(f"{ending}.go").touch()
+    until_sync(lambda: Path(f"{ending}.log").read_text() == "first\ncleanup\n")  # without any call
+    assert run.result() == ending
+    assert ("resumed" in [event.what for event in run.events()]) == (ending == "kill")
+
+
+def test_a_fork_gets_its_own_engine(host):
+    code = "first = surroundings()\nif os.fork():\n os.wait(); print(surroundings() == first)\nelse: print(inverse(2))"
+    assert host(code).communicate() == ("{'result': 0.5}\nTrue\n", "")
+
+
+def test_an_approval_survives_the_engine_and_the_command_line_can_answer(host, flows):
+    run = graft.start(flows.reviewed)
+    until_sync(lambda: run.status() == "waiting")
+    os.kill(read_holder(Path(".graft", LOCK)).pid, signal.SIGKILL)
+    run.signal("go", 1)
+    subprocess.run([sys.executable, "-m", "graft", "approve", run.id, "--field", "cents=2"], check=True)
+    assert run.result() == (2, 1)
+
+
+def test_deleting_the_data_directory_forgets_its_runs(host, flows):
+    graft.run(flows.inverse, {"number": 1}, id="deleted")
+    shutil.rmtree(".graft")
+    assert graft.run(flows.inverse, {"number": 2}, id="deleted") == {"result": 0.5}
+
+
+def test_a_task_that_kills_the_engine(host, flows):
+    with pytest.raises(GraftError, match="exited 3 times"):
+        flows.crash()
+    with pytest.raises(graft.RunBlocked, match="at die"):
+        flows.crash_once()
+
+
+def test_an_unguarded_call(host):
+    source = "import graft\n@graft.task\ndef one(): return 1\n@graft.flow\ndef main(): return one()\nprint(main())\n"
+    Path("unguarded.py").write_text(source)
+    assert subprocess.check_output([sys.executable, "unguarded.py"]) == b"1\n"
+    assert "__main__" in host("import unguarded").communicate()[1]
+    with pytest.raises(InvalidFlow, match="__main__"):
+        graft.run("unguarded.py")
