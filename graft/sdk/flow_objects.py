@@ -5,9 +5,12 @@ from __future__ import annotations
 import functools
 import inspect
 import os
+import pickle
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 from attrs import evolve
 
@@ -24,6 +27,8 @@ from graft_dsl.python.builder import build_object
 if TYPE_CHECKING:
     from graft.plan.signature import Signature
     from graft_dsl.python.steps import FlowFunction
+
+_compiled: WeakKeyDictionary[FlowFunction, tuple[object, Compiled]] = WeakKeyDictionary()
 
 
 def compile_object(flow: FlowFunction) -> Compiled:
@@ -94,11 +99,21 @@ def _compile(flow: FlowFunction, base: Path, target_of: Callable[[Any], str]) ->
         return name
 
     documents = build_object(flow, base, evolve(hooks, target_of=target))
+    trace = base, functions, pickle.dumps(documents)
+    if (previous := _compiled.get(flow)) and previous[0] == trace:
+        return previous[1]
+    files = set(re.findall(r"(?<=')[^']*\.(?:toml|py)\b", repr([document.table for document in documents.values()])))
     with lazy_inspector() as inspector:
 
         def signature(name: str, directory: str) -> Signature:
             if name in functions and Path(directory).resolve() == base:
                 return hooks.signature_of(functions[name])
+            files.add(name)
             return inspector()(name, directory)
 
-        return compile_documents(documents, base, python=signature, flows=flow_builder(inspector), allow_outside=True)
+        compiled = compile_documents(
+            documents, base, python=signature, flows=flow_builder(inspector), allow_outside=True
+        )
+    if files <= documents.keys():  # it depends on nothing but the trace
+        _compiled[flow] = trace, compiled
+    return compiled
