@@ -133,6 +133,7 @@ class Decider:
         """Evaluate a step's expressions or, for ordinal NONE, a loop's `until` or (without `node`) a flow's outputs."""
         lookup = self._values.lookup(*effect.key)
         run, scope, ordinal = effect.key
+        iterations = self._values.scope(run, scope).created  # read first: in a thread, the loop may advance meanwhile
         hidden = lookup.secrets()
         programs = self._loading_programs(self._values.plan_in(self._values.scope(run, scope)), redacts=bool(hidden))
         try:
@@ -145,9 +146,7 @@ class Decider:
                 raise
             problem = ExpressionError(f"a large value cannot be read or stored: {error.message}", hint=error.hint)
             decision = self._failure(effect, problem, hidden)
-        if node is not None and ordinal == NONE:
-            decision = replace(decision, number=self._values.scope(run, scope).created)
-        return decision
+        return replace(decision, number=iterations) if node is not None and ordinal == NONE else decision
 
     def _loading_programs(self, graph: PlanGraph, *, redacts: bool) -> LoadingPrograms:
         return LoadingPrograms(self.programs(graph), self._blobs, may_spill=self._limits.may_spill, redacts=redacts)
@@ -287,7 +286,9 @@ class Decider:
             raise InvalidValue(ErrorRecord("expression", f"for_each: expected a list or a table, got {kind(items)}"))
         keys, reusable = None, {}
         if for_each.each_key is not None:
-            keys = item_keys(items, for_each.name, programs[for_each.each_key], lookup)
+            program = programs.compiled[for_each.each_key]  # its inputs are loaded once, not for each item
+            loaded = programs.load(items) if for_each.name in program.variables else items
+            keys = item_keys(loaded, for_each.name, program, lambda name: programs.load(lookup(name)))
             if (hidden := lookup.secrets()) and any(redactor_of(hidden).text(key) != key for key in keys):
                 raise InvalidValue(
                     ErrorRecord("expression", "`each_key` must not contain a secret, because keys appear in paths")

@@ -7,12 +7,12 @@ from functools import cache
 from typing import Any
 
 from graft.engine_driver.state.reasons import brief_value
-from graft.engine_driver.state.spilled_values import Variables
 from graft.errors import ExpressionError
+from graft.expressions import Program
 
 
 def item_keys(
-    items: list[Any] | dict[str, Any], name: str, program: Callable[[Variables], Any], lookup: Variables
+    items: list[Any] | dict[str, Any], name: str, program: Program, lookup: Callable[[str], Any]
 ) -> list[str]:
     """Evaluate `program` with each item bound to `name`. Raises ExpressionError for an invalid or duplicate key."""
     indexes: dict[str, int | str] = {}

@@ -42,15 +42,15 @@ class LoadingPrograms:
     """
 
     def __init__(self, programs: ProgramCache, blobs: DecisionBlobs | None, *, may_spill: bool, redacts: bool) -> None:
-        self._programs, self._blobs, self._may_spill, self._redacts = programs, blobs, may_spill, redacts
+        self.compiled, self._blobs, self._may_spill, self._redacts = programs, blobs, may_spill, redacts
 
     def __getitem__(self, tree: Tree) -> Callable[[Variables], Any]:
-        return lambda lookup: self._loader().evaluate(self._programs[tree], lookup, on_large=self._leave_loop)
+        return lambda lookup: self._loader().evaluate(self.compiled[tree], lookup, on_large=self._leave_loop)
 
     def forward(self, tree: Tree, lookup: Variables) -> Any:
         """Evaluate an expression for storage. What it only passes on stays a reference, unless it must be redacted."""
         forwards = not self._redacts
-        return self._loader().evaluate(self._programs[tree], lookup, forwards=forwards, on_large=self._leave_loop)
+        return self._loader().evaluate(self.compiled[tree], lookup, forwards=forwards, on_large=self._leave_loop)
 
     def load(self, value: Any) -> Any:
         """See `InputLoader.load`."""
