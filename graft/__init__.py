@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from graft.targets.node_result import NodeResult as NodeResult
     from graft.targets.secret import Secret as Secret
     from graft.targets.skip import Skip as Skip
+    from graft.values import register_codec as register_codec
     from graft_dsl.python import Param as Param
     from graft_dsl.python import Planned as Planned
     from graft_dsl.python import Retry as Retry
@@ -79,6 +80,7 @@ _MODULES = {
     "KeptFile": "graft.targets.context",
     "Secret": "graft.targets.secret",
     "Skip": "graft.targets.skip",
+    "register_codec": "graft.values",
     **dict.fromkeys(("RunBlocked", "RunCancelled", "RunFailed"), "graft.sdk.library.exceptions"),
     **dict.fromkeys(("AsyncRun", "Run"), "graft.sdk.library.handles"),
     **dict.fromkeys(_RUN_API.split(), "graft.sdk.library.functions"),

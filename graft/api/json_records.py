@@ -16,6 +16,7 @@ from graft import exit_codes
 from graft.api.runs import work_ms
 from graft.api.timestamps import iso
 from graft.plan import ErrorRecord
+from graft.plan.tags import displayed
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -58,6 +59,8 @@ def _json_value(name: str, value: Any) -> Any:
         return iso(value)
     if name in HEXADECIMAL:
         return f"{value:016x}"
+    if name in ("outputs", "state"):
+        value = displayed(value)
     if isinstance(value, ErrorRecord):
         return error_record(value)
     return value or None if name in NULL_IF_EMPTY else value

@@ -17,10 +17,12 @@ from graft.plan.spilled import (
     MAX_ENTRY_BYTES,
     Write,
     expand,
+    is_spilled,
     spill_fields,
     spilled_hashes,
     summarize,
 )
+from graft.plan.tags import escape_input
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepResult
@@ -70,5 +72,7 @@ def is_oversized(start: Start) -> bool:
 def spill_start(start: Start, write: Write) -> Start:
     """Spill the largest params, which must be valid, and given results. Blobs are not encrypted, so secrets stay."""
     secret = {param.name for param in start.plan.root.params if param.secret}
-    params = spill_fields(start.params, INLINE_BYTES, write, secret)
+    escaped = spill_fields(escape_input(dict(start.params)), INLINE_BYTES, write, secret)
+    # Inline params are escaped when they are read.
+    params = {name: value if is_spilled(value) else start.params[name] for name, value in escaped.items()}
     return evolve(start, params=params, given=spill_fields(start.given, INLINE_BYTES, write))

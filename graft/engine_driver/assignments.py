@@ -107,6 +107,7 @@ class Assigner:
             dataflow=self._decider.dataflow(plan, node),
             max_result_bytes=self._limits.max_bytes,
             may_spill=self._limits.may_spill,
+            may_tag=self._limits.may_tag,
             limits_payloads=bool(self._limits.configured),
             hidden=lookup.secrets(),
             state=flow.state if is_regular else (),

@@ -23,6 +23,11 @@ class ResultLimits:
         return self._has_blobs and self._engine.state.meta.rules >= _SPILLING_RULES
 
     @property
+    def may_tag(self) -> bool:
+        """True if results may contain tags, which were introduced together with spilling."""
+        return self._engine.state.meta.rules >= _SPILLING_RULES
+
+    @property
     def max_bytes(self) -> int:
         """The limit of a result, as JSON."""
         return self.configured or (MAX_JSON_BYTES if self.may_spill else INLINE_BYTES)

@@ -36,7 +36,7 @@ DEFAULT_BUDGET = Budget()
 class Meter:
     """The state of one evaluation: its variable lookup, variable slots and remaining budget."""
 
-    __slots__ = ("budget", "lookup", "operations", "size", "slots")
+    __slots__ = ("budget", "has_tags", "lookup", "operations", "size", "slots")
 
     def __init__(self, lookup: Callable[[str], Any], budget: Budget, slots: int) -> None:
         self.lookup = lookup
@@ -44,6 +44,7 @@ class Meter:
         self.slots = [UNREAD] * slots
         self.operations = budget.max_operations
         self.size = budget.max_bytes
+        self.has_tags = False  # whether any value so far contains a tag
 
     def spend(self, operations: int, size: int = 0) -> None:
         """Charge the budget before doing the work. Raises BudgetExceeded."""

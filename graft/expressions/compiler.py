@@ -65,9 +65,10 @@ def _no_lookup(name: str) -> Any:
 
 def _fold(run: Run, slots: int) -> Run:
     """Fold a closure to a constant. Leave it unchanged if it fails or exceeds the folding budget."""
+    folding = Meter(_no_lookup, FOLDING_BUDGET, slots)
     try:
-        value = run(Meter(_no_lookup, FOLDING_BUDGET, slots))
+        value = run(folding)
         Meter(_no_lookup, FOLDING_BUDGET, 0).visit(value)
     except FAILURES:
         return run
-    return lambda meter: value
+    return run if folding.has_tags else lambda meter: value

@@ -14,6 +14,8 @@ from graft.expressions.budget import Meter
 from graft.expressions.compiler import Compiler, Run, with_location
 from graft.expressions.operators import iterate
 from graft.expressions.trees import Tree, walk
+from graft.expressions.typed_operands import is_true, stored
+from graft.plan.tags import view
 from graft.plan.types import kind
 
 Emit = Callable[[Meter, Any], None]
@@ -47,7 +49,7 @@ def compile_dict(compiler: Compiler, tree: Tree) -> Run:
         name_of, run = compiler.compile(key), compiler.compile(value)
 
         def emit(meter: Meter, result: Any) -> None:
-            name = name_of(meter)
+            name = view(name_of(meter))
             if type(name) is not str:
                 raise with_location(ExpressionError(f"table keys must be strings, got {kind(name)}"), key)
             result[name] = run(meter)
@@ -56,10 +58,10 @@ def compile_dict(compiler: Compiler, tree: Tree) -> Run:
 
     loop = _compile(compiler, tree, generators, emitter, PAIR_BYTES)
 
-    def build(meter: Meter) -> dict[str, Any]:
+    def build(meter: Meter) -> Any:
         result: dict[str, Any] = {}
         loop(meter, result)
-        return result
+        return stored(meter, result)
 
     return build
 
@@ -95,7 +97,7 @@ def _loop(
     def loop(meter: Meter, result: Any) -> None:
         values = run_items(meter)
         try:
-            iterate(values)
+            values = iterate(view(values))
             meter.spend(operations * len(values), size * len(values))
         except ExpressionError as error:
             raise with_location(error, items) from None
@@ -104,9 +106,9 @@ def _loop(
             if single is not None:
                 variables[single] = item
             else:
-                _unpack(variables, slots, item, items)
+                _unpack(variables, slots, view(item), items)
             for condition in conditions:
-                if not condition(meter):
+                if not is_true(condition(meter)):
                     break
             else:
                 body(meter, result)

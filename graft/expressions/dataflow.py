@@ -69,9 +69,16 @@ class StepDataflow(msgspec.Struct, frozen=True, array_like=True):
     returned_arguments: dict[str, tuple[str, ...]] = {}  # those that hold results, with the functions that return them
     literal_arguments: tuple[str, ...] = ()  # those that hold a literal of the flow
     handoffs: tuple[Handoff, ...] = ()
+    allows_pickle: bool = False  # its arguments may be unpickled
 
 
 NO_DATAFLOW: Final = StepDataflow()
+
+
+def uses_pickle(plan: Plan) -> bool:
+    """Return whether any task of a plan may return pickled values. Other plans never load one."""
+    nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
+    return any(step and getattr(step.action, "pickle", False) for node in nodes for step in (node, node.check))
 
 
 class _Site(NamedTuple):
@@ -96,6 +103,7 @@ class PlanDataflow:
 
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
+        self._allows_pickle = uses_pickle(plan)
         self._nodes = [{node.name: node for node in (*block.nodes, *block.finals)} for block in plan.blocks]
         self._openers: dict[int, list[_Site]] = defaultdict(list)
         self._sites: dict[int, _Site] = {}  # by the `id` of an action
@@ -133,6 +141,7 @@ class PlanDataflow:
                 },
                 tuple(name for name, sources in origins.items() if "literal" in sources),
                 tuple(self._handoffs[key]),
+                self._allows_pickle,
             )
         return self._steps.get(key, NO_DATAFLOW)
 

@@ -12,6 +12,8 @@ from graft.expressions.compiler import FAILURES, CompileForm, Compiler, Run, wit
 from graft.expressions.functions import FUNCTIONS
 from graft.expressions.text import spec_problem, to_formatted, to_text
 from graft.expressions.trees import COMPARE, Tree
+from graft.expressions.typed_operands import is_null, is_true, printable, stored, with_tags
+from graft.plan.tags import TAG, has_tags, view
 
 
 def _const(compiler: Compiler, tree: Tree) -> Run:
@@ -36,6 +38,8 @@ def _var(compiler: Compiler, tree: Tree) -> Run:
                 value = meter.slots[slot] = meter.lookup(name)
             except ExpressionError as error:
                 raise with_location(error, tree) from None
+            if type(value) is dict or type(value) is list:
+                meter.has_tags = meter.has_tags or has_tags(value)
         return value
 
     return var
@@ -58,7 +62,7 @@ def _attr(compiler: Compiler, tree: Tree) -> Run:
         except (TypeError, LookupError):
             pass
         try:
-            return operators.field(value, name)
+            return operators.field(view(value), name)
         except ExpressionError as error:
             raise with_location(error, tree) from None
 
@@ -71,7 +75,7 @@ def _index(compiler: Compiler, tree: Tree) -> Run:
     def item(meter: Meter) -> Any:
         value, at = base(meter), index(meter)
         try:
-            return operators.item(value, at)
+            return operators.item(view(value), view(at)) if meter.has_tags else operators.item(value, at)
         except ExpressionError as error:
             raise with_location(error, tree) from None
 
@@ -86,7 +90,7 @@ def _slice(compiler: Compiler, tree: Tree) -> Run:
     def part(meter: Meter) -> Any:
         value, first, last = base(meter), start(meter), stop(meter)
         try:
-            return operators.get_slice(meter, value, first, last)
+            return operators.get_slice(meter, view(value), view(first), view(last))
         except FAILURES as error:
             raise with_location(error, tree) from None
 
@@ -97,8 +101,8 @@ def _unary(compiler: Compiler, tree: Tree) -> Run:
     _, op, inner = tree
     operand = compiler.compile(inner)
     if op == "not":
-        return lambda meter: not operand(meter)
-    operate = {"-": operators.negate, "+": operators.unary_plus}[op]
+        return lambda meter: not is_true(operand(meter))
+    operate = with_tags("unary", {"-": operators.negate, "+": operators.unary_plus}[op])
 
     def unary(meter: Meter) -> Any:
         value = operand(meter)
@@ -112,7 +116,7 @@ def _unary(compiler: Compiler, tree: Tree) -> Run:
 
 def _binary(compiler: Compiler, tree: Tree) -> Run:
     _, op, left_tree, right_tree = tree
-    operate, native, plain = operators.BINARY[op], operators.NATIVE.get(op), operators.PLAIN
+    operate, native, plain = with_tags(op, operators.BINARY[op]), operators.NATIVE.get(op), operators.PLAIN
     left, right = compiler.compile(left_tree), compiler.compile(right_tree)
     if (
         op in operators.NATIVE_WITH_CONSTANT
@@ -162,7 +166,7 @@ _WITH_NULL: Final = ((("==", ("const", None)),), (("!=", ("const", None)),))
 def _compare(compiler: Compiler, tree: Tree) -> Run:
     _, first_tree, rest = tree
     first = compiler.compile(first_tree)
-    steps = [(operators.COMPARE[op], compiler.compile(operand)) for op, operand in rest]
+    steps = [(with_tags(op, operators.COMPARE[op]), compiler.compile(operand)) for op, operand in rest]
     if not steps or not {op for op, _ in rest} <= COMPARE:
         raise ValueError("a comparison without operators")
     if first_tree[0] == "attr" and rest in _WITH_NULL:  # an optional field may be left out
@@ -212,12 +216,12 @@ def _and(compiler: Compiler, tree: Tree) -> Run:
     first, *rest = _compile_operands(compiler, tree[1:])
     if len(rest) == 1:
         second = rest[0]
-        return lambda meter: first(meter) and second(meter)
+        return lambda meter: second(meter) if is_true(value := first(meter)) else value
 
     def both(meter: Meter) -> Any:
         value = first(meter)
         for operand in rest:
-            value = value and operand(meter)
+            value = operand(meter) if is_true(value) else value
         return value
 
     return both
@@ -227,12 +231,12 @@ def _or(compiler: Compiler, tree: Tree) -> Run:
     first, *rest = _compile_operands(compiler, tree[1:])
     if len(rest) == 1:
         second = rest[0]
-        return lambda meter: first(meter) or second(meter)
+        return lambda meter: value if is_true(value := first(meter)) else second(meter)
 
     def either(meter: Meter) -> Any:
         value = first(meter)
         for operand in rest:
-            value = value or operand(meter)
+            value = value if is_true(value) else operand(meter)
         return value
 
     return either
@@ -240,7 +244,7 @@ def _or(compiler: Compiler, tree: Tree) -> Run:
 
 def _if(compiler: Compiler, tree: Tree) -> Run:
     condition, then, otherwise = (compiler.compile(part) for part in tree[1:])
-    return lambda meter: then(meter) if condition(meter) else otherwise(meter)
+    return lambda meter: then(meter) if is_true(condition(meter)) else otherwise(meter)
 
 
 def _list(compiler: Compiler, tree: Tree) -> Run:
@@ -257,7 +261,7 @@ def _list(compiler: Compiler, tree: Tree) -> Run:
 def _dict(compiler: Compiler, tree: Tree) -> Run:
     pairs = [(compiler.compile(key), compiler.compile(value)) for key, value in tree[1:]]
     size = 64 + 100 * len(pairs)
-    if all(key[0] == "const" and isinstance(key[1], str) for key, _ in tree[1:]):
+    if all(key[0] == "const" and isinstance(key[1], str) and key[1] != TAG for key, _ in tree[1:]):
         named = [(key[1], run) for (key, _), (_, run) in zip(tree[1:], pairs, strict=True)]
 
         def build(meter: Meter) -> dict[str, Any]:
@@ -266,15 +270,15 @@ def _dict(compiler: Compiler, tree: Tree) -> Run:
 
         return build
 
-    def build_computed(meter: Meter) -> dict[str, Any]:
+    def build_computed(meter: Meter) -> Any:
         meter.size -= size
         result = {}
         for key, run in pairs:
-            name = key(meter)
+            name = view(key(meter))
             if type(name) is not str:
                 raise with_location(ExpressionError("table keys must be strings"), tree)
             result[name] = run(meter)
-        return result
+        return stored(meter, result)
 
     return build_computed
 
@@ -285,7 +289,7 @@ def _format(compiler: Compiler, tree: Tree) -> Run:
     def build(meter: Meter) -> str:
         values = [part(meter) for part in parts]
         try:
-            texts = [to_text(meter, value) for value in values]
+            texts = [to_text(meter, printable(meter, value)) for value in values]
             meter.spend(0, 49 + sum(map(len, texts)))
         except FAILURES as error:
             raise with_location(error, tree) from None
@@ -303,7 +307,7 @@ def _fmt(compiler: Compiler, tree: Tree) -> Run:
     def build(meter: Meter) -> str:
         value = operand(meter)
         try:
-            return to_formatted(meter, value, spec)
+            return to_formatted(meter, printable(meter, value), spec)
         except FAILURES as error:
             raise with_location(error, tree) from None
 
@@ -326,8 +330,8 @@ def _call(compiler: Compiler, tree: Tree) -> Run:
     if function.call is None:
         return _default(*arguments)
     if not keywords and len(arguments) == 1:
-        return _call_one(function.call, arguments[0], tree)
-    return _call_many(function.call, arguments, keywords, tree)
+        return _call_one(with_tags(name, function.call), arguments[0], tree)
+    return _call_many(with_tags(name, function.call), arguments, keywords, tree)
 
 
 def _default(value: Run, otherwise: Run) -> Run:
@@ -336,7 +340,7 @@ def _default(value: Run, otherwise: Run) -> Run:
             result = value(meter)
         except AbsentValue:
             result = None
-        return otherwise(meter) if result is None else result
+        return otherwise(meter) if is_null(result) else result
 
     return default
 

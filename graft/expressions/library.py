@@ -13,7 +13,9 @@ from graft.errors import AbsentValue, ExpressionError
 from graft.expressions.budget import MAX_VALUE_DEPTH, Meter
 from graft.expressions.operators import NOT_FINITE, equal, field, iterate, number, parse_timestamps
 from graft.expressions.text import to_json, to_text
+from graft.expressions.typed_operands import stored
 from graft.plan.nesting import nests_deeper
+from graft.plan.tags import escape_input
 from graft.plan.types import kind
 
 MAX_NUMBER_TEXT = 400
@@ -188,16 +190,16 @@ def to_list(meter: Meter, x: Any) -> list[Any]:
     return list(x)
 
 
-def to_dict(meter: Meter, x: Any) -> dict[str, Any]:
+def to_dict(meter: Meter, x: Any) -> Any:
     if type(x) is dict:
-        return x
+        return stored(meter, x)
     meter.spend(len(_list(x)), 64 + 100 * len(x))
     result: dict[str, Any] = {}
     for item in x:
         if type(item) is not list or len(item) != 2 or type(item[0]) is not str:
             raise ExpressionError(f"dict() takes a list of [name, value] pairs, got an item that is {kind(item)}")
         result[item[0]] = item[1]
-    return result
+    return stored(meter, result)
 
 
 def join_items(meter: Meter, items: Any, separator: Any) -> str:
@@ -267,7 +269,9 @@ def from_json(meter: Meter, text: Any) -> Any:
     except ValueError as error:
         raise ExpressionError(f"not JSON: {error}") from None
     meter.visit(value)
-    return value
+    escaped = escape_input(value)
+    meter.has_tags |= escaped is not value
+    return escaped
 
 
 def digest(meter: Meter, x: Any) -> str:

@@ -19,7 +19,9 @@ from graft.expressions.functions import DATE_FUNCTIONS
 from graft.expressions.python_values import decode, encode
 from graft.expressions.text import MAX_WIDTH, spec_problem
 from graft.expressions.trees import Tree, operation_of
+from graft.expressions.typed_operands import is_true, printable, with_tags
 from graft.plan.python_types import PythonType, iterated_type, key_type, parse_python_type, part_type
+from graft.plan.tags import view
 
 ARITHMETIC: Final[dict[str, Callable[..., Any]]] = {
     "+": operator.add,
@@ -71,14 +73,17 @@ def compile_operation(compiler: Compiler, tree: Tree) -> Run:
         raise ValueError(f"a malformed Python operation: {name}")
     first, *others = map(compiler.compile, operand_trees)
     keywords = {key: compiler.compile(value) for key, value in inner[3]} if inner[0] == "call" else {}
+    apply = with_tags(name, lambda meter, *values, **options: _apply(meter, name, list(values), types, options))
 
     def run(meter: Meter) -> Any:
         values = [first(meter)]
         try:
             values += [operand(meter) for operand in others]
         except ExpressionError:
-            is_logic = name in ("bit_and", "bit_or") and type(values[0]) is not int and "set" not in types[0].names
-            if is_logic and bool(values[0]) is (name == "bit_or"):  # a guard, as in `(x != None) & x.ready`
+            is_logic = (
+                name in ("bit_and", "bit_or") and type(view(values[0])) is not int and "set" not in types[0].names
+            )
+            if is_logic and is_true(values[0]) is (name == "bit_or"):  # a guard, as in `(x != None) & x.ready`
                 return values[0]
             raise
         options = {key: value(meter) for key, value in keywords.items()}
@@ -86,8 +91,8 @@ def compile_operation(compiler: Compiler, tree: Tree) -> Run:
             with decimal.localcontext(_CONTEXT):
                 if name == "fmt":
                     meter.spend(1, 3 * MAX_WIDTH)
-                    return format(decode(values[0], types[0]), inner[2])
-                return _apply(meter, name, values, types, options)
+                    return format(decode(printable(meter, values[0]), types[0]), inner[2])
+                return apply(meter, *values, **options)
         except ZeroDivisionError:
             raise with_location(ExpressionError("division by zero"), tree) from None
         except decimal.DecimalException as error:

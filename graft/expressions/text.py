@@ -55,7 +55,7 @@ def to_json(meter: Meter, value: Any, sort_keys: bool = False) -> str:
 def to_text(meter: Meter, value: Any) -> str:
     if type(value) is str:
         return value
-    if type(value) is int and -(1 << 64) < value < 1 << 64:
+    if type(value) is float or (type(value) is int and -(1 << 64) < value < 1 << 64):
         return str(value)
     return to_json(meter, value)
 

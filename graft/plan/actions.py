@@ -119,6 +119,7 @@ class PythonAction(Action):
     with_: Tree = ("dict",)
     isolation: Literal["thread", "process"] = "thread"  # for sync functions
     event_loop: Literal["auto", "asyncio", "trio"] = "auto"  # for async functions
+    pickle: bool = False  # parts of the result that have no codec are pickled
 
     def summary(self) -> str:
         return self.target

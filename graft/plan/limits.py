@@ -26,9 +26,9 @@ def limit_problems(param: Param, value: Any) -> list[str]:
     subject = "its length" if sized else "it"
     render = partial(render_measure, None if sized else param.type)
     if isinstance(measure, (int, float)):
-        if param.min is not None and measure < param.min:
+        if param.min is not None and not measure >= param.min:  # NaN is outside all bounds
             errors.append(f"{subject} must be at least {render(param.min)}, got {render(measure)}")
-        if param.max is not None and measure > param.max:
+        if param.max is not None and not measure <= param.max:
             errors.append(f"{subject} must be at most {render(param.max)}, got {render(measure)}")
     return errors
 

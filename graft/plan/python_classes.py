@@ -59,6 +59,8 @@ def annotated_type(annotation: Any, seen: tuple[Any, ...] = ()) -> PythonType:
     if not isinstance(cls, type):
         return ANY
     name = class_kind(cls)
+    if getattr(cls, "__pydantic_root_model__", False):
+        return annotated_type((field_annotations(cls) or {})["root"], seen)
     if name == "enum":
         return generic(name, either(value_type(member.value) for member in cls), label=cls.__qualname__)  # type: ignore[attr-defined]
     if (hints := field_annotations(cls)) is not None:
@@ -119,7 +121,8 @@ def class_kind(cls: Any) -> str:
 
 def _has_custom_behavior(cls: Any) -> bool:
     """Return whether the equality or the truthiness of instances does not follow from their fields."""
-    code = getattr(cls.__eq__, "__code__", None)
+    is_by_fields = getattr(cls.__eq__, "__module__", None) == "pydantic.main"
+    code = None if is_by_fields else getattr(cls.__eq__, "__code__", None)
     return (
         cls.__eq__ is object.__eq__
         or (code is not None and not code.co_filename.startswith("<"))  # generated methods have no file
@@ -133,6 +136,9 @@ def _has_custom_behavior(cls: Any) -> bool:
 @lru_cache(maxsize=1024)
 def field_annotations(cls: Any) -> dict[str, Any] | None:
     """Return the annotation of each field of a record class, or None if `cls` is not one."""
+    if is_model(cls):
+        computed = {name: _computed_annotation(field) for name, field in cls.model_computed_fields.items()}
+        return {name: field.annotation for name, field in cls.model_fields.items()} | computed
     names: Any = getattr(cls, "_fields" if issubclass(cls, tuple) else "__struct_fields__", None)
     if attrs.has(cls):
         names = [field.name for field in attrs.fields(cls)]
@@ -148,6 +154,15 @@ def field_annotations(cls: Any) -> dict[str, Any] | None:
     return {name: hints.get(name, Any) for name in names}
 
 
+def _computed_annotation(field: Any) -> Any:
+    with suppress(Exception):  # a forward reference that cannot be resolved
+        getter = getattr(field.wrapped_property, "fget", None) or field.wrapped_property.func
+        return typing.get_type_hints(getter)["return"]
+    return field.return_type
+
+
 def field_values(instance: Any) -> dict[str, Any]:
     """Return the fields of an instance of a record class."""
-    return {name: getattr(instance, name, None) for name in field_annotations(instance.__class__) or ()}
+    cls = instance.__class__
+    names = cls.model_fields if is_model(cls) else field_annotations(cls)
+    return {name: getattr(instance, name, None) for name in names or ()}

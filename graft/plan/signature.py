@@ -27,6 +27,7 @@ class Signature(msgspec.Struct, frozen=True):
     doc: str = ""
     python_returns: PythonType = ANY
     untyped_operands: tuple[TaskOperand, ...] = ()
+    unpassable: tuple[tuple[str, str], ...] = ()  # a parameter or "return", and a class in it that has no codec
 
 
 class SignatureResolver(Protocol):

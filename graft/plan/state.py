@@ -12,6 +12,7 @@ import msgspec
 from attrs import frozen
 
 from graft.plan.quantities import MAX_INT_BITS
+from graft.plan.tags import for_validation
 from graft.plan.trees import Type
 from graft.plan.types import element_type, problems, required
 
@@ -87,7 +88,8 @@ def validate_update(fields: Sequence[StateField], update: Any) -> list[str]:
     errors = [f"the flow declares no `{str(name)[:80]}` in [state]" for name in update if name not in known]
     for name, field in known.items():
         if name in update:
-            errors += [f"`state.{name}`: {problem}" for problem in problems(update_type(field), update[name])]
+            value = for_validation(update[name])
+            errors += [f"`state.{name}`: {problem}" for problem in problems(update_type(field), value)]
     return errors
 
 

@@ -15,7 +15,7 @@ A tag is a table with the single key `TAG`, at any depth of a stored value. Its 
 Only the fields in `CONTENT` hold user data and further tags. This module never reads a payload or imports a class, so
 the engine can use it.
 
-Invariant: external JSON passes through `escape` before it is stored, so every tag was written by Graft.
+Invariant: external JSON passes through `escape` before an expression reads it, so every tag was written by Graft.
 """
 
 from __future__ import annotations
@@ -101,11 +101,13 @@ def escape(value: Any, _: None = None) -> Any:
 
 
 def escape_json(data: bytes) -> bytes:
-    """Apply `escape` to a valid JSON document."""
-    if not may_hold_tags(data) and b"\\u00" not in data:
-        return data
-    value = msgspec.json.decode(data)
-    return msgspec.json.encode(escape(value)) if may_hold_tags(msgspec.json.encode(value)) else data
+    """Apply `escape` to JSON that Graft encoded."""
+    return msgspec.json.encode(escape(msgspec.json.decode(data))) if may_hold_tags(data) else data
+
+
+def escape_input(value: Any) -> Any:
+    """Apply `escape` to valid JSON, but copy it only if necessary."""
+    return escape(value) if may_hold_tags(msgspec.json.encode(value)) else value
 
 
 def _reject(body: Body) -> Any:
@@ -150,6 +152,20 @@ def _plain(value: Any, _: None) -> Any:
     return map_children(_plain, view(value))
 
 
+def for_validation(value: Any, *, finite: bool = True) -> Any:
+    """Return the value to check against a type, in which an opaque value fits only `any`.
+
+    With `finite`, NaN and infinity become 0.0, because only external input has to be finite.
+    """
+    return _for_validation(value, finite) if has_tags(value) else value
+
+
+def _for_validation(value: Any, finite: bool) -> Any:
+    value = view(value, lambda body: type(body["codec"], (), {"__repr__": lambda _: describe(body)})())
+    is_replaced = finite and type(value) is float and not math.isfinite(value)
+    return 0.0 if is_replaced else map_children(_for_validation, value, finite)
+
+
 def exported(value: Any) -> Any:
     """Return the JSON to send to a command or server. Raises ExpressionError if the value has no JSON form."""
     return _as_json(value, True) if has_tags(value) else value
@@ -158,11 +174,6 @@ def exported(value: Any) -> Any:
 def displayed(value: Any) -> Any:
     """Return the JSON to show to a user, in which opaque values and non-finite numbers are strings."""
     return _as_json(value, False) if has_tags(value) else value
-
-
-def displayed_json(data: bytes) -> bytes:
-    """Apply `displayed` to a JSON document."""
-    return msgspec.json.encode(displayed(msgspec.json.decode(data))) if may_hold_tags(data) else data
 
 
 def _as_json(value: Any, strict: bool) -> Any:

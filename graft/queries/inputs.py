@@ -19,6 +19,7 @@ from graft.expressions import Tree, compile_tree
 from graft.plan import Node
 from graft.plan.actions import FlowAction, evaluated_fields
 from graft.plan.spilled import MARK, summarize
+from graft.plan.tags import displayed
 from graft.worker.logs.redaction import MASK_TEXT
 from graft.worker.secrets import PREFIX
 from graft.worker.spilled_inputs import InputLoader
@@ -51,7 +52,7 @@ def _display_value(node: Node, field: str, expression: Tree | str, lookup: Looku
         value = mask(lookup.block(node.action.block).params, value)
     if len(data := msgspec.json.encode(value)) > MAX_BYTES:
         raise GraftError(f"it is larger than {MAX_BYTES} bytes")
-    return msgspec.json.decode(summarize(data)) if MARK in data else value
+    return displayed(msgspec.json.decode(summarize(data)) if MARK in data else value)
 
 
 def _reject_read(sha256: str, size: int) -> bytes:

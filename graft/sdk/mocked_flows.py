@@ -9,7 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
+from graft.plan.python_classes import is_model
+from graft.plan.tags import describe, map_children, view
 from graft.sdk.flows import compile_flow
+from graft.values import encode
+from graft.values.registry import LIBRARIES, registered
 from graft_dsl.diagnostics import At, Part, SourcePlace
 from graft_dsl.python.references import fields_of, simplified
 from graft_dsl.python.steps import FlowFunction
@@ -41,10 +45,22 @@ def compile_mocked(flow: str, params: Mapping[str, Any], mock: Mapping[str, Any]
     return compile_flow(flow, splice=SimOverride(table, caller, {(SIM,): ()}), allow_outside=True)
 
 
+def _is_library_value(value: Any) -> bool:
+    return type(value) in registered or type(value).__module__.partition(".")[0] in LIBRARIES
+
+
+def _mocked_view(stored: Any, _: None = None) -> Any:
+    """Return what expressions can see of a typed value. Of a frame or an array, that is only its length."""
+    opened = view(stored, lambda body: f"${{ range({body['length']}) }}" if "length" in body else describe(body))
+    return map_children(_mocked_view, opened)
+
+
 def _to_flow_value(value: Any) -> Any:
     """Convert enums, paths, records and exception classes to their flow-file representation."""
     if isinstance(value, type) and issubclass(value, BaseException):
         return f"python.{value.__name__}"
+    if is_model(type(value)) or _is_library_value(value):
+        return _mocked_view(encode(value))
     if (fields := fields_of(value)) is not None:
         return {str(simplified(key)): _to_flow_value(item) for key, item in fields}
     value = simplified(value)  # a set becomes a list

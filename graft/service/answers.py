@@ -14,6 +14,7 @@ from graft.engine_driver.state.values import Values
 from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.ids import StepKey
 from graft.plan.actions import WaitAction
+from graft.plan.tags import escape_input
 from graft.statuses import FINAL
 
 
@@ -40,7 +41,7 @@ class AnswerValidator:
         wait, key, path = self._find_approval(run, path)
         check_may_answer(wait, path, by, roles)
         form = form_answer(wait, path, {} if data is None else data, by, self._values.clock)
-        return WaitAnswer(key, msgspec.json.encode(form))
+        return WaitAnswer(key, msgspec.json.encode(escape_input(form)))
 
     def rejection(self, run: Run, path: str, by: str, roles: frozenset[str] | None) -> WaitAnswer:
         wait, key, path = self._find_approval(run, path)
@@ -50,7 +51,7 @@ class AnswerValidator:
     def signal(self, run: Run, name: str, data: Any) -> WaitAnswer:
         """Validate a signal for any step that waits for it."""
         check_signal(self._values.plan(run.no).plan, name, data)
-        return WaitAnswer((run.no, NONE, NONE), msgspec.json.encode(data), name)
+        return WaitAnswer((run.no, NONE, NONE), msgspec.json.encode(escape_input(data)), name)
 
     def signal_to(self, key: StepKey, path: str, data: Any) -> WaitAnswer:
         """Validate a signal for one specific step."""
@@ -58,7 +59,8 @@ class AnswerValidator:
         if step is None or not step.awaits_answer or not isinstance(node.action, WaitAction) or not node.action.signal:
             raise RunConflict(f"{path} is not waiting for a signal")
         check_data(node, node.action.signal, data)
-        return WaitAnswer(key, msgspec.json.encode(data), id=f"{path} {step.position}")  # deduplicates redeliveries
+        value = msgspec.json.encode(escape_input(data))
+        return WaitAnswer(key, value, id=f"{path} {step.position}")  # deduplicates redeliveries
 
     def _find_approval(self, run: Run, path: str) -> tuple[WaitAction, StepKey, str]:
         """Return the action, key and canonical path of an approval step that can still be answered."""

@@ -21,8 +21,10 @@ from typing import Any, Literal, Union
 import attrs
 import msgspec
 
+from graft.plan.python_classes import field_annotations, is_model
 from graft.plan.type_trees import one_of, optional
 from graft.targets.secret import Secret
+from graft.values.registry import registered
 
 _SCALARS: dict[Any, Any] = {
     str: "string",
@@ -95,11 +97,15 @@ def _class_tree(cls: type[Any], argument: bool, seen: tuple[Any, ...]) -> Any:
     if issubclass(cls, enum.Enum):
         values = tuple(member.value for member in cls)
         return ("enum", values) if values and all(isinstance(value, (str, int)) for value in values) else "any"
-    for scalar in (bool, int, float, str, datetime.datetime, datetime.date):
+    for scalar in (bool, int, float, str, datetime.datetime, datetime.date, datetime.timedelta):
         if issubclass(cls, scalar):
             return _SCALARS[scalar]
     if cls in seen:  # a recursive class has no finite type tree
         return "record"
+    if cls in registered:
+        return "any"
+    if is_model(cls):
+        return "any" if argument else _model_tree(cls, (*seen, cls))  # as an argument, pydantic validates it
     fields = class_fields(cls)
     if fields is None:
         return "record" if issubclass(cls, dict) else ("list", "any") if issubclass(cls, (list, tuple, set)) else "any"
@@ -107,6 +113,14 @@ def _class_tree(cls: type[Any], argument: bool, seen: tuple[Any, ...]) -> Any:
         "record",
         tuple((name, _field_tree(hint, omittable, argument, (*seen, cls))) for name, hint, omittable in fields),
     )
+
+
+def _model_tree(cls: Any, seen: tuple[Any, ...]) -> Any:
+    fields = {name: _tree(hint, False, seen) for name, hint in (field_annotations(cls) or {}).items()}
+    if cls.__pydantic_root_model__:
+        return fields["root"]
+    is_open = cls.model_config.get("extra") == "allow" or not fields
+    return "record" if is_open else ("record", tuple(fields.items()))
 
 
 def _field_tree(

@@ -14,11 +14,14 @@ from typing import Any
 import msgspec
 from attrs import field, frozen
 
+from graft.plan.tags import has_tags
 from graft.targets.context import Context
 from graft.targets.importer import TargetProblem, did_you_mean, import_target
 from graft.targets.node_classes import NodeClass, config_fields, inspect_class
 from graft.targets.secret import Secret, wrap_secrets
 from graft.targets.structuring import IsInstance, converter, copy_json, restorer
+from graft.targets.typed_arguments import convert_typed
+from graft.values import Decoder
 
 CONTEXT_NAME = "ctx"
 _KINDS = inspect.Parameter
@@ -82,10 +85,12 @@ class PythonFunction:
         secret: Collection[str] = (),
         state: Any = None,
         constructed: Mapping[str, IsInstance] = MappingProxyType({}),
+        decoder: Decoder | None = None,
     ) -> dict[str, Any]:
         """Copy the arguments and convert them to their annotated types. Raises ArgumentProblem.
 
         Strings in the `secret` arguments become `Secret`s. The `constructed` arguments may be serialized instances.
+        Arguments with tags need a `decoder`.
         """
         if not (self._required <= arguments.keys() and (self.accepts_any or arguments.keys() <= self.params.keys())):
             raise ArgumentProblem(*self._signature_errors(arguments))
@@ -99,12 +104,21 @@ class PythonFunction:
             restore = self._restorers.get(name) if name in constructed and name not in secret else None
             convert = wrap_secrets if name in secret else self._converters.get(name, copy_json)
             try:
-                bound[name] = restore(value, constructed[name]) if restore else convert(value)
+                if decoder is None or not has_tags(value):
+                    bound[name] = restore(value, constructed[name]) if restore else convert(value)
+                elif name in secret:
+                    bound[name] = wrap_secrets(decoder.decode(value))
+                else:
+                    bound[name] = convert_typed(self._annotation(name), value, decoder, constructed.get(name))
             except (msgspec.ValidationError, ValueError, TypeError) as error:
                 problems.append(f"argument `{name}` of {self.target}: {error}")
         if problems:
             raise ArgumentProblem(*problems)
         return bound
+
+    def _annotation(self, name: str) -> Any:
+        params = (self.config, self.state, self.params.get(name))
+        return next((param.annotation for param in params if param is not None and param.name == name), Any)
 
     def _wrap_secrets(self, arguments: dict[str, Any], secret: Collection[str]) -> dict[str, Any]:
         """Prepare the secrets in a `config` value. A config class must annotate their fields as `Secret`."""

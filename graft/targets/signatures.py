@@ -17,6 +17,7 @@ from graft.targets.functions import PythonFunction, resolve
 from graft.targets.importer import TargetProblem
 from graft.targets.node_result import NodeResult
 from graft.targets.operands import untyped_operands
+from graft.targets.passable import unpassable_class
 
 
 def signature(target: str, base: str) -> Signature:
@@ -37,6 +38,7 @@ def signature_of(function: PythonFunction) -> Signature:
     params = tuple(
         (param.name, _declared_type(param.annotation, True), param.required) for param in function.params.values()
     )
+    annotations = {param.name: param.annotation for param in function.params.values()} | {"return": function.returns}
     return Signature(
         params=params,
         returns=_declared_type(function.returns, False),
@@ -46,6 +48,7 @@ def signature_of(function: PythonFunction) -> Signature:
         doc=function.doc,
         python_returns=result_type(function),
         untyped_operands=untyped_operands(function),
+        unpassable=tuple((name, cls) for name, hint in annotations.items() if (cls := unpassable_class(hint))),
     )
 
 

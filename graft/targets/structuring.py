@@ -2,7 +2,7 @@
 
 msgspec does this, except where it would change the value: it has no unions of several classes, drops the undeclared
 keys of a TypedDict, and runs `__post_init__` on values that have been through it already.
-`_Structurer` descends to those places, and leaves everything below and beside them to msgspec.
+`Structurer` descends to those places, and leaves everything below and beside them to msgspec.
 """
 
 from __future__ import annotations
@@ -15,20 +15,28 @@ import types
 import typing
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime, timedelta
 from pathlib import PurePath
 from typing import Any
 
 import attrs
 import msgspec
 
-from graft.plan.python_classes import annotated_type, class_kind, field_annotations, field_values, unwrap_annotation
+from graft.plan.python_classes import (
+    annotated_type,
+    class_kind,
+    field_annotations,
+    field_values,
+    is_model,
+    unwrap_annotation,
+)
 from graft.targets.annotations import class_fields
 from graft.targets.secret import Secret
 
 Converter = Callable[[Any], Any]
 IsInstance = Callable[[type], bool]
 """A test of whether a value's producer declares that it returns instances of a class."""
-_UNIONS = (typing.Union, types.UnionType)
+UNIONS = (typing.Union, types.UnionType)
 
 
 class _Ambiguous(TypeError):
@@ -40,7 +48,7 @@ def converter(annotation: Any) -> Converter:
     plain = _msgspec_converter(annotation)
     if not _needs_descent(annotation, ()):
         return plain
-    exact = functools.partial(_Structurer({}).convert, annotation, location="$")
+    exact = functools.partial(Structurer({}).convert, annotation, location="$")
     if plain is copy_json or annotated_type(annotation).rich_names:
         return exact
     # Only TypedDicts of JSON values: msgspec is much faster, and right unless it dropped a key.
@@ -52,15 +60,15 @@ def restorer(annotation: Any) -> Callable[[Any, IsInstance], Any] | None:
     if not _needs_descent(annotation, ()) or not annotated_type(annotation).rich_names:
         return None
     converters: dict[int, tuple[Any, Converter, bool]] = {}
-    return lambda value, is_instance: _Structurer(converters, is_instance).convert(annotation, value, "$")
+    return lambda value, is_instance: Structurer(converters, is_instance).convert(annotation, value, "$")
 
 
 def _needs_descent(annotation: Any, seen: tuple[Any, ...]) -> bool:
     annotation = unwrap_annotation(annotation)
     cls, parts = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
-    if annotation in seen or not (cls in _UNIONS or isinstance(cls, type)):
+    if annotation in seen or is_model(cls) or not (cls in UNIONS or isinstance(cls, type)):
         return False
-    if cls in _UNIONS:
+    if cls in UNIONS:
         if not _is_supported(annotation):
             return True
     elif class_kind(cls) == "dict" and parts and _is_path(parts[0]):  # msgspec leaves such keys as strings
@@ -88,7 +96,9 @@ def _is_supported(annotation: Any) -> bool:
     return True
 
 
-class _Structurer:
+class Structurer:
+    """A converter that descends into a value and its annotation together."""
+
     def __init__(
         self, converters: dict[int, tuple[Any, Converter, bool]], is_instance: IsInstance | None = None
     ) -> None:
@@ -112,12 +122,12 @@ class _Structurer:
             return plain(value)
         except msgspec.ValidationError as error:
             message, _, inner = str(error).partition(" - at `$")
-            raise ValueError(_at(message, location + inner.removesuffix("`"))) from None
+            raise ValueError(at_location(message, location + inner.removesuffix("`"))) from None
 
     def _descend(self, annotation: Any, value: Any, location: str) -> Any:
         """Convert a container element by element. Return NODEFAULT to leave the value to msgspec."""
         cls, args = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
-        if cls in _UNIONS:
+        if cls in UNIONS:
             return self._member(args, value, location)
         kind, fields = class_kind(cls), field_annotations(cls)
         if type(value) is dict and fields is not None and kind != "namedtuple":
@@ -169,7 +179,7 @@ class _Structurer:
         names = sorted({type(converted).__name__ for converted in best})
         if type(value) is dict and len(names) > 1:
             hint = "give each class a field with its own `Literal` value"
-            raise _Ambiguous(_at(f"the value fits {' and '.join(names)} equally well: {hint}", location))
+            raise _Ambiguous(at_location(f"the value fits {' and '.join(names)} equally well: {hint}", location))
         return best[0] if best else msgspec.NODEFAULT
 
     def _record(self, annotation: Any, value: dict[str, Any], location: str) -> Any:
@@ -178,7 +188,7 @@ class _Structurer:
         names = dict(zip(getattr(cls, "__struct_encode_fields__", hints), hints, strict=True))
         for key in _required_fields(cls):
             if key not in value:
-                raise ValueError(_at(f"Object missing required field `{key}`", location))
+                raise ValueError(at_location(f"Object missing required field `{key}`", location))
         config = getattr(cls, "__struct_config__", None)
         extra = {key: part for key, part in value.items() if key not in names}
         if extra and self._is_instance:
@@ -193,7 +203,9 @@ class _Structurer:
             if key in names
         }
         if typing.is_typeddict(cls):
-            return {key: fields[key] if key in fields else copy_json(part) for key, part in value.items()}
+            return {
+                key: fields[key] if key in fields else self.convert(Any, part, location) for key, part in value.items()
+            }
         if self._is_instance and _has_hooks(cls) and len(fields) == len(hints):
             return _restore(cls, fields, self._is_instance)
         return _construct(cls, fields)
@@ -205,7 +217,7 @@ def _subclasses(cls: Any) -> list[Any]:
     return list({(sub.__module__, sub.__qualname__): sub for sub in descendants}.values())
 
 
-def _at(message: str, location: str) -> str:
+def at_location(message: str, location: str) -> str:
     return message if location == "$" else f"{message} - at `{location}`"
 
 
@@ -352,9 +364,36 @@ def _decode(expected: type[Any], value: Any) -> Any:
     """Decode the types that msgspec does not support: build paths and secrets, and pass other values through."""
     if isinstance(expected, type) and issubclass(expected, (PurePath, Secret)):
         return expected(value)
+    if is_model(expected):
+        return validate_model(expected, value, is_json=True)
+    if isinstance(expected, type) and (scalar := _library_scalar(expected, value)) is not None:
+        return scalar
     if isinstance(expected, type) and not isinstance(value, expected) and isinstance(value, (dict, list)):
         raise ValueError(f"expected `{expected.__name__}`, which cannot be constructed from JSON")
     return value
+
+
+def validate_model(cls: Any, value: Any, *, is_json: bool) -> Any:
+    """Build a pydantic model from its fields, by alias or by name. Raises ValueError."""
+    from pydantic import ValidationError
+
+    validate = cls.model_validate_json if is_json else cls.model_validate
+    options = {"by_name": True} if "by_name" in validate.__code__.co_varnames else {}  # since pydantic 2.11
+    try:
+        return validate(msgspec.json.encode(value) if is_json else value, **options)
+    except ValidationError as error:
+        problems = (f"{'.'.join(map(str, (cls.__name__, *item['loc'])))}: {item['msg']}" for item in error.errors())
+        raise ValueError("; ".join(problems)) from None
+
+
+def _library_scalar(expected: Any, value: Any) -> Any:
+    """Build a pandas or numpy scalar from the JSON form of the built-in type that it extends, or return None."""
+    if expected.__module__.partition(".")[0] in ("numpy", "pandas"):
+        for builtin in (datetime, timedelta, float):
+            if issubclass(expected, builtin):
+                is_text = builtin is datetime and type(value) is str  # pandas parses nanoseconds and plain dates
+                return expected(value if is_text else _msgspec_converter(builtin)(value))  # type: ignore[call-arg]
+    return None
 
 
 def copy_json(value: Any) -> Any:

@@ -171,7 +171,7 @@ class Encoder:
         try:
             if self._codecs[cls] is not None:
                 return self._codecs[cls].encode(value, self)
-            error = CodecError(f"is a {class_name(cls)}, which cannot be passed between tasks", hint=NO_CODEC_HINT)
+            error = CodecError(f"is a {class_name(cls)} that is not JSON serializable", hint=NO_CODEC_HINT)
         except CodecError as inner:
             error = inner
         except (TypeError, ValueError, ArithmeticError, NotImplementedError) as reason:

@@ -37,10 +37,10 @@ def encode(value: Any, encoder: Encoder) -> Any:
             raise ValueError("its JSON form does not restore it")
         return make_tag("pydantic.value", type=class_reference(cls), value=escape(dumped))
     fields = {name: part for name, part in vars(value).items() if name in cls.model_fields} | (value.model_extra or {})
-    state = {"unset": sorted(fields.keys() - value.model_fields_set), "private": value.__pydantic_private__}
+    state = [sorted(fields.keys() - value.model_fields_set), value.__pydantic_private__]
     fields |= {name: getattr(value, name) for name in cls.model_computed_fields}
     body = {"value": encoder.exact(value.root if cls.__pydantic_root_model__ else fields)}
-    if any(state.values()):
+    if any(state):
         body["state"] = encoder.exact(state)
     if _customizes_json(cls):
         try:
@@ -73,15 +73,15 @@ def decode(body: Body, decoder: Decoder) -> Any:
     cls = decoder.find_class(body["type"], pydantic.BaseModel)
     if "generic" in body:  # instances of `Page[Order]` and of `Page` are equal
         cls = next((subclass for subclass in subclasses(cls) if subclass.__name__ == body["generic"]), cls)
-    state = decoder.decode(body.get("state", {"unset": [], "private": None}))
+    unset, private = decoder.decode(body.get("state", [[], None]))
     stored = {"root": value} if cls.__pydantic_root_model__ else value
     stored = {name: part for name, part in stored.items() if name not in cls.model_computed_fields}
-    attributes = {"__pydantic_fields_set__": stored.keys() - state["unset"], "__dict__": _take_fields(cls, stored)}
+    attributes = {"__pydantic_fields_set__": stored.keys() - unset, "__dict__": _take_fields(cls, stored)}
     allows_extra = cls.model_config.get("extra") == "allow"
     if stored and not allows_extra:
         raise TypeError(f"{cls.__name__} no longer has the field `{min(stored)}`")
     model = cls.__new__(cls)
-    private = state["private"] or ({} if cls.__private_attributes__ else None)
+    private = private or ({} if cls.__private_attributes__ else None)
     model.__setstate__(
         attributes | {"__pydantic_extra__": stored if allows_extra else None, "__pydantic_private__": private}
     )

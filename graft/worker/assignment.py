@@ -57,6 +57,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     dataflow: StepDataflow = NO_DATAFLOW  # Python steps only
     undoes_replaced: bool = False  # it undoes a replaced map item, and further attempts undo the rest
     may_spill: bool = False  # its values may be in the blob store
+    may_tag: bool = True  # every member can read typed values
     limits_payloads: bool = False  # codec payloads count toward `max_result_bytes`
 
     @property

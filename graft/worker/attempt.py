@@ -15,6 +15,7 @@ from graft.plan import ErrorRecord, Tree
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.error_types import UNUSABLE_RESULT
 from graft.plan.state import MAX_STATE_BYTES, validate_update
+from graft.plan.tags import exported
 from graft.statuses import OutcomeStatus
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.failures import (
@@ -34,6 +35,7 @@ from graft.worker.python.current_step import INIT_LOCK
 from graft.worker.results import encode_result
 from graft.worker.secrets import PREFIX
 from graft.worker.spilled_inputs import InputLoader
+from graft.worker.state_updates import reducible
 
 if TYPE_CHECKING:
     from graft.worker.files.output_claim import OutputClaim
@@ -203,8 +205,10 @@ class RunningAttempt:
         try:
             program = self.assignment.programs[tree]
             if self.payloads is None or not program.variables:
-                return program(self._stored_variable)
-            return InputLoader(self.payloads.read).evaluate(program, self._stored_variable)
+                value = program(self._stored_variable)
+            else:
+                value = InputLoader(self.payloads.read).evaluate(program, self._stored_variable)
+            return value if self.assignment.node.kind == "python" else exported(value)
         except ExpressionError as error:
             raise StepFailure("expression", error.message, error.hint or "") from None
 
@@ -228,6 +232,7 @@ class RunningAttempt:
         except StepFailure as failure:
             title = failure.title.replace("the result", "the state update")
             raise StepFailure(failure.type, title, failure.detail) from None
+        data = reducible(self.assignment.state, data)
         if problems := validate_update(self.assignment.state, msgspec.json.decode(data)):
             raise StepFailure("output_schema", problems[0], "\n".join(problems[1:]))
         self.state = None if data == b"{}" else data

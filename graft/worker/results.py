@@ -9,14 +9,15 @@ import math
 import re
 from collections.abc import Callable
 from datetime import timedelta
-from pathlib import PurePath
 from typing import Any
 
 import attrs
 import msgspec
 
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
+from graft.plan.tags import escape_json, for_validation
 from graft.plan.types import problems
+from graft.values.encoding import needs_tags, path_as_string
 from graft.worker.failures import StepFailure
 
 EXCERPT_CHARS = 80
@@ -28,19 +29,21 @@ UNENCODABLE = {
     "dict": "a table with a key",
 }
 """Descriptions of values that cannot be encoded although JSON supports their type."""
+JSON_HINT = "use numbers, strings, lists, dicts, dates, attrs classes or dataclasses"
 LARGE_BYTES = 64 * 1024
 """Larger results are copied before they are queued, because msgspec over-allocates its buffer by up to 50%."""
 
 
-def _encode_other(value: Any) -> Any:
-    if isinstance(value, PurePath):
-        return str(value)
-    raise TypeError(f"{type(value).__module__}.{type(value).__qualname__}")
+class StoredValue(msgspec.Struct, frozen=True):
+    """A result that is already in stored form, so its tags are not escaped. See `graft.values.Encoder`."""
+
+    value: Any
+    is_exact: bool = False
 
 
 MAX_DIGITS = 4300  # Python's limit for integer conversion
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|-?Infinity|NaN|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?')
-_encoder = msgspec.json.Encoder(enc_hook=_encode_other)
+_encoder = msgspec.json.Encoder(enc_hook=path_as_string)
 _DURATION = re.compile(rb'"-?P[0-9T]')  # msgspec's timedelta format; Graft stores seconds
 
 
@@ -58,34 +61,36 @@ def encode_result(value: Any, returns: Any | None, max_bytes: int) -> bytes:
 
     Raises StepFailure: `output_schema` if it is not serializable or does not match `returns`, or `too_large`.
     """
+    is_stored = type(value) is StoredValue
+    value = value.value if is_stored else value
     try:
         data = _encoder.encode(value)
         if type(value) is not str:  # strings can be long and need no checks
-            data = _checked_json(value, data, max_bytes)
+            data = data if is_stored else escape_json(_checked_json(value, data))
+            if len(data) <= max_bytes and nests_deeper(data, MAX_JSON_DEPTH):
+                raise StepFailure("output_schema", f"the result nests deeper than {MAX_JSON_DEPTH} levels")
     except StepFailure:
         raise
     except Exception as error:
         raise _encoding_failure(value, error) from None
     check_size(len(data), max_bytes)
     if returns is not None:
-        mismatches = problems(returns, msgspec.json.decode(data))
+        mismatches = problems(returns, for_validation(msgspec.json.decode(data)))
         if mismatches:
             title = f"the result does not match `returns`: {mismatches[0]}"
             raise StepFailure("output_schema", title, "\n".join(mismatches[1:]))
     return data if len(data) < LARGE_BYTES else bytes(memoryview(data))
 
 
-def _checked_json(value: Any, data: bytes, max_bytes: int) -> bytes:
+def _checked_json(value: Any, data: bytes) -> bytes:
     """Return the encoded `value` with durations in seconds. Raises StepFailure if the encoding is lossy."""
     _check_keys(value, data)
     if _DURATION.search(data):
         data = _encoder.encode(
-            _in_seconds(msgspec.to_builtins(value, builtin_types=(timedelta,), enc_hook=_encode_other))
+            _in_seconds(msgspec.to_builtins(value, builtin_types=(timedelta,), enc_hook=path_as_string))
         )
-    if b"null" in data and value is not None and (match := _find(value, _is_not_finite, "", set())):
+    if b"null" in data and needs_tags(value) and (match := _find(value, _is_not_finite, "", set())):
         raise StepFailure("output_schema", f"the result{match[0]} is not a finite number, which JSON cannot represent")
-    if len(data) <= max_bytes and nests_deeper(data, MAX_JSON_DEPTH):
-        raise StepFailure("output_schema", f"the result nests deeper than {MAX_JSON_DEPTH} levels")
     return data
 
 
@@ -204,7 +209,7 @@ def _encoding_failure(value: Any, error: Exception) -> StepFailure:
         return StepFailure("output_schema", title, "convert the keys to strings, or return a list of pairs")
     path, culprit = _find(value, _is_unserializable, "", set()) or ("", value)
     kind = _type_name(culprit)
-    hint = _hint(kind) if _children(culprit) is None and isinstance(error, TypeError) else str(error)
+    hint = JSON_HINT if _children(culprit) is None and isinstance(error, TypeError) else str(error)
     return StepFailure(
         "output_schema", f"the result{path} is {UNENCODABLE.get(kind, f'a {kind}')} that is not JSON serializable", hint
     )
@@ -212,14 +217,6 @@ def _encoding_failure(value: Any, error: Exception) -> StepFailure:
 
 def _type_name(value: Any) -> str:
     return f"{type(value).__module__}.{type(value).__qualname__}".removeprefix("builtins.")
-
-
-def _hint(kind: str) -> str:
-    if kind.startswith("numpy."):
-        return "convert it: `x.tolist()` for an array, `x.item()` for a number"
-    if kind.startswith("pandas."):
-        return 'convert it: `frame.to_dict("records")`, `series.tolist()`'
-    return "return numbers, strings, lists, dicts, dates, attrs classes or dataclasses"
 
 
 def _is_unserializable(value: Any) -> bool:

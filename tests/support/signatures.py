@@ -18,6 +18,8 @@ def fake_signatures(target: str, base: str) -> Signature:
     module, _, name = target.partition(":")
     if module != "shop":
         raise LookupError(f"there is no module `{module}`")
+    if name == "forecaster":
+        return Signature((), "any", unpassable=(("return", "Forecaster"),))
     if target not in _FUNCTIONS:
         raise LookupError(f"the module `shop` has no function `{name}`")
     params, returns = _FUNCTIONS[target]

@@ -111,10 +111,6 @@ def asks(ctx, base):
 def odd():
     return {"lines": [1, {"price": object()}]}
 
-def nan():
-    return {"a": None, "b": [1.0, float("nan")]}
-
-def cyclic():
     a = []
     a.append(a)
     return a

@@ -76,7 +76,6 @@ async def test_function_cannot_mutate_shared_values(bench: Bench) -> None:
         ("steps:quit", {"code": 0}, "python.SystemExit", "SystemExit: 0"),
         ("steps:interrupt", {}, "python.KeyboardInterrupt", "KeyboardInterrupt"),
         ("steps:odd", {}, "output_schema", "the result.lines[1].price is a object that is not JSON serializable"),
-        ("steps:nan", {}, "output_schema", "the result.b[1] is not a finite number, which JSON cannot represent"),
         ("steps:cyclic", {}, "output_schema", "the result contains itself or is nested too deeply"),
         ("steps:big", {}, "too_large", "the result is 2000002 bytes; the limit is 1048576"),
         ("steps:grouped_once", {}, "python.Declined", "Declined: one"),

@@ -117,6 +117,20 @@ CODES: tuple[Code, ...] = (
         files={"pick.toml": "[params.size]\ntype = 'string'\npattern = 'small|large'\n[nodes.a]\nvalue = 1\n"},
     ),
     code(
+        "GR309",
+        "type cannot be passed between tasks",
+        """
+        Results are stored, so a task can return only JSON data, record classes, data frames, arrays and types with a
+        codec. Convert the value, register a codec with `graft.register_codec`, or set `pickle = true` on the node
+        (`@task(pickle=True)` in Python). Create connections and clients inside the task that uses them.
+        """,
+        """
+        [nodes.a]
+        python = 'shop:forecaster'
+        """,
+        fix=("'shop:forecaster'", "'shop:forecaster'\n        pickle = true"),
+    ),
+    code(
         "GR401",
         "cannot read an included file",
         "Paths in `flow` and `include` are relative to the file that contains them.",

@@ -8,6 +8,7 @@ from typing import Any
 from graft.plan.actions import PythonAction
 from graft.plan.signature import Signature
 from graft_dsl.checks.arguments import check_arguments
+from graft_dsl.checks.passable import check_passable
 from graft_dsl.declarations import BlockDecl, NodeDecl
 from graft_dsl.grammar.modifiers import ARTIFACTS, HEARTBEAT, WITH, Modifier
 from graft_dsl.grammar.names import TARGET
@@ -31,6 +32,7 @@ def check(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any:
         return "any"
     parameters = {name: (type_, required) for name, type_, required in signature.params}
     check_arguments(checks, block, node, parameters, signature.accepts_any, f"{quoted(target)}")
+    check_passable(checks, node, signature)
     return "any" if signature.returns is None else signature.returns
 
 
@@ -85,7 +87,11 @@ def _suggest_target(target: str) -> str | None:
 def build(node: NodeDecl, numbers: dict[int, int]) -> PythonAction:
     get = node.keys.get
     return PythonAction(
-        node.keys["python"], tree(get("with")) or EMPTY, get("executor", "thread"), event_loop=get("event_loop", "auto")
+        node.keys["python"],
+        tree(get("with")) or EMPTY,
+        get("executor", "thread"),
+        event_loop=get("event_loop", "auto"),
+        pickle=get("pickle", False),
     )
 
 
@@ -117,6 +123,14 @@ EXPANDS = Modifier(
     "allow the step to add nodes at run time",
     "expands = true",
 )
+PICKLE = Modifier(
+    "pickle",
+    Bool(),
+    "opt-in",
+    "general",
+    "pickle the parts of the result that have no codec",
+    "pickle = true",
+)
 KIND = NodeKind(
     "python",
     Text("`package.module:function`, or a registered node type", plain=True),
@@ -124,5 +138,5 @@ KIND = NodeKind(
     'python = "shop.pricing:quote"',
     check,
     build,
-    (WITH, EXECUTOR, EVENT_LOOP, HEARTBEAT, ARTIFACTS, EXPANDS),
+    (WITH, EXECUTOR, EVENT_LOOP, HEARTBEAT, ARTIFACTS, EXPANDS, PICKLE),
 )

@@ -12,6 +12,7 @@ import re
 import string
 import sys
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from contextvars import ContextVar
 from datetime import date, time, timedelta, timezone
 from pathlib import PurePath
@@ -23,7 +24,7 @@ import msgspec
 from graft.expressions import FUNCTIONS, Tree
 from graft.expressions.dates import is_date_format
 from graft.expressions.trees import is_plain
-from graft.plan.python_classes import class_kind, value_type
+from graft.plan.python_classes import class_kind, is_model, value_type
 from graft.plan.python_types import JSON_NAMES
 from graft_dsl.python.casts import cast_tree, list_tree, without_cast
 from graft_dsl.suggest import closest, with_article
@@ -282,6 +283,10 @@ def simplified(value: Any) -> Any:
     """Convert a scalar to its stored form, e.g. an enum to its value or a timedelta to seconds."""
     if isinstance(value, enum.Enum):
         value = value.value
+    if is_model(type(value)):
+        return _model_fields(value)
+    if type(value).__module__ == "numpy" and getattr(value, "shape", None) == () and value.dtype.kind in "biuf":
+        return value.item()
     if isinstance(value, (str, PurePath)):
         if _REPR in str(value):
             raise Misuse(f"{RUNTIME_VALUE} cannot be passed to `repr`, even inside a list or dict", _TEMPLATE)
@@ -293,6 +298,17 @@ def simplified(value: Any) -> Any:
     if isinstance(value, (set, frozenset)):
         return sorted(value, key=repr)  # keep the plan deterministic
     return value.total_seconds() if isinstance(value, timedelta) else value
+
+
+def _model_fields(model: Any) -> Any:
+    """Return the JSON of a pydantic model, which the receiving task validates again."""
+    cls = type(model)
+    if not any(is_model(base) and base.model_fields for base in cls.__bases__):  # it could arrive as that base
+        with suppress(ValueError):
+            text = model.model_dump_json(by_alias=True, round_trip=True)
+            if cls.model_validate_json(text) == model:
+                return msgspec.json.decode(text)
+    raise Misuse(f"this {cls.__name__} cannot be restored from its JSON", "create it in a task", code="GR604")
 
 
 def fields_of(value: Any) -> list[tuple[Any, Any]] | None:

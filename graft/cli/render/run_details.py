@@ -19,6 +19,7 @@ from graft.cli.render.summary import headline
 from graft.cli.render.tree import tree_lines
 from graft.engine_driver.state.reasons import display_reason
 from graft.plan.migration import short_hash
+from graft.plan.tags import displayed
 from graft.statuses import PERSON, STORE_FULL
 
 if TYPE_CHECKING:
@@ -73,11 +74,11 @@ def end_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
     if view.outputs:
         yield []
         yield [("outputs", "bold")]
-        yield from ([("  " + line, "")] for line in formatting.pretty_json(view.outputs).split("\n"))
+        yield from ([("  " + line, "")] for line in formatting.pretty_json(displayed(view.outputs)).split("\n"))
     if view.state:
         yield []
         yield [("state", "bold")]
-        yield from ([("  " + line, "")] for line in formatting.pretty_json(view.state).split("\n"))
+        yield from ([("  " + line, "")] for line in formatting.pretty_json(displayed(view.state)).split("\n"))
     if view.hooks:
         yield []
         yield [("hooks", "bold")]

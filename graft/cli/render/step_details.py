@@ -15,6 +15,7 @@ from graft.api.timestamps import iso
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine_driver.state.reasons import display_reason
+from graft.plan.tags import displayed
 from graft.statuses import STATUSES
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ def detail_record(detail: StepDetails, *, stale: bool = False) -> dict[str, Any]
 
 
 def _value(result: StepResult | None) -> Any:
-    return None if result is None or result.out is None else json.loads(result.out)
+    return None if result is None or result.out is None else displayed(json.loads(result.out))
 
 
 def step_lines(detail: StepDetails, *, flags: str, unicode: bool) -> Iterator[list[Span]]:

@@ -29,6 +29,7 @@ from graft.cli.render.terminal import Paint, is_terminal, note, out_value, suppo
 from graft.engine_driver.state.reasons import display_reason, display_title
 from graft.errors import GraftError
 from graft.formatting import join_names, truncate
+from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
 from graft.safe_text import plain_text
 from graft.statuses import ANSWERS, APPROVAL, BAD, FINAL, SIGNAL, STORE_FULL
@@ -104,7 +105,7 @@ def print_summary(
     for command, description in hints:
         note(f"  {command.ljust(widest)}  {paint(description, 'dim')}")
     if view.outputs:
-        out_value(formatting.pretty_json(view.outputs))
+        out_value(formatting.pretty_json(displayed(view.outputs)))
 
 
 def _print_tail(error: ErrorRecord, tail: list[str], bar: str, columns: int | None, verbosity: Verbosity) -> None:

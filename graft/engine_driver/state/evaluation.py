@@ -48,6 +48,7 @@ from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.pools import key_text
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.spilled import INLINE_BYTES, MAX_ENTRY_BYTES, decode_stored, spill_fields
+from graft.plan.tags import displayed, escape_input, exported, for_validation, view
 from graft.plan.types import convert, kind, parse_timestamp, problems
 from graft.statuses import NO_ANSWER
 from graft.worker.spilled_inputs import InputLoader
@@ -85,7 +86,7 @@ class StartLookup(Lookup):
     def __call__(self, name: str) -> Any:
         if name != "params":
             raise NotKnownYet(name)
-        return decode_stored(self._params_json)
+        return escape_input(decode_stored(self._params_json))
 
     def reused_items(self, ordinal: int) -> dict[str, Any]:
         raise NotKnownYet(ordinal)
@@ -211,7 +212,7 @@ class Decider:
         if isinstance(node.action, WaitAction) and self._has_timed_out(effect):
             assert node.action.default is not None, f"{node.name} has no `on_timeout` value"
             return self._timeout_result(effect, node, node.action, programs[node.action.default](lookup))
-        if effect.level == 0 and node.when is not None and not programs[node.when](lookup):
+        if effect.level == 0 and node.when is not None and not view(programs[node.when](lookup)):
             return Decision(scope, ordinal, "skip", reason=f"`when` said no: {render(node.when)}"[:200])
         if node.layer(effect.level) == "loop":
             return Decision(scope, ordinal, "go")
@@ -222,9 +223,9 @@ class Decider:
                 result = programs.forward(value, lookup) if node.returns in (None, "any") else programs[value](lookup)
                 return Decision(scope, ordinal, "value", data=self._encode_checked(result, "value", node))
             case SleepAction(duration):
-                return Decision(scope, ordinal, "sleep", number=_milliseconds(programs[duration](lookup)))
+                return Decision(scope, ordinal, "sleep", number=_milliseconds(exported(programs[duration](lookup))))
             case UntilAction(timestamp):
-                return Decision(scope, ordinal, "until", number=_epoch_ms(programs[timestamp](lookup)))
+                return Decision(scope, ordinal, "until", number=_epoch_ms(exported(programs[timestamp](lookup))))
             case WaitAction() as wait:
                 data, line = encode_question("" if wait.ask is None else _text(programs[wait.ask](lookup)))
                 return Decision(scope, ordinal, "wait", data=data, reason=line)
@@ -244,7 +245,7 @@ class Decider:
         """Build the result of an expired wait from its `on_timeout` value."""
         if wait.what == "approval":
             try:
-                value = timeout_answer(wait, value, self._values.clock)
+                value = escape_input(timeout_answer(wait, exported(value), self._values.clock))
             except InvalidParams as error:
                 raise InvalidValue(ErrorRecord("output_schema", error.message)) from None
         return Decision(effect.key[1], effect.key[2], "value", data=self._encode_checked(value, "on_timeout", node))
@@ -268,7 +269,7 @@ class Decider:
         """Decide whether a loop is done. Attach an error if it is not, and has no iterations left."""
         run, no, _ = effect.key
         assert node.repeat is not None, "only loops conclude with a node"
-        if programs[node.repeat.until](lookup):
+        if view(programs[node.repeat.until](lookup)):
             return Decision(no, NONE, "done")
         scope = self._values.scope(run, no)
         if scope.created < scope.total:
@@ -281,7 +282,7 @@ class Decider:
 
     def _items(self, effect: Decide, for_each: ForEach, lookup: Lookup, programs: LoadingPrograms) -> Decision:
         _, scope, ordinal = effect.key
-        items = programs.open(programs.forward(for_each.items, lookup))
+        items = view(programs.open(programs.forward(for_each.items, lookup)))
         if not isinstance(items, (list, dict)):
             raise InvalidValue(ErrorRecord("expression", f"for_each: expected a list or a table, got {kind(items)}"))
         keys, reusable = None, {}
@@ -313,7 +314,7 @@ class Decider:
             raise InvalidValue(ErrorRecord("too_large", title, hint))
 
     def _encode_checked(self, value: Any, label: str, node: Node | None = None) -> bytes:
-        if node is not None and node.returns is not None and (errors := problems(node.returns, value)):
+        if node is not None and node.returns is not None and (errors := problems(node.returns, for_validation(value))):
             raise InvalidValue(ErrorRecord("output_schema", f"the {label} does not match `returns`", "; ".join(errors)))
         data = _encode(value)
         self._check_limits(data, label)
@@ -335,8 +336,9 @@ class Decider:
                 value = arguments[param.name]
                 if param.type != "any" or param.secret or param.values:
                     value = programs.load(value)
-                type_errors = problems(param.type, value, param.name)
-                errors += type_errors or [f"`{param.name}`: {problem}" for problem in limit_problems(param, value)]
+                type_errors = problems(param.type, for_validation(value), param.name)
+                limited = for_validation(value, finite=False)
+                errors += type_errors or [f"`{param.name}`: {problem}" for problem in limit_problems(param, limited)]
                 params[param.name] = value if param.secret else arguments[param.name]
             elif param.default is not None:
                 params[param.name] = convert(param.type, msgspec.json.decode(param.default))
@@ -356,6 +358,7 @@ def _check_depth(data: bytes, label: str) -> bytes:
 
 def _text(value: Any) -> str:
     """Return a string unchanged and any other value as JSON."""
+    value = displayed(value)
     return value if isinstance(value, str) else _encode(value).decode()
 
 
@@ -363,7 +366,7 @@ def with_scheduling(decision: Decision, node: Node, lookup: Lookup, programs: Lo
     """Add the step's priority and concurrency key to a decision."""
     priority, key = 0, ""
     if node.priority is not None:
-        priority = programs[node.priority](lookup)
+        priority = exported(programs[node.priority](lookup))
         if type(priority) is not int or not -MAX_PRIORITY <= priority <= MAX_PRIORITY:
             expected = f"an integer from -{MAX_PRIORITY} to {MAX_PRIORITY}"
             raise InvalidValue(ErrorRecord("expression", f"priority: expected {expected}, got {brief_value(priority)}"))
@@ -374,6 +377,7 @@ def with_scheduling(decision: Decision, node: Node, lookup: Lookup, programs: Lo
 
 def redact_key(value: Any, hidden: frozenset[str]) -> str:
     """Return a concurrency key that is safe to display: a digest if it contains a secret param."""
+    value = exported(value)
     text, whole = key_text(value), str(value)
     is_secret = any(secret and secret in whole for secret in hidden) or redactor_of(hidden).value(value) != value
     return blake2b(text.encode(), digest_size=16).hexdigest() if is_secret else text
@@ -385,7 +389,7 @@ def concurrency_key(plan: Plan, run_id: str, params: Mapping[str, Any], started:
     if concurrency is None or concurrency.key is None:
         return ""
     started_at = datetime.fromtimestamp(started / 1000, UTC).isoformat(timespec="milliseconds")
-    names = {"params": dict(params), "run": {"id": run_id, "name": plan.name, "started_at": started_at}}
+    names = {"params": escape_input(dict(params)), "run": {"id": run_id, "name": plan.name, "started_at": started_at}}
     key = InputLoader(_reject_large_param).evaluate(compile_tree(concurrency.key), names.__getitem__)
     return redact_key(key, plaintext_secrets(plan.root.params, params))
 

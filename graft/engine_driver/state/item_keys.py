@@ -9,6 +9,7 @@ from typing import Any
 from graft.engine_driver.state.reasons import brief_value
 from graft.errors import ExpressionError
 from graft.expressions import Program
+from graft.plan.tags import plain
 
 
 def item_keys(
@@ -20,6 +21,7 @@ def item_keys(
     for index, item in items.items() if isinstance(items, dict) else enumerate(items):
         own = {name: item, "index": index}
         key = program(lambda variable, own=own: own[variable] if variable in own else outside(variable))  # type: ignore[misc]
+        key = plain(key)
         text = str(key) if isinstance(key, (str, int)) and not isinstance(key, bool) else ""
         if not text:
             raise ExpressionError(

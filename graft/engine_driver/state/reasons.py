@@ -10,6 +10,7 @@ import msgspec
 from graft.plan import ErrorRecord
 from graft.plan.error_types import PLAIN
 from graft.plan.spilled import summarize
+from graft.plan.tags import displayed
 from graft.statuses import APPROVAL, CHECK_INCONCLUSIVE
 
 MAX_VALUE: Final = 80  # characters
@@ -91,7 +92,7 @@ def display_title(error_type: str, title: str) -> str:
 
 def brief_value(value: Any) -> str:
     """Return a value as truncated JSON."""
-    text = summarize(msgspec.json.encode(value)).decode()
+    text = summarize(msgspec.json.encode(displayed(value))).decode()
     return text if len(text) <= MAX_VALUE else text[: MAX_VALUE - 1] + "…"
 
 

@@ -25,6 +25,7 @@ from graft.errors import AbsentValue
 from graft.plan import Block, ErrorRecord, Param
 from graft.plan.spilled import decode_stored
 from graft.plan.state import initial
+from graft.plan.tags import escape_input, wrap
 from graft.security.encryption import SecretCipher
 
 CACHED_MAPS: Final = 64
@@ -133,7 +134,7 @@ class Values:
         if scope.kind == "map":
             keys = self.items(scope.run, scope.no).keys
             outs = [self._out_or_none(scope, i) for i in range(scope.total)]
-            return outs if keys is None else dict(zip(keys, outs, strict=True))
+            return outs if keys is None else wrap(dict(zip(keys, outs, strict=True)))
         if scope.kind == "loop":
             return self.out(scope.run, scope.no, scope.created - 1)
         graph = self.graph(scope)
@@ -273,13 +274,18 @@ class Lookup:
 
     def _params(self) -> Any:
         flow, stored = self.stored_params()
-        if not any(param.secret for param in flow):
-            return stored
-        return secret_params.decrypt(self._values.sealer, self.run_id, flow, stored)
+        if any(param.secret for param in flow):
+            stored = secret_params.decrypt(self._values.sealer, self.run_id, flow, stored)
+        return self._escaped(stored)
 
-    def masked_params(self) -> dict[str, Any]:
+    def _escaped(self, params: dict[str, Any]) -> Any:
+        """Escape the params of the run itself, which are stored as they were submitted."""
+        escaped = escape_input(params)
+        return params if escaped is params or self._flow_scope().parent_scope != NONE else escaped
+
+    def masked_params(self) -> Any:
         """Return the params with secrets masked."""
-        return secret_params.mask(*self.stored_params())
+        return self._escaped(secret_params.mask(*self.stored_params()))
 
     @property
     def run_id(self) -> str:

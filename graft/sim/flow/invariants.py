@@ -13,6 +13,7 @@ from attrs import evolve, frozen
 
 from graft.errors import AbsentValue, ExpressionError, UsageError
 from graft.expressions import ProgramCache
+from graft.expressions.typed_operands import is_true
 from graft.plan import Node, Plan
 from graft.plan.actions import HttpAction
 from graft.plan.quantities import render_duration
@@ -231,7 +232,7 @@ class InvariantChecker:
 
     def _holds(self, invariant: FlowInvariant) -> bool:
         try:
-            return bool(self._programs[invariant.tree](self._value))
+            return is_true(self._programs[invariant.tree](self._value))
         except ExpressionError as error:
             hint = "use `default(x, …)` for values that may be missing" if isinstance(error, AbsentValue) else None
             raise UsageError(

@@ -17,6 +17,9 @@ import attrs
 import msgspec
 
 from graft.plan.artifacts import is_stored, replace_stored
+from graft.plan.python_classes import annotated_type
+from graft.plan.python_types import PythonType, part_type
+from graft.plan.tags import has_tags, tag_body, view
 from graft.worker.cache.file_references import FileReference, may_be_path, role_of
 
 if TYPE_CHECKING:
@@ -26,11 +29,29 @@ if TYPE_CHECKING:
 def typed_arguments(function: PythonFunction, arguments: dict[str, Any], state: Any) -> dict[str, Any]:
     """Return the arguments as the function receives them, with its defaults."""
     defaults = _defaults(function)
+    if has_tags([arguments, state]):  # payloads count by their hashes, so only the paths next to them matter
+        return defaults | {name: _with_paths(function, name, value) for name, value in arguments.items()}
     try:
         # The digest of a stored file is in the key already, so it becomes a path without content.
         return defaults | function.bind(replace_stored(arguments, lambda _: "/dev/null"), state=state)
     except TypeError:  # the step reports this when it runs
         return defaults | arguments
+
+
+def _with_paths(function: PythonFunction, name: str, value: Any) -> Any:
+    annotation = function.params[name].annotation if name in function.params else Any
+    return _declared_paths(annotated_type(annotation), value)
+
+
+def _declared_paths(type_: PythonType, value: Any) -> Any:
+    """Open a stored value, and restore the paths that its tags or its type declare."""
+    is_path = "Path" in type_.names or (tag_body(value) or {}).get("codec") == "PosixPath"
+    value = view(value, lambda _: None)
+    if isinstance(value, dict):
+        return {key: _declared_paths(part_type(type_, key), part) for key, part in value.items()}
+    if isinstance(value, list):
+        return [_declared_paths(part_type(type_, index), part) for index, part in enumerate(value)]
+    return Path(value) if is_path and isinstance(value, str) else value
 
 
 @lru_cache(maxsize=256)
@@ -73,7 +94,12 @@ def returned_paths(function: PythonFunction, result: Any) -> list[Path]:
     from graft.targets.structuring import converter
 
     try:
-        typed = converter(function.returns)(result)
+        is_typed = has_tags(result)
+        typed = (
+            _declared_paths(annotated_type(function.returns), result)
+            if is_typed
+            else converter(function.returns)(result)
+        )
     except (msgspec.ValidationError, TypeError, ValueError):
         return []
     return [value for _, value in _leaves({"": typed}) if isinstance(value, Path)]

@@ -105,6 +105,7 @@ class Start(Message, frozen=True):
     workspace: Workspace
     dataflow: StepDataflow
     may_spill: bool
+    may_tag: bool
     limits_payloads: bool
 
 

@@ -31,6 +31,8 @@ from graft.worker.python.current_step import PythonStep
 from graft.worker.python.exceptions import as_raised, classify_exception, to_failure
 from graft.worker.python.result_checks import check_handoffs, check_uses
 from graft.worker.python.thread_slots import ThreadSlot
+from graft.worker.python.typed_values import encode_typed, with_decoder
+from graft.worker.results import StoredValue
 
 if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
@@ -146,12 +148,13 @@ async def _check_shutdown(processes: StepProcesses) -> None:
 async def unpack_result(attempt: RunningAttempt, function: PythonFunction, result: Any) -> Any:
     """Validate a return value, record any state update and added nodes, and return the step's result."""
     check_uses(function, result, attempt.assignment.dataflow)
-    check_handoffs(function, result, attempt.assignment.dataflow, attempt.assignment.base)
+    data = await encode_typed(attempt, result.data if isinstance(result, NodeResult) else result)
+    if not (isinstance(data, StoredValue) and data.is_exact):
+        check_handoffs(function, result, attempt.assignment.dataflow, attempt.assignment.base)
     if isinstance(result, NodeResult):
-        attempt.update_state(result.state)
+        attempt.update_state(await encode_typed(attempt, result.state, "the state update"))
         attempt.adds = await encode_added(attempt, result)
-        return result.data
-    return result
+    return data
 
 
 async def bind_arguments(
@@ -163,12 +166,14 @@ async def bind_arguments(
         arguments = await attempt.stage_inputs(arguments)
     secret = secret_arguments(action) if attempt.assignment.secrets else ()
     constructed = constructed_arguments(function, attempt.assignment.dataflow, attempt.assignment.base)
+    state = _shared_state(attempt, function)
     try:
-        bound = function.bind(arguments, secret, _shared_state(attempt, function), constructed)
+        bind = partial(function.bind, arguments, secret, state, constructed)
+        bound = await with_decoder(attempt, [arguments, state], bind)
     except ArgumentProblem as problem:
         first, *others = map(str, problem.args)
         raise StepFailure("python.TypeError", first, "\n".join(others)) from None
-    return bound, make_context(attempt) if function.context is not None else None
+    return bound, await make_context(attempt) if function.context is not None else None
 
 
 async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:
@@ -306,10 +311,11 @@ def resolve_target(attempt: RunningAttempt, target: str) -> PythonFunction:
     return function
 
 
-def make_context(attempt: RunningAttempt) -> Context:
+async def make_context(attempt: RunningAttempt) -> Context:
     assignment = attempt.assignment
     for_each = assignment.node.for_each
     item = None if for_each is None else attempt.lookup(for_each.name)
+    item = await with_decoder(attempt, item, lambda decoder: decoder.decode(item) if decoder else item)
     index = assignment.lookup("index") if assignment.node.layers else None
     seconds_left, step = attempt.timeout_clock(), attempt.python_step
     return Context(

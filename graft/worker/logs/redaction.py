@@ -17,6 +17,8 @@ from urllib.parse import quote, quote_plus
 
 import msgspec
 
+from graft.plan.tags import CONTENT, TAG, tag_body
+
 MASK_TEXT = "***"
 MASK = MASK_TEXT.encode()
 MIN_CHARS = 4  # shorter secrets are not redacted
@@ -159,6 +161,8 @@ class Redactor:
             return self.text(value)
         if isinstance(value, list):
             return [self.value(item) for item in value]
+        if body := tag_body(value):  # its payload was checked when it was written
+            return {TAG: body | {name: self.value(body[name]) for name in CONTENT if name in body}}
         if isinstance(value, dict):
             redacted: dict[str, Any] = {}
             for name, item in value.items():

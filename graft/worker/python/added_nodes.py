@@ -13,6 +13,7 @@ import trio
 from graft.errors import InvalidFlow
 from graft.plan import Plan, encode
 from graft.plan.added_nodes import MAX_ADDED_BYTES, NextNode, encode_next
+from graft.plan.tags import escape_json
 from graft.plan.types import convert
 from graft.targets import Next, NodeResult, signature
 from graft.worker.failures import StepFailure
@@ -40,7 +41,7 @@ async def encode_added(attempt: RunningAttempt, result: NodeResult[Any]) -> byte
             data = encode(compiled)
         else:
             encode_result([item.with_ for item in result.next_nodes], None, MAX_ADDED_BYTES)
-            data = encode_next([_to_next_node(item) for item in result.next_nodes])
+            data = escape_json(encode_next([_to_next_node(item) for item in result.next_nodes]))
     except InvalidFlow as error:
         first = next((str(getattr(item, "message", "")) for item in error.diagnostics), error.message)
         raise StepFailure("output_schema", f"the added nodes are invalid: {first}", error.message) from None

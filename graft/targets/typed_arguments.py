@@ -1,0 +1,106 @@
+"""Turn a stored value that contains tags into an argument of the annotated type.
+
+A tagged value arrives as it was returned if that satisfies the annotation. Otherwise its view is converted like any
+JSON, so a `numpy.int64` suits `int`, and a model suits `dict` or another class with the same fields.
+"""
+
+from __future__ import annotations
+
+import inspect
+import typing
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from graft.plan.python_classes import class_kind, field_annotations, is_model, unwrap_annotation
+from graft.plan.tags import Body, describe, has_tags, tag_body, view
+from graft.targets.structuring import UNIONS, IsInstance, Structurer, at_location, validate_model
+from graft.values import Decoder
+
+_CONTAINER_CODECS = ("tuple", "set", "frozenset", "dict")
+
+
+def convert_typed(annotation: Any, value: Any, decoder: Decoder, is_instance: IsInstance | None) -> Any:
+    """Decode `value` for a parameter. Raises ValueError or TypeError for a mismatch, and CodecError."""
+    decoder.prefer(_classes_in(annotation, set()))
+    return _TypedStructurer(decoder, is_instance).convert(annotation, value, "$")
+
+
+def _classes_in(annotation: Any, seen: set[type]) -> Iterator[type]:
+    annotation = unwrap_annotation(annotation)
+    cls, parts = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+    if isinstance(cls, type) and cls not in seen:
+        seen.add(cls)
+        yield cls
+        parts += tuple((field_annotations(cls) or {}).values())
+    for part in parts:
+        yield from _classes_in(part, seen)
+
+
+def _satisfies(value: Any, annotation: Any) -> bool:
+    """Return whether a value has the outermost type of an annotation, or that cannot be checked."""
+    annotation = unwrap_annotation(annotation)
+    cls = unwrap_annotation(typing.get_origin(annotation) or annotation)
+    if cls in UNIONS:
+        return any(_satisfies(value, member) for member in typing.get_args(annotation))
+    if cls is typing.Literal or typing.is_typeddict(cls):
+        return False
+    try:
+        return isinstance(value, cls)
+    except TypeError:
+        return True
+
+
+class _TypedStructurer(Structurer):
+    def __init__(self, decoder: Decoder, is_instance: IsInstance | None) -> None:
+        super().__init__({}, is_instance)
+        self._decoder = decoder
+
+    def convert(self, annotation: Any, value: Any, location: str) -> Any:
+        if not has_tags(value):
+            return super().convert(annotation, value, location)
+        if unwrap_annotation(annotation) in (Any, object, inspect.Parameter.empty) or isinstance(annotation, str):
+            return self._decoder.decode(value)
+        if body := tag_body(value):
+            return self._tagged(annotation, value, body, location)
+        return self._container(annotation, value, location)
+
+    def _tagged(self, annotation: Any, value: Any, body: Body, location: str) -> Any:
+        bare = unwrap_annotation(annotation)
+        cls, args = typing.get_origin(bare) or bare, typing.get_args(bare)
+        if body["codec"] == "dict" and isinstance(cls, type) and class_kind(cls) == "dict" and len(args) == 2:
+            keys = view(value) if args[0] is str else [self.convert(args[0], key, location) for key, _ in body["state"]]
+            parts = [self.convert(args[1], part, f"{location}[...]") for _, part in body["state"]]
+            return dict(zip(keys, parts, strict=True))
+        if not (args and body["codec"] in _CONTAINER_CODECS and cls in (list, tuple, set, frozenset)):
+            decoded = self._decoder.decode(value)
+            if _satisfies(decoded, bare):
+                if isinstance(decoded, float) and typing.get_origin(annotation) is typing.Annotated:
+                    super().convert(annotation, float(decoded), location)  # check the constraints
+                return decoded
+        opened = view(value, lambda _: msgspec.NODEFAULT)
+        if opened is msgspec.NODEFAULT:
+            raise _mismatch(bare, describe(body), location)
+        return (self._container if has_tags(opened) else super().convert)(annotation, opened, location)
+
+    def _container(self, annotation: Any, value: Any, location: str) -> Any:
+        """Convert a list or table that has tags inside."""
+        bare = unwrap_annotation(annotation)
+        if not is_model(bare) and (converted := self._descend(bare, value, location)) is not msgspec.NODEFAULT:
+            return converted
+        decode = self._decoder.decode
+        decoded = {key: decode(part) for key, part in value.items()} if type(value) is dict else decode(value)
+        if is_model(bare):
+            return validate_model(bare, decoded, is_json=False)
+        if bare in (tuple, set, frozenset) and type(value) is list:
+            return bare(decoded)
+        members = typing.get_args(bare) if typing.get_origin(bare) in UNIONS else (bare,)
+        if any(not typing.get_args(member) and _satisfies(decoded, member) for member in members):
+            return decoded
+        raise _mismatch(bare, f"a {type(value).__name__} that does not fit", location)
+
+
+def _mismatch(annotation: Any, found: str, location: str) -> ValueError:
+    expected = annotation.__name__ if isinstance(annotation, type) else annotation
+    return ValueError(at_location(f"Expected `{expected}`, got {found}", location))

@@ -1,0 +1,71 @@
+"""Encoding of a Python step's typed results, and decoding of its arguments. Both block, so they run in threads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import trio
+
+from graft.errors import StorageError
+from graft.plan.tags import has_tags
+from graft.targets.importer import import_module
+from graft.values import CodecError, Decoder, Encoder, needs_tags
+from graft.worker.failures import StepFailure
+from graft.worker.files.artifacts import storage_failure
+from graft.worker.logs.redaction import is_too_short
+from graft.worker.results import StoredValue
+
+if TYPE_CHECKING:
+    from graft.worker.attempt import RunningAttempt
+
+T = TypeVar("T")
+MIN_PATTERN_BYTES: Final = 8  # shorter encodings of a secret occur by chance in binary data
+
+
+async def encode_typed(attempt: RunningAttempt, value: Any, subject: str = "the result") -> Any:
+    """Return a `StoredValue`, or `value` itself if its JSON form is enough. Raises StepFailure."""
+    assignment = attempt.assignment
+    pickle = getattr(assignment.node.action, "pickle", False)
+    if value is None or value is False or not (pickle or needs_tags(value)):
+        return value
+    if not assignment.may_tag:
+        hint = "upgrade every member, so that the cluster supports typed values"
+        raise StepFailure("output_schema", f"{subject} is not JSON serializable", hint)
+    encoder = Encoder(attempt.payloads, pickle=pickle, secrets=_secret_patterns(attempt))
+    try:
+        stored = await _in_thread(attempt, lambda: encoder.encode(value))
+    except CodecError as error:
+        raise StepFailure("output_schema", f"{subject}{error.path} {error.message}", error.hint or "") from None
+    except StorageError as error:
+        raise storage_failure(assignment.node, error) from None
+    return StoredValue(stored, encoder.is_exact)
+
+
+def _secret_patterns(attempt: RunningAttempt) -> list[bytes]:
+    if not (redactor := attempt.redactor):
+        return []
+    secrets = [secret.strip() for secret in redactor.secrets if not is_too_short(secret)]
+    encodings = ("utf-8", "utf-32-le")  # numpy's strings are UTF-32
+    verbatim = {secret.encode(encoding, "surrogatepass") for secret in secrets for encoding in encodings}
+    return sorted(verbatim.union(pattern for pattern in redactor.patterns if len(pattern) >= MIN_PATTERN_BYTES))
+
+
+async def with_decoder(attempt: RunningAttempt, inputs: Any, use: Callable[[Any], T]) -> T:
+    """Call `use` with a decoder, or with None if `inputs` have no tags. Raises StepFailure."""
+    if not has_tags(inputs):
+        return use(None)
+    assignment = attempt.assignment
+    importer = cache(lambda name: import_module(name, name, assignment.base))
+    decoder = Decoder(attempt.payloads, pickle=assignment.dataflow.allows_pickle, importer=importer)
+    try:
+        return await _in_thread(attempt, lambda: use(decoder))
+    except CodecError as error:
+        raise StepFailure("python.TypeError", error.message, error.hint or "") from None
+
+
+async def _in_thread(attempt: RunningAttempt, function: Callable[[], T]) -> T:
+    if attempt.heartbeat is not None:  # the step's code is not running, so it cannot send any
+        attempt.heartbeat.pause()
+    return await trio.to_thread.run_sync(function, abandon_on_cancel=True)
