@@ -176,3 +176,31 @@ def test_flows_build_without_fork(graft, flow_of, monkeypatch):
     monkeypatch.setattr("graft.targets.forked_resolver.LINUX", False)
     monkeypatch.delattr("os.fork")
     assert graft("check", flow_of("half(2)")).code == 0
+
+
+FRAMES = """
+import pandas as pd
+from graft import flow, index, scope, task
+
+@task
+def load() -> pd.DataFrame: return pd.DataFrame({"x": range(400_000)})
+@task
+def split(rows: pd.DataFrame) -> tuple[pd.DataFrame, pd.DataFrame]: return rows[::2], rows[1::2]
+@task
+def talk() -> str: return "x" * 700_000
+@task
+def sizes(a: pd.DataFrame, b: pd.DataFrame, log: list[str]) -> list[int]:
+    return [len(a), int(b.x.iloc[0]), len("".join(log))]
+@flow
+def main():
+    with scope("turn", carry={"rows": load(), "log": []}) as turn:
+        turn.rows, odd = split(turn.rows)
+        turn.log += [talk()]
+    turn.repeat(until=index == 2, max=3)
+    return sizes(turn.rows, odd, turn.log)
+"""
+
+
+def test_frames_and_long_histories_are_unpacked_and_carried(graft, write):
+    write("frames.py", FRAMES)
+    assert result_of(graft("run", "frames.py")) == [50_000, 4, 2_100_000]
