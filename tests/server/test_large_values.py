@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import numpy as np
 import pytest
 
 from graft.errors import NoRoom
+from graft.sdk.values import download_payloads, encode_param, payload_store
 from graft.server.restore import restore
+from graft.values import decode
 from graft_dsl import compile_file, compile_text
 from tests.server.harness import Field
 from tests.support.large_flows import has_outputs, write_flow
@@ -67,3 +70,39 @@ async def test_values_count_toward_the_quota(tmp_path):
             await client.start(plan, {"size": 1}, base=tmp_path)
         await client.remove([view.run_id])
         await until(lambda: not members["a"].member.space.warnings())
+
+
+ARRAYS = """
+params.array.type = "any"
+outputs.parts = "${ scaled.out }"
+[nodes]
+split = { python = "arrays:split", with.array = "${ params.array }", cache = "1d" }
+gate = { needs = ["split"], wait = "approval" }
+scaled = { needs = ["gate"], for_each = "${ split.out }", python = "arrays:scale", with.array = "${ item }" }
+"""
+
+
+async def test_payloads_travel_from_a_param_to_an_output_despite_member_loss(tmp_path):
+    base, array = tmp_path / "flow", np.arange(400_000)
+    base.mkdir()
+    (base / "arrays.py").write_text(
+        "def split(array): return [*array.reshape(4, -1)]\ndef scale(array): return array * 2"
+    )
+    field, plan = Field(tmp_path, "abc"), compile_text(ARRAYS, filename="flow.toml", base=base).plan
+    async with (
+        field.together("abc", **{"storage.files": str(tmp_path / "shared")}) as members,
+        field.client() as client,
+    ):
+        await until(lambda: all(member.has_joined for member in members.values()))
+        params = {"array": encode_param(array, tmp_path / "up")}
+        await client.send_values(tmp_path / "up")
+        view = await client.wait(await client.start(plan, params, bundle=base))
+        assert view.waiting, view.error
+        field.scopes[next(step.member for step in view.steps if step.path == "split")].cancel()
+        await client.approve(view.run_id, "gate")
+        view = await client.wait(view.run_id)
+        assert view.status == "succeeded", view.error
+        await download_payloads(client, view.outputs, tmp_path / "down")
+        again = await client.wait(await client.start(plan, params, bundle=base))
+        assert next(step.reason for step in again.steps if step.path == "split").startswith("taken from")
+    assert np.array_equal(np.concatenate(decode(view.outputs, payload_store(tmp_path / "down"))["parts"]), array * 2)
