@@ -47,7 +47,7 @@ def test_the_lock_file_has_every_requirement_of_pyproject() -> None:
     specifiers = {each["name"]: each.get("specifier", "") for each in ours["metadata"]["requires-dist"]}
     for each in project["project"]["dependencies"]:
         (name,) = names([each])
-        assert specifiers[name] == each.removeprefix(name).rpartition("]")[2], "run `uv lock`"
+        assert specifiers[name] == each.partition(";")[0].removeprefix(name).rpartition("]")[2], "run `uv lock`"
 
 
 def test_constraints_match_the_lock_file() -> None:
