@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import attrs
 
-from graft.plan.python_types import ANY, INT, NONE, PythonType, either, generic, record, sequence
+from graft.plan.python_types import ANY, INT, MODEL_LABEL, NONE, PythonType, either, generic, record, sequence
 from graft.plan.type_trees import MAX_TYPE_DEPTH
 
 _SCALARS: Final = {
@@ -66,7 +66,9 @@ def annotated_type(annotation: Any, seen: tuple[Any, ...] = ()) -> PythonType:
     if (hints := field_annotations(cls)) is not None:
         stored = getattr(cls, "__struct_encode_fields__", hints)
         fields = {key: annotated_type(hint, seen) for key, hint in zip(stored, hints.values(), strict=True)}
-        return record(fields) if name == "dict" else record(fields, name, cls.__qualname__)
+        return (
+            record(fields) if name == "dict" else record(fields, name, MODEL_LABEL * is_model(cls) + cls.__qualname__)
+        )
     if issubclass(cls, Counter):
         return generic(name, args[0] if args else ANY, INT, label="Counter")
     if name == "dict":

@@ -39,6 +39,8 @@ MAPPINGS: Final = frozenset({"dict", "record", "object"})
 NUMBERS: Final = frozenset({"int", "float", "bool"})
 JSON_NAMES: Final = NUMBERS | {"Any", "None", "str", "list", "tuple", "dict", "record", "union"}
 _ARITY: Final = {"list": 1, "set": 1, "key": 1, "dict": 2}
+MODEL_LABEL: Final = "model "
+"""The prefix of the label of a pydantic model, whose fields keep their types even without an annotation."""
 ValuePath = tuple[str | int | None, ...]
 """A path into a value. None selects every item, `KEYS` the keys of a mapping, and `ITERATED` either."""
 KEYS: Final = "\0keys"
@@ -150,6 +152,13 @@ def type_at(type_: PythonType, path: ValuePath) -> PythonType:
     for step in path:
         type_ = iterated_type(type_) if step == ITERATED else part_type(type_, step)
     return type_
+
+
+def without_models(type_: PythonType) -> PythonType:
+    """Replace the pydantic models in a type with `Any`, leaving the parts that may arrive in their JSON form."""
+    if type_.label.startswith(MODEL_LABEL):
+        return ANY
+    return PythonType(type_.name, tuple(map(without_models, type_.args)), type_.fields, type_.label)
 
 
 def stored_type(type_: PythonType) -> Type:

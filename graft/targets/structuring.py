@@ -392,7 +392,7 @@ def _library_scalar(expected: Any, value: Any) -> Any:
         for builtin in (datetime, timedelta, float):
             if issubclass(expected, builtin):
                 is_text = builtin is datetime and type(value) is str  # pandas parses nanoseconds and plain dates
-                return expected(value if is_text else _msgspec_converter(builtin)(value))  # type: ignore[call-arg]
+                return expected(value if is_text else _msgspec_converter(builtin)(value))
     return None
 
 

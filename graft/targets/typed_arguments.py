@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from graft.plan.python_classes import class_kind, field_annotations, is_model, unwrap_annotation
+from graft.plan.python_classes import annotated_type, class_kind, field_annotations, is_model, unwrap_annotation
 from graft.plan.tags import Body, describe, has_tags, tag_body, view
 from graft.targets.structuring import UNIONS, IsInstance, Structurer, at_location, validate_model
 from graft.values import Decoder
@@ -75,7 +75,11 @@ class _TypedStructurer(Structurer):
             return dict(zip(keys, parts, strict=True))
         if not (args and body["codec"] in _CONTAINER_CODECS and cls in (list, tuple, set, frozenset)):
             decoded = self._decoder.decode(value)
-            if _satisfies(decoded, bare):
+            is_missing_time = body["codec"] == "pandas.NaTType" and annotated_type(bare).names & {
+                "datetime",
+                "timedelta",
+            }
+            if is_missing_time or _satisfies(decoded, bare):
                 if isinstance(decoded, float) and typing.get_origin(annotation) is typing.Annotated:
                     super().convert(annotation, float(decoded), location)  # check the constraints
                 return decoded

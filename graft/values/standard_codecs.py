@@ -43,7 +43,7 @@ _CLASSES: Final[dict[str, Any]] = {
 }
 
 
-def supports(cls: type) -> bool:
+def supports(cls: Any) -> bool:
     return _CLASSES.get(cls.__name__) is cls or issubclass(cls, Enum) or field_annotations(cls) is not None
 
 

@@ -24,6 +24,7 @@ from graft.plan.python_types import (
     record,
     sequence,
     type_at,
+    without_models,
 )
 from graft.plan.signature import Signature
 from graft.plan.types import infer
@@ -237,7 +238,7 @@ class _Analysis:
             return
         for operand in signature.untyped_operands:
             name = str(operand.path[0])
-            if "Decimal" in type_at(self.types[arguments], operand.path).names:
+            if "Decimal" in type_at(without_models(self.types[arguments]), operand.path).names:
                 message = (
                     f"the parameter {quoted(name)} receives a Decimal as a string, so `{operand.expression}` is wrong"
                 )
@@ -245,7 +246,11 @@ class _Analysis:
                 self.flow.report.error("GR303", message, arguments.items[name].at, suggestion=advice)
                 return
         for name, type_, _ in signature.params:
-            if type_ is None and name in arguments.items and "Decimal" in self.types[arguments.items[name]].rich_names:
+            if (
+                type_ is None
+                and name in arguments.items
+                and "Decimal" in without_models(self.types[arguments.items[name]]).rich_names
+            ):
                 message = f"the parameter {quoted(name)} has no annotation, so it receives a Decimal as a string"
                 self.flow.report.warning(
                     "GR303", message, arguments.items[name].at, suggestion="annotate the parameter"

@@ -302,7 +302,7 @@ def simplified(value: Any) -> Any:
 
 def _model_fields(model: Any) -> Any:
     """Return the JSON of a pydantic model, which the receiving task validates again."""
-    cls = type(model)
+    cls: Any = type(model)
     if not any(is_model(base) and base.model_fields for base in cls.__bases__):  # it could arrive as that base
         with suppress(ValueError):
             text = model.model_dump_json(by_alias=True, round_trip=True)

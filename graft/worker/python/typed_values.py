@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import importlib
+import sys
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
 from graft.errors import StorageError
-from graft.plan.tags import has_tags
+from graft.plan.tags import has_tags, view
 from graft.targets.importer import import_module
 from graft.values import CodecError, Decoder, Encoder, needs_tags
 from graft.worker.failures import StepFailure
@@ -40,6 +43,8 @@ async def encode_typed(attempt: RunningAttempt, value: Any, subject: str = "the 
         raise StepFailure("output_schema", f"{subject}{error.path} {error.message}", error.hint or "") from None
     except StorageError as error:
         raise storage_failure(assignment.node, error) from None
+    if assignment.is_check and ((verdict := view(stored, bool)) is False or verdict is None):  # as from `mask.any()`
+        return verdict
     return StoredValue(stored, encoder.is_exact)
 
 
@@ -57,12 +62,22 @@ async def with_decoder(attempt: RunningAttempt, inputs: Any, use: Callable[[Any]
     if not has_tags(inputs):
         return use(None)
     assignment = attempt.assignment
-    importer = cache(lambda name: import_module(name, name, assignment.base))
+    importer = cache(partial(_import, assignment.base))
     decoder = Decoder(attempt.payloads, pickle=assignment.dataflow.allows_pickle, importer=importer)
     try:
         return await _in_thread(attempt, lambda: use(decoder))
     except CodecError as error:
         raise StepFailure("python.TypeError", error.message, error.hint or "") from None
+
+
+def _import(base: Path, name: str) -> Any:
+    """Import a module from a decoding thread. Switching between flows' directories is left to the event loop."""
+    top = name.partition(".")[0]
+    loaded = getattr(sys.modules.get(name), "__file__", None)
+    is_local = (base / top).is_dir() or (base / f"{top}.py").is_file()
+    if not is_local or (loaded and loaded.startswith(str(base.resolve() / top))):
+        return importlib.import_module(name)
+    return trio.from_thread.run_sync(import_module, name, name, base)
 
 
 async def _in_thread(attempt: RunningAttempt, function: Callable[[], T]) -> T:
