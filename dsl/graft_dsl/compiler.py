@@ -206,8 +206,8 @@ def inspect_text(text: str, *, filename: str, base: Path, allow_outside: bool = 
 @contextmanager
 def _gc_disabled() -> Iterator[None]:
     """Disable the cyclic GC, which would take half of the compile time and free nothing."""
-    enabled = gc.isenabled()
-    gc.disable()
+    if enabled := gc.isenabled():  # otherwise another thread may be about to enable it
+        gc.disable()
     try:
         yield
     finally:
@@ -281,6 +281,7 @@ class _Compiler:
             _, diagnostics = self.read(source, report, key, base, stem)
             if any(diagnostic.severity == "error" for diagnostic in diagnostics):
                 raise InvalidFlow(render(diagnostics), tuple(diagnostics))
+            self.done[-1].has_other_files = bool(self.shared) or any(isinstance(path, str) for path in self.flows)
             return Compiled(build_plan(self.done[::-1]), base, self.done[-1], tuple(diagnostics))
 
     def read(

@@ -182,6 +182,7 @@ class FlowDecl:
     output_leaves: list[Expr] = field(factory=list)
     default_leaves: list[Expr] = field(factory=list)
     result: Any = field(default=None, init=False)  # type of the flow's outputs
+    has_other_files: bool = field(default=False, init=False)  # of the root: it read includes or sub-flow files
     has_python_operators: bool = field(default=False, init=False)
     lowering: Any = field(default=None, init=False)  # the state of `graft_dsl.lowering`
     _own_types: frozenset[str] | None = field(default=None, init=False)

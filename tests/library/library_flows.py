@@ -1,14 +1,15 @@
 """Flows for the library's tests, which copy this file to a temporary directory."""
 
 import os
-import time
 from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import Path
 
-from graft import approval, finally_, flow, signal, task
+import trio
+
+from graft import approval, finally_, flow, shell, signal, task
 
 
 class Size(Enum):
@@ -57,16 +58,16 @@ def mark(name: str, step: str) -> None:
 
 
 @task
-def hold(name: str) -> str:
-    Path(f"{name}.held").touch()
-    while not Path(f"{name}.go").exists():
-        time.sleep(0.01)
+async def hold(name: str) -> str:
+    await trio.Path(f"{name}.held").touch()
+    while not await trio.Path(f"{name}.go").exists():  # noqa: ASYNC110
+        await trio.sleep(0.01)
     return name
 
 
 @flow
 def gated(name: str):
-    result = hold(name, grace="10ms").after(mark(name, "first"))
+    result = hold(name).after(mark(name, "first"))
     with finally_():
         mark(name, "cleanup")
     return result
@@ -90,7 +91,7 @@ def surroundings():
 
 @task
 def die() -> None:
-    os._exit(9)
+    os.kill(os.getpid(), 9)
 
 
 @flow
@@ -100,4 +101,4 @@ def crash():
 
 @flow
 def crash_once():
-    die(effect="once")
+    shell("kill -9 $ENGINE; sleep 300", env={"ENGINE": inspect()[1]}, effect="once")

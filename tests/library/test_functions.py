@@ -85,9 +85,20 @@ def test_bad_calls(flows):
 
 def test_a_file_is_compiled_again_only_after_a_change(flows, monkeypatch):
     Path("outer.toml").write_text("graft = 1\nnodes.a.flow = 'inner.toml'\noutputs.result = '${ a.out.n }'\n")
+    inner = graft.flow(str(Path("inner.toml").absolute()))
+
+    @graft.flow
+    def outer():
+        return inner().n
+
+    @graft.flow
+    def constant():
+        return graft.value(number)
+
     for number in (1, 2):
         Path("inner.toml").write_text(f"graft = 1\nnodes.b.value = {number}\noutputs.n = '${{ b.out }}'\n")
         assert graft.run(Path("outer.toml")) == {"result": number}
+        assert outer() == constant() == number
     monkeypatch.delattr("subprocess.Popen")
     assert graft.run("outer.toml") == {"result": 2}
 

@@ -124,7 +124,7 @@ def test_deleting_the_data_directory_forgets_its_runs(host, flows):
 def test_a_task_that_kills_the_engine(host, flows):
     with pytest.raises(GraftError, match="exited 3 times"):
         flows.crash()
-    with pytest.raises(graft.RunBlocked, match="at die"):
+    with pytest.raises(graft.RunBlocked, match="at shell"):
         flows.crash_once()
 
 
@@ -132,6 +132,6 @@ def test_an_unguarded_call(host):
     source = "import graft\n@graft.task\ndef one(): return 1\n@graft.flow\ndef main(): return one()\nprint(main())\n"
     Path("unguarded.py").write_text(source)
     assert subprocess.check_output([sys.executable, "unguarded.py"]) == b"1\n"
-    assert "__main__" in host("import unguarded").communicate()[1]
+    assert host("import unguarded").communicate() == ("1\n", "")
     with pytest.raises(InvalidFlow, match="__main__"):
         graft.run("unguarded.py")

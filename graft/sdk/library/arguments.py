@@ -9,6 +9,7 @@ import sys
 import traceback
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
+from pathlib import Path
 from typing import Any
 
 import attrs
@@ -18,6 +19,8 @@ from graft.errors import InvalidParams, UsageError
 from graft.plan import Plan
 from graft.plan.python_classes import field_values
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
+from graft.sdk.values import encode_param
+from graft.values import CodecError
 from graft_dsl.python.recording import recording
 
 Data = str | os.PathLike[str] | None
@@ -55,14 +58,34 @@ def resolve_location(data: Data, server: Server) -> Location:
     return Location(servers=servers, no_tls=os.environ.get("GRAFT_NO_TLS") == "1", inherited=frozenset(files), **files)
 
 
-def stored_params(plan: Plan, params: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return params in their stored form, with defaults. Raises InvalidParams."""
+def stored_params(plan: Plan, params: Mapping[str, Any] | None, uploads: Path) -> dict[str, Any]:
+    """Return params as stored, with defaults. Those without a JSON form go to `uploads`. Raises InvalidParams."""
     from graft_dsl import coerce_params
 
     if params is not None and not isinstance(params, Mapping):
         raise InvalidParams(f"`params` must be a dict, not {type(params).__name__}")
-    stored = {str(name): to_json(value, f"the param `{name}`") for name, value in (params or {}).items()}
-    return coerce_params(plan, stored, from_text=False)
+    untyped = {param.name for param in plan.root.params if _has_any(param.type) and not param.secret}
+    plain, encoded = {}, {}
+    for name, value in (params or {}).items():
+        try:
+            plain[str(name)] = to_json(value, f"the param `{name}`")
+        except InvalidParams:
+            if name not in untyped:
+                raise
+            try:
+                encoded[name] = encode_param(value, uploads)
+            except CodecError as error:
+                raise InvalidParams(f"the param `{name}`{error.path} {error.message}", hint=error.hint) from None
+    declared = [param for param in plan.root.params if param.name not in encoded]
+    return coerce_params(declared if encoded else plan, plain, from_text=False) | encoded
+
+
+def _has_any(type_: Any) -> bool:
+    return (
+        any(map(_has_any, type_[1:] if isinstance(type_[0], str) else type_))
+        if type_ and isinstance(type_, tuple)
+        else type_ in ("any", "record")
+    )
 
 
 def to_json(value: Any, subject: str) -> Any:
@@ -70,7 +93,7 @@ def to_json(value: Any, subject: str) -> Any:
     try:
         return _plain(value)
     except (TypeError, ValueError, RecursionError) as error:
-        hint = "pass numbers, strings, dates, containers, dataclasses or pydantic models; load other values in a task"
+        hint = "pass numbers, strings, dates, containers, dataclasses or pydantic models"
         raise InvalidParams(f"{subject} cannot be stored as JSON: {error}", hint=hint) from None
 
 

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import socket
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any, Final
 
 from graft.errors import GraftError
@@ -25,6 +27,13 @@ def notify(text: str) -> None:
     if sys.stderr is not None:
         with suppress(OSError, ValueError):
             sys.stderr.write(f"{text}\n")
+
+
+@contextmanager
+def transfer_directory() -> Iterator[Path]:
+    """Yield a private directory for the payloads of one call."""
+    with tempfile.TemporaryDirectory(prefix="graft-", ignore_cleanup_errors=True) as directory:
+        yield Path(directory)
 
 
 async def call(

@@ -22,9 +22,12 @@ def main() -> None:
     target = os.fsdecode(sys.stdin.buffer.read())
     with open(os.dup(1), "wb") as output, tempfile.TemporaryFile("a+b", buffering=0) as journal:
         os.dup2(2, 1)
+        spawned: list[str] = []
 
         def record(event: str, arguments: tuple[Any, ...]) -> None:
             """Write to a file, because modules are imported in a fork of this process."""
+            if event == "os.posix_spawn":  # modules are imported by another interpreter, which has no hook
+                spawned.append(arguments[0])
             if event in ("open", "os.listdir", "os.scandir") and not journal.closed:
                 package = sys._getframe(1).f_globals.get("__name__", "").partition(".")[0]
                 is_input = event == "open" or package not in ("importlib", "graft", "graft_dsl")
@@ -42,7 +45,7 @@ def main() -> None:
         own = tuple(sys.modules[name].__path__[0] + os.sep for name in ("graft", "graft_dsl"))
         inputs = [file for file in files if is_project_code(file) and not file.startswith((*own, "/dev/", "/proc/"))]
         reads_clock = any(warning.code == "GR606" for warning in compiled.warnings)
-        output.write(encode((LoadedFlow.of(compiled), None if reads_clock else inputs)))
+        output.write(encode((LoadedFlow.of(compiled), None if reads_clock or spawned else inputs)))
 
 
 def _source_of(file: str) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from graft.api.run_ids import new_run_id
@@ -12,7 +12,7 @@ from graft.clock import now_ms
 from graft.errors import RunConflict, UsageError
 from graft.sdk.data_directory import LAST
 from graft.sdk.library.arguments import Data, Server, check_caller, resolve_location, stored_params
-from graft.sdk.library.calls import call, post
+from graft.sdk.library.calls import call, post, transfer_directory
 from graft.sdk.library.handles import AsyncRun, Run
 from graft.sdk.library.loading import Flow, load_flow
 from graft.sdk.library.processes import engines
@@ -97,8 +97,8 @@ def shutdown() -> None:
 
 async def _prepare(
     waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location
-) -> tuple[AsyncRun, tuple[Any, ...]]:
-    """Return the handle of a run, and the arguments that start it."""
+) -> tuple[AsyncRun, Callable[[], Awaitable[None]]]:
+    """Return the handle of a run, and the function that starts it."""
     check_caller()
     if run_id is not None and validate_run_id(run_id := str(run_id)) in LAST:
         raise UsageError(f"the id {run_id!r} is reserved for the newest run", hint="choose another id")
@@ -106,19 +106,25 @@ async def _prepare(
     plan = loaded.program.plan
     # A repeated id would return another run's result, and a service can start hundreds of runs in one second.
     run_id = run_id or new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
-    return AsyncRun(run_id, location, loaded, waiter), (loaded.program, stored_params(plan, params), run_id)
+
+    async def submit() -> None:
+        with transfer_directory() as uploads:
+            stored = await waiter.compute(lambda: stored_params(plan, params, uploads))
+            await call(waiter, location, "start", loaded.program, stored, run_id, uploads)
+
+    return AsyncRun(run_id, location, loaded, waiter), submit
 
 
 async def _start(waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location) -> AsyncRun:
-    handle, arguments = await _prepare(waiter, flow, params, run_id, location)
-    await call(waiter, location, "start", *arguments)
+    handle, submit = await _prepare(waiter, flow, params, run_id, location)
+    await submit()
     return handle
 
 
 async def _run(waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location) -> Any:
-    handle, arguments = await _prepare(waiter, flow, params, run_id, location)
+    handle, submit = await _prepare(waiter, flow, params, run_id, location)
     try:
-        await call(waiter, location, "start", *arguments)
+        await submit()
         return await handle.result()
     except (Exception, GeneratorExit):
         raise

@@ -5,16 +5,22 @@ from __future__ import annotations
 import secrets
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
+from functools import cache, partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from graft.api import operations
+from graft.expressions.dataflow import uses_pickle
 from graft.safe_text import plain_text
 from graft.sdk.library.arguments import to_json
-from graft.sdk.library.calls import call, notify
-from graft.sdk.library.results import ResultType
+from graft.sdk.library.calls import call, notify, transfer_directory
+from graft.sdk.library.messages import Outputs
+from graft.sdk.library.results import ResultType, import_result_module
 from graft.sdk.library.waiters import Waiter, complete
+from graft.sdk.values import payload_store
+from graft.values import Decoder
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine
@@ -48,9 +54,19 @@ class AsyncRun:
 
     async def result(self, timeout: float | None = None) -> Any:  # noqa: ASYNC109 - shared with `Run`
         """Wait for the result. See `Run.result`."""
-        outputs = await self._call("result", self.id, timeout, self._printed)
-        result_type = ResultType.guess(outputs) if self._flow is None else self._flow.result_type
-        return await self._waiter.compute(lambda: result_type.restore(outputs))
+        with transfer_directory() if self._location.is_remote else nullcontext() as downloads:
+            outputs = await self._call("result", self.id, timeout, self._printed, downloads)
+            return await self._waiter.compute(lambda: self._decode(outputs))
+
+    def _decode(self, outputs: Outputs) -> Any:
+        flow, base, pickle = self._flow, outputs.base, outputs.uses_pickle
+        if self._location.is_remote:  # only the caller's own flow can opt in to loading a server's pickles
+            base = flow.program.base if flow else Path.cwd()
+            pickle = flow is not None and uses_pickle(flow.program.plan)
+        decoder = Decoder(
+            payload_store(outputs.payloads), pickle=pickle, importer=cache(partial(import_result_module, base))
+        )
+        return (flow.result_type if flow else ResultType.guess(outputs.stored)).restore(outputs.stored, decoder)
 
     async def status(self) -> str:
         """Return the current status. See `Run.status`."""

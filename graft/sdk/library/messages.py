@@ -49,6 +49,16 @@ class Program:
         return pickle.dumps(astuple(self, recurse=False))
 
 
+@frozen
+class Outputs:
+    """The stored outputs of a run, and what is needed to decode them."""
+
+    stored: Any
+    payloads: Path
+    base: Path
+    uses_pickle: bool
+
+
 @lru_cache(16)
 def _load_program(data: bytes) -> Program:
     return Program(*pickle.loads(data))

@@ -47,7 +47,11 @@ class EngineProcess:
         self.control.setblocking(False)
         with theirs:
             self._process = subprocess.Popen(
-                child_command("engine"), stdin=theirs, stdout=self._output, stderr=self._output, start_new_session=True
+                child_command("engine"),
+                stdin=theirs,
+                stdout=self._output,
+                stderr=self._output,
+                start_new_session=True,
             )
             self.control.sendall(encode(location))
 

@@ -7,13 +7,17 @@ hold, and the types that the compiler has inferred for other expressions.
 
 from __future__ import annotations
 
+import importlib
+import sys
 import typing
+import zlib
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
-from types import GenericAlias
+from types import GenericAlias, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
@@ -22,7 +26,11 @@ from attrs import Factory, frozen
 from graft.errors import GraftError
 from graft.plan.python_classes import field_annotations, field_values
 from graft.plan.python_types import ANY, PythonType, part_type
-from graft.targets.structuring import converter, restorer
+from graft.plan.tags import has_tags, tag_body
+from graft.targets.importer import source_of
+from graft.targets.source_tracking import is_project_code
+from graft.targets.typed_arguments import convert_typed
+from graft.values import Decoder
 from graft_dsl.python.declared_types import resolved_hints
 from graft_dsl.python.recording import NodeField, Recording
 from graft_dsl.python.references import Reference
@@ -70,8 +78,8 @@ class ResultType:
         """Return the result type of a run whose flow is not available."""
         return cls(... if list(outputs or ()) == ["result"] else {} if outputs else None)
 
-    def restore(self, outputs: Any) -> Any:
-        """Return the result, given outputs whose typed values are decoded. Raises GraftError if they do not fit."""
+    def restore(self, outputs: Any, decoder: Decoder) -> Any:
+        """Return the result for stored outputs. Raises GraftError if they do not fit."""
         if self.shape is None:
             return None
         value, type_ = outputs, self.inferred
@@ -81,25 +89,34 @@ class ResultType:
             value, type_ = outputs["result"], part_type(type_, "result")
         with suppress(TypeError, ValueError):  # nothing enforces the annotation of a flow
             if _is_specific(self.declared):
-                return _convert(self.declared, value)
-        return self._restore(self.shape, type_, value)
+                return _convert(self.declared, value, decoder)
+        return self._restore(self.shape, type_, value, decoder)
 
-    def _restore(self, shape: Any, type_: PythonType, value: Any) -> Any:
+    def _restore(self, shape: Any, type_: PythonType, value: Any, decoder: Decoder) -> Any:
         cls = type(shape)
-        if cls is dict and type(value) is dict:
+        if cls is dict and type(value) is dict and not tag_body(value):
             keys = {str(key): key for key in shape}
             return {
-                keys.get(name, name): self._restore(shape.get(keys.get(name), ...), part_type(type_, name), part)
+                keys.get(name, name): self._restore(
+                    shape.get(keys.get(name), ...), part_type(type_, name), part, decoder
+                )
                 for name, part in value.items()
             }
         if cls in (list, tuple) and type(value) in (list, tuple) and len(shape) == len(value):
-            return cls(self._restore(shape[index], part_type(type_, index), part) for index, part in enumerate(value))
+            return cls(
+                self._restore(shape[index], part_type(type_, index), part, decoder) for index, part in enumerate(value)
+            )
         exact = _step_annotation(shape) if isinstance(shape, Reference) else cls if field_annotations(cls) else Any
+        if exact is Any and has_tags(value):  # a tag knows its type better than the compiler does
+            if tag_body(value):
+                return decoder.decode(value)
+            if type_.label not in self.classes:
+                return self._restore({} if type(value) is dict else [...] * len(value), type_, value, decoder)
         for annotation in (exact, self._annotation(type_)):
             with suppress(TypeError, ValueError):  # a handler or a skipped step may have supplied the value
                 if annotation is not Any:
-                    return _convert(annotation, value)
-        return value
+                    return _convert(annotation, value, decoder)
+        return decoder.decode(value)
 
     def _annotation(self, type_: PythonType) -> Any:
         """Return the annotation for an inferred type. A record of an unknown class becomes a dict."""
@@ -119,9 +136,28 @@ class ResultType:
         return GenericAlias(cls, args) if args and cls is not Any else cls
 
 
-def _convert(annotation: Any, value: Any) -> Any:
-    restore = restorer(annotation)
-    return converter(annotation)(value) if restore is None else restore(value, lambda cls: True)
+def _convert(annotation: Any, value: Any, decoder: Decoder) -> Any:
+    return convert_typed(annotation, value, decoder, lambda cls: True)
+
+
+def import_result_module(base: Path, name: str) -> ModuleType:
+    """Import the module of a result's class. If the flow is a file, the host may have another module of that name."""
+    file, loaded = source_of(f"{name}:_", base), sys.modules.get(name)
+    if file is None or not file.is_relative_to(base) or not is_project_code(str(file)):
+        return importlib.import_module(name)
+    if loaded is not None and Path(getattr(loaded, "__file__", None) or "").resolve() == file.resolve():
+        return loaded
+    sys.path.insert(0, str(base))
+    try:
+        if loaded is None:
+            return importlib.import_module(name)
+        alias = f"{name}_{zlib.crc32(bytes(file)):x}"
+        if alias not in sys.modules and (spec := spec_from_file_location(alias, file)) and spec.loader:
+            sys.modules[alias] = module_from_spec(spec)
+            spec.loader.exec_module(sys.modules[alias])
+        return sys.modules[alias]
+    finally:
+        sys.path.remove(str(base))
 
 
 def _is_specific(annotation: Any) -> bool:

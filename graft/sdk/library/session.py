@@ -21,13 +21,17 @@ from graft.api.run_query import RunQuery
 from graft.api.runs import END_CURSOR, EventView, RunSummary, RunView
 from graft.api.starts import Start
 from graft.errors import GraftError, RunConflict, UnknownRun, UsageError
+from graft.expressions.dataflow import uses_pickle
 from graft.formatting import join_names
 from graft.plan.migration import align_plan, compare_plans
+from graft.plan.spilled import is_spilled
+from graft.queries.history import FILES
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import find_step
 from graft.sdk.library.exceptions import RunBlocked, failure_of
-from graft.sdk.library.messages import Program, ReplyKind
+from graft.sdk.library.messages import Outputs, Program, ReplyKind
 from graft.sdk.location import Location
+from graft.sdk.values import download_payloads
 from graft.statuses import APPROVAL, FINAL
 from graft_dsl import Compiled
 
@@ -90,10 +94,12 @@ class Session:
                     raise
             self._track(run_id)
 
-    async def start(self, reply: Reply, program: Program, params: dict[str, Any], run_id: str) -> None:
-        """Start or resume a run."""
+    async def start(self, reply: Reply, program: Program, params: dict[str, Any], run_id: str, uploads: Path) -> None:
+        """Start or resume a run. `uploads` has the payloads of its params."""
         self._starting.append(run_id)
         try:
+            if any(map(is_spilled, params.values())):
+                await self._service.send_values(uploads)
             try:
                 existing = await self._service.get(run_id, brief=True)
             except UnknownRun:
@@ -206,7 +212,9 @@ class Session:
                 await anext(events, None)
         return list(await self._service.events(run_id, after))
 
-    async def result(self, reply: Reply, run_id: str, seconds: float | None, printed: Counter[str]) -> Any:
+    async def result(
+        self, reply: Reply, run_id: str, seconds: float | None, printed: Counter[str], downloads: Path | None
+    ) -> Outputs:
         """Stream a run's log until it finishes, and return its outputs. `printed` counts the lines to skip by step."""
         await self._resume(run_id)
         async with trio.open_nursery() as nursery:
@@ -220,11 +228,13 @@ class Session:
         await self._send_log(reply, run_id, printed, False)
         if view.status not in FINAL:
             if seconds is None:  # it was retried in the meantime
-                return await self.result(reply, run_id, seconds, printed)
+                return await self.result(reply, run_id, seconds, printed, downloads)
             raise TimeoutError(f"run {run_id} is still {view.condition} after {seconds:g} s")
         if view.status != "succeeded":
             raise failure_of(view)
-        return view.outputs
+        payloads = downloads or Path(self._location.data, FILES)
+        await download_payloads(self._service, view.outputs, payloads)
+        return Outputs(view.outputs, payloads, Path(view.flow_base), uses_pickle(view.plan))
 
     async def _send_log(self, reply: Reply, run_id: str, printed: Counter[str], follow: bool) -> None:
         if follow:
