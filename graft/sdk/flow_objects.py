@@ -6,7 +6,6 @@ import functools
 import inspect
 import os
 import pickle
-import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -102,18 +101,18 @@ def _compile(flow: FlowFunction, base: Path, target_of: Callable[[Any], str]) ->
     trace = base, functions, pickle.dumps(documents)
     if (previous := _compiled.get(flow)) and previous[0] == trace:
         return previous[1]
-    files = set(re.findall(r"(?<=')[^']*\.(?:toml|py)\b", repr([document.table for document in documents.values()])))
+    imported: list[str] = []
     with lazy_inspector() as inspector:
 
         def signature(name: str, directory: str) -> Signature:
             if name in functions and Path(directory).resolve() == base:
                 return hooks.signature_of(functions[name])
-            files.add(name)
+            imported.append(name)
             return inspector()(name, directory)
 
         compiled = compile_documents(
             documents, base, python=signature, flows=flow_builder(inspector), allow_outside=True
         )
-    if files <= documents.keys():  # it depends on nothing but the trace
+    if not (imported or compiled.declared.has_other_files):  # it depends on nothing but the trace
         _compiled[flow] = trace, compiled
     return compiled
