@@ -16,6 +16,7 @@ import typing
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
+from numbers import Integral, Real
 from pathlib import PurePath
 from typing import Any
 
@@ -387,12 +388,13 @@ def validate_model(cls: Any, value: Any, *, is_json: bool) -> Any:
 
 
 def _library_scalar(expected: Any, value: Any) -> Any:
-    """Build a pandas or numpy scalar from the JSON form of the built-in type that it extends, or return None."""
+    """Build a pandas or numpy scalar from the JSON form of the corresponding built-in type, or return None."""
     if expected.__module__.partition(".")[0] in ("numpy", "pandas"):
-        for builtin in (datetime, timedelta, float):
-            if issubclass(expected, builtin):
+        for base, builtin in ((datetime, datetime), (timedelta, timedelta), (Integral, int), (Real, float)):
+            if issubclass(expected, base):
                 is_text = builtin is datetime and type(value) is str  # pandas parses nanoseconds and plain dates
-                return expected(value if is_text else _msgspec_converter(builtin)(value))
+                with suppress(OverflowError):
+                    return expected(value if is_text else _msgspec_converter(builtin)(value))
     return None
 
 

@@ -69,11 +69,14 @@ class _TypedStructurer(Structurer):
     def _tagged(self, annotation: Any, value: Any, body: Body, location: str) -> Any:
         bare = unwrap_annotation(annotation)
         cls, args = typing.get_origin(bare) or bare, typing.get_args(bare)
+        if cls in UNIONS and body["codec"] in _CONTAINER_CODECS and len(present := set(args) - {type(None)}) == 1:
+            return self.convert(present.pop(), value, location)
         if body["codec"] == "dict" and isinstance(cls, type) and class_kind(cls) == "dict" and len(args) == 2:
             keys = view(value) if args[0] is str else [self.convert(args[0], key, location) for key, _ in body["state"]]
             parts = [self.convert(args[1], part, f"{location}[...]") for _, part in body["state"]]
             return dict(zip(keys, parts, strict=True))
-        if not (args and body["codec"] in _CONTAINER_CODECS and cls in (list, tuple, set, frozenset)):
+        has_item_types = args and isinstance(cls, type) and class_kind(cls) in ("list", "set")
+        if not (has_item_types and body["codec"] in _CONTAINER_CODECS):
             decoded = self._decoder.decode(value)
             is_missing_time = body["codec"] == "pandas.NaTType" and annotated_type(bare).names & {
                 "datetime",

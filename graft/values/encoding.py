@@ -189,7 +189,7 @@ class Encoder:
         return self.opaque(cls.__name__, value, codec.write, **fields)
 
     def _pickled(self, value: Any) -> Any:
-        import cloudpickle
+        import cloudpickle  # type: ignore[import-untyped]
 
         return self.opaque("pickle", value, cloudpickle.dump, summary=class_name(type(value)))
 
