@@ -59,7 +59,7 @@ def classes(): return Pair(1).a, Point().x, Message(1).n, Message(1).more, Box()
 def model(): return Model(n=2).n
 def functions(): return fib(30), factorial(3), xml.dom.minidom.Node.__name__, log.name
 def variables(): return sorted(NAMES & {"ab", "x", "y"}), PATTERN.pattern, environ["BY_VALUE"]
-def frames(): return len(frame.query("a > @LIMIT")), duckdb.sql("select * from sales").fetchone(), matrix.sum()
+def frames(): return len(frame.query("a > @LIMIT")), duckdb.sql("select * from sales").fetchall(), matrix.sum()
 for function in annotated, classes, model, functions, variables, frames:
     print(store_task(function, Path.cwd()))
 """
@@ -84,7 +84,7 @@ def test_everyday_objects_arrive_and_have_the_same_digest_in_every_process(tmp_p
         4,
         (832040, 6, "Node", "x"),
         (["ab"], "a", "worker"),
-        (1, (5,), 40_000),
+        (1, [(5,)], 40_000),
     ]
 
 
