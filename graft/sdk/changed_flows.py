@@ -39,7 +39,7 @@ async def describe_python_changes(source: RunReader, run: RunView) -> list[str]:
     if any(map(is_by_value, targets)):
         return [
             "  its tasks were sent from a script or notebook, and a retry uses those copies",
-            "    to use edited tasks, run the flow from there again",
+            f"    to upgrade it to edited tasks, call `graft.get_run({run.run_id!r}, FLOW).retry()` there",
         ]
     below = run.flow_base.partition("/")[2] or "."
     bundled = {os.path.relpath(file.path, below): file.sha256 for file in await bundled_files(source, run)}  # noqa: ASYNC240

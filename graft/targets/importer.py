@@ -64,7 +64,7 @@ def import_target(target: str, base: Path) -> Any:
     Raises TargetProblem if the module or attribute is missing. Exceptions from the module itself propagate.
     """
     if is_by_value(target):
-        return _load_by_value(target, base)
+        return load_by_value(target, base)[0]
     module_name, name = split_target(target)
     module = import_module(target, module_name, base)
     attribute: Any = module
@@ -76,7 +76,8 @@ def import_target(target: str, base: Path) -> Any:
     return attribute
 
 
-def _load_by_value(target: str, base: Path) -> Any:
+def load_by_value(target: str, base: Path) -> tuple[Any, list[type]]:
+    """Return a by-value task and its copies of the caller's classes. Raises like `import_target`."""
     from graft.targets.by_value.loading import Unloadable, load_task
 
     _enter_directory(base)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+from graft.targets.by_value.run_copies import forget_copies
 from graft.targets.functions import resolve
 from graft.targets.source_tracking import loaded_sources, modules_in
 
@@ -23,6 +24,7 @@ def unload_if_changed(base: Path) -> bool:
     for name in modules_in(directory):
         del sys.modules[name]
     resolve.cache_clear()
+    forget_copies()
     return True
 
 
@@ -39,3 +41,4 @@ def unload_directory(directory: str) -> None:
         for entry in list(filter(is_inside, table)):
             del table[entry]
     resolve.cache_clear()
+    forget_copies()

@@ -96,7 +96,9 @@ def test_a_session_with_edits_errors_and_a_restart(cell, tmp_path):
     assert (cell("await graft.arun(quotes)"), ran()) == ("Quote(total=10)", [])
     assert (cell("RATE = 3; quotes()"), ran()) == ("Quote(total=15)", ["price"])
     assert (cell(PRICE.replace("*", "+") + "quotes()"), ran()) == ("Quote(total=8)", ["price"])
-    assert re.search(r"Cell In\[7\]:\d in price\s+return Quote\(count \+ RATE\)", cell("RATE = None; quotes()"))
+    failure = cell("RATE = None; graft.run(quotes, id='bad')")
+    assert re.search(r"Cell In\[7\]:\d in price\s+return Quote\(count \+ RATE\)", failure)
+    assert cell("RATE = 4; (run := graft.get_run('bad', quotes)).retry(); run.result()") == "Quote(total=9)"
     assert "the task `price` uses `RATE`" in cell("RATE = threading.Lock(); quotes()")
     assert "if load(): pass" in cell("@flow\ndef wrong():\n    if load(): pass\nwrong()")
 

@@ -4,13 +4,16 @@ import os
 import subprocess
 import sys
 import threading
+import weakref
 
 import pytest
 
 from graft.errors import UsageError
 from graft.targets import TargetProblem, resolve
+from graft.targets.by_value import run_copies
 from graft.targets.by_value.files import task_file
 from graft.targets.by_value.pickling import store_task
+from graft.targets.signatures import signature_of
 
 SCRIPT = """
 from __future__ import annotations
@@ -101,6 +104,16 @@ def test_versions_of_a_task_do_not_share_their_classes(tmp_path):
     rate = 2
     second = resolve(store_task(total, tmp_path), tmp_path)
     assert (first.call({}), second.call({}), total()) == (1, 2, 2)
+
+
+def test_the_copies_of_earlier_runs_are_freed(tmp_path, monkeypatch):
+    monkeypatch.setattr(run_copies, "MAX_BYTES", 0)
+    run_copies.forget_copies()
+    target, copies = store_task(lambda: 1, tmp_path), weakref.WeakSet()
+    for run in "abcdefgh":
+        signature_of(function := run_copies.copy_for_run(target, tmp_path, run).function)
+        copies.add(function.function)
+    assert len(copies) <= run_copies.MIN_COPIES + 1
 
 
 def test_an_unpicklable_variable_is_named(tmp_path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import io
 import linecache
 import os
 import pickle
@@ -13,14 +14,16 @@ from types import CodeType
 from typing import Any
 
 from graft.targets.by_value.files import read_pickle, task_file
+from graft.values.classes import sent_with
+from graft.values.registry import registered
 
 
 class Unloadable(Exception):
     """A task's file cannot be used. `args` holds a message and a hint."""
 
 
-def load_task(target: str, base: Path) -> Any:
-    """Unpickle a task. Raises Unloadable, and any exception from the modules that it imports."""
+def load_task(target: str, base: Path) -> tuple[Any, list[type]]:
+    """Unpickle a task and its classes. Raises Unloadable, and any exception from the modules that it imports."""
     name = target.partition(":")[2]
     try:
         header, data = read_pickle(target, base)
@@ -32,7 +35,13 @@ def load_task(target: str, base: Path) -> Any:
         hint = "use the same Python version on both sides, or move the task to a module"
         raise Unloadable(f"the task `{name}` was sent from {header.python}, but {sys.executable} is {here}", hint)
     sys.path += [path for root in header.roots if (path := os.path.normpath(base.resolve() / root)) not in sys.path]
-    return pickle.loads(data)
+    unpickler = pickle.Unpickler(io.BytesIO(data))
+    task = unpickler.load()
+    while not isinstance(last := unpickler.load(), dict):
+        pass
+    registered.update(last["codecs"])
+    sent_with.update(dict.fromkeys(last["classes"], target))
+    return task, last["classes"]
 
 
 def restore_code(code: CodeType, label: str, source: str) -> CodeType:

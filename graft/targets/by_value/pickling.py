@@ -28,6 +28,7 @@ from graft.errors import UsageError
 from graft.targets.by_value import origins
 from graft.targets.by_value.files import DIRECTORY, Header, target_of, write_task
 from graft.targets.by_value.loading import restore_code, restore_lru_cache
+from graft.values.registry import registered
 
 _LRU_CACHE: Final = type(functools.cache(len))
 _STRUCT_FIELD: Final = type(msgspec.field())
@@ -45,8 +46,8 @@ def store_task(task: Any, base: Path) -> str:
     name, buffer, digest = task.__name__.strip("<>"), io.BytesIO(), hashlib.sha256()
     pickler = TaskPickler(buffer)
     try:
-        pickler.dump(task)
-        _CanonicalPickler(SimpleNamespace(write=lambda data: digest.update(_raw(data)))).dump(task)
+        pickler.dump_task(task)
+        _CanonicalPickler(SimpleNamespace(write=lambda data: digest.update(_raw(data)))).dump_task(task)
     except Exception as error:  # `__reduce__` methods raise anything
         raise _unpicklable(name, pickler, error) from None
     modules, data = sorted(filter(None, pickler.modules)), buffer.getvalue()
@@ -77,6 +78,20 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.variables: set[str] = set()
         self.captured: list[tuple[str, Mapping[str, Any]]] = []  # the variables of each copied function and class
         self._sources: dict[str, str] = {}
+        self._classes: list[type] = []
+
+    def dump_task(self, task: Any) -> None:
+        """Write a series of pickles that starts with the task, and ends with its classes and codecs.
+
+        Subclasses and codecs are included although the task does not reference them, since its values may need them.
+        """
+        self.dump(task)
+        codecs = {cls: codec for cls, codec in list(registered.items()) if origins.is_importable(cls)}
+        self.dump(list(codecs.values()))
+        for cls in self._classes:  # grows while iterating
+            codecs |= {cls: registered[cls]} if cls in registered else {}
+            self.dump((codecs.get(cls), list(filter(origins.is_current, type.__subclasses__(cls)))))
+        self.dump({"classes": list(self._classes), "codecs": codecs})
 
     def reducer_override(self, value: Any) -> Any:
         if issubclass(type(value), type | FunctionType):
@@ -137,11 +152,12 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
         attributes["__qualname__"] = cls.__qualname__
         namespace = getattr(sys.modules.get(cls.__module__), "__dict__", {})
         attributes["__annotations__"] = _resolved(inspect.get_annotations(cls), namespace, {cls.__name__: cls})
-        if attributes.get("__pydantic_complete__"):
+        if getattr(cls, "__pydantic_complete__", False):
             attributes["__pydantic_parent_namespace__"] = None  # every local of the enclosing function
         if issubclass(cls, msgspec.Struct):
             make, arguments = _struct_factory(cls), ()
             attributes = {name: value for name, value in attributes.items() if type(value) is not MemberDescriptorType}
+        self._classes.append(cls)
         self.captured.append((cls.__name__, attributes))
         return make, arguments, (attributes, slots), *rest
 
@@ -181,7 +197,8 @@ class _CanonicalPickler(TaskPickler):
 def _reduce_special(value: Any) -> Any:
     """Reduce the objects that cloudpickle rejects, or would look up in a module that workers do not have."""
     if type(value).__name__ == "TypeAliasType" and not origins.is_importable_module(value.__module__):
-        return functools.partial(type(value), type_params=value.__type_params__), (value.__name__, value.__value__)
+        alias: Any = value.__class__
+        return functools.partial(alias, type_params=value.__type_params__), (value.__name__, value.__value__)
     if isinstance(value, typing.TypeVar) and not origins.is_importable_module(value.__module__):
         return functools.partial(typing.TypeVar, bound=value.__bound__), (value.__name__, *value.__constraints__)
     if isinstance(value, functools.cached_property):
@@ -200,8 +217,8 @@ def _struct_factory(cls: type[msgspec.Struct]) -> Any:
         (
             item.name,
             Any,
-            msgspec.field(default=item.default, default_factory=item.default_factory, name=item.encode_name),
-        )  # type: ignore[call-overload]
+            msgspec.field(default=item.default, default_factory=item.default_factory, name=item.encode_name),  # type: ignore[call-overload]
+        )
         for item in msgspec.structs.fields(cls)
     ]
     config = cls.__struct_config__

@@ -13,6 +13,8 @@ import trio
 
 from graft.errors import StorageError
 from graft.plan.tags import has_tags, view
+from graft.targets.by_value.files import is_by_value
+from graft.targets.by_value.run_copies import copy_for_run
 from graft.targets.importer import import_module
 from graft.values import CodecError, Decoder, Encoder, needs_tags
 from graft.worker.failures import StepFailure
@@ -64,6 +66,9 @@ async def with_decoder(attempt: RunningAttempt, inputs: Any, use: Callable[[Any]
     assignment = attempt.assignment
     importer = cache(partial(_import, assignment.base))
     decoder = Decoder(attempt.payloads, pickle=assignment.dataflow.allows_pickle, importer=importer)
+    decoder.task_classes = lambda target: copy_for_run(target, assignment.base, assignment.run_id).classes
+    if is_by_value(own := getattr(assignment.node.action, "target", "")):
+        decoder.prefer(decoder.task_classes(own))
     try:
         return await _in_thread(attempt, lambda: use(decoder))
     except CodecError as error:
