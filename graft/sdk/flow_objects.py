@@ -102,13 +102,14 @@ def _compile(flow: FlowFunction, base: Path, target_of: Callable[[Any], str]) ->
     if (previous := _compiled.get(flow)) and previous[0] == trace:
         return previous[1]
     imported: list[str] = []
+    root = base
     with lazy_inspector() as inspector:
 
-        def signature(name: str, directory: str) -> Signature:
-            if name in functions and Path(directory).resolve() == base:
-                return hooks.signature_of(functions[name])
-            imported.append(name)
-            return inspector()(name, directory)
+        def signature(target: str, base: str) -> Signature:
+            if target in functions and Path(base).resolve() == root:
+                return hooks.signature_of(functions[target])
+            imported.append(target)
+            return inspector()(target, base)
 
         compiled = compile_documents(
             documents, base, python=signature, flows=flow_builder(inspector), allow_outside=True

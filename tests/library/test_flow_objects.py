@@ -54,7 +54,7 @@ def python(*args, **variables):
 
 def test_a_program_runs_once_however_it_is_started_and_its_cache_follows_its_imports():
     assert python("script.py") == "[10, 20]"
-    Path("lib/rates.py").write_text("RATE = 2")
+    Path("lib/rates.py").write_text("RATE = 2\n")  # a new size, or Python may reuse its bytecode
     assert python("-c", SCRIPT) == "[20, 40]"
     Path("offsets.py").write_text("OFFSET = 1")
     assert python("-") == "[21, 41]"
