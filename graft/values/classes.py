@@ -5,13 +5,22 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 Importer = Callable[[str], Any]
 """A function that imports a module by name, or raises ImportError or LookupError."""
 
+sent_with: Final[WeakKeyDictionary[type, str]] = WeakKeyDictionary()
+"""The classes that arrived with a by-value task, and its target."""
+
 
 def class_reference(cls: type) -> str:
+    """Return `module:QualifiedName`, followed by `@target` if only that task has the class."""
+    return f"{qualified_name(cls)}@{sent_with[cls]}" if cls in sent_with else qualified_name(cls)
+
+
+def qualified_name(cls: type) -> str:
     return f"{cls.__module__}:{cls.__qualname__}"
 
 
@@ -48,7 +57,7 @@ def find_class(reference: str, importer: Importer) -> type:
 def _loaded_class(reference: str) -> type | None:
     """Find the latest definition of a class that is local to a function, or was sent by value."""
     name = reference.partition(":")[2]
-    matches = [cls for cls in subclasses(object) if cls.__qualname__ == name and class_reference(cls) == reference]
+    matches = [cls for cls in subclasses(object) if cls.__qualname__ == name and qualified_name(cls) == reference]
     return matches[-1] if matches else None
 
 

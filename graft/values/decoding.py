@@ -5,13 +5,13 @@ from __future__ import annotations
 import base64
 import io
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from importlib import import_module
 from typing import Any, BinaryIO
 
 from graft.errors import GraftError
 from graft.plan.tags import Body, describe, tag_body, view
-from graft.values.classes import Importer, class_reference, find_class, load_module
+from graft.values.classes import Importer, find_class, load_module, qualified_name
 from graft.values.payloads import PayloadStore
 from graft.values.registry import CodecError, codecs_of, registered
 
@@ -32,10 +32,11 @@ class Decoder:
         self._store, self._pickle, self._importer = store, pickle, importer
         self._classes: dict[str, type] = {}
         self._store_error: Exception | None = None
+        self.task_classes: Callable[[str], Iterable[type]] = lambda _: ()  # loads a by-value task; workers only
 
     def prefer(self, classes: Iterable[type]) -> None:
         """Use these classes instead of importing them. A reloaded module may have others of the same names."""
-        self._classes.update((class_reference(cls), cls) for cls in classes)
+        self._classes.update((qualified_name(cls), cls) for cls in classes)
 
     def decode(self, stored: Any) -> Any:
         """Return a new Python value that shares nothing with `stored`. Raises CodecError."""
@@ -78,9 +79,12 @@ class Decoder:
             raise ValueError("no task of this flow enables `pickle`")
         import pickle
 
-        importer = self._importer
+        importer, sent_class = self._importer, self.find_class
 
         class Unpickler(pickle.Unpickler):
+            def persistent_load(self, reference: Any) -> Any:
+                return sent_class(reference)
+
             def find_class(self, module: str, name: str) -> Any:
                 return super().find_class(load_module(module, importer).__name__, name)
 
@@ -89,6 +93,9 @@ class Decoder:
 
     def find_class(self, reference: str, base: type = object) -> Any:
         """Return the subclass of `base` that a reference names."""
+        reference, _, target = reference.partition("@")
+        if target and reference not in self._classes:
+            self._classes = {qualified_name(cls): cls for cls in self.task_classes(target)} | self._classes
         if reference not in self._classes:
             self._classes[reference] = find_class(reference, self._importer)
         if not issubclass(self._classes[reference], base):

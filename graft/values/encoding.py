@@ -18,7 +18,7 @@ import msgspec
 
 from graft.plan.python_classes import field_values
 from graft.plan.tags import make_tag, wrap
-from graft.values.classes import class_name, class_reference
+from graft.values.classes import class_name, class_reference, sent_with
 from graft.values.payloads import PayloadStore, PayloadWriter
 from graft.values.registry import NO_CODEC_HINT, CodecError, builtin_codecs, registered
 
@@ -191,7 +191,15 @@ class Encoder:
     def _pickled(self, value: Any) -> Any:
         import cloudpickle  # type: ignore[import-untyped]
 
-        return self.opaque("pickle", value, cloudpickle.dump, summary=class_name(type(value)))
+        class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+            def persistent_id(self, part: Any) -> str | None:
+                """Refer to the classes of a by-value task, so that each receiver uses its own."""
+                return class_reference(part) if isinstance(part, type) and part in sent_with else None
+
+        def dump(value: Any, file: BinaryIO) -> None:
+            (Pickler if sent_with else cloudpickle.Pickler)(file).dump(value)
+
+        return self.opaque("pickle", value, dump, summary=class_name(type(value)))
 
     def opaque(self, codec: str, value: Any, write: Callable[[Any, BinaryIO], object], **fields: Any) -> Any:
         """Return a tag whose payload is what `write(value, file)` writes."""

@@ -15,6 +15,8 @@ import trio
 
 from graft.plan.actions import PythonAction
 from graft.targets import ArgumentProblem, Context, NodeResult, PythonFunction, Skip, TargetProblem, resolve
+from graft.targets.by_value.files import is_by_value
+from graft.targets.by_value.run_copies import copy_for_run
 from graft.targets.loaded_modules import unload_if_changed
 from graft.targets.path_prediction import PathPrediction, may_return_paths, predict_returned_paths, predict_stored_paths
 from graft.worker.cache.source_history import record_step
@@ -299,7 +301,8 @@ async def _wait_for_thread(step: PythonStep) -> None:
 def resolve_target(attempt: RunningAttempt, target: str) -> PythonFunction:
     base = attempt.assignment.base
     try:
-        function = resolve(target, base)
+        run_id = attempt.assignment.run_id
+        function = copy_for_run(target, base, run_id).function if is_by_value(target) else resolve(target, base)
     except TargetProblem as problem:
         raise StepFailure(problem.type, problem.message, problem.hint) from None
     except BaseException as error:  # noqa: ASYNC103 - the module's own code raised it
