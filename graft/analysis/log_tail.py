@@ -7,6 +7,7 @@ from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
+from graft.api.logs import TRACEBACK_NOTE
 from graft.api.timestamps import iso
 from graft.errors import GraftError
 
@@ -44,5 +45,7 @@ async def failed_attempt_tail(source: RunReader, view: RunView, error: ErrorReco
     async with aclosing(source.logs(view.run_id, error.node)) as lines:
         async for line in lines:
             if line.attempt == error.attempt and line.time >= since and not line.continues:
+                if line.stream == "graft" and line.text == TRACEBACK_NOTE:  # the error shows the frames itself
+                    break
                 last.append(line.text)
     return list(last)

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
+TRACEBACK_NOTE = "the step raised an exception:"
+"""The line in the `graft` stream that introduces the traceback at the end of a failed attempt."""
+
 
 @frozen(order=True)
 class LogLine:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
@@ -23,6 +24,7 @@ from graft.sdk.data_directory import require_data_directory
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
 from graft.sdk.runs import generation_started_at, last_event, last_resumed_at
+from graft.worker.debugging.terminal import terminal_variables
 
 if TYPE_CHECKING:
     from graft.api.runs import RunSummary
@@ -35,6 +37,7 @@ def run_with_service(
     """Run a command's body against the service at `location`, and return its exit code."""
     if not (create or location.is_remote):
         require_data_directory(location.data)
+    os.environ.update(terminal_variables())
     return run_in_loop(lambda: with_service(location, interrupts, note, body, ephemeral=ephemeral), interrupts)
 
 

@@ -96,6 +96,7 @@ class DirectoryLock:
         """Release the lock and record the last transaction. None, or a failed write, forces a check on next open."""
         with suppress(OSError):
             self._write(evolve(self.owner, closed_at=closed_at))
+        fcntl.flock(self._descriptor, fcntl.LOCK_UN)  # a pool's forked workers may share the descriptor
         os.close(self._descriptor)
 
     def _write(self, owner: Holder) -> None:

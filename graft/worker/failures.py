@@ -32,6 +32,7 @@ class StepFailure(Exception):
         self.cause = cause
         self.retry_after_ms = retry_after_ms
         self.is_trusted = is_trusted
+        self.exception: BaseException | None = None  # what the step's code raised
 
 
 class AttemptLost(StepFailure):

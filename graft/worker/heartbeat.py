@@ -55,6 +55,10 @@ class HeartbeatMonitor:
         self.progress: ProgressNote | None = None
         self.is_missed = False
 
+    @property
+    def is_running(self) -> bool:
+        return self._last is not None
+
     def start(self) -> None:
         """Start or resume the heartbeat timer."""
         self._last = self._now()

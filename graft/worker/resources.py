@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+import threading
+from typing import TYPE_CHECKING, Protocol
 
 import trio
 
@@ -14,7 +15,9 @@ from graft.worker.files.output_locks import OutputLocks
 from graft.worker.hosts.run_directory import RunDirectory
 from graft.worker.logs.store import LogStore
 from graft.worker.logs.streams import OutputCapture, report_blocking_step
+from graft.worker.pools.ownership import close_pools
 from graft.worker.processes.supervisor_client import SupervisorClient
+from graft.worker.python.gil_contention import GilContention
 from graft.worker.python.loop_watchdog import LoopWatchdog
 from graft.worker.python.process_state import ProcessState
 from graft.worker.secrets import SecretResolver
@@ -25,12 +28,17 @@ if TYPE_CHECKING:
     from graft.worker.kinds.http_client import HttpClient
 
 
+class Pausable(Protocol):
+    def set_debugging(self, is_debugging: bool) -> None: ...
+
+
 class WorkerResources:
     """A worker's shared resources. `background` runs the tasks that outlive an attempt."""
 
     def __init__(self, settings: WorkerSettings, supervisor: SupervisorClient, background: trio.Nursery) -> None:
         self.settings = settings
         self.pid = os.getpid()
+        self.thread_id, self.trio_token = threading.get_ident(), trio.lowlevel.current_trio_token()
         self.supervisor = supervisor
         self.background = background
         self.logs = LogStore(settings.log_dir)
@@ -41,6 +49,8 @@ class WorkerResources:
         self.output_capture = OutputCapture(settings.capture_print)
         self.process_state = ProcessState()
         self.watchdog = LoopWatchdog(report_blocking_step)
+        self.gil_contention = GilContention()
+        self.attempts: set[Pausable] = set()  # those that have started and not finished
         self.file_systems = FileSystems()
         self.thread_slots = trio.CapacityLimiter(settings.threads)
         self.process_slots = AttemptSlots(settings.process_limit)
@@ -54,6 +64,7 @@ class WorkerResources:
     async def close(self) -> None:
         self.watchdog.close()
         self.output_capture.close()
+        await close_pools(self.supervisor)
         if self.isolated_hosts is not None:
             await self.isolated_hosts.close()
         if self.http_client is not None:

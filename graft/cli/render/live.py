@@ -21,6 +21,7 @@ from graft.cli.render import styles
 from graft.cli.render.board import Board, label_of, render_row
 from graft.cli.render.styles import Span
 from graft.safe_text import one_line
+from graft.worker.debugging import terminal
 
 MARGIN = 4  # lines reserved for the header, footer and prompt
 MIN_ROWS, MAX_ROWS = 3, 40
@@ -45,6 +46,7 @@ class LiveTree:
         self._run_id = run_id
         self._unicode = unicode
         self._now = now
+        self._handovers = terminal.handovers
         self._console = Console(
             file=stream, no_color=not color, color_system="standard" if color else None, highlight=False, markup=False
         )
@@ -64,14 +66,25 @@ class LiveTree:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        self._keep_debugger_output()
         self._live.update(Group(), refresh=False)
         self._live.stop()
 
+    def _keep_debugger_output(self) -> None:
+        """Start a new frame below a debugger session, instead of erasing its last lines as the previous frame."""
+        if self._handovers != terminal.handovers:
+            self._handovers = terminal.handovers
+            with self._console.capture():  # Rich now takes the previous frame to be empty
+                self._live.update(Group(), refresh=True)
+            self._console.show_cursor(False)
+
     def draw(self) -> None:
+        self._keep_debugger_output()
         self._live.update(self.frame(self._console.size.width, self._console.size.height), refresh=True)
 
     def print_above(self, lines: list[list[Span]]) -> None:
         """Print permanent, untruncated lines above the tree."""
+        self._keep_debugger_output()
         self._console.print(*map(_whole, lines), sep="\n", soft_wrap=True)
 
     def frame(self, columns: int, lines: int) -> Group:

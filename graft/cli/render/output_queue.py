@@ -11,6 +11,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import IO, Any, Final
 
+from graft.worker.debugging.terminal import is_debugging
+
 PIPE_BUFFER_BYTES: Final = 4096
 """The number of bytes that a writable pipe accepts without blocking."""
 
@@ -43,8 +45,8 @@ class OutputQueue:
 
 
 def is_writable(stream: IO[Any] | None) -> bool:
-    """Return whether a small write to `stream` would complete without blocking."""
+    """Return whether a small write to `stream` would neither block nor disturb a debugger's prompt."""
     try:
-        return stream is None or bool(select.select((), (stream,), (), 0)[1])
+        return stream is None or (bool(select.select((), (stream,), (), 0)[1]) and not is_debugging(stream.fileno()))
     except (OSError, ValueError):  # closed or not a real file; the write reports any error
         return True

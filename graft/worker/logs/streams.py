@@ -15,14 +15,15 @@ import io
 import os
 import sys
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from types import FrameType
 from typing import Any, TextIO
 
 import trio
 
 from graft.worker.logs.descriptors import Pipe, StandardDescriptors, duplicate_stream
-from graft.worker.python.current_step import INIT_LOCK, PythonStep, current, running_step, thread_owner
+from graft.worker.logs.records import capture_logging, printed
+from graft.worker.python.current_step import INIT_LOCK, PythonStep, calling_step, current, running_step
 
 DESCRIPTOR_SOURCE = "descriptor"
 """The log's source for output that bypassed `sys.stdout`."""
@@ -31,7 +32,7 @@ DESCRIPTOR_SOURCE = "descriptor"
 def report_blocking_step(task: trio.lowlevel.Task, frame: FrameType, seconds: float) -> None:
     """Warn in a step's log that it is blocking the event loop."""
     step = task.context.get(current)
-    if step is not None:
+    if step is not None and not step.is_debugged:
         location = f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
         step.log.note(
             f"the step has blocked the event loop, and with it all other steps, for {seconds:.1f} s at {location}; "
@@ -48,6 +49,7 @@ class OutputCapture:
         self._originals: tuple[TextIO | None, TextIO | None] = (None, None)
         self._stdin: tuple[TextIO | None, TextIO] | None = None  # the original, and our replacement
         self._open = os.open
+        self._logging = ExitStack()
         self._initial: dict[str, TextIO | None] = {}  # the original `sys.__stdout__` etc.
         self._descriptors: StandardDescriptors | None = None
         self._steps: dict[PythonStep, None] = {}  # running steps, oldest first
@@ -75,6 +77,11 @@ class OutputCapture:
             if self._proxies is not None and not self._steps:
                 sys.stdout, sys.stderr = self._proxies  # a step may have replaced them
 
+    def drain(self) -> None:
+        """Forward the pending direct writes, so that they precede what is logged next."""
+        if self._descriptors is not None:
+            self._descriptors.restore()
+
     def _install(self) -> None:
         self._originals = (sys.stdout, sys.stderr)
         out, err = duplicate_stream(sys.stdout), duplicate_stream(sys.stderr)  # before the descriptors are replaced
@@ -88,6 +95,7 @@ class OutputCapture:
             setattr(sys, name, stream)
         self._open = os.open
         os.open = _without_terminal(os.open)
+        self._logging.enter_context(capture_logging())
 
     def _write_unattributed(self, stream: str, data: bytes) -> None:
         step = next(reversed(self._steps), None) if self._steps else None
@@ -113,12 +121,9 @@ class OutputCapture:
         for name, initial in self._initial.items():
             setattr(sys, name, initial)
         os.open = self._open
+        self._logging.close()
         self._descriptors.close()
         self._proxies = self._descriptors = None
-
-
-def _writer() -> PythonStep | None:
-    return running_step() or thread_owner()
 
 
 _DESCRIPTORS = {"out": 1, "err": 2}
@@ -133,7 +138,7 @@ class _Proxy(io.TextIOBase):
         self._buffer = _BufferProxy(self)
 
     def write(self, text: str) -> int:
-        step = _writer()
+        step = calling_step()
         if step is None:
             return self.real.write(text) if self.real is not None else len(text)
         if not isinstance(text, str):
@@ -142,7 +147,7 @@ class _Proxy(io.TextIOBase):
         return len(text)
 
     def write_bytes(self, data: Any) -> int:
-        step = _writer()
+        step = calling_step()
         if step is not None:
             chunk = bytes(data)
             self._forward(step, chunk)
@@ -153,6 +158,7 @@ class _Proxy(io.TextIOBase):
         return int(buffer.write(data))
 
     def _forward(self, step: PythonStep, data: bytes) -> None:
+        printed.value = True
         if step.is_finished and running_step() is None:  # a later step uses its thread
             os.write(_DESCRIPTORS[self._stream], data)
         else:
@@ -163,7 +169,7 @@ class _Proxy(io.TextIOBase):
             self.write(line)
 
     def flush(self) -> None:
-        if _writer() is None and self.real is not None:
+        if calling_step() is None and self.real is not None:
             self.real.flush()
 
     def close(self) -> None:
@@ -177,17 +183,17 @@ class _Proxy(io.TextIOBase):
         raise io.UnsupportedOperation("the standard streams of a step cannot be detached")
 
     def reconfigure(self, **options: Any) -> None:
-        if _writer() is None and self.real is not None:
+        if calling_step() is None and self.real is not None:
             self.real.reconfigure(**options)  # type: ignore[attr-defined]
 
     def isatty(self) -> bool:
-        return _writer() is None and self.real is not None and self.real.isatty()
+        return calling_step() is None and self.real is not None and self.real.isatty()
 
     def writable(self) -> bool:
         return True
 
     def fileno(self) -> int:
-        step = _writer()
+        step = calling_step()
         if step is not None:
             return _DESCRIPTORS[self._stream] if step.is_finished else descriptor_of(step, self._stream)
         if self.real is None:
@@ -199,11 +205,11 @@ class _Proxy(io.TextIOBase):
 
     @property
     def encoding(self) -> str:  # type: ignore[override]
-        return "utf-8" if _writer() is not None or self.real is None else self.real.encoding
+        return "utf-8" if calling_step() is not None or self.real is None else self.real.encoding
 
     @property
     def errors(self) -> str | None:  # type: ignore[override]
-        return "replace" if _writer() is not None or self.real is None else self.real.errors
+        return "replace" if calling_step() is not None or self.real is None else self.real.errors
 
     @property
     def line_buffering(self) -> bool:
@@ -267,7 +273,7 @@ def _without_terminal(open_file: Callable[..., int]) -> Callable[..., int]:
 
     @functools.wraps(open_file)
     def start(path: Any, *arguments: Any, **options: Any) -> int:
-        if path == _TERMINAL and _writer() is not None:
+        if path == _TERMINAL and calling_step() is not None:
             raise OSError(errno.ENXIO, os.strerror(errno.ENXIO), path)
         return open_file(path, *arguments, **options)
 

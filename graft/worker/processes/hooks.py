@@ -12,8 +12,9 @@ Except in a fork, `os._exit` in a step acts like `sys.exit`, instead of taking d
 We rejected an audit hook: it runs before the process exists, cannot change the environment, cannot be removed, and
 fires for every `open` and `import`.
 
-Processes started by C code or by multiprocessing's fork server (the default in Python 3.14) are not tracked. A fork
-without `exec` has no tag, so it survives if Graft is killed.
+Processes started by C code are not tracked. Those of multiprocessing's fork server (the default in Python 3.14) end
+with Graft instead of their step. A fork without `exec` has no tag, so the supervisor is given its PID. For the workers
+of process pools, see `graft.worker.pools`.
 """
 
 from __future__ import annotations
@@ -33,14 +34,15 @@ from graft.worker.processes.supervisor_client import START_LOCK
 from graft.worker.python.current_step import INIT_LOCK, PythonStep, mark_thread, running_step, thread_owner
 from graft.worker.python.process_state import copy_environment
 
-SHARED = (b"multiprocessing.resource_tracker", b"multiprocessing.forkserver")
-"""Process-wide multiprocessing helpers, which must outlive the step that starts them."""
+RESOURCE_TRACKERS = (b"multiprocessing.resource_tracker", b"loky.backend.resource_tracker")
+"""Process-wide helpers that must not be killed: they remove leaked semaphores and files after Graft exits."""
+FORK_SERVER = b"multiprocessing.forkserver"
 
 # Arguments of `_posixsubprocess.fork_exec`, by position
 _ARGV, _ENVIRONMENT, _SETSID, _GROUP, _PREEXEC = 0, 5, 15, 16, 21
 
 
-def _owner() -> PythonStep | None:
+def owning_step() -> PythonStep | None:
     """Return the current step, if any. Raises PermissionError in the abandoned thread of a stopped step."""
     step = running_step()
     if step is None:
@@ -51,7 +53,8 @@ def _owner() -> PythonStep | None:
     return step
 
 
-def _processes_of(step: PythonStep) -> StepProcesses:
+def processes_of(step: PythonStep) -> StepProcesses:
+    """Return the record of a step's subprocesses, creating it on first use."""
     if step.processes is None:
         with INIT_LOCK:
             if step.processes is None:
@@ -60,9 +63,8 @@ def _processes_of(step: PythonStep) -> StepProcesses:
     return step.processes
 
 
-@functools.cache
 def hook_processes() -> None:
-    """Install the wrappers. Code outside steps is unaffected."""
+    """Install the wrappers, once per process. Code outside steps is unaffected."""
     import _posixsubprocess
     import subprocess
 
@@ -80,10 +82,13 @@ def hook_processes() -> None:
 def _wrap_fork_exec(fork_exec: Callable[..., int]) -> Callable[..., int]:
     @functools.wraps(fork_exec)
     def start(*arguments: Any) -> int:
-        step = _owner()
-        if step is None or any(entry in word for word in map(os.fsencode, arguments[_ARGV]) for entry in SHARED):
+        step = owning_step()
+        command = b"" if step is None else b" ".join(map(os.fsencode, arguments[_ARGV]))
+        if step is None or any(tracker in command for tracker in RESOURCE_TRACKERS):
             return fork_exec(*arguments)
-        processes, patched = _processes_of(step), list(arguments)
+        processes, patched = processes_of(step), list(arguments)
+        if FORK_SERVER in command:  # it serves all steps
+            processes = StepProcesses(step.supervisor.new_tag())
         environment = patched[_ENVIRONMENT]
         if environment is None:
             environment = [name + b"=" + value for name, value in copy_environment().items()]
@@ -104,10 +109,10 @@ def _wrap_fork_exec(fork_exec: Callable[..., int]) -> Callable[..., int]:
 def _wrap_spawn(spawn: Callable[..., int]) -> Callable[..., int]:
     @functools.wraps(spawn)
     def start(path: Any, argv: Any, env: Mapping[Any, Any] | None, /, **options: Any) -> int:
-        step = _owner()
+        step = owning_step()
         if step is None:
             return spawn(path, argv, env, **options)
-        processes = _processes_of(step)
+        processes = processes_of(step)
         inherited = copy_environment() if env is None else env
         environment = {name: value for name, value in inherited.items() if os.fsencode(name) != TAG.encode()}
         if "setpgroup" not in options:
@@ -122,10 +127,10 @@ def _wrap_spawn(spawn: Callable[..., int]) -> Callable[..., int]:
 def _wrap_system(system: Callable[[Any], int]) -> Callable[[Any], int]:
     @functools.wraps(system)
     def run(command: Any) -> int:
-        step = _owner()
+        step = owning_step()
         if step is None:
             return system(command)
-        tag = _processes_of(step).tag  # needs no shell quoting
+        tag = processes_of(step).tag  # needs no shell quoting
         return system(b"export %s=%s; %s" % (TAG.encode(), tag.encode(), os.fsencode(command)))
 
     return run
@@ -136,11 +141,13 @@ def _wrap_fork(fork: Callable[[], Any]) -> Callable[[], Any]:
 
     @functools.wraps(fork)
     def start() -> Any:
-        step = _owner()
+        step = owning_step()
         result: Any = fork()
         pid = result[0] if isinstance(result, tuple) else result  # `forkpty` returns (pid, fd)
         if pid and step is not None:
-            _processes_of(step).add(pid)
+            processes_of(step).add(pid)
+            if step.pid == os.getpid():
+                step.supervisor.watch_fork(pid)
         return result
 
     return start
@@ -177,9 +184,9 @@ def _before_fork() -> None:
     START_LOCK.acquire()
     INIT_LOCK.acquire()
     with contextlib.suppress(PermissionError):
-        step = _owner()
+        step = owning_step()
         if step is not None:
-            _processes_of(step).expect_fork()
+            processes_of(step).expect_fork()
 
 
 def _release() -> None:
@@ -190,7 +197,7 @@ def _release() -> None:
 def _after_fork() -> None:
     _release()
     with contextlib.suppress(PermissionError):
-        step = _owner()
+        step = owning_step()
         if step is not None and step.processes is not None:
             os.environ[TAG] = step.processes.tag
             step.processes.add(os.getpid())

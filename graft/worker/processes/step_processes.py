@@ -7,6 +7,7 @@ import os
 import signal
 import struct
 import time
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 import trio
@@ -34,6 +35,7 @@ class StepProcesses:
     def __init__(self, tag: str) -> None:
         self.tag = tag
         self.since = time.monotonic()
+        self.before_termination: Callable[[float], Awaitable[None]] | None = None  # takes the grace period
         self._owner_pid = os.getpid()
         self._records: dict[int, ProcessRecord] = {}  # by pid: a fork may be recorded by both sides
         self._pipe: tuple[int, int] | None = None  # from forks of this process
@@ -70,6 +72,10 @@ class StepProcesses:
 
         If the step's thread `is_abandoned`, it may still be waiting for them, so they are not reaped.
         """
+        if (prepare := self.before_termination) is not None:
+            self.before_termination, deadline = None, trio.current_time() + grace_seconds
+            await prepare(grace_seconds)
+            grace_seconds = max(min(grace_seconds, LEFTOVER_GRACE_SECONDS), deadline - trio.current_time())
         alive = initial = await self._find_alive(is_abandoned)
         for signum, seconds in ((signal.SIGTERM, grace_seconds), (signal.SIGKILL, KILLED_SECONDS)):
             for record in alive:
@@ -79,10 +85,13 @@ class StepProcesses:
                 await trio.sleep(delay)
                 delay = min(delay * 2, MAX_POLL_SECONDS)
                 alive = await self._find_alive(is_abandoned)
+        self.close()
+        return len(initial)
+
+    def close(self) -> None:
         for end in self._pipe or ():
             os.close(end)
         self._pipe = None
-        return len(initial)
 
     async def _find_alive(self, is_abandoned: bool) -> list[ProcessRecord]:
         self._read_forks()  # an exited fork has already reported its children

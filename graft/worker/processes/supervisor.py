@@ -40,7 +40,7 @@ import sys
 import time
 
 from graft.platform.clocks import boottime
-from graft.platform.processes import become_subreaper, children_of, group_exists, processes, watch_exit
+from graft.platform.processes import become_subreaper, children_of, group_exists, processes, start_time, watch_exit
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # importing typing takes another 5 ms
@@ -132,6 +132,7 @@ class Supervisor:
         self.adopts = become_subreaper()  # otherwise only their tags identify orphaned daemons
         self.watches = not self.adopts  # also kill processes that are not our descendants, as those of Python steps
         self.strays: set[str] = set()  # tags of finished Python steps that may have left processes
+        self.forks: dict[int, int] = {}  # the start times of Graft's forks, by pid
         self.pid = os.getpid()
         self.environment: dict[bytes, bytes] = {}
         self.path = b""  # searched by `posix_spawnp`
@@ -269,6 +270,12 @@ class Supervisor:
 
     def _on_watch(self) -> None:
         self.watches = True
+
+    def _on_fork(self, pid: int, started: int) -> None:
+        self.forks = self._live_forks() | {pid: started}
+
+    def _live_forks(self) -> dict[int, int]:
+        return {pid: started for pid, started in self.forks.items() if start_time(pid) == started}
 
     def _on_sweep(self, tags: list[str]) -> None:
         self.strays.update(tags)
@@ -551,6 +558,9 @@ class Supervisor:
         for reader in list(self.readers):  # their descriptors are needed to read /proc
             self._close_output(reader)
         deadline = time.monotonic() + SHUTDOWN_SECONDS
+        if forks := set(self._live_forks()):
+            for pid in forks | process_table.descendants(processes(), forks):
+                process_table.kill(pid)
         scans_left = 2 if self.watches else 0  # see `_sweep`
         while time.monotonic() < deadline:
             for step in self.steps.values():

@@ -26,6 +26,7 @@ from typing import Any
 import trio
 
 from graft.platform import LINUX
+from graft.platform.processes import start_time
 from graft.worker.processes import process_table, stop_signals
 from graft.worker.processes import supervisor as program
 from graft.worker.processes.process_table import process_tag
@@ -361,6 +362,15 @@ class SupervisorClient:
         if not self._watching:
             with contextlib.suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(self._start_watching)
+
+    def watch_fork(self, pid: int) -> None:
+        """Do the same for a fork of this process, which has no tag. Call `watch` first. Thread-safe."""
+        with contextlib.suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(self._send_fork, pid, start_time(pid))
+
+    def _send_fork(self, pid: int, started: int) -> None:
+        if started and self._link is not None and not self._link.dead:
+            self._link.send("fork", pid=pid, started=started)
 
     def _start_watching(self) -> None:
         if not self._watching and not self._closed:

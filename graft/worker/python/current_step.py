@@ -6,9 +6,11 @@ Trio propagates context variables to its tasks and threads. Threads that a step 
 
 from __future__ import annotations
 
+import os
 import threading
+from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from graft.worker.logs.descriptors import Pipe
@@ -27,10 +29,13 @@ class PythonStep:
     """The execution state of one attempt at a Python step."""
 
     def __init__(self, attempt: HasLog, supervisor: SupervisorClient) -> None:
-        self._attempt = attempt
+        self.attempt = attempt
+        self.pid = os.getpid()
         self.supervisor = supervisor
         self.pipes: dict[str, Pipe] = {}  # log pipes by stream
         self.processes: StepProcesses | None = None
+        self.is_called = False  # its module has been imported
+        self.is_debugged = False
         self.is_finished = False  # the function has returned, or its thread was abandoned
         self.is_abandoned = False  # its thread was abandoned
         self.is_in_thread = False  # the function is currently running in a thread
@@ -40,7 +45,7 @@ class PythonStep:
     @property
     def log(self) -> StepLog:
         """The step's log, opened on first use."""
-        return self._attempt.log
+        return self.attempt.log
 
 
 INIT_LOCK = threading.RLock()
@@ -61,9 +66,20 @@ def thread_owner() -> PythonStep | None:
     return getattr(threading.current_thread(), _MARK, None)
 
 
+def calling_step() -> PythonStep | None:
+    """Return the running step, or else the owner of this thread."""
+    return running_step() or thread_owner()
+
+
+def call_for_step(step: PythonStep, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Make `step` the owner of this pool thread, and call `function`."""
+    setattr(threading.current_thread(), _MARK, step)
+    return function(*args, **kwargs)
+
+
 def mark_thread(thread: threading.Thread) -> None:
     """Record the current step as the owner of `thread`."""
-    step = running_step() or thread_owner()
+    step = calling_step()
     if step is not None:
         setattr(thread, _MARK, step)
 

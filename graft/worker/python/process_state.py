@@ -195,5 +195,6 @@ class ProcessState:
             if now != baseline:
                 with contextlib.suppress(OSError, ValueError, locale.Error, RecursionError):
                     setter(baseline)
-                    changed.append(name)
+                    if setter is not _set_logging or now[:2] != baseline[:2]:  # `logging.info()` adds a handler
+                        changed.append(name)
         return changed

@@ -1,0 +1,1 @@
+"""Interactive debugging of Python steps."""

@@ -1,0 +1,17 @@
+"""Installation of the hooks that make Python's libraries aware of steps."""
+
+from __future__ import annotations
+
+import functools
+
+from graft.worker.debugging.breakpoints import hook_pdb
+from graft.worker.pools.hooks import hook_pools
+from graft.worker.processes.hooks import hook_processes
+
+
+@functools.cache
+def hook_libraries() -> None:
+    """Install the hooks. Code outside steps is unaffected."""
+    hook_processes()
+    hook_pools()
+    hook_pdb()
