@@ -194,6 +194,7 @@ class BlobDirectory:
             fcntl.flock(descriptor, operation)
             yield
         finally:
+            fcntl.flock(descriptor, fcntl.LOCK_UN)  # a pool's forked workers may share the descriptor
             os.close(descriptor)
 
     @contextmanager

@@ -87,6 +87,21 @@ def initial_variables(pid: int) -> dict[bytes, bytes]:
     return {name: value for name, _, value in pairs}
 
 
+def is_foreground(pid: int) -> bool:
+    """Return whether a process exists and is not a background job of its controlling terminal."""
+    if LINUX:
+        groups = _stat(pid)[2:6:3]
+    else:
+        import subprocess
+
+        command = ["ps", "-o", "pgid=", "-o", "tpgid=", "-p", str(pid)]
+        try:
+            groups = subprocess.run(command, capture_output=True, check=False).stdout.split()
+        except OSError:
+            return False
+    return len(groups) == 2 and (groups[0] == groups[1] or int(groups[1]) <= 0)
+
+
 def group_exists(group: int) -> bool:
     try:
         os.killpg(group, 0)

@@ -68,6 +68,8 @@ class RunningAttempt:
         self._files: StepFiles | None = None
         self._log: StepLog | None = None
         self._seconds_left = math.inf  # while the timeout is paused
+        self._pauses = 0
+        self._was_beating = False  # before a debugger paused the heartbeat timer
         self._redactor: Redactor | bool | None = False  # False until created
         blobs = resources.blobs if assignment.may_spill else None
         self.payloads = None if blobs is None else AttemptPayloads(blobs, assignment)
@@ -153,7 +155,10 @@ class RunningAttempt:
             self.scope.deadline = trio.current_time() + limit / 1000
 
     def set_waiting(self, is_waiting: bool) -> None:
-        """Pause the timeout while Graft prepares the step's files, or resume it. Calls alternate."""
+        """Pause the timeout while Graft prepares the step's files, or resume it. Pauses nest."""
+        self._pauses += 1 if is_waiting else -1
+        if self._pauses != int(is_waiting):
+            return
         if is_waiting:
             self._seconds_left = self.scope.deadline - trio.current_time()
             self.suspend_timeout()
@@ -163,6 +168,14 @@ class RunningAttempt:
             self.scope.deadline = trio.current_time() + self._seconds_left
         if self.assignment.on_waiting is not None:
             self.assignment.on_waiting(is_waiting)
+
+    def set_debugging(self, is_debugging: bool) -> None:
+        """Pause the timeout and the heartbeat timer while a debugger prompts, or resume them."""
+        if is_debugging and not self._pauses:
+            self._was_beating = self.heartbeat is not None and self.heartbeat.is_running
+        self.set_waiting(is_debugging)
+        if not self._pauses and self._was_beating:
+            self.mark_started()
 
     def timeout_clock(self) -> Callable[[], float]:
         """Return a thread-safe function that returns the seconds until the timeout."""
@@ -188,6 +201,8 @@ class RunningAttempt:
         """Record a heartbeat, if the node has `heartbeat`. Thread-safe."""
         if self.heartbeat is not None:
             self.heartbeat.beat(text)
+            if self._pauses:  # a late heartbeat must not restart the timer
+                self.heartbeat.pause()
 
     @property
     def progress(self) -> ProgressNote | None:

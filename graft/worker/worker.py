@@ -27,6 +27,7 @@ from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.kinds.handlers import HANDLERS, PREPARATIONS, Handler
 from graft.worker.logs.store import LogStore
+from graft.worker.logs.tracebacks import log_traceback
 from graft.worker.processes.open_files import file_slots, raise_file_limit
 from graft.worker.processes.supervisor_client import open_supervisor
 from graft.worker.python.current_step import current
@@ -118,6 +119,7 @@ class Worker:
     async def _run(self, attempt: RunningAttempt) -> Outcome:
         assignment = attempt.assignment
         outcome: Outcome | None = None
+        self._resources.attempts.add(attempt)
         try:
             with attempt.scope:
                 await trio.lowlevel.checkpoint_if_cancelled()  # the step itself may have no checkpoint
@@ -149,6 +151,7 @@ class Worker:
             if attempt.python_step is not None:
                 self._resources.output_capture.detach(attempt.python_step)
             attempt.close()
+            self._resources.attempts.remove(attempt)
             del self._attempts[(assignment.key, assignment.token)]
             if not self._attempts:
                 self._resources.process_state.reset()
@@ -193,6 +196,9 @@ class Worker:
         failure = error if isinstance(error, StepFailure) else None
         if failure is None:
             failure = classify_exception(error, attempt.assignment.base, attempt.cause)
+        if failure.exception is not None and attempt.python_step is not None:
+            self._resources.output_capture.drain()
+            log_traceback(attempt.log, failure.exception, attempt.redactor)
         if attempt.scope.cancel_called:
             return attempt.stopped(failure)
         return attempt.failed(failure)

@@ -22,6 +22,7 @@ from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.safe_text import plain_text
 from graft.sdk.flows import ALLOW_OUTSIDE, compile_flow
 from graft.sdk.interrupts import Interrupts
+from graft.worker.logs.records import capture_logging
 
 if TYPE_CHECKING:
     from graft_dsl import Compiled
@@ -37,6 +38,7 @@ class RunCommand(click.Command):
         is_help_only = ctx.resilient_parsing or self._asks_for_help(ctx, args)
         if not is_help_only:
             ctx.meta[INTERRUPTS] = interrupts = ctx.with_resource(Interrupts())
+            ctx.with_resource(capture_logging())  # before the flow's module can configure logging
             interrupts.note = "the run had not started, so there is nothing to resume"
         try:
             self._compile(ctx, args, resolve_python=not is_help_only)

@@ -20,6 +20,7 @@ from typing import Final
 
 from graft.sdk.library.messages import CALL, DETACHED, RETIRE, encode
 from graft.sdk.location import Location
+from graft.worker.debugging.terminal import terminal_variables
 
 MAX_WARM: Final = 3  # engines that stay alive without work
 MAX_DIAGNOSTIC_BYTES: Final = 4000
@@ -48,6 +49,7 @@ class EngineProcess:
         with theirs:
             self._process = subprocess.Popen(
                 child_command("engine"),
+                env=os.environ | terminal_variables(),
                 stdin=theirs,
                 stdout=self._output,
                 stderr=self._output,

@@ -20,10 +20,10 @@ from graft.targets.by_value.run_copies import copy_for_run
 from graft.targets.loaded_modules import unload_if_changed
 from graft.targets.path_prediction import PathPrediction, may_return_paths, predict_returned_paths, predict_stored_paths
 from graft.worker.cache.source_history import record_step
+from graft.worker.debugging.breakpoints import post_mortem
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
 from graft.worker.hosts.run_directory import NEEDS_NEW_HOST
 from graft.worker.inputs import secret_arguments
-from graft.worker.processes.hooks import hook_processes
 from graft.worker.processes.orphans import kill_strays
 from graft.worker.processes.step_processes import KILLED_SECONDS, LEFTOVER_GRACE_SECONDS, StepProcesses
 from graft.worker.processes.stop_signals import SIGNAL_DELAY_SECONDS, was_signalled_since
@@ -31,6 +31,7 @@ from graft.worker.python.added_nodes import encode_added
 from graft.worker.python.argument_origins import constructed_arguments
 from graft.worker.python.current_step import PythonStep
 from graft.worker.python.exceptions import as_raised, classify_exception, to_failure
+from graft.worker.python.library_hooks import hook_libraries
 from graft.worker.python.result_checks import check_handoffs, check_uses
 from graft.worker.python.thread_slots import ThreadSlot
 from graft.worker.python.typed_values import encode_typed, with_decoder
@@ -75,10 +76,15 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
     if _needs_process(attempt, action, function):
         resources.output_capture.detach(step)
         return await _isolated_hosts(resources).run(attempt)
-    hook_processes()
+    hook_libraries()
+    step.is_called = True
     process_state.capture()
     try:
-        result = await _call(attempt, action, function)
+        try:
+            result = await _call(attempt, action, function)
+        except Exception as error:
+            await post_mortem(attempt, error)  # noqa: ASYNC120 - cancellation takes precedence
+            raise
         step.is_finished = True
         if step.processes is not None:
             with trio.move_on_after(LEFTOVER_GRACE_SECONDS + TERMINATE_SECONDS, shield=True):
@@ -260,10 +266,12 @@ async def _run_in_thread(
             if step.is_abandoned:  # cancelled before the thread started
                 return None, None
             attempt.mark_started()
+            attempt.resources.gil_contention.enter(step)
             return function.call(bound, context), None
         except BaseException as error:  # noqa: ASYNC103 - returned, because a coroutine cannot raise StopIteration
             return None, error  # noqa: ASYNC104
         finally:
+            attempt.resources.gil_contention.exit()
             step.is_in_thread = False
 
     try:

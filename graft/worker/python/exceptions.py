@@ -37,7 +37,9 @@ def to_failure(error: BaseException, base: Path, make_cause: MakeCause, prefix: 
     """Convert an exception to a step failure. `make_cause` builds the redacted records of its causes."""
     error = as_raised(error)
     detail = "\n".join(filter(None, (_remaining_lines(error), format_frames(error.__traceback__, base), _hint(error))))
-    return StepFailure(_type(error), prefix + _title(error), detail, cause=_causes(error, base, make_cause, 1))
+    failure = StepFailure(_type(error), prefix + _title(error), detail, cause=_causes(error, base, make_cause, 1))
+    failure.exception = error
+    return failure
 
 
 def classify_exception(error: BaseException, base: Path, make_cause: MakeCause) -> StepFailure:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from contextlib import nullcontext
 from shlex import quote
@@ -28,6 +29,7 @@ from graft.sdk.flows import short_secret_warnings
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
 from graft.sdk.runs import find_finished_run
+from graft.worker.debugging.terminal import POST_MORTEM, terminal_variables
 
 if TYPE_CHECKING:
     from graft.analysis.selection import Selection
@@ -72,6 +74,7 @@ if TYPE_CHECKING:
 @click.option("--ephemeral", is_flag=True, help="Keep state in memory and delete the logs on exit.")
 @click.option("--detach", is_flag=True, help="Start the run in the background and print its id.")
 @click.option("--ui", is_flag=True, help="Also serve a web dashboard while this command runs.")
+@click.option("--pdb", is_flag=True, envvar=POST_MORTEM, help="Open the debugger when a Python step raises.")
 @click.pass_context
 def command(ctx: click.Context, /, **options: Any) -> int:
     """Run a flow durably and wait for it to finish.
@@ -103,6 +106,8 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         warn("--env-file applies only to this command: steps use the server's environment")
     if options["run_id"] is not None:
         check_id(options["run_id"])
+    if options.get("pdb"):
+        _enable_post_mortem(is_attached=not (location.is_remote or options["detach"]))
     params = _params(ctx, compiled, flags, options["params_file"])
     for unschedulable_warning in compiled.warnings:
         from graft_dsl import render
@@ -118,6 +123,15 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         print_dry_run(compiled, params, selection, as_json=options["as_json"])
         return exit_codes.SUCCEEDED
     return _start(compiled, params, selection, options, ctx.meta[INTERRUPTS])
+
+
+def _enable_post_mortem(*, is_attached: bool) -> None:
+    if not is_attached:
+        warn("--pdb has no effect with --server or --detach")
+    elif not terminal_variables():
+        warn("--pdb has no effect without a terminal; `graft logs` shows tracebacks")
+    else:
+        os.environ[POST_MORTEM] = "1"
 
 
 def _params(ctx: click.Context, compiled: Compiled, flags: Flags, params_file: str | None) -> dict[str, Any]:
