@@ -255,4 +255,7 @@ class Denied(GraftError):
 
 def import_hint(interpreter: str) -> str:
     """Return the hint for an ImportError in a flow's code."""
-    return f"the interpreter is {interpreter}; declare missing packages in the flow's `# /// script` header"
+    return (
+        f"the interpreter is {interpreter}; install missing packages there, "
+        "or declare them in the root flow's `# /// script` header for uv to install"
+    )

@@ -123,12 +123,7 @@ _YAML_SCALARS: tuple[tuple[re.Pattern[str], Callable[[str], Any]], ...] = (
 
 
 def _parse_yaml(text: str) -> ParsedFile:
-    try:
-        import yaml  # type: ignore[import-untyped]
-    except ImportError:
-        raise ConfigSyntaxError(
-            "YAML requires the `yaml` extra: pip install 'graft-flow[yaml]', or use TOML or JSON"
-        ) from None
+    import yaml  # type: ignore[import-untyped]
 
     try:
         documents = list(yaml.compose_all(text, Loader=yaml.SafeLoader))

@@ -186,7 +186,7 @@ async def _open_engine(
                     environments = None if caller is None else RunEnvironments(host, worker, hosts, data, caller)
                     if environments is not None:
                         await nursery.start(environments.run)
-                    runner = environments or PythonEnvironments(host, worker, hosts, None if ephemeral else data)
+                    runner = environments or PythonEnvironments(host, worker, hosts)
                     await host.serve_standalone(_with_bundles(runner, host, directory, nursery), stopped_at)
                     if not ephemeral:
                         nursery.start_soon(_record_liveness, lock)

@@ -8,24 +8,33 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import signal
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import trio
-from attrs import define
+from attrs import define, evolve
 from msgspec.structs import replace
 
 from graft.api.bundles import split_base
 from graft.embedded.environment_fingerprints import root_run_id
 from graft.engine.records import Run
 from graft.engine_driver.host import AttemptRunner, Host
-from graft.environments.declarations import Declaration, find_declaration, find_in_bundle, is_switched_off
-from graft.environments.flow_files import flow_file
+from graft.environments.declarations import (
+    AUTOMATIC,
+    SWITCH,
+    Declaration,
+    find_declaration,
+    find_in_bundle,
+    is_switched_off,
+)
+from graft.environments.flow_base import base_directory, base_file
 from graft.errors import UsageError
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
@@ -55,6 +64,8 @@ class _Route:
     for_python: CallerEnvironment | None
     for_commands: CallerEnvironment | None
     digest: str = ""
+    warning: str = ""  # why the declared environment is not used
+    must_warn: bool = False  # in the log of the next attempt
     error: UsageError | None = None
     is_ready: bool = True
 
@@ -62,14 +73,11 @@ class _Route:
 class PythonEnvironments:
     """An `AttemptRunner` that uses `worker` unless the flow needs another interpreter or PATH.
 
-    `data` is None for an ephemeral engine. `is_server` means that `worker` has a member's configured environment
-    rather than that of this process.
+    `is_server` means that `worker` has a member's configured environment rather than that of this process.
     """
 
-    def __init__(
-        self, host: Host, worker: AttemptRunner, hosts: CallerHosts, data: Path | None, *, is_server: bool = False
-    ) -> None:
-        self._host, self._worker, self._hosts, self._data, self._is_server = host, worker, hosts, data, is_server
+    def __init__(self, host: Host, worker: AttemptRunner, hosts: CallerHosts, *, is_server: bool = False) -> None:
+        self._host, self._worker, self._hosts, self._is_server = host, worker, hosts, is_server
         self._routes: dict[int, _Route] = {}  # by run number
         self._selecting: dict[object, list[_Route]] = {}  # equal selections in progress are shared
         self._waiting: dict[tuple[StepKey, int], tuple[_Route, Assignment, Settle]] = {}
@@ -97,11 +105,7 @@ class PythonEnvironments:
         route = self._routes[run.no] = _Route(version, f"{run.base}/{run.name}", caller, caller, caller)
         if is_switched_off(os.environb if caller is None else caller.variables):
             return route
-        try:
-            declaration = self._declaration(run, assignment)
-        except UsageError as error:
-            declaration, route.error = None, error
-        if declaration is not None:
+        if (declaration := self._declaration(run, assignment)) is not None:
             route.is_ready, key = False, (run.base, repr(declaration.header), id(caller))
             if key not in self._selecting:
                 self._hosts.nursery.start_soon(self._prepare, key, declaration, caller)
@@ -112,16 +116,14 @@ class PythonEnvironments:
         if bundled := split_base(run.base):
             top = Path(os.fsdecode(assignment.workspace.bundle))
             return find_in_bundle(top, top / bundled[1], bundled[0])
-        if run.caller:  # a hook
-            run = self._host.view.run_by_id(root_run_id(run.id)) or run
-        return find_declaration(Path(run.base), flow_file(self._data, run.base, run.plan))
+        return find_declaration(Path(base_directory(run.base)), base_file(run.base))
 
     async def _prepare(self, key: object, declaration: Declaration, caller: CallerEnvironment | None) -> None:
         """Complete the routes that wait for a selection, and start their attempts."""
         origin = caller or self._default_environment()
-        may_build = caller is not None or not self._is_server or self._hosts.settings.builds_environments
+        is_member = self._is_server and caller is None and os.environ.get(SWITCH) != AUTOMATIC
         try:
-            selected = await self._select(declaration, origin, may_build)
+            selected = await self._select_for(declaration, origin, is_member=is_member)
         except UsageError as error:
             for route in self._selecting[key]:
                 route.error = error
@@ -133,6 +135,7 @@ class PythonEnvironments:
                 activated = replace(activated, interpreter=os.fsencode(selected.interpreter), import_path=())
             for route in self._selecting[key]:
                 route.digest, route.flow = selected.digest, f"{route.flow}/{selected.digest}"
+                route.warning, route.must_warn = selected.warning, bool(selected.warning and declaration.header)
                 if activated != origin:
                     route.for_commands = activated
                     route.for_python = activated if selected.interpreter or caller else None
@@ -149,6 +152,20 @@ class PythonEnvironments:
             return own
         variables = host_environment(os.environ, settings.pass_environment, settings.environment, None)
         return replace(own, variables=variables)
+
+    async def _select_for(
+        self, declaration: Declaration, origin: CallerEnvironment, *, is_member: bool
+    ) -> PythonEnvironment:
+        """Select an environment. Raises UsageError only if a build fails that a member's operator has enabled."""
+        from graft.environments.selection import fallback_environment
+
+        may_build = not is_member or self._hosts.settings.builds_environments
+        try:
+            return await self._select(declaration, origin, may_build)
+        except UsageError as error:
+            if is_member and may_build:
+                raise
+            return fallback_environment(error, os.fsdecode(origin.interpreter))
 
     async def _select(self, declaration: Declaration, origin: CallerEnvironment, may_build: bool) -> PythonEnvironment:
         from graft.environments.installed import Unsatisfied
@@ -203,6 +220,11 @@ class PythonEnvironments:
             )
             trio.lowlevel.current_trio_token().run_sync_soon(settle, assignment, Outcome("failed", error=record))
             return
+        if route.warning:
+            settle = partial(_explain_import_error, settle, route.warning)
+        if route.must_warn:
+            route.must_warn = False
+            assignment = replace(assignment, workspace=replace(assignment.workspace, warning=route.warning))
         if route.digest:
             assignment = replace(assignment, workspace=replace(assignment.workspace, packages=route.digest))
         environment = route.for_python if isinstance(assignment.node.action, PythonAction) else route.for_commands
@@ -227,6 +249,15 @@ class PythonEnvironments:
 
     def _workers(self) -> tuple[AttemptRunner, ...]:
         return (self._worker, *self._hosts)
+
+
+def _explain_import_error(settle: Settle, warning: str, assignment: Assignment, outcome: Outcome) -> None:
+    """Add the warning to an import error, or to any failure of a Python command, whose exception is not known."""
+    error, action = outcome.error, assignment.node.action
+    is_python_command = not isinstance(action, PythonAction) and re.search(r"python|\.py\b", repr(action))
+    if error and (is_python_command or re.search("ImportError|ModuleNotFoundError", error.type + error.title)):
+        outcome = replace(outcome, error=evolve(error, detail=f"{error.detail}\n{warning}".lstrip("\n")))
+    settle(assignment, outcome)
 
 
 async def _kill_group(process: trio.Process) -> None:

@@ -64,7 +64,7 @@ class RunEnvironments(MemberObserver):
         self, host: Host, worker: AttemptRunner, hosts: CallerHosts, data: Path, own: CallerEnvironment | None = None
     ) -> None:
         self._host, self._hosts, self.own = host, hosts, own
-        self._worker = PythonEnvironments(host, worker, hosts, data.absolute(), is_server=own is None)
+        self._worker = PythonEnvironments(host, worker, hosts, is_server=own is None)
         self._fingerprints = FingerprintFiles(data)
         self._bindings: dict[str, _Binding] = {}
         self._schedules: dict[str, CallerEnvironment] = {}

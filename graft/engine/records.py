@@ -151,7 +151,7 @@ class Run(Record):
     id: str = ""
     name: str = ""
     plan: str = ""  # hash
-    base: str = ""  # directory that relative paths refer to
+    base: str = ""  # directory that relative paths refer to, and the flow file (`graft.environments.flow_base`)
     status: str = "running"
     generation: int = 1  # incremented by a manual retry or an upgrade
     reason: str = ""

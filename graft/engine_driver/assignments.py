@@ -20,6 +20,7 @@ from graft.engine_driver.state.paths import Paths
 from graft.engine_driver.state.undo_inputs import UndoInputs
 from graft.engine_driver.state.values import Lookup, Values
 from graft.engine_driver.state.view import StateView
+from graft.environments.flow_base import base_directory
 from graft.plan import Block, ErrorRecord
 from graft.plan.added_nodes import InvalidAddition
 from graft.worker.assignment import Assignment, Outcome
@@ -28,7 +29,7 @@ from graft.worker.assignment import Assignment, Outcome
 @lru_cache(maxsize=256)
 def _directory(base: str, relative: str) -> Path:
     """Return a path shared by all steps of a flow, so that it is parsed and hashed only once."""
-    return Path(base, relative)
+    return Path(base_directory(base), relative)
 
 
 class Assigner:

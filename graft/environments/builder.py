@@ -31,7 +31,7 @@ from graft.environments.store import HOLD_WHILE_RUNNING, get_or_build
 from graft.errors import UsageError
 
 MAX_ERROR_LINES: Final = 15
-BYPASS_HINT: Final = f"to run with {sys.executable} as it is, set {SWITCH}=off"
+BYPASS_HINT: Final = f"to skip the build, set {SWITCH}=off"
 _OVERRIDDEN: Final = ("VIRTUAL_ENV", "UV_PYTHON", "UV_PROJECT", "UV_FROZEN", "UV_LOCKED", "UV_SYSTEM_PYTHON")
 
 

@@ -9,9 +9,10 @@ from typing import Final
 
 import msgspec
 
-from graft.environments.header import Header, read_header
+from graft.environments.header import Header, valid_header
 
 SWITCH: Final = "GRAFT_PYTHON_ENVIRONMENT"
+AUTOMATIC: Final = "auto"  # the value of SWITCH with which a member treats declarations as local commands do
 LOCK_FILE, PROJECT_FILE = "uv.lock", "pyproject.toml"
 BUNDLED: Final = ".graft-environment"  # in a bundle, next to the flow: copies of the files that declare its needs
 _VENV_NAMES: Final = (".venv", "venv")
@@ -39,10 +40,10 @@ def is_switched_off(variables: Mapping[bytes, bytes] = os.environb) -> bool:
 
 
 def find_declaration(base: Path, file: Path | None) -> Declaration | None:
-    """Return the declaration for the flow `file` in the directory `base`, if there is one. Raises UsageError."""
+    """Return the declaration for the flow `file` in the directory `base`, if there is one."""
     if file == Path(os.devnull):  # a live flow object stays in the interpreter that defined it
         return None
-    if file is not None and (header := read_header(file)) is not None:
+    if file is not None and (header := valid_header(file)) is not None:
         return Declaration(os.path.realpath(file.parent), header)
     base = Path(os.path.realpath(base))
     for directory in (base, *base.parents):
@@ -82,9 +83,9 @@ def files_for_bundle(base: Path, file: Path | None, top: Path) -> dict[Path, Pat
 
 
 def find_in_bundle(top: Path, base: Path, bundle: str) -> Declaration | None:
-    """Return the declaration for the flow in `base`, within a bundle that is unpacked at `top`. Raises UsageError."""
+    """Return the declaration for the flow in `base`, within a bundle that is unpacked at `top`."""
     for name in ("header.py", "header.toml"):
-        if (header := read_header(base / BUNDLED / name)) is not None:
+        if (header := valid_header(base / BUNDLED / name)) is not None:
             return Declaration(str(base), header, bundle=bundle)
     for directory in (base / BUNDLED, base, *(parent for parent in base.parents if parent.is_relative_to(top))):
         if all(os.path.isfile(directory / name) for name in (LOCK_FILE, PROJECT_FILE)):

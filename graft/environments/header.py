@@ -43,6 +43,14 @@ def read_header(file: Path) -> Header | None:
         raise UsageError(f"{file}:{starts[0] + 1}: invalid script header: {error}", hint=_HINT) from None
 
 
+def valid_header(file: Path) -> Header | None:
+    """Return the header, treating an invalid one as a comment. Compiling the flow warns about it."""
+    try:
+        return read_header(file)
+    except UsageError:
+        return None
+
+
 def _is_complete(lines: list[str], file: Path) -> bool:
     """Return whether the next line is outside any string. A step may embed a script that has its own header."""
     import ast

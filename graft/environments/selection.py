@@ -1,7 +1,7 @@
 """The choice of an interpreter for a flow: this one if it has what the flow declares, or else a built one.
 
-A header is a requirement, so failing to meet it is an error. A flow may be inside a project that it does not use, so
-a project environment in which Graft cannot run only causes a warning.
+If neither is possible, the flow uses this interpreter with a warning: it may not need what is missing, and it ran in
+releases that did not read declarations.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class PythonEnvironment(msgspec.Struct, frozen=True):
 def select_environment(
     declaration: Declaration, notify: Callable[[str], None] = lambda _: None, *, may_build: bool = True
 ) -> PythonEnvironment:
-    """Return the environment for a flow, building it if necessary. This blocks. Raises UsageError."""
+    """Return the environment for a flow, building it if necessary. This blocks. Raises UsageError if uv fails."""
     try:
         return current_environment(declaration)
     except Unsatisfied as error:
@@ -58,9 +58,13 @@ def select_environment(
             return replace(_built_environment(declaration, notify), declaration=ascii(declaration))
         except (Unsatisfied, OSError) as error:
             hint = f"no environment can be built: {error}"
-    if declaration.header is not None:
-        raise UsageError(problem, hint=hint)
-    return PythonEnvironment(warning=f"{problem}; using it anyway\n  {hint}")
+    return fallback_environment(UsageError(problem, hint=hint), "it")
+
+
+def fallback_environment(error: UsageError, interpreter: str) -> PythonEnvironment:
+    """Return the unchanged environment, with a warning that explains why."""
+    lines = [f"{error.message}; using {interpreter} anyway", *(error.hint or "").splitlines()]
+    return PythonEnvironment(warning="\n  ".join(lines))
 
 
 def current_environment(declaration: Declaration) -> PythonEnvironment:

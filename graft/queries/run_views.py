@@ -26,6 +26,7 @@ from graft.engine_driver.state.reasons import plain_reason
 from graft.engine_driver.state.secret_params import mask
 from graft.engine_driver.state.values import Values
 from graft.engine_driver.state.view import StateView
+from graft.environments.flow_base import base_directory
 from graft.errors import StoreCorrupt
 from graft.ids import StepKey
 from graft.plan import Node, plan_hash
@@ -156,7 +157,7 @@ def run_view(
         error=None if run.error is None else paths.resolve_error(run.no, run.error),
         plan=plan,
         plan_hash=plan_hash(plan) if run.previous_plans else run.plan,
-        flow_base=run.base,
+        flow_base=base_directory(run.base),
         steps=steps,
         counts=reader.counts,
         state=values.state(run.no, 0) if plan.root.state else {},

@@ -6,9 +6,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from graft.environments.flow_files import record_flow_file
-from graft.environments.header import read_header
-from graft.plan import plan_hash
+from graft.environments.flow_base import FLOW_FILE_SINCE, with_flow_file
+from graft.environments.header import valid_header
 from graft.plan.quantities import render_size
 
 if TYPE_CHECKING:
@@ -27,33 +26,39 @@ async def prepare_base(
     notify: Callable[[str], None],
     *,
     no_bundle: bool,
-    ephemeral: bool = False,
 ) -> Path:
-    """Return the base directory for the flow's runs, after uploading it as a bundle if a server needs it."""
+    """Return the base of the flow's runs, after uploading it as a bundle if a server needs it."""
     from graft.api.bundles import absolute_base, reads_files
-    from graft.storage.failures import translate
 
     file = compiled.path
     if no_bundle or not location.is_remote or not reads_files(compiled.plan):
         base = absolute_base(compiled.base)
-        if file is not None and not location.is_remote:
-            try:
-                record_flow_file(None if ephemeral else Path(location.data), base, plan_hash(compiled.plan), file)
-            except OSError as error:
-                raise translate(error, Path(location.data)) from error
-        elif file is not None and no_bundle and read_header(file):
-            notify(f"warning: with --no-bundle, members ignore the script header of {file}")
+        if (
+            file
+            and (not location.is_remote or (no_bundle and valid_header(file)))
+            and await _records_flow_file(service)
+        ):
+            base = with_flow_file(base, file.absolute())
         return Path(base)
     from graft.client import Client
 
     assert isinstance(service, Client)
     is_in_base = file is not None and file.parent.resolve() == compiled.base.resolve()
     bundle = await service.send_bundle(
-        compiled.plan, file if file and is_in_base and read_header(file) else compiled.base
+        compiled.plan, file if file and is_in_base and valid_header(file) else compiled.base
     )
     for line in describe_upload(bundle):
         notify(line)
     return Path(bundle.base)
+
+
+async def _records_flow_file(service: Service) -> bool:
+    if not service.is_remote:
+        return True
+    from graft.client import Client
+
+    assert isinstance(service, Client)
+    return (await service.status()).cluster_version >= FLOW_FILE_SINCE
 
 
 def describe_upload(bundle: SentBundle) -> list[str]:

@@ -19,6 +19,8 @@ from attrs import define, frozen
 
 from graft.api.membership import ClusterStatus
 from graft.client import Client
+from graft.environments.declarations import AUTOMATIC, SWITCH, is_switched_off
+from graft.environments.store import DIRECTORY_VARIABLE
 from graft.errors import GraftError, UsageError
 from graft.security.certs import generate_dev_certificates
 from graft.security.encryption import KEY_FILE, make_key_file
@@ -196,7 +198,12 @@ async def _running(process: MemberProcess, directory: Path, plan: DevLayout) -> 
             stdout=DEVNULL,
             stderr=log,
             start_new_session=True,
-            env={name: value for name, value in os.environ.items() if not name.startswith("GRAFT_")}
+            env={
+                name: value
+                for name, value in os.environ.items()
+                if not name.startswith("GRAFT_") or name == DIRECTORY_VARIABLE
+            }
+            | {SWITCH: "off" if is_switched_off() else AUTOMATIC}
             | {"GRAFT_SECURITY__SECRETS_KEY": f"file:{(directory / KEY_FILE).absolute()}"},
         )
     process.pid = child.pid

@@ -14,6 +14,7 @@ from graft.api.operations import Cancel, Operation, Pause, Upgrade, operation_na
 from graft.embedded.environment_fingerprints import Fingerprint, FingerprintFiles, name_of
 from graft.embedded.run_environments import CONTINUING
 from graft.environments import ENV_FILE_VARIABLE
+from graft.environments.flow_base import base_directory
 from graft.errors import RunConflict, UsageError
 from graft.formatting import join_names
 from graft.platform.processes import initial_variables
@@ -108,7 +109,7 @@ class EnvironmentChecks:
         changed = before.differences(caller)
         added = set(changed) - before.digests.keys() if before.digests else set()  # a damaged one has no names
         plan, base = (operation.plan, operation.base) if isinstance(operation, Upgrade) else (run.plan, "")
-        named = named_variables(changed, plan, tasks, base or run.flow_base)
+        named = named_variables(changed, plan, tasks, base_directory(base) or run.flow_base)
         relevant = named | {name for name in changed if selects_service(name)}
         if isinstance(operation, Upgrade):  # the new flow may need variables that the old one did not
             relevant -= (added & named) - named_variables(changed, run.plan, remaining_tasks(run.plan), run.flow_base)

@@ -4,32 +4,56 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from graft.environments.declarations import find_declaration, is_switched_off
+from graft.environments.header import Header, read_header
+from graft.errors import UsageError
 from graft.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.environments.selection import PythonEnvironment
 
-_warnings: set[str] = set()  # `graft test` compiles a flow once per case
-
 
 def flow_environment(base: Path, file: Path | None) -> PythonEnvironment | None:
-    """Return the flow's environment, built if necessary, or None if this interpreter is used. Raises UsageError."""
-    declaration = None if is_switched_off() else find_declaration(base, file)
-    if declaration is None:
+    """Return the flow's environment, built if necessary, or None if this interpreter is used."""
+    if is_switched_off():
         return None
-    from graft.environments.selection import select_environment
+    if file is not None:
+        _checked_header(file)
+    if (declaration := find_declaration(base, file)) is None:
+        return None
+    from graft.environments.selection import fallback_environment, select_environment
 
-    environment = select_environment(declaration, _report)
-    if environment.warning and environment.warning not in _warnings:
-        _warnings.add(environment.warning)
-        _report(f"warning: {environment.warning}")
+    try:
+        environment = select_environment(declaration, _report)
+    except UsageError as error:
+        environment = fallback_environment(error, sys.executable)
+    if environment.warning:
+        _warn(environment.warning)
     return environment if environment.interpreter else None
+
+
+def check_subflow_headers(files: Iterable[Path], root: Path, environment: PythonEnvironment | None) -> None:
+    """Warn about each sub-flow whose header is not satisfied by the environment of the root flow."""
+    for file in () if is_switched_off() else sorted({file.resolve() for file in files} - {root.resolve()}):
+        if (header := _checked_header(file)) is None:
+            continue
+        from graft.environments.installed import Installation, Unsatisfied
+
+        try:
+            prefix = Path(environment.programs).parent if environment else None
+            (Installation.of_venv(prefix) if prefix else Installation.current()).match_header(header)
+        except (Unsatisfied, ValueError) as error:
+            _warn(
+                f"the script header of the sub-flow {os.path.relpath(file)} is not satisfied: {error}\n"
+                f"  sub-flows use the environment of the root flow, so declare the same requirements for {root}"
+            )
 
 
 def restart_in_environment(base: Path, file: Path | None) -> None:
@@ -40,6 +64,19 @@ def restart_in_environment(base: Path, file: Path | None) -> None:
 
         variables = environment.activate(os.environb) | {ACTIVE.encode(): msgspec.json.encode(environment)}
         os.execve(environment.interpreter, [environment.interpreter, "-P", "-m", "graft", *sys.argv[1:]], variables)
+
+
+def _checked_header(file: Path) -> Header | None:
+    try:
+        return read_header(file)
+    except UsageError as error:
+        _warn(f"{error.message}\n  it is ignored; {error.hint}")
+        return None
+
+
+@cache  # `graft test` compiles a flow once per case
+def _warn(text: str) -> None:
+    _report(f"warning: {text}")
 
 
 def _report(text: str) -> None:

@@ -10,15 +10,16 @@ from attrs import evolve
 
 from graft.errors import UsageError
 from graft.sdk.files import TESTS_SUFFIX, closest_flow, flows_in, read_error
-from graft.sdk.flow_environments import flow_environment
+from graft.sdk.flow_environments import check_subflow_headers, flow_environment
 from graft.sdk.python_flows import build, flow_builder, lazy_inspector, python_target
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
     from graft.plan import Plan
     from graft.plan.signature import Signature
     from graft_dsl import Compiled
+    from graft_dsl.declarations import FlowDecl
     from graft_dsl.reader.sim_override import SimOverride
 
 DEFAULT_NAME = "flow.toml"  # used when FLOW is a directory
@@ -86,10 +87,24 @@ def compile_flow(
         options["python"] = signature if resolve_python else None
         try:
             if python_flow is None:
-                return graft_dsl.compile_file(path, **options)
-            return evolve(graft_dsl.compile_documents(build(python_flow, apart()), path, **options), path=file)
+                compiled = graft_dsl.compile_file(path, **options)
+            else:
+                compiled = evolve(graft_dsl.compile_documents(build(python_flow, apart()), path, **options), path=file)
         except OSError as error:
             raise read_error(path, error) from error
+    if resolve_python:
+        check_subflow_headers(_subflow_files(compiled.declared), file, environment())
+    return compiled
+
+
+def _subflow_files(root: FlowDecl) -> Iterator[Path]:
+    flows = [root]
+    for flow in flows:
+        for node in flow.nodes():
+            if node.flow is not None and node.flow not in flows:
+                flows.append(node.flow)
+                document = getattr(node.flow.source, "document", None)  # of a Python flow
+                yield Path(document.places[()].file) if document else flow.base / node.keys["flow"]
 
 
 def short_secret_warnings(plan: Plan, base: Path, params: Mapping[str, Any] | None = None) -> list[str]:

@@ -12,6 +12,7 @@ from graft.engine.commands import UpgradeRun
 from graft.engine.records import Run
 from graft.engine_driver.state.secret_params import decrypt
 from graft.engine_driver.state.values import Values
+from graft.environments.flow_base import is_same_base
 from graft.errors import InvalidParams, RunConflict, UsageError
 from graft.plan import Plan, plan_hash
 from graft.plan.migration import align_plan, compare_plans, nodes_to_rerun, short_hash
@@ -38,7 +39,7 @@ def plan_upgrade(
         raise UsageError(f"the new flow has no node {min(unknown)[:80]}", hint=hint)
     rerun, inside = nodes_to_rerun(changes)
     hint = f"use `graft retry {run.id}` to run steps again"
-    if plan == old and base in ("", run.base) and not rerun:
+    if plan == old and (not base or is_same_base(base, run.base)) and not rerun:
         raise RunConflict(f"run {run.id} already uses this plan", hint=hint)
     if run.status == "succeeded" and not (rerun or inside):
         raise RunConflict(f"run {run.id} succeeded, and nothing has changed that would run again", hint=hint)

@@ -161,6 +161,8 @@ class Worker:
         assignment = attempt.assignment
         action = assignment.node.action
         async with self._slots:
+            if assignment.workspace.warning:
+                attempt.log.note(f"warning: {assignment.workspace.warning}")
             # Python steps claim their outputs later, once their arguments are known.
             claims_here = self._mock_handler is None and not isinstance(action, PythonAction)
             if claims_here and (

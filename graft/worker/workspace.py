@@ -25,6 +25,7 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
     records_modes: bool = True  # every member understands the `mode` of a stored file
     follows_reuse: bool = False  # the result of an earlier step came from the cache or from another run
     packages: str = ""  # a digest of the Python environment that the flow declares
+    warning: str = ""  # for the step's log: why that environment is not used
 
     @property
     def ledger(self) -> str:

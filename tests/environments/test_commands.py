@@ -1,6 +1,7 @@
 """Commands in real environments, which uv builds offline from wheels that these tests write."""
 
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -181,7 +182,11 @@ def test_member_builds_only_if_enabled(project):
     shutil.copy(project.directory / "steps.py", project.directory / "flows")
     project.lock("tiny==2")
     with project.member("false") as server:
-        assert "resources.build_environments" in project.graft(f"run flow.toml {server}", 1)
+        for flow in ("flow.toml", "flows"):
+            assert "resources.build_environments" in project.graft(f"run {flow} {server}", 1)
+        project.write("unused.toml", header("tiny==3") + 'graft = 1\nnodes.a.run = "true"')
+        project.graft(f"run unused.toml --id unused {server}")
+        assert "resources.build_environments" in project.graft(f"logs unused {server}")
     with project.member("true") as server:
         project.variables["GRAFT_ENVIRONMENT_CACHE"] += "-client"
         shutil.rmtree(project.root / "cache")
@@ -189,6 +194,55 @@ def test_member_builds_only_if_enabled(project):
         assert project.seen() == "111"
         project.graft(f"run flows {server}")
         assert project.seen() == "222"
+        project.graft(f"run flow.toml --no-bundle --no-cache {server}")
+        assert project.seen() == "111"
+        project.graft(f"run unused.toml {server}", 1)
+
+
+def test_dev_cluster_builds_without_a_setting(project):
+    project.write("flow.toml", header("tiny==1") + NODES)
+    with project.start("dev --members 1 --data ../dev") as process:
+        try:
+            assert any(line.rstrip().endswith(", leader") for line in process.stdout)
+            command = ["sh", "-c", '. ../dev/env && "$0" -m graft run flow.toml', sys.executable]
+            subprocess.run(command, cwd=project.directory, env=project.variables, check=True)
+        finally:
+            process.terminate()
+            process.communicate()
+    assert project.seen() == "111"
+
+
+def test_restored_runs_with_equal_plans_keep_their_own_headers(project):
+    for version in "12":
+        project.write(f"v{version}.toml", header(f"tiny=={version}") + f'graft = 1\nname = "x"\nnodes.a.{COMMAND}')
+        project.graft(f"run v{version}.toml --id v{version}")
+    project.graft("backup ../backup")
+    shutil.rmtree(project.directory / ".graft")
+    project.graft("restore ../backup .graft")
+    for version in "12":
+        project.graft(f"retry v{version} --from a")
+    assert project.seen() == "1212"
+
+
+@pytest.mark.parametrize(
+    "text", [header("tiny==3"), "# /// script\n", '# /// script\n# requires-python = "<3"\n# ///\n']
+)
+def test_unusable_header_is_only_a_warning(project, text):
+    project.write("flow.toml", text + 'graft = 1\nnodes.a.run = "true"')
+    output = project.graft("run flow.toml")
+    assert "warning: " in output
+    assert "script header" in output
+
+
+def test_unsatisfied_headers_of_subflows_are_reported(project):
+    python = "import graft\n@graft.flow\ndef inner(): graft.shell('true')\n"
+    project.write("parts/imported.py", header("absent") + python)
+    outer = "import graft, imported\n@graft.flow\ndef outer(): imported.inner()\n"
+    project.write("parts/met.py", header("tiny") + outer)
+    project.write("parts/unmet.toml", header("tiny==2") + 'graft = 1\nnodes.a.flow = "met.py:outer"')
+    project.write("flow.toml", header("tiny==1") + 'graft = 1\nnodes.a.flow = "parts/unmet.toml"')
+    output = project.graft("check flow.toml")
+    assert re.findall(r"sub-flow (\S+) is not satisfied", output) == ["parts/imported.py", "parts/unmet.toml"]
 
 
 def test_param_keeps_the_env_file_flag(project):

@@ -2,10 +2,12 @@
 
 import fcntl
 import os
+from pathlib import Path
 
 import pytest
 
 from graft.cli.options.yaml_params import parse_yaml_params
+from graft.environments.flow_base import base_directory, base_file, is_same_base, with_flow_file
 from graft.environments.header import Header, read_header
 from graft.environments.installed import Installation, Unsatisfied
 from graft.environments.store import DIRECTORY_VARIABLE, READY, get_or_build
@@ -86,3 +88,13 @@ def test_yaml_values_follow_the_declared_type(type_, text, expected):
 def test_yaml_errors_name_the_line(text):
     with pytest.raises(ValueError, match="line 2"):
         parse_yaml_params(f"a: 1\n{text}", ())
+
+
+@pytest.mark.parametrize("directory", ["/", "/a/../b", "/graft-file:x/y"])
+@pytest.mark.parametrize("name", ["flow.py", "package/100%.py", "/dev/null", "\udcff.toml"])
+def test_base_records_the_flow_file(directory, name):
+    base = str(Path(with_flow_file(directory, Path(directory, name))))
+    assert (base_directory(base), base_file(base)) == (directory, Path(directory, name))
+    assert (base_directory(directory), base_file(directory)) == (directory, None)
+    assert is_same_base(base, directory)
+    assert not is_same_base(base, with_flow_file(directory, Path(directory, "other.py")))

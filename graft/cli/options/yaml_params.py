@@ -11,7 +11,6 @@ import re
 from collections.abc import Iterable
 from typing import Any, Final
 
-from graft.errors import UsageError
 from graft.plan import Param
 from graft.plan.types import head
 
@@ -23,11 +22,8 @@ _JSON_SCALAR: Final = re.compile(r"true|True|TRUE|false|False|FALSE|-?(0|[1-9][0
 
 
 def parse_yaml_params(text: str, params: Iterable[Param]) -> Any:
-    """Return the document as input for `coerce_params`. Raises ValueError, or UsageError without PyYAML."""
-    try:
-        import yaml  # type: ignore[import-untyped]
-    except ImportError:
-        raise UsageError("YAML requires PyYAML", hint="install Graft's `yaml` extra, or use TOML or JSON") from None
+    """Return the document as input for `coerce_params`. Raises ValueError."""
+    import yaml  # type: ignore[import-untyped]
 
     try:
         loader = yaml.BaseLoader(text)

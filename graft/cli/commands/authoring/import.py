@@ -64,7 +64,7 @@ def crontab(file: str | None, system: bool, directory: str, strict: bool) -> int
 def github_actions(file: str, output: str | None, strict: bool) -> int:
     """Convert a GitHub Actions workflow to a flow.
 
-    Each job becomes a group of sequential steps. Requires the `yaml` extra.
+    Each job becomes a group of sequential steps.
     """
     from graft.config.syntax import ConfigSyntaxError, parse
     from graft_dsl.importers.github_actions import import_workflow

@@ -210,8 +210,9 @@ def _start(
         finished = None if options["run_id"] is None else await find_finished_run(engine, run_id)
         base = compiled.base
         if finished is None:
-            modes = {name: options[name] for name in ("no_bundle", "ephemeral")}
-            base = await prepare_base(engine, evolve(compiled, plan=plan), location, note, **modes)
+            base = await prepare_base(
+                engine, evolve(compiled, plan=plan), location, note, no_bundle=options["no_bundle"]
+            )
         interrupts.note = ""  # from now on there may be something to resume
         request = Start(
             plan,
