@@ -26,6 +26,18 @@ def test_params_and_results_are_python_values(flows, capsys):
     assert graft.run("library_flows.py:typed", {"order": order})[:2] == (vars(order) | {"size": "s"}, Decimal("2.20"))
 
 
+def test_an_unannotated_param_keeps_its_type(flows):
+    @graft.task
+    def double(amount):
+        return str(amount * 2)
+
+    @graft.flow
+    def untyped(amount, day):
+        return double(amount), graft.value(graft.template("on {}", day))
+
+    assert untyped(Decimal(1), date(2026, 3, 2)) == ("2", "on 2026-03-02")
+
+
 def test_a_failure_carries_the_traceback_and_can_be_retried(flows):
     with pytest.raises(graft.RunFailed, match="return 1 / ") as raised:
         graft.run(flows.inverse, {"number": 0}, id="zero")

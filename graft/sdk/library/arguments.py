@@ -16,8 +16,9 @@ import attrs
 import msgspec
 
 from graft.errors import InvalidParams, UsageError
-from graft.plan import Plan
-from graft.plan.python_classes import field_values
+from graft.plan.python_classes import field_values, value_type
+from graft.plan.python_types import STORED_AS
+from graft.sdk.library.messages import Program
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.sdk.values import encode_param
 from graft.values import CodecError
@@ -58,26 +59,37 @@ def resolve_location(data: Data, server: Server) -> Location:
     return Location(servers=servers, no_tls=os.environ.get("GRAFT_NO_TLS") == "1", inherited=frozenset(files), **files)
 
 
-def stored_params(plan: Plan, params: Mapping[str, Any] | None, uploads: Path) -> dict[str, Any]:
+def stored_params(program: Program, params: Mapping[str, Any] | None, uploads: Path) -> dict[str, Any]:
     """Return params as stored, with defaults. Those without a JSON form go to `uploads`. Raises InvalidParams."""
     from graft_dsl import coerce_params
 
     if params is not None and not isinstance(params, Mapping):
         raise InvalidParams(f"`params` must be a dict, not {type(params).__name__}")
-    untyped = {param.name for param in plan.root.params if _has_any(param.type) and not param.secret}
-    plain, encoded = {}, {}
+    plan, plain, encoded = program.plan, {}, {}
+    types = {param.name: param.type for param in plan.root.params if not param.secret}
     for name, value in (params or {}).items():
         try:
-            plain[str(name)] = to_json(value, f"the param `{name}`")
+            stored = to_json(value, f"the param `{name}`")
+            if not (program.is_object and types.get(name) == "any" and _needs_annotation(value)):
+                plain[str(name)] = stored
+                continue
         except InvalidParams:
-            if name not in untyped:
+            if not _has_any(types.get(name)):
                 raise
-            try:
-                encoded[name] = encode_param(value, uploads)
-            except CodecError as error:
-                raise InvalidParams(f"the param `{name}`{error.path} {error.message}", hint=error.hint) from None
+        try:
+            encoded[name] = encode_param(value, uploads)
+        except CodecError as error:
+            raise InvalidParams(f"the param `{name}`{error.path} {error.message}", hint=error.hint) from None
+        except RecursionError:
+            raise InvalidParams(f"the param `{name}` contains itself or is nested too deeply") from None
     declared = [param for param in plan.root.params if param.name not in encoded]
     return coerce_params(declared if encoded else plan, plain, from_text=False) | encoded
+
+
+def _needs_annotation(value: Any) -> bool:
+    """Return whether a task would get strings for the dates or decimals in a value that has no custom classes."""
+    names = value_type(value).rich_names
+    return bool(names) and names <= {*STORED_AS, "key"} - {"Flag", "Path"}
 
 
 def _has_any(type_: Any) -> bool:

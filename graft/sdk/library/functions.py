@@ -109,7 +109,7 @@ async def _prepare(
 
     async def submit() -> None:
         with transfer_directory() as uploads:
-            stored = await waiter.compute(lambda: stored_params(plan, params, uploads))
+            stored = await waiter.compute(lambda: stored_params(loaded.program, params, uploads))
             await call(waiter, location, "start", loaded.program, stored, run_id, uploads)
 
     return AsyncRun(run_id, location, loaded, waiter), submit

@@ -42,7 +42,7 @@ class LoadedFlow:
         return cls(program, ResultType.of(compiled, function), render(compiled.warnings) if compiled.warnings else "")
 
 
-def load_flow(flow: Flow) -> LoadedFlow:
+def load_flow(flow: object) -> LoadedFlow:
     """Compile a flow. Raises UsageError."""
     if isinstance(flow, FlowFunction):
         loaded = _flow_object(flow).load()

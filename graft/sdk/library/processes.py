@@ -50,7 +50,7 @@ class EngineProcess:
             self._process = subprocess.Popen(
                 child_command("engine"),
                 env=os.environ | terminal_variables(),
-                stdin=theirs,
+                stdin=theirs.fileno(),
                 stdout=self._output,
                 stderr=self._output,
                 start_new_session=True,
@@ -115,7 +115,7 @@ class EnginePool:
         """
         key = location, host_state()
         with self._lock:
-            engine = self._engines[key] = self._engines.pop(key, None) or self._start(location)
+            engine = self._engines[key] = self._engines.pop(key) if key in self._engines else self._start(location)
             try:
                 if not engine.offer(channel):
                     self._exiting.append(self._engines.pop(key))  # the caller sees its socket close, and tries again

@@ -56,12 +56,14 @@ class ResultType:
         inferred: The type of the outputs.
         declared: The flow's return annotation.
         classes: The classes that `inferred` may refer to, by label.
+        params: The annotations of the flow's params.
     """
 
     shape: Any
     inferred: PythonType = ANY
     declared: Any = Any
     classes: dict[str, Any] = Factory(dict)
+    params: dict[str, Any] = Factory(dict)
 
     @classmethod
     def of(cls, compiled: Compiled, function: FlowFunction | None) -> ResultType:
@@ -71,7 +73,9 @@ class ResultType:
             return cls({} if document is None else document.result_shape, inferred)
         recording = function.recorded({})
         classes = _classes_in(_annotations(recording)) if inferred.rich_names else {}
-        return cls(recording.result, inferred, _return_annotation(function.function), classes)
+        return cls(
+            recording.result, inferred, _return_annotation(function.function), classes, _hints(function.function)
+        )
 
     @classmethod
     def guess(cls, outputs: Any) -> ResultType:
@@ -93,7 +97,7 @@ class ResultType:
         return self._restore(self.shape, type_, value, decoder)
 
     def _restore(self, shape: Any, type_: PythonType, value: Any, decoder: Decoder) -> Any:
-        cls = type(shape)
+        cls: Any = type(shape)
         if cls is dict and type(value) is dict and not tag_body(value):
             keys = {str(key): key for key in shape}
             return {
@@ -106,7 +110,13 @@ class ResultType:
             return cls(
                 self._restore(shape[index], part_type(type_, index), part, decoder) for index, part in enumerate(value)
             )
-        exact = _step_annotation(shape) if isinstance(shape, Reference) else cls if field_annotations(cls) else Any
+        exact = (
+            _exact_annotation(shape, self.params)
+            if isinstance(shape, Reference)
+            else cls
+            if field_annotations(cls)
+            else Any
+        )
         if exact is Any and has_tags(value):  # a tag knows its type better than the compiler does
             if tag_body(value):
                 return decoder.decode(value)
@@ -177,9 +187,11 @@ def _hints(function: Any) -> dict[str, Any]:
     return resolved_hints(function) if hasattr(function, "__annotations__") else {}
 
 
-def _step_annotation(reference: Reference) -> Any:
-    """Return the annotation of a task's whole result, which is more precise than the inferred type."""
+def _exact_annotation(reference: Reference, params: dict[str, Any]) -> Any:
+    """Return the annotation of a param or a task's result, which is more precise than the inferred type."""
     match reference._tree:
+        case ("attr", ("var", "params"), name):
+            return params.get(name, Any)
         case ("var", NodeField(node, "out")) if node.kind == "python":
             annotation = _return_annotation(node.payload.function)
             is_map = "for_each" in node.keys or "for_each" in node.kwargs

@@ -15,6 +15,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Final, Protocol, TypeVar
 
+from graft.errors import GraftError
+
 T = TypeVar("T")
 
 
@@ -33,6 +35,8 @@ def complete(coroutine: Awaitable[T]) -> T:
     except StopIteration as stop:
         result: T = stop.value
         return result
+    except GraftError as error:
+        raise error.with_traceback(None) from None  # its message explains it, and the frames are only plumbing
     raise AssertionError("a blocking call was suspended")
 
 
