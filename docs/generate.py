@@ -388,6 +388,8 @@ def sim_models() -> str:
 
 # The sections of the Python API reference: title, module, and names.
 PYTHON_API = (
+    ("Running flows", "graft", "run arun start astart get_run aget_run resume_runs aresume_runs shutdown"),
+    ("Run handles and failures", "graft", "Run AsyncRun RunFailed RunCancelled RunBlocked"),
     ("Defining flows", "graft", "flow task Planned Param Retry secret scope finally_ repeat"),
     ("Fan-out", "graft_dsl.python.steps", "Task"),
     ("Built-in steps", "graft", "shell exec_ http value sleep until approval signal fail"),
@@ -401,7 +403,19 @@ PYTHON_API = (
     ("Compiling flows", "graft_dsl", "compile_file compile_text Compiled Diagnostic render coerce_params"),
     ("Flow tools", "graft_dsl", "format_text to_toml render_graph json_schema explain"),
 )
-NOT_CONSTRUCTED = ("Cluster", "Context", "FaultPlan", "Planned", "PlayedRun", "Task")  # created only by Graft
+NOT_CONSTRUCTED = (
+    "Run",
+    "AsyncRun",
+    "RunFailed",
+    "RunCancelled",
+    "RunBlocked",
+    "Cluster",
+    "Context",
+    "FaultPlan",
+    "Planned",
+    "PlayedRun",
+    "Task",
+)  # created only by Graft
 
 
 def format_signature(name: str, function: Any) -> str:

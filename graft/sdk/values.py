@@ -32,10 +32,10 @@ def encode_param(value: Any, directory: Path) -> msgspec.Raw:
     Pass `directory` to `Service.send_values` before the start. Even a small value is spilled, because a tag that
     appears in a param itself is only data.
     """
-    from graft.values import encode
+    from graft.values import Encoder
 
     store = payload_store(directory)
-    return msgspec.Raw(spill(msgspec.json.encode(encode(value, store)), store.write))
+    return msgspec.Raw(spill(msgspec.json.encode(Encoder(store).exact(value)), store.write))
 
 
 async def download_payloads(source: RunReader, stored: Any, directory: Path) -> None:
