@@ -15,13 +15,14 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from graft.errors import ExpressionError
+from graft.expressions.dates import COMPARISONS
 from graft.expressions.trees import Tree, brief, children, operation_of
 from graft.plan import Node, Plan
 from graft.plan.actions import Action, FlowAction, GroupAction, PythonAction, ValueAction, evaluated_fields
 from graft.plan.python_types import ITERATED, KEYS, ValuePath
 
 MAX_PATH: Final = 16
-_WHOLE: Final = frozenset({"==", "<", "sort", "argument"})
+_WHOLE: Final = frozenset({"==", "<", "sort", "argument", "fold", "zoned"})
 """The operations that also depend on everything inside of their operand."""
 _OPERATIONS: Final = {
     **dict.fromkeys(("<", "<=", ">", ">=", "min", "max"), "<"),
@@ -196,9 +197,29 @@ class PlanDataflow:
         else:
             for operand, path, operation in _operations(tree):
                 self._use(_Part(operand, path, site), operation, tree)
+            self._scan_comparison(tree, site)
             inner = children(tree[1] if tree[0] == "python" else tree)
         for child in inner:
             self._scan(child, site)
+
+    def _scan_comparison(self, tree: Tree, site: _Site) -> None:
+        """Record a comparison whose operands may be datetimes in the same named zone.
+
+        The operation is "fold" among results, and "zoned" if the flow itself supplies a datetime in a named zone.
+        """
+        match tree[1] if tree[0] == "python" else tree:
+            case ("compare", first, links):
+                operands = [first, *(operand for _, operand in links)]
+            case ("call", name, arguments, _) if name in COMPARISONS:
+                operands = list(arguments)
+            case _:
+                return
+        parts = [_Part(operand, (), site) for operand in operands if operand[0] != "const"]
+        is_zoned = tree[0] == "python" and any("zoned" in type_ for type_ in tree[2])
+        results = (any(origin != "literal" for origin, _ in self._trace(part, "fold", set())) for part in parts)
+        if is_zoned or len(operands) == 1 or (len(parts) > 1 and sum(results) > 1):
+            for part in parts:
+                self._use(part, "zoned" if is_zoned else "fold", tree)
 
     def _use(self, part: _Part, operation: str, tree: Tree) -> None:
         for origin, path in self._trace(part, operation, self._seen[operation]):
@@ -307,7 +328,7 @@ def _expression_parts(tree: Tree, path: ValuePath, site: _Site, is_whole: bool) 
             | ("call", "default" | "min" | "max" | "bit_and" | "bit_or", (*options,), _)
         ):
             operands = [(option, path) for option in options]
-        case ("python", inner, _, _) | ("call", "datetime", (inner,), _):
+        case ("python", inner, _, _) | ("call", "datetime" | "unpack", (inner, *_), _):
             operands = [(inner, path)]
         case ("list", *items):
             operands = [

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import re
 from datetime import date, datetime, time, timedelta, tzinfo
+from itertools import pairwise
 from typing import Any, Final
 
 from graft.errors import AbsentValue, ExpressionError
 from graft.expressions.budget import Meter
 from graft.expressions.python_values import encode
 from graft.expressions.text import MAX_WIDTH, spec_problem
+from graft.expressions.trees import COMPARE
 from graft.plan.quantities import duration_ms
 from graft.plan.types import kind, parse_timestamp
 
@@ -24,12 +26,28 @@ PARTS: Final[dict[str, tuple[str, ...]]] = {
     "timedelta": ("days", "seconds", "microseconds"),
 }
 """The attributes of each Python type."""
+COMPARISONS: Final = frozenset({*COMPARE, "min", "max", "sorted", "count"})
+"""The operations that compare their operands, or the items of those."""
 _DIRECTIVE: Final = re.compile(r"%(?:[aAbBdDefFGHIjmMpRSTuUVwWyYz%]|-[dHIjmMS]|(?P<unsupported>.?))", re.DOTALL)
 
 
 def is_date_format(spec: str) -> bool:
     """Return whether a format specification is meant for `strftime`."""
     return re.search(r"%-?[A-Za-z]", spec) is not None and spec_problem(spec) is not None
+
+
+def check_wall_clock_order(values: list[Any]) -> None:
+    """Raise ExpressionError if the datetimes in `values` may lie on both sides of a clock change in one zone.
+
+    Python compares those by their wall-clock time, and all others as instants. The offsets do not tell which applies.
+    """
+    for value in values:  # extended with nested values while iterating
+        if isinstance(value, (dict, tuple, frozenset)):
+            values += value.values() if isinstance(value, dict) else value
+    for first, second in pairwise(sorted(value for value in values if isinstance(value, datetime) and value.tzinfo)):
+        elapsed, on_clock = second - first, second.replace(tzinfo=None) - first.replace(tzinfo=None)
+        if timedelta(0) < abs(elapsed - on_clock) <= timedelta(hours=1) and min(elapsed, on_clock) <= timedelta(0):
+            raise ExpressionError(f"the order of {first} and {second} depends on their zones: compare them in UTC")
 
 
 def _parse(value: Any) -> date:

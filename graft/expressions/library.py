@@ -309,3 +309,11 @@ def column(meter: Meter, records: Any, name: Any) -> list[Any]:
         except AbsentValue as error:
             raise AbsentValue(f"item {index}: {error.message}") from None
     return result
+
+
+def unpack(meter: Meter, items: Any, length: Any) -> Any:
+    if type(items) is not list:
+        raise (AbsentValue if items is None else ExpressionError)(f"cannot unpack {kind(items)}")
+    if len(items) != length:
+        raise ExpressionError(f"expected {length} values to unpack, got {len(items)}")
+    return items

@@ -15,12 +15,13 @@ from graft.errors import AbsentValue, ExpressionError
 from graft.expressions import operators
 from graft.expressions.budget import Meter
 from graft.expressions.compiler import FAILURES, Compiler, Run, with_location
+from graft.expressions.dates import COMPARISONS, check_wall_clock_order
 from graft.expressions.functions import DATE_FUNCTIONS
 from graft.expressions.python_values import decode, encode
 from graft.expressions.text import MAX_WIDTH, spec_problem
 from graft.expressions.trees import Tree, operation_of
 from graft.expressions.typed_operands import is_true, printable, with_tags
-from graft.plan.python_types import PythonType, iterated_type, key_type, parse_python_type, part_type
+from graft.plan.python_types import PythonType, either, iterated_type, key_type, parse_python_type, part_type
 from graft.plan.tags import view
 
 ARITHMETIC: Final[dict[str, Callable[..., Any]]] = {
@@ -68,6 +69,8 @@ DECODING_COST: Final = 8
 def compile_operation(compiler: Compiler, tree: Tree) -> Run:
     _, inner, texts, _ = tree
     name, operand_trees = operation_of(inner)
+    if name == "unpack":  # needs no decoding; the form only keeps it from members that lack the function
+        return compiler.compile(inner)
     types = [parse_python_type(text) for text in texts]
     if len(types) != len(operand_trees) or (name == "fmt" and spec_problem(inner[2])):
         raise ValueError(f"a malformed Python operation: {name}")
@@ -113,6 +116,8 @@ def _apply(meter: Meter, name: str, values: list[Any], types: list[PythonType], 
     meter.spend(0, meter.visit(values, DECODING_COST))
     if name in DATE_FUNCTIONS and (call := DATE_FUNCTIONS[name].call):
         return call(meter, decode(values[0], types[0]), *values[1:], **options)
+    if name in COMPARISONS and either(types).rich_names & {"zoned", "datetime"} == {"zoned"}:
+        check_wall_clock_order(list(map(decode, values, types)))
     if name in ("min", "max", "sorted"):
         return _select(name, values, types, options)
     if name in ("any", "all", "count") and len(values) == 1:

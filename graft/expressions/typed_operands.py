@@ -12,7 +12,7 @@ from typing import Any, Final
 from graft.expressions.budget import Meter
 from graft.plan.tags import escape, exported, map_children, plain, tag_body, view, wrap
 
-_SHALLOW: Final = frozenset({"index", "slice", "+", "*", "list", "keys", "values", "bool"})
+_SHALLOW: Final = frozenset({"index", "slice", "+", "*", "list", "keys", "values", "bool", "unpack"})
 
 
 def is_true(value: Any) -> bool:

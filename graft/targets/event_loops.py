@@ -3,7 +3,8 @@
 The scan follows everything that a function refers to through user code: globals, closures, classes, instances and local
 imports. It stops at libraries, which it classifies by the imports of the module that defines the object.
 
-1. Any use of Trio selects Trio, the default.
+1. Any use of Trio selects Trio, the default. So does code that may reach Trio unseen (dynamic imports, `eval`), that
+   adapts to its loop (sniffio), or that starts an asyncio loop itself, unless it also calls `asyncio.to_thread`.
 2. Otherwise, any use of asyncio or of a library that is named after it selects asyncio.
 3. A *portable* library, such as httpx, works on both, but its clients cannot move between loops. A task that uses one
    follows the other functions in its modules that use it.
@@ -34,7 +35,12 @@ MAX_OBJECTS: Final = 20_000  # containers and instances inspected per function
 MAX_PATH: Final = 16  # names in a dotted path, which circular imports could extend forever
 
 _LOOPS: Final = {"asyncio": "asyncio", "_asyncio": "asyncio", "trio": "trio", "trio_asyncio": "trio"}
-_NEEDS_NO_LOOP: Final = re.compile(r"is[a-z]+|\w*Error|Queue(Empty|Full)|run|Runner|(new|set)_event_loop\w*")
+_NEEDS_NO_LOOP: Final = re.compile(r"is[a-z]+|\w*Error|Queue(Empty|Full)|set_event_loop\w*")
+_STARTS_LOOP: Final = frozenset({"run", "Runner", "new_event_loop"})
+_DYNAMIC_BUILTINS: Final = frozenset({"__import__", "eval", "exec"})
+_DYNAMIC: Final = re.compile(
+    r"(_frozen_)?importlib\S*:(import_module|module_from_spec|entry_points)|pkgutil:resolve_name|(runpy|sniffio)\b.*"
+)
 _PRIMITIVES: Final = re.compile(r"Lock|Event|\w*(Semaphore|Queue|Mixin)")  # these need a loop only when they block
 _ASYNCIO_NAME: Final = re.compile(r"(^|\.)aio|asyncio|\.async_api|^tornado\.")
 _IMPORT: Final = re.compile(rb"^[ \t]*(?:import|from) (asyncio|trio|anyio|sniffio)\b", re.MULTILINE)
@@ -89,19 +95,24 @@ class _Scan:
         self._paths: set[tuple[str, ...]] = set()
         self._source = functools.cache(ModuleSource)
         self._uses_primitives = False
+        self._asyncio_names: set[str] = set()
         seen = set()
         for value in self._values:
             if id(value) not in seen:
                 seen.add(id(value))
                 with suppress(Exception):  # an object that cannot be inspected is no evidence
                     self._visit(value)
+        if self._asyncio_names & _STARTS_LOOP and "to_thread" not in self._asyncio_names:
+            self.loops.add("trio")
         # A lock around a module's SQLite connection works on Trio, whose thread owns the connection.
         if self._uses_primitives and not any(type(value).__module__ == "sqlite3" for value in self._values):
             self.loops.add("asyncio")
 
     def _visit(self, value: Any) -> None:
         kind = type(value)
-        if kind is FunctionType:
+        if value is sys.modules:
+            self.loops.add("trio")
+        elif kind is FunctionType:
             self._visit_function(value)
         elif issubclass(kind, ModuleType):
             self._follow(value, ())
@@ -149,11 +160,15 @@ class _Scan:
         self.namespaces[id(namespace)] = namespace
         self._values += (function.__defaults__, function.__kwdefaults__)
         for name, *attributes in self._enter(_code_names(code, namespace.get("__package__") or "")):
+            if name == "globals":
+                self._values += (value for key, value in namespace.items() if not key.startswith("__"))
             self._follow(cells.get(name, namespace.get(name)), attributes)
 
     def _enter(self, names: CodeNames) -> list[list[str]]:
         """Follow the local imports of some code, and return the other names that it reads."""
         self.awaits |= names.awaits
+        if any(name in _DYNAMIC_BUILTINS for name, *_ in names.outer):
+            self.loops.add("trio")
         for module, *attributes in names.imported:
             self._follow_import(module, attributes)
         return names.outer
@@ -178,7 +193,9 @@ class _Scan:
             self._classify(module, attributes[-1] if attributes else "")
         elif loaded is not None:
             self._follow(loaded, attributes)
-        elif module not in sys.stdlib_module_names:
+        elif module in sys.stdlib_module_names:
+            self._classify(module, attributes[-1] if attributes else "")
+        else:
             self._follow_source(module, attributes)
 
     def _follow_source(self, module: str, attributes: Sequence[str]) -> None:
@@ -207,7 +224,10 @@ class _Scan:
     def _classify(self, module: str, name: str = "", file: str = "") -> bool:
         """Record what the use of `module.name` implies, and return whether it is user code."""
         top = module.partition(".")[0]
+        if _DYNAMIC.fullmatch(f"{module}:{name}"):
+            self.loops.add("trio")
         if loop := _loop_of(module):
+            self._asyncio_names.update([name] if loop == "asyncio" else ())
             if loop == "asyncio" and _PRIMITIVES.fullmatch(name):
                 self._uses_primitives = True
             elif loop == "trio" or not _NEEDS_NO_LOOP.fullmatch(name):

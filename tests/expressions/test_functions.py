@@ -20,6 +20,7 @@ def call(name: str, *arguments: Any, **keywords: Any) -> Any:
 
 ROWS = [{"a": 1, "b": None}, {"a": 2}]
 EXAMPLES: list[tuple[str, tuple[Any, ...], dict[str, Any], Any]] = [
+    ("unpack", ([1, "a"], 2), {}, [1, "a"]),
     ("duration", ("1h 30m",), {}, 5400.0),
     ("total_seconds", (90,), {}, 90.0),
     ("date", ("2026-03-01T00:30:00+02:00",), {}, "2026-03-01"),
@@ -167,7 +168,7 @@ def test_every_function_is_defined_and_documented() -> None:
     names = (
         "len min max sum sorted abs round range any all int float str bool list dict default join split lower upper "
         "strip replace starts_with ends_with json from_json hash count keys values column now_of_run "
-        "as_type bit_and bit_or bit_not "
+        "as_type unpack bit_and bit_or bit_not "
         "duration total_seconds date datetime date_part date_replace weekday isoformat strftime timestamp astimezone"
     )
     assert list(FUNCTIONS) == names.split()

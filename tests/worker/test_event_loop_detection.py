@@ -12,6 +12,7 @@ import asyncio, trio
 from asyncio import sleep as nap
 async def inner(): await nap(1)
 async def first(): await inner()
+async def by_name(name): await globals()[name]()
 async def second(): await trio.sleep(1)
 """
 TASKS = """
@@ -80,6 +81,21 @@ async def trio_no_loop_needed():
 async def trio_unloaded():
     import lazy
     async with limit: await lazy.helpers.second()
+async def trio_imported_by_name(name):
+    import importlib
+    async with limit: await importlib.import_module(name).sleep(1)
+async def trio_builtin_import(name):
+    async with limit: await __import__(name).sleep(1)
+async def trio_loaded_module(name):
+    import sys
+    async with limit: await sys.modules[name].sleep(1)
+async def trio_global_by_name(name):
+    async with limit: await eager.by_name(name)
+async def trio_adaptive():
+    import sniffio
+    if sniffio.current_async_library() == "asyncio": await gather()
+async def trio_own_loop(): return asyncio.run(eager.first())
+async def asyncio_loop_in_thread(): await asyncio.to_thread(asyncio.run, eager.first())
 async def trio_missing():
     import no_such_module
     await no_such_module.run()

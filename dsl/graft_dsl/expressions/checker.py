@@ -459,6 +459,8 @@ class _Checker:
         """Check the operands of an operation whose types `graft_dsl.lowering` has accepted."""
         _, inner, _, result = tree
         name, arguments = operation_of(inner)
+        if name == "unpack":
+            return self._call(inner)
         takes_null = name in ("==", "!=", "in", "not in", "bool", "count", "min", "max") or name.startswith("bit_")
         before = self.not_null
         for operand in arguments:

@@ -178,6 +178,9 @@ class ExpressionLowering:
                 return operands[0][0], _refine(parse_python_type(str(_constant(arguments[1]) or "")), operands[0][1])
             except ValueError as error:
                 return self._reject(arguments[1], str(error), "a literal such as 'Decimal' or 'list[date]'")
+        if name == "unpack":
+            trees, types = _unzip(operands)
+            return _wrap(with_operands(tree, trees), Resolution(types[0], types)), types[0]
         if name == "column":
             return self._column(tree, *operands)
         options = {key: self._lower(value) for key, value in keywords}

@@ -278,7 +278,8 @@ def _compares_decoded(name: str, types: Types, strict: bool) -> bool:
     differing = {"Decimal", "set", "time"} | ({"Path", "UUID"} if strict else set())
     if strict and is_order:
         differing |= {"bytes", "key", "datetime", "zoned"}
-    common, is_decoded = either(types), False
+    common = either(types)
+    is_decoded = strict and "zoned" in common.names
     for part in _compared_parts(common):
         if strict and _cannot_compare(part, is_order):
             raise UnsupportedOperation(name, part.members)

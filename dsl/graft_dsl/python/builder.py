@@ -127,6 +127,9 @@ def _describe_error(error: BaseException) -> tuple[str, str, str | None]:
         rf"type ({'|'.join(REFERENCES)}|_FieldOfStep) is not JSON", str(error)
     ):
         return "GR602", f"{RUNTIME_VALUE} cannot be serialized with `json`", "use `fn.json(…)`"
+    if isinstance(error, ValueError) and re.search(rf"input_type=({'|'.join(REFERENCES)}|_FieldOfStep)\]", str(error)):
+        advice = "create the model in a `@task`, or pass a dict of its fields to a parameter annotated with the model"
+        return "GR602", f"{RUNTIME_VALUE} cannot be validated by pydantic", advice
     text = str(error).replace("_FieldOfStep", Reference.__name__)
     text = re.sub(rf"\b({'|'.join(REFERENCES)})\.(?=\w+\()", "", text)
     hint: str | None = None

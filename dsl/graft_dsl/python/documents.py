@@ -67,6 +67,7 @@ from graft_dsl.python.recording import (
 )
 from graft_dsl.python.references import Misuse, Reference, fields_of, needs_cast, simplified, tree_of, with_string_keys
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task, is_table, result_shape
+from graft_dsl.python.unpacking import step_of
 from graft_dsl.python.verbs import ParamKeys
 from graft_dsl.reader.params import NULL
 from graft_dsl.suggest import closest, with_article
@@ -227,14 +228,14 @@ class _Writer:
     def record_dependencies(self, node: RecordedNode) -> None:
         """Record `.after()` edges, lifting them to the enclosing group where necessary."""
         for argument in node.after:
-            if not isinstance(argument.value, Planned):
+            if (step := step_of(argument.value)) is None:
                 self.places[at := ("after", len(self.places))] = self._positions.locate(
                     argument.site, argument.argument
                 )
                 hint = "use `.after(*steps)` to pass a list" if isinstance(argument.value, (list, tuple)) else None
                 self.report(Misuse("`.after()` takes steps of this flow", hint, code="GR604"), at)
                 continue
-            dependent, other = _siblings(node, argument.value._node)
+            dependent, other = _siblings(node, step)
             self.needs.setdefault(id(dependent), {})[other.name] = argument
 
     def nodes(self, nodes: list[RecordedNode], at: KeyPath) -> dict[str, Any]:

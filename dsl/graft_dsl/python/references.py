@@ -6,6 +6,7 @@ A `Reference` wraps an expression tree, and its operators build larger trees. An
 
 from __future__ import annotations
 
+import dis
 import enum
 import linecache
 import re
@@ -67,7 +68,6 @@ _MEMBERSHIP: Final = re.compile(r" in [\[(]")
 _LOGIC: Final = re.compile(r"\b(and|or|not)\b")
 _UNGROUPED: Final = re.compile(r"(?:[<>]=?|[=!]=)\s*[^\s(),]+\s*[&|]|[&|]\s*[^\s(),]+\s*(?:[<>]|[=!]=)")
 """`a > 1 & b > 1`, which Python reads as `a > (1 & b) > 1`."""
-_UNPACKING: Final = re.compile(r"\s*[(\[]?\*?[\w.]+,[\w\s,.*()\[\]]* = ")
 _DATE_METHODS: Final = frozenset({"date", "isoformat", "strftime", "timestamp", "total_seconds", "weekday"})
 _COLUMN: Final = re.compile(r"\[(\w+)(?:\.(\w+)|\[['\"](\w+)['\"]\]) for \1 in ([^\[\] ]+)\]")
 
@@ -200,12 +200,17 @@ class Reference:
         raise _runtime_value_error("cannot be converted to a bool", hint)
 
     def __iter__(self) -> Iterator[Any]:
-        from graft_dsl.python.unpacking import tuple_length  # lazy: workers do not need the compiler
+        from graft_dsl.python.unpacking import unpack  # lazy: workers do not need the compiler
 
-        if (length := tuple_length(self._tree)) is not None:
-            return iter([self[position] for position in range(length)])
-        if _UNPACKING.match(_caller_line()):
+        caller = sys._getframe(1)
+        operation = dis.opname[caller.f_code.co_code[caller.f_lasti]]
+        is_assignment = operation.startswith("UNPACK_")
+        if (items := unpack(self._tree, is_assignment=is_assignment)) is not None:
+            return iter(items)
+        if is_assignment or operation in ("LIST_EXTEND", "CALL_FUNCTION_EX"):
             hint = "annotate it as `tuple[A, B]` or a `NamedTuple`, or index it: `result[0]`"
+            if not is_assignment:
+                hint = "join lists with `+`, as in `items + [last]`, and pass arguments by index: `item[0], item[1]`"
             raise _runtime_value_error("of unknown length cannot be unpacked", hint)
         hint = f"{_MAP_HINT}; to aggregate, use a function such as `fn.sum(…)` or `fn.join(…)`"
         if match := _COLUMN.search(_caller_line()):

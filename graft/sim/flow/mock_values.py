@@ -71,7 +71,7 @@ def example_value(type_: Type, read: ValueUsage | None = None, *, number: int = 
 def _item_usages(read: ValueUsage) -> list[ValueUsage | None]:
     """Return the usage of each item of a mocked list: two items, or as many as are read by position."""
     other = read.items or next(iter(read.positions.values()), None)
-    return [read.positions.get(position, other) for position in range(max([1, *read.positions]) + 1)]
+    return [read.positions.get(position, other) for position in range(read.length or max([1, *read.positions]) + 1)]
 
 
 def _typed_example(read: ValueUsage, number: int) -> str:

@@ -39,6 +39,7 @@ class ValueUsage:
     fields: dict[str, ValueUsage] = Factory(dict)
     items: ValueUsage | None = None
     positions: dict[int, ValueUsage] = Factory(dict)  # the items of a tuple; merged into `items` once that is set
+    length: int = 0  # if it is unpacked
     is_number: bool = False
     preferred: Any = None
     same: ValueUsage | None = None
@@ -99,6 +100,7 @@ class ValueUsage:
         one.same = two
         two.is_number |= one.is_number
         two.python_name = two.python_name or one.python_name
+        two.length = two.length or one.length
         two.prefer(one.preferred)
         if one.items is not None:
             two.item().unify(one.items)
@@ -171,6 +173,8 @@ def _read(tree: Tree, names: Mapping[str, ValueUsage]) -> ValueUsage:
                     value = _value(one, names)
                     value.known().is_number |= op in NUMBERS
                     value.prefer(_constant(other))
+            case ("call", "unpack", (items, ("const", int(length))), _):
+                _value(items, names).known().length = length
             case ("call", name, arguments, _):
                 for number, argument in enumerate(arguments):
                     _record_argument(_value(argument, names), FUNCTIONS[name].parameter(number).accepts[0], name)
@@ -205,7 +209,7 @@ def _value(tree: Tree, names: Mapping[str, ValueUsage]) -> ValueUsage:
             return _value(owner, names).item_at(position)
         case ("index", owner, _):
             return _value(owner, names).item()
-        case ("call", "default" | "strip", (first, *_), _):
+        case ("call", "default" | "strip", (first, *_), _) | ("python", ("call", "unpack", (first, _), _), _, _):
             return _value(first, names)
         case ("call", "column", (records, ("const", name)), _):
             return ValueUsage(items=_value(records, names).item().field(name))

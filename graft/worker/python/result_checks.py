@@ -157,6 +157,8 @@ def _check(subject: str, value: Any, declared: PythonType, uses: Iterable[ValueU
                     f"but `{use.expression}` would see only its UTC offset",
                     "return `value.astimezone(UTC)`, or do the arithmetic in a task",
                 )
+        elif use.operation in ("fold", "zoned"):
+            _check_clock_changes(parts if strict else [], use)
         elif part := next(_misread(parts, use.operation, strict), None):
             name = type(part.value).__name__
             location = "the `type` of the field" if subject == "state" else "the function's return annotation"
@@ -170,6 +172,24 @@ def _check(subject: str, value: Any, declared: PythonType, uses: Iterable[ValueU
                 f"{part.where} has the undeclared type {name}, so `{use.expression}` would compute with its JSON form",
                 f"declare the {name} in {advice}",
             )
+
+
+def _check_clock_changes(parts: list[_Located], use: ValueUse) -> None:
+    """Reject a compared datetime in a skipped or repeated hour, where Python's order is not that of the instants."""
+    seen = set()
+    for part in parts:  # extended with nested values while iterating
+        if is_zoned(value := part.value):
+            before, after = (value.replace(fold=fold).utcoffset() for fold in (0, 1))
+            if before < after or (before > after and (value.fold or use.operation == "zoned")):
+                raise StepFailure(
+                    "output_schema",
+                    f"{part.where} is in an hour that {value.tzinfo} skips or repeats, "
+                    f"so `{use.expression}` could differ from Python",
+                    "return `value.astimezone(UTC)`, or compare in a task",
+                )
+        elif id(value) not in seen:
+            seen.add(id(value))
+            parts += _step(part, None)
 
 
 def _misread(parts: list[_Located], operation: str, strict: bool) -> Iterator[_Located]:

@@ -30,6 +30,10 @@ def found() -> NodeResult[tuple[int, str | None]]: return NodeResult((8, None))
 def lists() -> tuple[list[int], list[float]]: return [2], [0.5]
 @task
 def noon() -> datetime: return datetime(2026, 3, 28, 12, tzinfo=BERLIN)
+@task
+def pair(n: int) -> tuple[int, int]: return tuple(range(n))
+@task
+def night(minute: int, fold: int) -> datetime: return datetime(2026, 10, 25, 2, minute, fold=fold, tzinfo=BERLIN)
 @flow
 def both(n: int): return half(n), n
 @flow
@@ -101,6 +105,48 @@ def test_unpacked_items_keep_their_types(graft, flow_of):
     assert simulated.code == 0, simulated.err
 
 
+def test_map_items_and_skipped_results_are_unpacked(graft, flow_of):
+    target = flow_of("""
+        with scope("lines", for_each=line.map([1, 2])) as lines:
+            price, (width, _) = item
+            value(price * width, name="total")
+        with scope("pairs", for_each=[(8, "a"), (6, "b")]) as pairs:
+            n, _ = item
+            half.map([10], n=n + item, name="nested")
+        first, _ = pair(2)
+        skipped, _ = pair(2).when(first > 0)
+        return [lines.column("total"), pairs.column("nested"), fn.default(skipped, -1)]
+    """)
+    assert result_of(graft("run", target)) == [["38.00", "38.00"], [[9], [8]], -1]
+    simulated = graft("sim", target, "--seeds", "4")
+    assert simulated.code == 0, simulated.out + simulated.err
+
+
+FOLD = "a = value(datetime(2026, 10, 25, 0, 30, tzinfo=UTC))\nb = (a + timedelta(hours=1)).astimezone(BERLIN)\n"
+FAILURES = {
+    "a, b = pair(3)\nreturn b": "expected 2 values to unpack, got 3",
+    "a, b = pair(1)\nreturn a": "expected 2 values to unpack, got 1",
+    "return night(40, 0) < night(10, 1)": "skips or repeats",
+    "return night(10, 0) == night(10, 1)": "skips or repeats",
+    "return fn.max(night.map([0, 1], 10, item))": "skips or repeats",
+    FOLD + "return night(30, 0) == b": "skips or repeats",
+    FOLD + "return a.astimezone(BERLIN) == b": "compare them in UTC",
+    FOLD + "return fn.sorted([b, a.astimezone(BERLIN)])": "compare them in UTC",
+}
+
+
+@pytest.mark.parametrize(("body", "message"), FAILURES.items())
+def test_results_that_would_differ_from_python_fail(graft, flow_of, body, message):
+    ended = graft("run", flow_of(body))
+    assert ended.code == 1
+    assert message in " ".join(ended.err.split())
+
+
+def test_unambiguous_comparisons_in_a_repeated_hour_succeed(graft, flow_of):
+    body = FOLD + "return [night(10, 1) > at, night(10, 0) < night(20, 0), a < b, at.astimezone(BERLIN) < b]"
+    assert result_of(graft("run", flow_of(body))) == [True] * 4
+
+
 LOOP = 'with scope("s", carry={"n": 1}) as s:\n    %s\ns.repeat(until=index == 1, max=2)'
 MISTAKES = {
     LOOP % "s.m = 1": "does not carry `m`",
@@ -111,6 +157,9 @@ MISTAKES = {
     "while half(1) > 0: pass": "carry=",
     'with scope("s", carry={"n": 1}) as s: s.n += 1': "does not repeat",
     'scope("s", carry={"when": 1})': "cannot be named",
+    "value([*half.map([1]), 2])": "join lists with `+`",
+    "with scope('s', for_each=[(1, 2)]): night.map([(3, 0)], *item)": "pass arguments by index",
+    "import pydantic\npydantic.create_model('M', n=int)(n=day)": "create the model in a `@task`",
     "a, b, c = line()": "expected 3, got 2",
     "a, b = line.map([1, 2, 3])": "unknown length",
     "value(at.astimezone(BERLIN) + timedelta(1))": "named time zone",
