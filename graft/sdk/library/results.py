@@ -25,7 +25,7 @@ from attrs import Factory, frozen
 
 from graft.errors import GraftError
 from graft.plan.python_classes import field_annotations, field_values
-from graft.plan.python_types import ANY, PythonType, part_type
+from graft.plan.python_types import ANY, MODEL_LABEL, PythonType, part_type
 from graft.plan.tags import has_tags, tag_body
 from graft.targets.importer import source_of
 from graft.targets.source_tracking import is_project_code
@@ -131,8 +131,8 @@ class ResultType:
     def _annotation(self, type_: PythonType) -> Any:
         """Return the annotation for an inferred type. A record of an unknown class becomes a dict."""
         args = tuple(map(self._annotation, type_.args))
-        if type_.label in self.classes and type_.name != "dict":
-            return self.classes[type_.label]
+        if (label := type_.label.removeprefix(MODEL_LABEL)) in self.classes and type_.name != "dict":
+            return self.classes[label]
         match type_.name:
             case "union":
                 return typing.Union[args] if args and Any not in args else Any  # noqa: UP007 - built at run time

@@ -43,6 +43,17 @@ WAITING_POLL_SECONDS: Final = 1.0
 _ITEM: Final = re.compile(r"\[[^]]*]")  # in the path of a step
 
 
+def _find_approval(view: RunView, name: str) -> str:
+    """Resolve a step like `find_step`. In a loop, a name selects the iteration that is waiting."""
+    try:
+        return find_step(view, name)
+    except UsageError:
+        paths = [step.path for step in walk_steps(view.steps) if step.node == name and step.reason.startswith(APPROVAL)]
+        if len(paths) != 1:
+            raise
+        return paths[0]
+
+
 def _changed_tasks(run: RunView, program: Program) -> list[str] | None:
     from graft.sdk.flow_objects import changed_tasks
 
@@ -174,7 +185,7 @@ class Session:
         if isinstance(operation, (Approve, Reject)):
             with suppress(UsageError):  # the service also accepts the paths of steps that do not exist yet
                 view = await self._service.get(operation.run_id, brief=True)
-                operation = evolve(operation, path=find_step(view, operation.path))
+                operation = evolve(operation, path=_find_approval(view, operation.path))
         await self._service.submit(operation)
         await self._resume(operation.run_id)
 

@@ -383,6 +383,9 @@ class Supervisor:
                 os.dup2(heartbeat_fd, HEARTBEAT_FD)
             resource.setrlimit(resource.RLIMIT_NOFILE, self.step_limit)
             return os.posix_spawnp(argv[0], argv, env, setsid=True, setsigmask=(), setsigdef=_DEFAULT_SIGNALS)
+        except NotImplementedError:  # Python was built against a C library without `setsid` here, as conda's is
+            resource.setrlimit(resource.RLIMIT_NOFILE, self.limit)
+            return fork_session(argv, env, self.step_limit)
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, self.limit)
             for target in range(3):  # otherwise the pipes would never reach EOF
@@ -578,6 +581,31 @@ class Supervisor:
             for step in self.steps.values():
                 step.reaped = step.reaped or not group_exists(step.pid)
             time.sleep(0.005)
+
+
+def fork_session(argv: list[bytes], env: dict[bytes, bytes], files_limit: tuple[int, int]) -> int:
+    """Start a program in a new session with `fork` and `exec`. Raises OSError if it cannot be executed."""
+    import warnings  # noqa: F401 - `execvpe` would import it in every child
+
+    reader, writer = os.pipe()
+    with open(reader, "rb", 0) as errors, open(writer, "wb", 0) as report:
+        if (pid := os.fork()) == 0:
+            try:
+                os.setsid()
+                for number in _DEFAULT_SIGNALS:
+                    signal.signal(number, signal.SIG_DFL)
+                signal.pthread_sigmask(signal.SIG_SETMASK, ())
+                resource.setrlimit(resource.RLIMIT_NOFILE, files_limit)
+                os.execvpe(argv[0], argv, env)
+            except Exception as error:
+                report.write(bytes([getattr(error, "errno", None) or errno.EINVAL]))
+            finally:
+                os._exit(127)
+        report.close()
+        if code := errors.read(1):
+            os.waitpid(pid, 0)
+            raise OSError(code[0], os.strerror(code[0]))
+    return pid
 
 
 def _exit_status(step: ProgramGroup) -> int | None:
