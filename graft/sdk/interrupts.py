@@ -23,6 +23,7 @@ from typing import Any
 
 from graft import exit_codes
 from graft.safe_text import plain_text
+from graft.worker.processes.fork_signals import reset_signals_in_forks
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 BOUNCE_SECONDS = 0.03
@@ -49,6 +50,7 @@ class Interrupts:
     def __enter__(self) -> Interrupts:
         with suppress(OSError):
             self._terminal = os.dup(2)  # fd 2 may later be redirected to capture step output
+        reset_signals_in_forks()
         for number in (*SIGNALS, signal.SIGALRM):
             self._previous_handlers[number] = signal.signal(number, self.handle)
         return self

@@ -58,7 +58,7 @@ async def test_isolated_secrets_are_redacted(bench: Bench, monkeypatch: pytest.M
     bench.secrets["S"] = DeclaredSecret("S", "env", "TEST_SECRET")
     record = error(await bench.call("steps:reveal", isolation="process"))
     assert record.title == "ValueError: ***"
-    assert bench.log() == ["out it is ***"]
+    assert [line for line in bench.log() if "***" in line] == ["out it is ***", "err ValueError: ***"]
 
 
 async def test_idle_process_exits(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ from tests.support.waiting import until, until_sync
 pytestmark = pytest.mark.slow
 
 STEPS = """
-import functools, multiprocessing, os, pathlib, time
+import functools, multiprocessing, os, pathlib, signal, time
 from concurrent.futures import ProcessPoolExecutor
 
 HERE = pathlib.Path(__file__).parent
@@ -76,6 +76,8 @@ async def test_cancellation_and_failure_affect_only_their_step(bench, kind):
     (base / "later.go").touch()
     assert value(await start(bench, kind, "later").wait()) == ["later"]
     assert bench.log("later") == ["out job later"]
+    if kind == "joblib" or kind.startswith("with"):
+        assert "out job sibling" in bench.log("sibling")
 
 
 @pytest.mark.parametrize("place", ["hosted"], indirect=True)
@@ -94,6 +96,7 @@ FLOW = f"""{STEPS}
 from graft import flow, task
 if multiprocessing.parent_process() is None:
     POOL = multiprocessing.Pool(2)
+    assert POOL.apply(signal.getsignal, [signal.SIGTERM]) == signal.SIG_DFL
 
 @task
 def step(kind: str):

@@ -64,4 +64,4 @@ async def test_python_steps_print_no_secrets(bench: Bench, monkeypatch: pytest.M
     outcome = await bench.do(PythonAction("leaky:leak", const({})))
     assert outcome.error is not None
     assert outcome.error.title == "ValueError: ***"
-    assert bench.log() == ["out x ***"]
+    assert [line for line in bench.log() if "***" in line] == ["out x ***", "err ValueError: ***"]

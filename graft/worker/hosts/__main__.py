@@ -14,6 +14,7 @@ import sys
 
 from graft.worker.hosts.environment import switch_user
 from graft.worker.hosts.wire import FROM_MEMBER, FrameReader, Hello, MemberMessage
+from graft.worker.processes.fork_signals import reset_signals_in_forks
 from graft.worker.processes.stop_signals import STOP_SIGNALS, record_signal
 
 
@@ -40,6 +41,7 @@ def install_signal_handlers() -> None:
 
     SIG_IGN would not do, because subprocesses inherit it.
     """
+    reset_signals_in_forks()
     for number in STOP_SIGNALS:
         signal.signal(number, record_signal)
 

@@ -23,11 +23,12 @@ import contextlib
 import errno
 import functools
 import os
-import signal
 import threading
 from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
+from graft.worker.logs.streams import descriptor_of
+from graft.worker.processes.fork_signals import reset_signals_in_forks
 from graft.worker.processes.process_table import TAG
 from graft.worker.processes.step_processes import StepProcesses
 from graft.worker.processes.supervisor_client import START_LOCK
@@ -37,9 +38,10 @@ from graft.worker.python.process_state import copy_environment
 RESOURCE_TRACKERS = (b"multiprocessing.resource_tracker", b"loky.backend.resource_tracker")
 """Process-wide helpers that must not be killed: they remove leaked semaphores and files after Graft exits."""
 FORK_SERVER = b"multiprocessing.forkserver"
+LOKY_WORKER = b"loky.backend.popen_loky_posix"
 
 # Arguments of `_posixsubprocess.fork_exec`, by position
-_ARGV, _ENVIRONMENT, _SETSID, _GROUP, _PREEXEC = 0, 5, 15, 16, 21
+_ARGV, _ENVIRONMENT, _STDOUT, _STDERR, _SETSID, _GROUP, _PREEXEC = 0, 5, 9, 11, 15, 16, 21
 
 
 def owning_step() -> PythonStep | None:
@@ -76,6 +78,7 @@ def hook_processes() -> None:
     os.forkpty = _wrap_fork(os.forkpty)
     os._exit = _wrap_exit(os._exit, os.getpid())  # type: ignore[assignment]
     threading.Thread.start = _wrap_thread_start(threading.Thread.start)  # type: ignore[method-assign, assignment]
+    reset_signals_in_forks()
     os.register_at_fork(before=_before_fork, after_in_parent=_release, after_in_child=_after_fork)
 
 
@@ -89,6 +92,8 @@ def _wrap_fork_exec(fork_exec: Callable[..., int]) -> Callable[..., int]:
         processes, patched = processes_of(step), list(arguments)
         if FORK_SERVER in command:  # it serves all steps
             processes = StepProcesses(step.supervisor.new_tag())
+        elif LOKY_WORKER in command and step.is_called:  # loky has no option to redirect output
+            patched[_STDOUT], patched[_STDERR] = descriptor_of(step, "out"), descriptor_of(step, "err")
         environment = patched[_ENVIRONMENT]
         if environment is None:
             environment = [name + b"=" + value for name, value in copy_environment().items()]
@@ -201,6 +206,3 @@ def _after_fork() -> None:
         if step is not None and step.processes is not None:
             os.environ[TAG] = step.processes.tag
             step.processes.add(os.getpid())
-            for number in (signal.SIGTERM, signal.SIGHUP):  # Graft's handlers would keep the fork alive
-                if getattr(signal.getsignal(number), "__module__", "").startswith("graft."):
-                    signal.signal(number, signal.SIG_DFL)
