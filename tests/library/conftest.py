@@ -14,6 +14,7 @@ def flows(tmp_path_factory):
     directory = tmp_path_factory.mktemp("library")
     shutil.copy(Path(__file__).with_name("library_flows.py"), directory)
     with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))  # for `tests.support`
         patch.chdir(directory)
         patch.syspath_prepend(directory)
         yield importlib.import_module("library_flows")

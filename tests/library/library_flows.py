@@ -10,6 +10,7 @@ from pathlib import Path
 import trio
 
 from graft import approval, finally_, flow, shell, signal, task
+from tests.support.waiting import until
 
 
 class Size(Enum):
@@ -60,8 +61,7 @@ def mark(name: str, step: str) -> None:
 @task
 async def hold(name: str) -> str:
     await trio.Path(f"{name}.held").touch()
-    while not await trio.Path(f"{name}.go").exists():  # noqa: ASYNC110
-        await trio.sleep(0.01)
+    await until(Path(f"{name}.go").exists)
     return name
 
 

@@ -43,7 +43,7 @@ async def call(
 
     If the engine or the owner of the data directory exits, the call is repeated with the current state of `arguments`.
     """
-    tried: set[EngineProcess] = set()
+    tried: list[EngineProcess] = []
     shutdowns = engines.shutdowns
     while True:
         channel, engine = await _connect(waiter, location)
@@ -52,7 +52,8 @@ async def call(
             return await _receive(waiter, channel, on_item)
         if engines.shutdowns != shutdowns:
             raise GraftError("the engine was shut down during this call")
-        tried.add(engine)
+        if engine not in tried:
+            tried.append(engine)
         if len(tried) >= MAX_ENGINES:
             hint = 'if a task crashes the interpreter or runs out of memory, isolate it with `executor="process"`'
             raise GraftError(f"the engine process exited {len(tried)} times", hint=engine.last_output() or hint)
