@@ -13,6 +13,7 @@ import importlib
 import inspect
 import typing
 from collections.abc import Callable, Coroutine, Iterable
+from importlib import import_module
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, overload
@@ -491,12 +492,11 @@ class FlowFile:
 
 
 def _run(flow: FlowFunction | FlowFile, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    import graft
-
+    """Call `graft.run`. It is looked up by name because it depends on this package, which works without it."""
     positional = dict(zip(flow.params or (), args, strict=False))
     if len(args) > len(positional):
         raise TypeError(f"too many positional arguments: the flow takes {len(positional)}")
-    return graft.run(flow, dict(**positional, **kwargs))
+    return import_module("graft").run(flow, dict(**positional, **kwargs))
 
 
 def result_shape(result: Any) -> Any:
