@@ -5,12 +5,12 @@ from __future__ import annotations
 import hashlib
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from attrs import evolve
 
-from graft.errors import StoreCorrupt
+from graft.errors import StoreCorrupt, UsageError
 from graft.plan.spilled import (
     INLINE_BYTES,
     MARK,
@@ -30,6 +30,22 @@ if TYPE_CHECKING:
 
 OpenBlob = Callable[[str], AsyncGenerator[bytes, None]]
 """See `RunReader.file`."""
+MAX_INLINED_BYTES: Final = 16 << 20  # the default message limit of those clients
+
+
+def limit_to_response(open_blob: OpenBlob) -> OpenBlob:
+    """Limit what a server loads into one response for a client that predates references. Excess raises UsageError."""
+    remaining = MAX_INLINED_BYTES
+
+    async def limited(sha256: str) -> AsyncGenerator[bytes, None]:
+        nonlocal remaining
+        async with aclosing(open_blob(sha256)) as chunks:
+            async for chunk in chunks:
+                if (remaining := remaining - len(chunk)) < 0:
+                    raise UsageError("this run has values that are too large for this client", hint="upgrade it")
+                yield chunk  # noqa: ASYNC119 - closed by its caller
+
+    return limited
 
 
 async def load_json(data: bytes, open_blob: OpenBlob | None) -> bytes:

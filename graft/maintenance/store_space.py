@@ -69,6 +69,10 @@ class SpaceMonitor:
 
     # Usage
 
+    def usage(self) -> Usage:
+        """Return what counts toward the quota: the store and, on a member, its large values."""
+        return self._values.usage()
+
     def _report(self, usage: Usage) -> SpaceReport:
         full = self._host.driver.full
         if full is not None:

@@ -14,13 +14,13 @@ from graft.errors import StorageError
 from graft.interfaces import Usage
 from graft.maintenance.blob_collector import referenced_values
 from graft.maintenance.retention import IDLE_FACTOR
-from graft.storage.space import level_of
 
 INTERVAL_SECONDS: Final = 1.0
+MIN_BLOB_BYTES: Final = 1 << 20  # less than this in total is not worth a scan
 
 
 class ValueUsage:
-    """A periodic measurement. Telling values from artifacts takes a scan, so it is done only when it can matter."""
+    """A periodic measurement. Telling values from artifacts takes a scan, so that waits until blobs add up."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -43,8 +43,6 @@ class ValueUsage:
                 applied = host.driver.applied
                 with suppress(StorageError):
                     sizes = await trio.to_thread.run_sync(blobs.sizes)
-                    values = (
-                        await referenced_values(host) if sizes and level_of(self._with(sum(sizes.values()))) else ()
-                    )
+                    values = await referenced_values(host) if sum(sizes.values()) >= MIN_BLOB_BYTES else ()
                     self._bytes = sum(sizes.get(sha256, 0) for sha256 in values)
             await trio.sleep(max(INTERVAL_SECONDS, IDLE_FACTOR * (trio.current_time() - started_at)))

@@ -168,3 +168,12 @@ def field_values(instance: Any) -> dict[str, Any]:
     cls = instance.__class__
     names = cls.model_fields if is_model(cls) else field_annotations(cls)
     return {name: getattr(instance, name, None) for name in names or ()}
+
+
+def is_array(value: Any) -> bool:
+    """Return whether a value is an array, a series or an index. Frames are not: iterating one yields no rows."""
+    library = type(value).__module__.partition(".")[0]
+    if library not in ("numpy", "pandas", "polars"):
+        return False
+    dimensions = len(getattr(value, "shape", ()))
+    return dimensions == 1 or (dimensions > 1 and library == "numpy")

@@ -9,6 +9,7 @@ A tag is a table with the single key `TAG`, at any depth of a stored value. Its 
     type      the class, dtype or time zone
     summary   a description of an *opaque* value, which has a payload instead of a view
     length    the `len()` of an opaque value
+    items     the elements of an array that the plan maps over
     data      a small payload, in base64
     blob      the reference to a larger payload
 
@@ -31,7 +32,8 @@ import msgspec
 from graft.errors import ExpressionError
 
 TAG: Final = "$graft:typed"
-CONTENT: Final = ("value", "json", "state")
+CONTENT: Final = ("value", "json", "state", "items")
+MAX_ARRAY_ITEMS: Final = 10_000
 _TAG_BYTES: Final = TAG.encode()
 _CONTAINERS: Final = frozenset({dict, list})
 
@@ -114,6 +116,17 @@ def _reject(body: Body) -> Any:
     raise ExpressionError(
         f"only a Python task can read {describe(body)}",
         hint="pass it to a task that returns what is needed here, such as a number, a list or a file",
+    )
+
+
+def listed_items(body: Body) -> Any:
+    """Return the items of an opaque value, for a map. Raises ExpressionError if its producer did not list them."""
+    if "items" in body:
+        return body["items"]
+    raise ExpressionError(
+        f"cannot map over {describe(body)}",
+        hint='return a list, such as `frame.to_dict("records")` or `array.tolist()`; an array itself works only with '
+        f"up to {MAX_ARRAY_ITEMS:,} items, and not if it was stored before the map was added",
     )
 
 

@@ -6,6 +6,7 @@ separate steps, with a blob directory between them.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import aclosing, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -19,6 +20,7 @@ from graft.plan.tags import has_tags, tags_in
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
+    from graft.plan.python_types import ValuePath
 
 
 def payload_store(directory: Path) -> BlobPayloads:
@@ -26,16 +28,17 @@ def payload_store(directory: Path) -> BlobPayloads:
     return BlobPayloads(BlobDirectory(directory))
 
 
-def encode_param(value: Any, directory: Path) -> msgspec.Raw:
+def encode_param(value: Any, directory: Path, mapped: Iterable[ValuePath] = ()) -> msgspec.Raw:
     """Encode a param that has no JSON form, and return a reference to it. Raises CodecError or StorageError.
 
     Pass `directory` to `Service.send_values` before the start. Even a small value is spilled, because a tag that
-    appears in a param itself is only data.
+    appears in a param itself is only data. `mapped` selects the arrays that the flow maps over.
     """
     from graft.values import Encoder
 
     store = payload_store(directory)
-    return msgspec.Raw(spill(msgspec.json.encode(Encoder(store).exact(value)), store.write))
+    encoder = Encoder(store)
+    return msgspec.Raw(spill(msgspec.json.encode(encoder.list_items(encoder.exact(value), mapped)), store.write))
 
 
 async def download_payloads(source: RunReader, stored: Any, directory: Path) -> None:

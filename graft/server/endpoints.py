@@ -81,7 +81,8 @@ class MemberEndpoints:
         return HttpResponse("".join(f"{reason}\n" for reason in reasons), HTTPStatus.SERVICE_UNAVAILABLE)
 
     async def metrics(self) -> HttpResponse:
-        usage = await trio.to_thread.run_sync(self._store.usage)
+        member = self._serving.member
+        usage = await trio.to_thread.run_sync(self._store.usage if member is None else member.space.usage)
         sampled = measure(PROCESS_METRICS, self._serving) | measure(STORE_METRICS, usage)
         sampled |= measure(PEER_METRICS, self._hub.statuses())
         text = MemberCollector(sampled).render()

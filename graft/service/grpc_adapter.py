@@ -21,7 +21,8 @@ from graft.api.membership import Membership
 from graft.api.operations import OPERATIONS, Cancel, Operation, Resume, Retry
 from graft.api.plans import decode_untrusted_plan
 from graft.api.run_query import RunQuery
-from graft.api.runs import RunView
+from graft.api.runs import RunView, StepResult
+from graft.api.spilled_values import limit_to_response, load_run, load_step
 from graft.api.starts import Start
 from graft.api.validation import decode_params, read_json
 from graft.api.wire import pack
@@ -58,7 +59,7 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
         "Events": _event_page,
         "File": _file,
         "Summary": lambda service, request: service.summary(request.run_id),
-        "Step": lambda service, request: service.stored_step(request.run_id, request.path),
+        "Step": _step,
         "Progress": lambda service, request: service.progress(request.run_id),
         "Watch": lambda service, request: service.watch(request.run_id, request.after),
         "Logs": lambda service, request: service.logs(request.run_id, request.path or None, follow=request.follow),
@@ -247,9 +248,15 @@ async def _pause_schedule(service: LocalService, request: pb.PauseScheduleReques
 # Reads
 
 
-async def _get(service: LocalService, request: pb.GetRequest) -> RunView:  # noqa: ASYNC124 - handlers are async
+async def _get(service: LocalService, request: pb.GetRequest) -> RunView:
     check_get_request(request)
-    return service.stored_run(request.run_id, around=request.around, brief=request.brief)
+    run = service.stored_run(request.run_id, around=request.around, brief=request.brief)
+    return run if request.references else await load_run(run, limit_to_response(service.file))
+
+
+async def _step(service: LocalService, request: pb.StepRequest) -> StepResult:
+    step = await service.stored_step(request.run_id, request.path)
+    return step if request.references else await load_step(step, limit_to_response(service.file))
 
 
 async def _list_page(service: LocalService, request: pb.ListRequest) -> pb.ListReply:
@@ -286,7 +293,7 @@ async def _file(service: LocalService, request: pb.FileRequest) -> AsyncGenerato
 
 
 async def _legacy_step(service: LocalService, request: pb.StepRequest) -> pb.StepReply:
-    step = await service.step(request.run_id, request.path)
+    step = await _step(service, request)
     total = step.map_total
     return pb.StepReply(
         status=step.status, has_out=step.out is not None, out=step.out, is_map=total is not None, map_total=total

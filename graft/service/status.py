@@ -14,7 +14,7 @@ from graft.version import __version__
 
 async def cluster_status(host: Host, space: SpaceMonitor, *, cluster: str, has_quorum: bool) -> ClusterStatus:
     """Build the member's status. `has_quorum` is true if it has recently heard from a majority."""
-    usage = await trio.to_thread.run_sync(host.environment.store.usage)
+    usage = await trio.to_thread.run_sync(space.usage)
     raft = host.driver.status()  # after the last checkpoint, so that `applied` matches `state_hash`
     return ClusterStatus(
         cluster=cluster,

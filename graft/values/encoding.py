@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import re
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from pathlib import PurePath
@@ -16,8 +17,10 @@ from typing import Any, BinaryIO, Final, cast
 
 import msgspec
 
-from graft.plan.python_classes import field_values
-from graft.plan.tags import make_tag, wrap
+from graft.plan.python_classes import field_values, is_array
+from graft.plan.python_types import ValuePath
+from graft.plan.tags import MAX_ARRAY_ITEMS, TAG, make_tag, wrap
+from graft.values.arrays import tags_at
 from graft.values.classes import class_name, class_reference, sent_with
 from graft.values.payloads import PayloadStore, PayloadWriter
 from graft.values.registry import NO_CODEC_HINT, CodecError, builtin_codecs, registered
@@ -52,6 +55,13 @@ def _has_non_finite(value: Any) -> bool:
     except OverflowError:  # an integer of more than 64 bits
         pass
     return _has_part(value, lambda part: type(part) is float and not math.isfinite(part))
+
+
+def has_pandas_scalars(value: Any) -> bool:
+    """Return whether a value that has a JSON form would lose a `Timestamp` or the like in it."""
+    return "pandas" in sys.modules and _has_part(
+        value, lambda part: type(part).__module__.partition(".")[0] == "pandas"
+    )
 
 
 def _has_registered(value: Any) -> bool:
@@ -100,6 +110,7 @@ class Encoder:
     def __init__(self, store: PayloadStore | None, *, pickle: bool = False, secrets: Sequence[bytes] = ()) -> None:
         self._store, self._pickle, self._secrets = store, pickle, secrets
         self._codecs: dict[type, Any] = {}
+        self._arrays: dict[int, tuple[Any, Any]] = {}  # each tag and its array, by the `id` of the tag's body
         self.is_exact = False  # whether the last value was stored exactly
 
     def encode(self, value: Any) -> Any:
@@ -114,6 +125,14 @@ class Encoder:
             if self._pickle:
                 return self._pickled(value)
             raise CodecError("contains itself or is nested too deeply") from None
+
+    def list_items(self, stored: Any, paths: Iterable[ValuePath]) -> Any:
+        """Add `items` to the arrays at `paths` in a value from this encoder, and return it. Raises CodecError."""
+        for path in sorted(paths, key=len):  # the rows of a matrix before their own items
+            for body in tags_at(stored, path):
+                if id(body) in self._arrays and body["length"] <= MAX_ARRAY_ITEMS:
+                    body["items"] = self.items(self._arrays.pop(id(body))[1])
+        return stored
 
     def _with_json_forms(self, value: Any) -> Any:
         """Tag only the scalars in a value. Return NODEFAULT if that is not enough."""
@@ -170,7 +189,10 @@ class Encoder:
             self._codecs[cls] = builtin_codecs(cls)
         try:
             if self._codecs[cls] is not None:
-                return self._codecs[cls].encode(value, self)
+                tag = self._codecs[cls].encode(value, self)
+                if is_array(value):
+                    self._arrays[id(tag[TAG])] = tag, value
+                return tag
             error = CodecError(f"is a {class_name(cls)} that is not JSON serializable", hint=NO_CODEC_HINT)
         except CodecError as inner:
             error = inner

@@ -15,10 +15,15 @@ if TYPE_CHECKING:
 
 
 def supports(cls: type) -> bool:
-    return cls in (np.ndarray, np.recarray, np.ma.MaskedArray) or issubclass(cls, np.generic)
+    return cls in (np.ndarray, np.recarray, np.ma.MaskedArray) or issubclass(cls, (np.generic, np.dtype))
 
 
 def encode(value: Any, encoder: Encoder) -> Any:
+    if isinstance(value, np.dtype):
+        empty = np.empty(0, value)
+        if empty.dtype != value:
+            raise TypeError("no array has exactly this dtype")
+        return make_tag("numpy.dtype", value=str(value), state=encoder.exact(empty))
     is_scalar = isinstance(value, np.generic)
     if is_scalar and (fields := _scalar_fields(value)):
         return make_tag("numpy.scalar", type="U" if value.dtype.kind == "U" else value.dtype.name, **fields)
@@ -60,6 +65,8 @@ def _scalar_fields(value: Any) -> Body | None:
 
 
 def decode(body: Body, decoder: Decoder) -> Any:
+    if body["codec"] == "numpy.dtype":
+        return decoder.decode(body["state"]).dtype
     if body["codec"] == "numpy.scalar":
         dtype = np.dtype(body["type"])
         return np.int64(body["state"]).view(dtype) if "state" in body else dtype.type(decoder.decode(body["value"]))

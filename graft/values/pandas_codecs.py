@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import numpy as np
 import pandas as pd
+from pandas.api.extensions import ExtensionArray, ExtensionDtype
 from pandas.tseries.frequencies import to_offset
 
 from graft.plan.tags import Body, make_tag
@@ -30,12 +31,16 @@ MAX_SEPARATE_COLUMNS: Final = 50
 
 
 def supports(cls: type) -> bool:
-    return cls in (pd.DataFrame, pd.Series, *_SCALARS) or issubclass(cls, (pd.Index, pd.api.extensions.ExtensionArray))
+    return cls in (pd.DataFrame, pd.Series, *_SCALARS) or issubclass(cls, (pd.Index, ExtensionArray, ExtensionDtype))
 
 
 def encode(value: Any, encoder: Encoder) -> Any:
     if type(value) in _SCALARS:
         return make_tag(f"pandas.{type(value).__name__}", **_scalar_fields(value, encoder))
+    if isinstance(value, ExtensionDtype):
+        if isinstance(value, pd.CategoricalDtype) and value.categories is None:
+            raise TypeError('it has no categories; use "category"')
+        return make_tag("pandas.dtype", value=str(value), state=encoder.exact(pd.array([], value)))
     kind = next((cls.__name__ for cls in (pd.DataFrame, pd.Series, pd.Index) if isinstance(value, cls)), "array")
 
     def write(value: Any, file: BinaryIO) -> None:
@@ -68,6 +73,8 @@ def decode(body: Body, decoder: Decoder) -> Any:
             return pd.Timedelta(np.timedelta64(ticks, unit))
         case "Period", [ordinal, frequency]:
             return pd.Period(ordinal=ordinal, freq=frequency)
+        case "dtype", _:
+            return decoder.decode(body["state"]).dtype
         case "Interval", _:
             return pd.Interval(**decoder.decode(body["value"]))
         case (("NaTType" | "NAType"), _):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import numpy as np
 import pytest
 
@@ -12,6 +14,7 @@ from graft.values import decode
 from graft_dsl import compile_file, compile_text
 from tests.server.harness import Field
 from tests.support.large_flows import has_outputs, write_flow
+from tests.support.s3 import s3_bucket
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -26,10 +29,17 @@ env.SIZE = "${ params.size }"
 """
 
 
-@pytest.mark.parametrize("is_shared", [False, True])
-async def test_values_survive_the_member_that_made_them(tmp_path, is_shared):
+@pytest.fixture
+def settings(request, tmp_path):
+    """Give each cluster its own prefix: it claims the location, and the mock keeps buckets between tests."""
+    with s3_bucket("values") if request.param == "s3" else nullcontext(str(tmp_path / "shared")) as location:
+        yield {} if request.param == "replicated" else {"storage.files": f"{location}/{tmp_path.name}"}
+
+
+@pytest.mark.parametrize("settings", ["replicated", "directory", "s3"], indirect=True)
+async def test_values_survive_the_member_that_made_them(tmp_path, settings):
     flow = write_flow(tmp_path / "flow", 'wait = "approval"')
-    field, settings = Field(tmp_path, "abc"), {"storage.files": str(tmp_path / "shared")} if is_shared else {}
+    field = Field(tmp_path, "abc")
     async with field.together("abc", **settings) as members, field.client() as client:
         await until(lambda: all(member.has_joined for member in members.values()))
         run_id = await client.start(compile_file(flow).plan, bundle=flow.parent)
@@ -56,6 +66,12 @@ async def test_values_exceed_the_message_size_but_not_a_configured_limit(tmp_pat
         view = await client.wait(await client.start(plan, params, base=tmp_path))
         assert view.outputs == {"length": len(view.params["text"])} == {"length": 17_000_000}, view.error
         assert list(map(len, await client.output(view.run_id, "make"))) == [1_000_000] * 17
+        await until(
+            lambda: (
+                members["a"].member.space.usage().used_bytes
+                > members["a"].member.host.environment.store.usage().used_bytes + 16_000_000
+            )
+        )
         view = await client.wait(await client.start(plan, {"size": 3_000_000}, base=tmp_path))
         assert [error.type for error in view.error.leaves()] == ["too_large"]
 
@@ -66,6 +82,7 @@ async def test_values_count_toward_the_quota(tmp_path):
         await until(lambda: members["a"].has_joined)
         view = await client.wait(await client.start(plan, {"size": 29 << 20}, base=tmp_path))
         await until(members["a"].member.space.warnings)
+        assert (await client.status()).store_used_bytes > 29 << 20
         with pytest.raises(NoRoom):
             await client.start(plan, {"size": 1}, base=tmp_path)
         await client.remove([view.run_id])
@@ -82,7 +99,8 @@ scaled = { needs = ["gate"], for_each = "${ split.out }", python = "arrays:scale
 """
 
 
-async def test_payloads_travel_from_a_param_to_an_output_despite_member_loss(tmp_path):
+@pytest.mark.parametrize("settings", ["s3"], indirect=True)
+async def test_payloads_travel_from_a_param_to_an_output_despite_member_loss(tmp_path, settings):
     base, array = tmp_path / "flow", np.arange(400_000)
     base.mkdir()
     (base / "arrays.py").write_text(
@@ -90,7 +108,7 @@ async def test_payloads_travel_from_a_param_to_an_output_despite_member_loss(tmp
     )
     field, plan = Field(tmp_path, "abc"), compile_text(ARRAYS, filename="flow.toml", base=base).plan
     async with (
-        field.together("abc", **{"storage.files": str(tmp_path / "shared")}) as members,
+        field.together("abc", **settings) as members,
         field.client() as client,
     ):
         await until(lambda: all(member.has_joined for member in members.values()))

@@ -48,7 +48,7 @@ from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.pools import key_text
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.spilled import INLINE_BYTES, MAX_ENTRY_BYTES, decode_stored, spill_fields
-from graft.plan.tags import displayed, escape_input, exported, for_validation, view
+from graft.plan.tags import displayed, escape_input, exported, for_validation, listed_items, view
 from graft.plan.types import convert, kind, parse_timestamp, problems
 from graft.statuses import NO_ANSWER
 from graft.worker.spilled_inputs import InputLoader
@@ -282,7 +282,7 @@ class Decider:
 
     def _items(self, effect: Decide, for_each: ForEach, lookup: Lookup, programs: LoadingPrograms) -> Decision:
         _, scope, ordinal = effect.key
-        items = view(programs.open(programs.forward(for_each.items, lookup)))
+        items = view(programs.open(programs.forward(for_each.items, lookup)), listed_items)
         if not isinstance(items, (list, dict)):
             raise InvalidValue(ErrorRecord("expression", f"for_each: expected a list or a table, got {kind(items)}"))
         keys, reusable = None, {}

@@ -288,16 +288,18 @@ class StartReply(_message.Message):
     def __init__(self, run_id: _Optional[str] = ..., error: _Optional[bytes] = ...) -> None: ...
 
 class GetRequest(_message.Message):
-    __slots__ = ("run_id", "read", "around", "brief")
+    __slots__ = ("run_id", "read", "around", "brief", "references")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     AROUND_FIELD_NUMBER: _ClassVar[int]
     BRIEF_FIELD_NUMBER: _ClassVar[int]
+    REFERENCES_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     read: Read
     around: str
     brief: bool
-    def __init__(self, run_id: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ..., around: _Optional[str] = ..., brief: _Optional[bool] = ...) -> None: ...
+    references: bool
+    def __init__(self, run_id: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ..., around: _Optional[str] = ..., brief: _Optional[bool] = ..., references: _Optional[bool] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("limit", "read", "prefix", "before", "name", "hooks", "where", "search", "below", "live")
@@ -452,14 +454,16 @@ class BundleReply(_message.Message):
     def __init__(self, lacking: _Optional[_Iterable[str]] = ..., bundle: _Optional[str] = ...) -> None: ...
 
 class StepRequest(_message.Message):
-    __slots__ = ("run_id", "path", "read")
+    __slots__ = ("run_id", "path", "read", "references")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
+    REFERENCES_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     path: str
     read: Read
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
+    references: bool
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ..., references: _Optional[bool] = ...) -> None: ...
 
 class ProgressRequest(_message.Message):
     __slots__ = ("run_id",)
