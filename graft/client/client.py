@@ -178,7 +178,9 @@ class Client(ClusterClient):
             brief: In maps of more than 100 items, only count the plainly successful ones (`StepView.left_out`).
             summarize: Describe large params and outputs in a string each, instead of downloading them.
         """
-        request = pb.GetRequest(run_id=run_id, read=self._call.consistency(stale), around=around, brief=brief)
+        request = pb.GetRequest(
+            run_id=run_id, read=self._call.consistency(stale), around=around, brief=brief, references=True
+        )
         run = unpack(RunView, await self._call("Workflows", "Get", request))
         return await load_run(run, None if summarize else self.file)
 
@@ -189,7 +191,7 @@ class Client(ClusterClient):
 
     async def step(self, run_id: str, path: str, *, stale: bool = False, summarize: bool = False) -> StepResult:
         """Return the inputs of a step, and its result if it has one. For `summarize`, see `get`."""
-        request = pb.StepRequest(run_id=run_id, path=path, read=self._call.consistency(stale))
+        request = pb.StepRequest(run_id=run_id, path=path, read=self._call.consistency(stale), references=True)
         step = unpack(StepResult, await self._call("Workflows", "Step", request))
         return await load_step(step, None if summarize else self.file)
 

@@ -71,6 +71,7 @@ class StepDataflow(msgspec.Struct, frozen=True, array_like=True):
     literal_arguments: tuple[str, ...] = ()  # those that hold a literal of the flow
     handoffs: tuple[Handoff, ...] = ()
     allows_pickle: bool = False  # its arguments may be unpickled
+    mapped: tuple[ValuePath, ...] = ()  # the parts of its result that a map iterates over
 
 
 NO_DATAFLOW: Final = StepDataflow()
@@ -110,6 +111,7 @@ class PlanDataflow:
         self._sites: dict[int, _Site] = {}  # by the `id` of an action
         self._uses: dict[int | str, list[ValueUse]] = defaultdict(list)  # by the `id` of an action, or "state"
         self._handoffs: dict[int | str, dict[Handoff, None]] = defaultdict(dict)
+        self._mapped: dict[int | str, list[ValuePath]] = defaultdict(list)  # by the `id` of an action, or "params"
         self._targets: dict[int | str, str] = {}  # by the `id` of a Python action
         self._seen: dict[str, set[Any]] = defaultdict(set)
         self._steps: dict[int, StepDataflow] = {}
@@ -143,8 +145,13 @@ class PlanDataflow:
                 tuple(name for name, sources in origins.items() if "literal" in sources),
                 tuple(self._handoffs[key]),
                 self._allows_pickle,
+                tuple(self._mapped[key]),
             )
         return self._steps.get(key, NO_DATAFLOW)
+
+    def mapped_in_param(self, name: str) -> list[ValuePath]:
+        """Return the parts of a param that a map may iterate over."""
+        return [path[1:] for path in self._mapped["params"] if path[:1] == (name,)]
 
     def _scan_node(self, node: Node | None, site: _Site) -> None:
         if node is None:
@@ -154,7 +161,10 @@ class PlanDataflow:
             if condition:
                 self._use(_Part(condition, (), condition_site), "bool", condition)
                 self._scan(condition, condition_site)
-        self._scan(node.for_each and node.for_each.items, outer)
+        if node.for_each:
+            self._scan(node.for_each.items, outer)
+            for origin, path in self._trace(_Part(node.for_each.items, (), outer), "map", self._seen["map"]):
+                self._mapped[origin].append(path)
         trees = [getattr(node.action, name) for name in evaluated_fields(type(node.action))]
         for tree in (
             *trees,
@@ -241,8 +251,8 @@ class PlanDataflow:
                     yield id(source.action), path
                 stack += self._node_parts(source, path, site, is_whole)
             elif source[0] == "var":
-                if source[1] == "state":
-                    yield "state", path
+                if source[1] == "state" or (source[1], operation) == ("params", "map"):
+                    yield source[1], path
                 elif source[1] == "params" and any(
                     (param.name,) == path[:1] and param.default not in (None, "null") for param in self.plan.root.params
                 ):

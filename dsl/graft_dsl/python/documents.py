@@ -647,6 +647,8 @@ def _unserializable_hint(value: Any) -> str:
         return f"call `{name}(…)` to use its result, or pass it to `.catch(…, to={name})` as a handler"
     if isinstance(getattr(value, "__self__", None), Reference):
         return f'use `step["{value.__name__}"]` to read the field of that name'
+    if type(value).__module__.partition(".")[0] in ("numpy", "pandas", "polars", "pyarrow"):
+        return "pass it to the flow as a param, or create it inside a task"
     return "pass numbers, strings, lists, dicts or dataclasses; create other objects inside a task"
 
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
+from graft.plan.python_classes import is_array
 from graft_dsl.python.carried_variables import ScopeWatch, reject_carried, reject_self_feeding
 from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.recording import (
@@ -277,7 +278,7 @@ def _map_arguments(items: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) ->
     name = kwargs.get("as_", "item")
     is_read = mentions((args, kwargs), name)
     first = () if is_read else (Reference(("var", name)),)
-    keys = {"for_each": Argument(snapshot(items), call_site(), 0)}
+    keys = {"for_each": Argument(snapshot(list(items) if is_array(items) else items), call_site(), 0)}
     return {"args": (*first, *args), "kwargs": kwargs, "keys": keys, "shift": int(is_read)}
 
 

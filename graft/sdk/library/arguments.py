@@ -16,12 +16,14 @@ import attrs
 import msgspec
 
 from graft.errors import InvalidParams, UsageError
-from graft.plan.python_classes import field_values, value_type
+from graft.expressions.dataflow import PlanDataflow
+from graft.plan.python_classes import field_values, is_array, value_type
 from graft.plan.python_types import STORED_AS
 from graft.sdk.library.messages import Program
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.sdk.values import encode_param
 from graft.values import CodecError
+from graft.values.encoding import has_pandas_scalars
 from graft_dsl.python.recording import recording
 
 Data = str | os.PathLike[str] | None
@@ -67,17 +69,19 @@ def stored_params(program: Program, params: Mapping[str, Any] | None, uploads: P
         raise InvalidParams(f"`params` must be a dict, not {type(params).__name__}")
     plan, plain, encoded = program.plan, {}, {}
     types = {param.name: param.type for param in plan.root.params if not param.secret}
-    for name, value in (params or {}).items():
+    for name, given in (params or {}).items():
+        value = list(given) if is_array(given) and types.get(name, ())[:1] == ("list",) else given
         try:
             stored = to_json(value, f"the param `{name}`")
-            if not (program.is_object and types.get(name) == "any" and _needs_annotation(value)):
+            loses_types = program.is_object and types.get(name) == "any" and _needs_annotation(value)
+            if not (loses_types or (_has_any(types.get(name)) and has_pandas_scalars(value))):
                 plain[str(name)] = stored
                 continue
         except InvalidParams:
             if not _has_any(types.get(name)):
                 raise
         try:
-            encoded[name] = encode_param(value, uploads)
+            encoded[name] = encode_param(value, uploads, PlanDataflow(plan).mapped_in_param(name))
         except CodecError as error:
             raise InvalidParams(f"the param `{name}`{error.path} {error.message}", hint=error.hint) from None
         except RecursionError:

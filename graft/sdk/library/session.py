@@ -38,6 +38,7 @@ from graft_dsl import Compiled
 Reply = Callable[[ReplyKind, object], Awaitable[None]]
 
 FOLLOW_SECONDS: Final = 0.25  # shorter runs print their output at the end, which is cheaper than polling for it
+MAX_PRINTED_LINES: Final = 5000  # per step; a command's result is logged too, and can flood a notebook
 POLL_SECONDS: Final = 0.05
 WAITING_POLL_SECONDS: Final = 1.0
 _ITEM: Final = re.compile(r"\[[^]]*]")  # in the path of a step
@@ -251,13 +252,14 @@ class Session:
         if follow:
             await trio.sleep(FOLLOW_SECONDS)
         read: Counter[str] = Counter()
+        notice = f"further output is not shown; see `graft logs {run_id}`"
         with suppress(GraftError):  # the result does not depend on the log
             async with aclosing(self._service.logs(run_id, follow=follow)) as lines:
                 async for line in lines:
                     read[line.path] += 1
-                    if read[line.path] > printed[line.path]:
+                    if printed[line.path] < read[line.path] <= MAX_PRINTED_LINES + 1:
                         printed[line.path] += 1
-                        await reply("item", line)
+                        await reply("item", evolve(line, text=notice) if read[line.path] > MAX_PRINTED_LINES else line)
 
     async def _report_waiting(self, reply: Reply, run_id: str) -> None:
         """Explain why the host is blocked. Raises RunBlocked if that is a failure, and not part of the flow."""

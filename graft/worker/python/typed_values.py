@@ -38,9 +38,10 @@ async def encode_typed(attempt: RunningAttempt, value: Any, subject: str = "the 
     if not assignment.may_tag:
         hint = "upgrade every member, so that the cluster supports typed values"
         raise StepFailure("output_schema", f"{subject} is not JSON serializable", hint)
+    mapped = assignment.dataflow.mapped
     encoder = Encoder(attempt.payloads, pickle=pickle, secrets=_secret_patterns(attempt))
     try:
-        stored = await _in_thread(attempt, lambda: encoder.encode(value))
+        stored = await _in_thread(attempt, lambda: encoder.list_items(encoder.encode(value), mapped))
     except CodecError as error:
         raise StepFailure("output_schema", f"{subject}{error.path} {error.message}", error.hint or "") from None
     except StorageError as error:
