@@ -177,7 +177,7 @@ def docs(session: nox.Session) -> None:
 @nox.session
 def bench(session: nox.Session) -> None:
     """Run the benchmarks and their baselines."""
-    _sync(session, "--extra=test")
+    _sync(session, "--extra=test", "--group=bench")
     session.run("python", "-m", "tests.bench", *session.posargs)
 
 

@@ -31,11 +31,12 @@ from graft.errors import StorageError, StoreCorrupt, StoreFull
 from graft.files import DISK_FULL_ERRNOS, sync_directory
 from graft.interfaces import Blob
 from graft.plan.artifacts import HASH
-from graft.platform.disks import clone_file, sync_file
+from graft.platform.disks import clone_file, sync_data, sync_file
 
 FIXED_MTIME_NS: Final = 315_619_200 * 10**9  # 1980-01-02, the earliest day that every archive format supports
 TEMP_PREFIX: Final = ".new-"
 OVERLAP_BYTES: Final = 2 << 20  # from this size, a chunk is hashed in another thread while it is written
+EARLY_SYNC_BYTES: Final = 16 << 20  # from this size, it is also synced meanwhile, since hashing takes longer
 LOCK: Final = ".lock"
 COPIES_DIRECTORY: Final = "handed"
 FREE_SPACE_HINT: Final = "free some space and try again; `graft prune` removes old runs and their artifacts"
@@ -225,6 +226,8 @@ class BlobWriter:
         try:
             with self._blobs._translate_errors():
                 _write(self._descriptor, chunk)
+                if len(chunk) >= EARLY_SYNC_BYTES:
+                    sync_data(self._descriptor)
         finally:
             if hashing is not None:
                 hashing.join()  # the caller may reuse its buffer

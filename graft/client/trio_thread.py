@@ -21,14 +21,6 @@ CLOSED: Final = "the client was closed while it was in use"
 END: Final[Any] = object()  # marks an exhausted iterator
 
 
-async def run_in_trio(function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-    """Call a Trio function from Trio or asyncio."""
-    if trio.lowlevel.in_trio_task():
-        return await function(*arguments)
-    async with TrioThread() as thread:
-        return await thread.call(function, *arguments)
-
-
 class TrioThread:
     """An asyncio context manager that runs Trio in a thread, inside the Trio context manager `resource()`."""
 

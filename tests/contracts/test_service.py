@@ -11,6 +11,7 @@ from attrs import evolve
 from graft.api import operations
 from graft.api.protocol import RunReader, Service
 from graft.api.run_query import RunQuery
+from graft.blobs import BlobDirectory
 from graft.client import Client, Start
 from graft.embedded.socket import open_socket, short_path
 from graft.errors import AbsentValue, InvalidParams, RunConflict, UnknownRun, UsageError
@@ -109,6 +110,12 @@ def test_the_suite_covers_every_method_and_operation():
     calls = [f"{'reader' if hasattr(RunReader, name) else 'service'}.{name}(" for name in methods]
     calls += [f"operations.{record.__name__}(" for record in operations.OPERATIONS.values()]
     assert [call for call in calls if call not in source] == []
+
+
+async def test_sending_values(harness, tmp_path):
+    blob = BlobDirectory(tmp_path / "values").put([b"payload"])
+    await harness.service.send_values(tmp_path / "values")
+    assert b"".join(BlobDirectory(harness.data / "files").read(blob.sha256)) == b"payload"
 
 
 # Reads

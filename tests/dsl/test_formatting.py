@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 from pathlib import Path
 
@@ -73,9 +74,9 @@ def test_golden_files_keep_their_plan(directory: Path, tmp_path: Path, monkeypat
     monkeypatch.chdir(directory)
     forget("flow", "shop", "steps")
     before = compile_file(Path("flow.toml"), python=signatures_of(directory)).plan
+    shutil.copytree(directory, tmp_path, dirs_exist_ok=True)
     for path in directory.rglob("*.toml"):
         target = tmp_path / path.relative_to(directory)
-        target.parent.mkdir(exist_ok=True)
         target.write_text(format_text(path.read_text()))
     assert encode(compile_file(tmp_path / "flow.toml", python=signatures_of(directory)).plan) == encode(before)
 

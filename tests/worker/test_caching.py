@@ -96,7 +96,7 @@ async def test_isolated_function_has_a_stable_key(bench: Bench, memory: Memory) 
     (bench.base / "steps.py").write_text("def add(a, b):\n    return a + b\n")
     action = PythonAction("steps:add", const({"a": 1, "b": 2}), "process")
     assert [(await memory.do(bench, action)).value for _ in range(2)] == [b"3", b"3"]
-    assert len(memory.asked) == 2
+    assert len(memory.asked) == 3  # the miss also tries the whole-file key of earlier releases
     assert len(memory.kept) == 1
 
 
@@ -148,6 +148,7 @@ async def key(bench: Bench, action: Any, parts: tuple[Any, ...], **node: Any) ->
 
     class Attempt:
         assignment = bench.assign(action, cache=Cache(DAY_MS, parts), **node)
+        lookup = staticmethod(assignment.lookup)
 
         def evaluate(self, tree: Any) -> Any:
             return bench.programs[tree](bench.values.__getitem__)

@@ -59,7 +59,7 @@ async def test_mount_that_hangs_later_does_not_block_other_steps(
     bench: Bench, hanging: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The mount still responded when it was probed."""
-    monkeypatch.setattr(file_systems, "_is_local", lambda directory: directory != str(hanging))
+    monkeypatch.setattr(file_systems, "is_local", lambda directory: directory != str(hanging))
     stuck = bench.start(bench.assign(RunAction("true", cwd=str(hanging)), timeout_ms=500))
     assert json.loads((await bench.run("echo fine")).value or b"") == "fine"
     assert (await stuck.wait()).status == "timed_out"
@@ -67,7 +67,7 @@ async def test_mount_that_hangs_later_does_not_block_other_steps(
 
 
 async def test_step_runs_on_a_non_local_file_system(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(file_systems, "_is_local", lambda _: False)
+    monkeypatch.setattr(file_systems, "is_local", lambda _: False)
     place = bench.base / "a 'directory'"
     place.mkdir()
     outcome = await bench.do(ExecAction(const(["sh", "-c", 'pwd; echo "$@"', "x", "a b", "$c"]), cwd=str(place)))

@@ -4,6 +4,8 @@ A flow function runs once, at compile time. Its calls are recorded and converted
 TOML file would parse to. From there, both front ends share one compiler.
 """
 
+from graft.expressions import Tree
+from graft_dsl.python import references
 from graft_dsl.python.references import expression, fn, index, item, state, template
 from graft_dsl.python.steps import Planned, error_of, errors_of, flow, repeat, status_of, task
 from graft_dsl.python.verbs import (
@@ -22,6 +24,15 @@ from graft_dsl.python.verbs import (
     until,
     value,
 )
+
+
+def _unpack(tree: Tree, is_assignment: bool) -> list[references.Reference] | None:
+    from graft_dsl.python.unpacking import unpack  # lazy: workers do not need the compiler
+
+    return unpack(tree, is_assignment=is_assignment)
+
+
+references.Reference._unpack = _unpack
 
 __all__ = [
     "Param",

@@ -17,7 +17,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from datetime import date, time, timedelta, timezone
 from pathlib import PurePath
-from typing import Any, Final, NoReturn
+from typing import Any, ClassVar, Final, NoReturn
 
 import attrs
 import msgspec
@@ -199,13 +199,13 @@ class Reference:
         hint = f"use `fn.{called[1]}(…)`" if called else "use `when=…` or `expression('x if y else z', …)`"
         raise _runtime_value_error("cannot be converted to a bool", hint)
 
-    def __iter__(self) -> Iterator[Any]:
-        from graft_dsl.python.unpacking import unpack  # lazy: workers do not need the compiler
+    _unpack: ClassVar[Callable[[Tree, bool], list[Reference] | None]]  # set by the package: it needs the recorded steps
 
+    def __iter__(self) -> Iterator[Any]:
         caller = sys._getframe(1)
         operation = dis.opname[caller.f_code.co_code[caller.f_lasti]]
         is_assignment = operation.startswith("UNPACK_")
-        if (items := unpack(self._tree, is_assignment=is_assignment)) is not None:
+        if (items := Reference._unpack(self._tree, is_assignment)) is not None:
             return iter(items)
         if is_assignment or operation in ("LIST_EXTEND", "CALL_FUNCTION_EX"):
             hint = "annotate it as `tuple[A, B]` or a `NamedTuple`, or index it: `result[0]`"

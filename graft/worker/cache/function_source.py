@@ -45,7 +45,7 @@ def function_digest(source: bytes, target: str) -> str:
     module, _, name = target.partition(":")
     statements, mentioned = _statements(source), {name.partition(".")[0]}
     mutable = {variable for statement in statements for variable in statement.mutates}
-    used: set[_Statement] = set()
+    used: dict[_Statement, None] = {}
     read: set[str] = set()  # a mutable global matters only if something besides its assignment mentions it
     while added := [
         statement
@@ -58,7 +58,7 @@ def function_digest(source: bytes, target: str) -> str:
             or (statement.is_constant and "query" in read)  # pandas resolves `@name` in an argument
         )
     ]:
-        used.update(added)
+        used.update(dict.fromkeys(added))
         mentioned.update(*(statement.mentions for statement in added))
         read.update(*(statement.names for statement in added))
     if not statements or not name or read & _DYNAMIC or f"import {module.rpartition('.')[2]}" in read:

@@ -1,7 +1,7 @@
 from graft import flow, task
 
 
-@task(event_loop="asyncio")
+@task(event_loop="asyncio", pickle=True)
 async def fetch(): ...
 
 
