@@ -96,7 +96,10 @@ async def test_a_read_changes_nothing(tmp_path: Path) -> None:
             )
             await until(lambda: graft.host.running == 2 and graft.summary(live).status == "running")
             await until(lambda: graft.status(live) == "running" and graft.step_result(live, "value").out == b"2")
-            for run, names in ((live, READS.keys()), (ended, READS.keys() - {"map_items", "output", "step_result"})):
+            for run, names in (
+                (live, READS.keys()),
+                (ended, READS.keys() - {"map_items", "output", "stored_output", "step_result"}),
+            ):
                 for name in sorted(names):
                     state, coming = graft.host.engine.state, graft.host.driver.overlay
                     before = image(state), image(coming)
