@@ -1,0 +1,6 @@
+"""The Slurm executor, which uses `sbatch`, `squeue` and `scancel`."""
+
+from graft.executors.slurm.executor import open_executor
+from graft.executors.slurm.settings import Settings
+
+__all__ = ["Settings", "open_executor"]

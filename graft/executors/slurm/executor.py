@@ -1,0 +1,159 @@
+"""Submission, polling and cancellation through Slurm's commands.
+
+A job's name is its key. Its directory exists from before submission until clean-up.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import shutil
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import trio
+from attrs import evolve
+
+from graft.errors import UsageError
+from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
+from graft.executors.slurm import submission
+from graft.executors.slurm.settings import Settings
+from graft.executors.slurm.states import FAILED, FORMAT, parse_queue
+
+T = TypeVar("T")
+
+MAX_SUBMISSIONS: Final = 4  # concurrent `sbatch` commands
+VARIABLES: Final = ("HOME", "LANG", "LD_LIBRARY_PATH", "LOGNAME", "PATH", "SLURM_CONF", "SLURM_CONF_SERVER", "USER")
+"""The variables that commands and jobs inherit. Others could leak, or hide jobs as SQUEUE_PARTITION does."""
+
+_TRANSIENT: Final = re.compile(
+    r"timed out|unable to contact|temporar|try again|connection|zero bytes|message (send|receive)|standby"
+    r"|Submit\w*Limit",
+    re.IGNORECASE,
+)
+
+
+class _Refused(Unavailable):
+    """A command reported an error that is not known to be transient."""
+
+
+@asynccontextmanager
+async def open_executor(settings: Settings, context: Any) -> AsyncIterator[SlurmExecutor]:
+    if shutil.which("sbatch") is None:
+        raise UsageError("`sbatch` is not on the PATH", hint="run Graft on a Slurm login node")
+    yield SlurmExecutor(settings)
+
+
+class SlurmExecutor:
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._root = Path(settings.directory).expanduser().absolute()
+        self._variables = {name: os.environ[name] for name in VARIABLES if name in os.environ}
+        self._submissions = trio.Semaphore(MAX_SUBMISSIONS)
+        self._polled_at = -math.inf
+
+    async def submit(self, job: Job) -> None:
+        directory = self._root / job.owner / job.key
+        async with self._submissions:
+            is_new = await self._on_disk(_create, directory)
+            if not is_new and (
+                job.key in await self._queue() or await self._on_disk(submission.has_started, directory)
+            ):
+                return
+            await self._on_disk(submission.write_secrets, job, directory)
+            script = submission.batch_script(job, self._settings, directory)
+            try:
+                await self._run("sbatch", *submission.sbatch_options(job, self._settings), stdin=script)
+            except _Refused as error:
+                if job.key not in await self._queue():
+                    await self.clean_up(job.owner, [job.key])
+                    raise JobRejected(str(error)) from None
+
+    async def watch(self, owner: str, keys: Collection[str], wait_seconds: float) -> Mapping[str, JobStatus]:
+        await trio.sleep_until(max(trio.current_time() + wait_seconds, self._polled_at + self._settings.poll_interval))
+        self._polled_at = trio.current_time()
+        queue = await self._queue()
+        listed = {key: queue[key][0] if key in queue else None for key in keys}
+        return await self._on_disk(
+            lambda: {key: status for key in listed if (status := _complete(listed[key], self._root / owner / key))}
+        )
+
+    async def cancel(self, owner: str, keys: Collection[str]) -> None:
+        queue = await self._queue()
+        if ids := [job.job_id for key in keys for job in queue.get(key, ()) if job.state != "finished"]:
+            await self._run("scancel", "--quiet", *ids)
+
+    async def reattach(self, owner: str) -> Collection[str]:
+        queue = await self._queue()
+        active = {key for key, jobs in queue.items() if key.startswith(f"{owner}-") and jobs[0].state != "finished"}
+        return active | await self._on_disk(lambda: {path.name for path in (self._root / owner).glob("*")})
+
+    async def clean_up(self, owner: str, keys: Collection[str]) -> None:
+        await self._on_disk(_remove, [self._root / owner / key for key in keys])
+
+    async def _queue(self) -> dict[str, list[JobStatus]]:
+        """Return this user's jobs in every state and partition, including hidden ones."""
+        options = ("--noheader", "--all", "--states=all", f"--user={os.getuid()}", f"--Format={FORMAT}")
+        return parse_queue(await self._run("squeue", *options))
+
+    async def _run(self, *command: str, stdin: bytes = b"") -> str:
+        try:
+            with trio.fail_after(self._settings.command_timeout):
+                result = await trio.run_process(
+                    command,
+                    stdin=stdin,
+                    capture_stdout=True,
+                    capture_stderr=True,
+                    check=False,
+                    env=self._variables,
+                    start_new_session=True,  # Ctrl-C must not reach it
+                )
+        except trio.TooSlowError:
+            raise Unavailable(f"{command[0]} did not respond within {self._settings.command_timeout:g} s") from None
+        except OSError as error:
+            raise Unavailable(f"cannot run {command[0]}: {error.strerror}") from None
+        if result.returncode:
+            message = "; ".join(result.stderr.decode(errors="replace").splitlines()) or f"{command[0]} failed"
+            raise (Unavailable if result.returncode < 0 or _TRANSIENT.search(message) else _Refused)(message)
+        return result.stdout.decode(errors="replace")
+
+    async def _on_disk(self, function: Callable[..., T], *arguments: object) -> T:
+        try:
+            return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
+        except OSError as error:
+            raise Unavailable(f"cannot use {self._root}: {error.strerror}") from None
+
+
+def _create(directory: Path) -> bool:
+    """Create a private directory, and return whether it is new."""
+    try:
+        directory.mkdir(0o700, parents=True)
+    except FileExistsError:
+        return False
+    return True
+
+
+def _remove(directories: Collection[Path]) -> None:
+    for directory in directories:
+        with suppress(FileNotFoundError):
+            shutil.rmtree(directory)
+
+
+def _complete(status: JobStatus | None, directory: Path) -> JobStatus | None:
+    """Combine Slurm's view of a job with what its script recorded."""
+    if status is None or status.state == "unknown":
+        if (exit_code := submission.recorded_exit(directory)) is None:
+            return status
+        status = JobStatus("finished", "", f"exit status {exit_code}", FAILED if exit_code else "", exit_code)
+    if status.state != "finished":
+        return status
+    if not directory.exists():  # it was cleaned up
+        return None
+    if status.exit_code == submission.NO_DIRECTORY and not submission.has_started(directory):
+        return evolve(status, reason=f"the node cannot access {directory}; set `directory` to a shared one")
+    if status.error_type and (output := submission.output_tail(directory)):
+        return evolve(status, reason=f"{status.reason}: {output}")
+    return status

@@ -1,0 +1,21 @@
+"""Settings of the Slurm executor."""
+
+# ruff: noqa: RUF009  (`setting` returns an attrs field)
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from graft.config.fields import Seconds, setting
+
+
+@frozen
+class Settings:
+    directory: str = setting("~/.graft-jobs", "A directory that has the same path here and on the compute nodes.")
+    partition: str = setting("", "The default partition.")
+    account: str = setting("", "The default account.")
+    time: Seconds = setting(0.0, "The default time limit, rounded up to minutes; 0 uses the partition's.")
+    setup: tuple[str, ...] = setting((), "Commands that a login shell runs before each job, such as `module load`.")
+    sbatch_options: tuple[str, ...] = setting((), "Further arguments for `sbatch`, such as `--qos=high`.")
+    poll_interval: Seconds = setting(2.0, "The minimum time between status requests.")
+    command_timeout: Seconds = setting(60.0, "The time after which an unresponsive Slurm command is retried.")
