@@ -2,7 +2,8 @@
 
 `play` runs a flow in memory with mocked steps. `@simulate` runs it on a simulated cluster with fault injection, and
 `fault_plans` lets Hypothesis choose the faults. `StepEffect` and `Declined` support models of external services, and
-`plan_text` supports snapshot tests. The pytest plugin collects `*.flowtest.toml` files.
+`plan_text` supports snapshot tests. The pytest plugin collects `*.flowtest.toml` files. `ExecutorContract` tests
+executor plug-ins.
 
 Names are loaded lazily, because pytest imports this package wherever Graft is installed.
 """
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from graft.sim.flow.models import Declined, StepEffect
     from graft.sim.flow.world import FlowResult
+    from graft.testing.executor_contract import ExecutorContract
     from graft.testing.mock_runs import PlayedRun, play
     from graft.testing.plan_snapshots import plan_text
     from graft.testing.plans import FaultPlan, fault_plans
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
 
 _MODULES = {
     "Declined": "graft.sim.flow.models",
+    "ExecutorContract": "graft.testing.executor_contract",
     "FaultPlan": "graft.testing.plans",
     "FlowResult": "graft.sim.flow.world",
     "PlayedRun": "graft.testing.mock_runs",
@@ -34,6 +37,7 @@ _MODULES = {
 
 __all__ = [
     "Declined",
+    "ExecutorContract",
     "FaultPlan",
     "FlowResult",
     "PlayedRun",

@@ -68,7 +68,9 @@ def test_readme_shows_the_run_command(name: str) -> None:
 
 
 def test_all_flow_files_are_valid_and_formatted(examples: Examples) -> None:
-    files = [path for path in examples.path.rglob("*.toml") if not path.name.endswith(".flowtest.toml")]
+    files = [
+        path for path in examples.path.rglob("*.toml") if not path.name.endswith((".flowtest.toml", "pyproject.toml"))
+    ]
     flows = sorted(str(path.relative_to(examples.path)) for path in files)
     checked = examples.graft("check", *flows, "invoices/flow.py")
     assert checked.returncode == 0, checked.stdout + checked.stderr
