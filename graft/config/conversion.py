@@ -45,6 +45,7 @@ LEAVES: dict[Any, tuple[Any, str]] = {
 }
 """The converter type and the documented name of each setting type."""
 
+UNDECLARED = SettingSpec("")  # for a plain attrs field of a plug-in
 TYPE_NAMES = {dict: "a table", list: "a list", tuple: "a list", str: "a string", bool: "a bool", type(None): "nothing"}
 
 
@@ -78,7 +79,7 @@ def iter_settings(record: type, path: Path = ()) -> Iterator[Leaf]:
             yield from iter_settings(type_, (*path, field.name))
         else:
             default = field.default.factory() if isinstance(field.default, attrs.Factory) else field.default  # type: ignore[arg-type]
-            yield Leaf((*path, field.name), type_, default, field.metadata[META])
+            yield Leaf((*path, field.name), type_, default, field.metadata.get(META, UNDECLARED))
 
 
 def structure(tree: Mapping[str, Any], record: type[R]) -> tuple[R | None, list[Violation]]:
@@ -144,11 +145,11 @@ def _converter() -> Converter:
 
 def _record_hook(converter: Converter, record: type) -> Any:
     hints = get_type_hints(record)
-    settings = {field.name: field.metadata[META] for field in attrs.fields(record)}
+    settings = {field.name: field.metadata.get(META, UNDECLARED) for field in attrs.fields(record)}
     overrides: Any = {
         name: override(struct_hook=_leaf_hook(hints[name], spec))
         for name, spec in settings.items()
-        if not attrs.has(hints[name])
+        if hints[name] in LEAVES
     }
     inner: Any = make_dict_structure_fn(
         record, converter, _cattrs_forbid_extra_keys=True, _cattrs_detailed_validation=True, **overrides
@@ -195,6 +196,8 @@ def _violations(error: BaseException, path: Path, record: type) -> Iterator[Viol
     elif isinstance(error, ForbiddenExtraKeysError):
         for name in sorted(error.extra_fields, key=str):
             yield Violation((*path, str(name)), "unknown setting", _suggest_key((*path, str(name)), error.cl, record))
+    elif isinstance(error, KeyError):
+        yield Violation(path, "this setting is required")
     else:
         yield Violation(path, str(error))
 

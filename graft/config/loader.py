@@ -19,7 +19,7 @@ from graft.config.conversion import Leaf, Violation, iter_settings, structure
 from graft.config.fields import SecretText
 from graft.config.problems import ConfigProblem, config_error
 from graft.config.settings import Settings
-from graft.config.sources import Keys, Origin, SourceValue, read_environment, read_file, read_flags
+from graft.config.sources import Keys, Origin, SourceContents, SourceValue, read_environment, read_file, read_flags
 
 DEFAULT = Origin("default")
 LEAVES: dict[str, Leaf] = {leaf.key: leaf for leaf in iter_settings(Settings)}
@@ -93,11 +93,11 @@ def read(sources: Sources, check: Callable[[Settings], Iterable[Violation]] = la
     tree, origins, clashes = _merge([*_defaults(sources), *(entry for source in reads for entry in source.entries)])
     settings, violations = structure(tree, Settings)
     problems += clashes
-    problems += [_locate(violation, origins) for violation in violations]
+    problems += [locate(violation, origins) for violation in violations]
     valid = _drop_invalid(tree, violations) if settings is None else settings
     if valid is not None:
         more = [*(independent_violations(valid) if problems else contradictions(valid)), *check(valid)]
-        problems += [_locate(violation, origins) for violation in more]
+        problems += [locate(violation, origins) for violation in more]
     if settings is None or problems:
         raise config_error(problems)
     return Loaded(settings, _origins_by_key(origins), sources)
@@ -117,7 +117,7 @@ def reload(loaded: Loaded) -> Reloaded:
     for key in changed:
         settings = _replace_setting(settings, LEAVES[key].path, value_of(fresh.settings, key))
     if conflicts := contradictions(settings):  # new values contradict values that need a restart
-        raise config_error([_locate(violation, {}) for violation in conflicts])
+        raise config_error([locate(violation, {}) for violation in conflicts])
     origins = {
         name: origin for name, origin in fresh.origins.items() if not any(_is_under(name, key) for key in refused)
     }
@@ -125,6 +125,14 @@ def reload(loaded: Loaded) -> Reloaded:
         name: origin for name, origin in loaded.origins.items() if any(_is_under(name, key) for key in refused)
     }
     return Reloaded(Loaded(settings, {**origins, **old_origins}, loaded.sources), changed, refused)
+
+
+def merge(contents: SourceContents) -> tuple[dict[str, Any], dict[Keys, Origin]]:
+    """Return the tree of a single source and the origins of its values. Raises InvalidConfig."""
+    tree, origins, clashes = _merge(contents.entries)
+    if contents.problems or clashes:
+        raise config_error([*contents.problems, *clashes])
+    return tree, origins
 
 
 def value_of(settings: Settings, key: str) -> Any:
@@ -189,7 +197,7 @@ def _drop_invalid(tree: Mapping[str, Any], violations: Iterable[Violation]) -> S
     return structure(pruned, Settings)[0]
 
 
-def _locate(violation: Violation, origins: Mapping[Keys, Origin]) -> ConfigProblem:
+def locate(violation: Violation, origins: Mapping[Keys, Origin]) -> ConfigProblem:
     """Attach the origin of the offending value, or failing that of a descendant or ancestor."""
     path = violation.path
     descendants = [origin for keys, origin in origins.items() if keys[: len(path)] == path]

@@ -511,3 +511,8 @@ class Settings:
     security: SecuritySettings = section(SecuritySettings, "Certificates.")
     observability: ObservabilitySettings = section(ObservabilitySettings, "Logs, health and metrics.")
     webhooks: WebhookSettings = section(WebhookSettings, "Signal delivery over HTTP.")
+    executors: Mapping[str, Any] = setting(
+        {},
+        "Named executors, as `[executors.NAME]` tables. Must be the same on all members; see "
+        "[executors](../how-to/executors.md).",
+    )

@@ -75,8 +75,8 @@ class SourceContents:
     problems: tuple[ConfigProblem, ...] = ()
 
 
-def read_file(name: str, environ: Mapping[str, str]) -> SourceContents:
-    """Read a file or URL, resolving `env:` references against `environ`."""
+def read_file(name: str, environ: Mapping[str, str] | None, *, under: Keys = ()) -> SourceContents:
+    """Read the values below `under` from a file or URL, resolving references unless `environ` is None."""
     kind = "url" if is_url(name) else "file"
     display_name = _without_password(name) if kind == "url" else name
     try:
@@ -92,9 +92,9 @@ def read_file(name: str, environ: Mapping[str, str]) -> SourceContents:
         line = next((parsed.lines[keys[:n]] for n in range(len(keys), 0, -1) if keys[:n] in parsed.lines), 0)
         return Origin(kind, f"{display_name}:{line}" if line else display_name)
 
-    return _resolve_references(
-        [SourceValue(keys, value, origin(keys)) for keys, value in _flatten(parsed.tree)], base, environ
-    )
+    values = [(keys, value) for keys, value in _flatten(parsed.tree) if keys[: len(under)] == under[: len(keys)]]
+    entries = [SourceValue(keys, value, origin(keys)) for keys, value in values]
+    return SourceContents(tuple(entries)) if environ is None else _resolve_references(entries, base, environ)
 
 
 def read_environment(environ: Mapping[str, str], top: tuple[str, ...]) -> SourceContents:

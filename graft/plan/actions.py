@@ -28,6 +28,7 @@ class Action:
     kind: ClassVar[str]  # the flow file key that selects it
     since: ClassVar[int] = 1  # the cluster version that introduced it
     is_task: ClassVar[bool] = False
+    has_executor: ClassVar[bool] = False  # can run as a job on an external executor
     is_scope: ClassVar[bool] = False
     is_timer: ClassVar[bool] = False  # waits for a time, not for a user
     slots: ClassVar[int] = 0  # default concurrent attempts per member; 0 is unlimited
@@ -62,6 +63,7 @@ class RunAction(Action):
 
     kind = "run"
     is_task = True
+    has_executor = True
     slots = 32
     errors = ("exit", "signal")
     shown = (("run", "command"),)
@@ -87,6 +89,7 @@ class ExecAction(Action):
 
     kind = "exec"
     is_task = True
+    has_executor = True
     slots = 32
     errors = ("exit", "signal")
     secrets = ("env", "stdin")
@@ -110,6 +113,7 @@ class PythonAction(Action):
 
     kind = "python"
     is_task = True
+    has_executor = True
     errors = ("python",)
     shown = (("python", "target"),)
     secrets = ("with_",)

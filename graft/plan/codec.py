@@ -48,13 +48,15 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
         "key": 4,
         "resources": 5,
         "trust_check": 11,
+        "executor": 11,
+        "executor_options": 11,
     },
     ForEach: {"each_key": 3},
     Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5},
     RunAction: {"shell": 1, "skip_on": 1},
     ExecAction: {"skip_on": 1},
     PythonAction: {"event_loop": 11, "pickle": 11},
-    Plan: {"hooks": 4},
+    Plan: {"hooks": 4, "executor": 11},
 }
 """Fields added to format 1, with the cluster version that introduced each. Kinds and join rules have `since`."""
 

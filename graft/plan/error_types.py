@@ -15,6 +15,25 @@ from collections.abc import Callable
 
 import msgspec
 
+OUT_OF_MEMORY = "executor.out_of_memory"
+PREEMPTED = "executor.preempted"
+IMAGE_PULL = "executor.image_pull"
+UNSCHEDULABLE = "executor.unschedulable"
+TIME_LIMIT = "executor.time_limit"
+JOB_REJECTED = "executor.rejected"
+JOB_FAILED = "executor.failed"
+
+EXECUTOR_ERRORS: dict[str, str] = {
+    OUT_OF_MEMORY: "its job exceeded its memory limit",
+    PREEMPTED: "its job was preempted or evicted, or lost its machine",
+    IMAGE_PULL: "its job's image could not be pulled",
+    UNSCHEDULABLE: "the engine could not schedule its job",
+    TIME_LIMIT: "its job reached the engine's time limit",
+    JOB_REJECTED: "the engine refused its job, or the executor is not configured correctly",
+    JOB_FAILED: "its job finished without an outcome for another reason",
+}
+"""The failures of jobs. They are not in `FAMILIES`, so `fail` nodes can still use other types with this prefix."""
+
 PLAIN: dict[str, str] = {
     "timeout": "an attempt, a step or a scope took too long",
     "heartbeat": "the step missed its heartbeat deadline",
@@ -25,6 +44,7 @@ PLAIN: dict[str, str] = {
     "shortage": "its member repeatedly ran out of file descriptors, processes, memory or disk space",
     "rejected": "a user rejected it, or its `concurrency` limit was reached",
     "failed": "a `fail` node without a type, or a `repeat` that reached its iteration limit",
+    **EXECUTOR_ERRORS,
 }
 """The built-in types that belong to no family, with descriptions."""
 
@@ -133,6 +153,8 @@ UNCERTAIN: dict[str, str] = {
     "http.504": "the request may have reached the server behind the gateway",
     "output_schema": "it succeeded, but its result is invalid",
     "too_large": "its result was too large, and it may have had its effect",
+    **dict.fromkeys((OUT_OF_MEMORY, PREEMPTED, TIME_LIMIT), "its job was stopped, and may have had its effect"),
+    JOB_FAILED: "its job's progress is unknown",
 }
 """Errors after which a step may have had its effect. All others imply that it did not."""
 _KILLED = range(129, 193)  # shell exit codes for killed commands: 128 plus the signal number

@@ -147,6 +147,8 @@ class Node:
     key: str = ""  # custom idempotency key of an added node
     resources: Amounts = ()  # machine resources per attempt
     trust_check: bool = False  # a negative `check` counts even while a lost attempt may still be running
+    executor: str = ""  # the external executor that runs its attempts as jobs (`graft.plan.executors`)
+    executor_options: tuple[tuple[str, str | int], ...] = ()  # sorted; `time` is in seconds
 
     @property
     def kind(self) -> str:
@@ -205,6 +207,7 @@ class Plan:
     doc: str = ""
     labels: tuple[tuple[str, str], ...] = field(default=())
     hooks: tuple[Node, ...] = ()
+    executor: str = ""  # from `--executor`; already applied to the nodes, and inherited by added nodes and upgrades
 
     @property
     def root(self) -> Block:

@@ -1,0 +1,66 @@
+"""The choice of where a node's attempts run.
+
+`thread` and `process` are local, and stored in a Python action. Any other name is stored in the node, outside the
+action and thus outside cache keys. `--executor` rewrites the plan, so the choice is as durable as the run.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from attrs import evolve
+
+from graft.plan.actions import PythonAction
+from graft.plan.records import Node, Plan
+
+LOCAL_EXECUTORS: Final = ("thread", "process")
+EXECUTOR_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,62}")
+
+
+def with_executor(plan: Plan, executor: str) -> Plan:
+    """Move every step that can run as a job to `executor`, unless that is empty.
+
+    Hooks are not moved to an external executor, so that they can report its failure.
+    """
+    if not executor:
+        return plan
+
+    def moved(nodes: tuple[Node, ...]) -> tuple[Node, ...]:
+        return tuple(_move(node, executor) for node in nodes)
+
+    blocks = tuple(evolve(block, nodes=moved(block.nodes), finals=moved(block.finals)) for block in plan.blocks)
+    hooks = moved(plan.hooks) if executor in LOCAL_EXECUTORS else plan.hooks
+    return evolve(plan, blocks=blocks, hooks=hooks, executor=executor)
+
+
+def _move(node: Node, executor: str) -> Node:
+    if node.check or node.undo:
+        node = evolve(
+            node, check=node.check and _move(node.check, executor), undo=node.undo and _move(node.undo, executor)
+        )
+    if not node.action.has_executor:
+        return node
+    if executor not in LOCAL_EXECUTORS:
+        return evolve(node, executor=executor)
+    action = node.action
+    if isinstance(action, PythonAction):
+        action = evolve(action, isolation="process" if executor == "process" else "thread")
+    return evolve(node, action=action, executor="")
+
+
+def external_executors(plan: Plan) -> dict[str, str]:
+    """Map each external executor of `plan` to the name of the first node that uses it."""
+    users: dict[str, str] = {}
+    for node in (*(node for block in plan.blocks for node in (*block.nodes, *block.finals)), *plan.hooks):
+        for executor in _executors(node):
+            users.setdefault(executor, node.name)
+    return users
+
+
+def _executors(node: Node) -> Iterator[str]:
+    if node.executor:
+        yield node.executor
+    for inner in filter(None, (node.check, node.undo)):
+        yield from _executors(inner)
