@@ -33,7 +33,7 @@ class Settings:
 
 @asynccontextmanager
 async def open_executor(settings, context):
-    yield DetachedExecutor(Path(settings.directory or context.directory), context.grace_seconds)
+    yield DetachedExecutor(Path(settings.directory or context.state_directory), context.grace_seconds)
 
 
 class DetachedExecutor:

@@ -127,6 +127,11 @@ class StepLog:
         """Write a message from Graft or `ctx.log()`."""
         self.write(stream, text.encode("utf-8", "replace") + b"\n")
 
+    def append_lines(self, data: bytes) -> None:
+        """Write complete lines that another `StepLog` has already formatted and redacted."""
+        with self._lock:
+            self._append(data)
+
     def flush(self) -> None:
         """Write incomplete lines. Later output begins a new line."""
         with self._lock:
