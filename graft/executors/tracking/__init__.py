@@ -1,0 +1,1 @@
+"""Follows jobs from submission to clean-up: `core` decides, and `driver` makes the requests."""
