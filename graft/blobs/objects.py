@@ -73,25 +73,30 @@ class _Copy:
 
 def open_objects(location: str, *, min_age_seconds: float = MIN_AGE_SECONDS) -> ObjectBlobs:
     """Open the store at an `s3://`, `gs://` or `az://` URL or a directory, without any request. Raises UsageError."""
+    directory = Path(location) if location.startswith("/") else None
+    store = connect(location, "storage.files", directory)
+    return ObjectBlobs(store, location, directory=directory, min_age_seconds=min_age_seconds)
+
+
+def connect(location: str, setting: str, directory: Path | None = None) -> ObjectStore:
+    """Create the client for the location that `setting` names. Raises UsageError."""
     try:
         from obstore.exceptions import BaseError
         from obstore.store import LocalStore, from_url
     except ImportError:
         hint = "pip install 'graft-flow[object-storage]'"
-        raise UsageError("storage.files needs the extra `object-storage`", hint=hint) from None
-    directory = Path(location) if location.startswith("/") else None
+        raise UsageError(f"{setting} needs the extra `object-storage`", hint=hint) from None
     options: dict[str, Any] = {"retry_config": {"max_retries": RETRIES}, "client_options": client_options(location)}
     if location.startswith("s3:") and (credentials := aws_credentials()) is not None:
         options["credential_provider"] = credentials
     try:
-        store = (
+        return (
             from_url(location, **options)
             if directory is None
             else LocalStore(directory, mkdir=True, automatic_cleanup=True)
         )
     except (BaseError, ValueError, OSError) as error:
-        raise UsageError(f"storage.files: {location} cannot be used: {_summarize_error(error)}") from None
-    return ObjectBlobs(store, location, directory=directory, min_age_seconds=min_age_seconds)
+        raise UsageError(f"{setting}: {location} cannot be used: {_summarize_error(error)}") from None
 
 
 class ObjectBlobs:
@@ -119,7 +124,7 @@ class ObjectBlobs:
 
         self._cluster = cluster
         if (owner := self._owner()) is None:
-            with self._translate_errors(), suppress(AlreadyExistsError):
+            with translate_errors(self.location), suppress(AlreadyExistsError):
                 obstore.put(self._store, OWNER, cluster.encode(), mode="create")
             owner = self._owner()
         if owner != cluster:
@@ -127,7 +132,7 @@ class ObjectBlobs:
             raise StorageError(f"{self.location} belongs to the cluster {owner}", hint=hint)
 
     def _owner(self) -> str | None:
-        with self._translate_errors(), suppress(FileNotFoundError):
+        with translate_errors(self.location), suppress(FileNotFoundError):
             return bytes(self._store.get(OWNER).bytes()).decode(errors="replace")
         return None
 
@@ -167,7 +172,7 @@ class ObjectBlobs:
                 yield chunk
             check_content(digest.hexdigest(), sha256)  # an aborted upload leaves no object
 
-        with self._translate_errors():
+        with translate_errors(self.location):
             name = _new_name(sha256)
             obstore.put(self._store, name, _upload_body(checked()), chunk_size=part, max_concurrency=UPLOAD_CONCURRENCY)
             self._sync(name)
@@ -210,7 +215,7 @@ class ObjectBlobs:
         """Download the range at `start`, or return None if the object was deleted."""
         import obstore
 
-        with self._translate_errors():
+        with translate_errors(self.location):
             try:
                 end = min(start + RANGE_BYTES, copy.size)
                 return memoryview(obstore.get_range(self._store, copy.name, start=start, end=end))
@@ -261,7 +266,7 @@ class ObjectBlobs:
         if expired:
             if self._cluster is not None and self._owner() != self._cluster:
                 raise StorageError(f"{self.location} no longer belongs to the cluster {self._cluster}")
-            with self._translate_errors():
+            with translate_errors(self.location):
                 obstore.delete(self._store, [copy.name for copy in expired])
         return sum({copy.name.partition("/")[0]: copy.size for copy in expired}.values())
 
@@ -274,7 +279,7 @@ class ObjectBlobs:
             MAX_PREFIX_LISTINGS, FULL_LISTING_FRACTION * self._file_count
         )
         by_hash: dict[str, list[_Copy]] = {}
-        with self._translate_errors():
+        with translate_errors(self.location):
             for prefix in (f"{item}/" for item in requested or ()) if one_by_one else (None,):
                 for page in obstore.list(self._store, prefix):
                     for item in page:
@@ -288,21 +293,22 @@ class ObjectBlobs:
             copies.sort(key=lambda copy: copy.touched)
         return by_hash
 
-    @contextmanager
-    def _translate_errors(self) -> Iterator[None]:
-        """Translate `obstore` errors into storage errors."""
-        from obstore.exceptions import BaseError, PermissionDeniedError, UnauthenticatedError
 
-        try:
-            yield
-        except (BaseError, OSError) as error:
-            message = f"cannot use {self.location}: {_summarize_error(error)}"
-            if _INVALID_REQUEST in message:
-                hint = "check the endpoint; plain http:// needs AWS_ALLOW_HTTP=true (for Azure, AZURE_ALLOW_HTTP)"
-                raise PermanentStorageError(message, hint=hint) from None
-            if isinstance(error, (PermissionDeniedError, UnauthenticatedError)) or _PERMANENT.search(str(error)):
-                raise PermanentStorageError(message, hint="check `storage.files` and the credentials") from None
-            raise StorageError(message) from None
+@contextmanager
+def translate_errors(location: str, setting: str = "storage.files") -> Iterator[None]:
+    """Translate `obstore` errors into storage errors."""
+    from obstore.exceptions import BaseError, PermissionDeniedError, UnauthenticatedError
+
+    try:
+        yield
+    except (BaseError, OSError) as error:
+        message = f"cannot use {location}: {_summarize_error(error)}"
+        if _INVALID_REQUEST in message:
+            hint = "check the endpoint; plain http:// needs AWS_ALLOW_HTTP=true (for Azure, AZURE_ALLOW_HTTP)"
+            raise PermanentStorageError(message, hint=hint) from None
+        if isinstance(error, (PermissionDeniedError, UnauthenticatedError)) or _PERMANENT.search(str(error)):
+            raise PermanentStorageError(message, hint=f"check `{setting}` and the credentials") from None
+        raise StorageError(message) from None
 
 
 def _upload_body(chunks: Iterator[bytes]) -> bytes | Iterator[bytes]:

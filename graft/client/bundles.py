@@ -9,10 +9,10 @@ from typing import Final
 import trio
 from attrs import frozen
 
+from graft.api.bundle_contents import BundleContents, collect_files, read_error
 from graft.api.bundles import MIN_CLUSTER_VERSION, bundle_base, encode_manifest
 from graft.api.membership import ClusterStatus
 from graft.api.wire import unpack
-from graft.client.bundle_contents import BundleContents, collect_files, read_error
 from graft.client.calls import ClientCalls
 from graft.errors import Denied, GraftError, UsageError, too_old
 from graft.plan import Plan

@@ -8,6 +8,7 @@ from pathlib import Path
 import trio
 from attrs import evolve
 
+from graft.api.bundle_contents import BundleContents
 from graft.api.bundles import BundledFile
 from graft.api.membership import ClusterStatus
 from graft.api.spilled_values import spill_start
@@ -16,7 +17,6 @@ from graft.api.validation import validate_params
 from graft.api.wire import unpack
 from graft.blobs import BlobDirectory
 from graft.blobs.payloads import BlobPayloads
-from graft.client.bundle_contents import BundleContents
 from graft.client.bundles import send
 from graft.client.calls import ClientCalls
 from graft.errors import too_old

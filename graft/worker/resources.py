@@ -45,7 +45,7 @@ class WorkerResources:
         self.blobs = None if settings.file_dir is None else BlobDirectory(settings.file_dir)
         self.output_locks = OutputLocks(settings.file_dir)
         self.run_directory = RunDirectory()
-        self.secrets = SecretResolver()
+        self.secrets = SecretResolver(settings.secrets)
         self.output_capture = OutputCapture(settings.capture_print)
         self.process_state = ProcessState()
         self.watchdog = LoopWatchdog(report_blocking_step)

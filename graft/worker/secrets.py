@@ -19,12 +19,15 @@ MAX_SECRET_BYTES = 1024 * 1024
 class SecretResolver:
     """A resolver of secrets. Files are cached by modification time, so rotated secrets are picked up."""
 
-    def __init__(self) -> None:
+    def __init__(self, resolved: Mapping[str, str] | None = None) -> None:
+        self._resolved = resolved or {}
         self._files: dict[Path, tuple[tuple[int, int], str]] = {}
         self._redactors: dict[frozenset[str], Redactor] = {}
 
     def resolve(self, secret: DeclaredSecret, base: Path) -> str:
         """Return a secret's value. Raises StepFailure of type `expression` if it is unavailable."""
+        if secret.name in self._resolved:
+            return self._resolved[secret.name]
         if secret.source == "env":
             text = os.environ.get(secret.ref)
             if text is None:

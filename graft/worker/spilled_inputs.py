@@ -47,7 +47,7 @@ class InputLoader:
             if name not in variables:
                 value = lookup(name)
                 if self._has_references(value):
-                    for path, is_forwarded in _uses(program.tree, name, forwards):
+                    for path, is_forwarded in variable_uses(program.tree, name, forwards):
                         value = self._load_at(value, path, is_forwarded)
                 variables[name] = value
             return variables[name]
@@ -103,7 +103,7 @@ def _scaled_budget(scale: int) -> Budget:
     return Budget(scale * DEFAULT_BUDGET.max_operations, scale * DEFAULT_BUDGET.max_bytes)
 
 
-def _uses(
+def variable_uses(
     tree: Tree, name: str, is_forwarded: bool, path: tuple[Any, ...] = ()
 ) -> Iterator[tuple[tuple[Any, ...], bool]]:
     """Yield the keys that each use of a variable selects, and whether that part only ends up in the result."""
@@ -114,7 +114,7 @@ def _uses(
                 yield path, is_forwarded
             return
         case ("attr", inner, key) | ("index", inner, ("const", key)):
-            yield from _uses(inner, name, is_forwarded, (key, *path))
+            yield from variable_uses(inner, name, is_forwarded, (key, *path))
             return
         case ("list", *parts) | ("call", "default", [*parts], ()):
             passed, inspected = tuple(parts), []
@@ -125,6 +125,6 @@ def _uses(
         case _:
             inspected = list(children(tree))
     for subtree in passed:
-        yield from _uses(subtree, name, is_forwarded and not path)
+        yield from variable_uses(subtree, name, is_forwarded and not path)
     for subtree in inspected:
-        yield from _uses(subtree, name, False)
+        yield from variable_uses(subtree, name, False)

@@ -23,7 +23,7 @@ from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
 from graft.worker.attempt_slots import AttemptSlots
 from graft.worker.cache.lookup import run_cached
-from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
+from graft.worker.failures import AttemptLost, StepDeferred, StepFailure, StepSkipped
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.kinds.handlers import HANDLERS, PREPARATIONS, Handler
 from graft.worker.logs.store import LogStore
@@ -160,6 +160,8 @@ class Worker:
     async def _execute(self, attempt: RunningAttempt) -> Outcome:
         assignment = attempt.assignment
         action = assignment.node.action
+        if assignment.cache_only:
+            raise StepDeferred("shortage", "the result is not cached", is_trusted=True)
         async with self._slots:
             if assignment.workspace.warning:
                 attempt.log.note(f"warning: {assignment.workspace.warning}")

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from graft.api import bundle_contents
+from graft.api.bundle_contents import BundleContents, collect_files
 from graft.api.bundles import reads_files
-from graft.client import bundle_contents
-from graft.client.bundle_contents import BundleContents, collect_files
 from graft.errors import UsageError
 from graft.plan import Plan
 from graft_dsl import compile_file, compile_text

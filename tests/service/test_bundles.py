@@ -14,9 +14,10 @@ import pytest
 import trio
 import trio.testing
 
+from graft.api import bundle_contents
 from graft.api.bundles import BundledFile, bundle_base, encode_manifest
 from graft.blobs import BlobDirectory
-from graft.client import Client, bundle_contents
+from graft.client import Client
 from graft.client import bundles as sending
 from graft.embedded.engine import Embedded
 from graft.errors import GraftError, StorageError, StoreCorrupt, UsageError

@@ -107,6 +107,7 @@ class Start(Message, frozen=True):
     may_spill: bool
     may_tag: bool
     limits_payloads: bool
+    cache_only: bool
 
 
 class Cancel(Message, frozen=True):
@@ -216,6 +217,10 @@ _COPIED_FIELDS = frozenset(Start.__struct_fields__) & frozenset(Assignment.__str
 
 def start_frame(number: int, node_id: int, names: tuple[str, ...], assignment: Assignment, deadline: float) -> bytes:
     """Encode an attempt with the values of `names`. Encoding errors and unexpected lookup errors propagate."""
+    return frame(make_start(number, node_id, names, assignment, deadline))
+
+
+def make_start(number: int, node_id: int, names: tuple[str, ...], assignment: Assignment, deadline: float) -> Start:
     values, missing = {}, {}
     for name in names:
         try:
@@ -224,7 +229,7 @@ def start_frame(number: int, node_id: int, names: tuple[str, ...], assignment: A
             missing[name] = MissingValue(error.message, error.hint)
     fields = {name: getattr(assignment, name) for name in _COPIED_FIELDS}
     fields["secrets"] = dict(assignment.secrets)
-    return frame(Start(number, node_id, deadline, msgspec.json.encode(values), missing, **fields))
+    return Start(number, node_id, deadline, msgspec.json.encode(values), missing, **fields)
 
 
 def read_start(

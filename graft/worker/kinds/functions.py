@@ -98,7 +98,7 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
                 await _terminate_processes(attempt, step, step.processes, grace)
                 if not isinstance(as_raised(error), (trio.Cancelled, Skip, StepSkipped)):
                     await _check_shutdown(step.processes)
-        if step.is_abandoned:
+        if step.is_abandoned and not resources.settings.is_job:
             with trio.move_on_after(resources.grace_seconds, shield=True):
                 await _wait_for_thread(step)
             if step.is_in_thread:
@@ -116,7 +116,7 @@ def _needs_process(attempt: RunningAttempt, action: PythonAction, function: Pyth
 
     A `once` step does, because a thread cannot be killed and could take effect after its check has run.
     """
-    if function.is_async or attempt.resources.settings.is_isolated:
+    if function.is_async or attempt.resources.settings.is_isolated or attempt.resources.settings.is_job:
         return False
     return action.isolation == "process" or attempt.assignment.node.effect == "once"
 

@@ -16,7 +16,7 @@ from typing import Final
 from attrs import define, field, frozen
 
 from graft.api.bundles import MAX_BYTES, MAX_FILES, BundledFile
-from graft.client.ignore_rules import IGNORE_FILE, IgnoreRules, ignores_itself
+from graft.api.ignore_rules import IGNORE_FILE, IgnoreRules, ignores_itself
 from graft.environments import ENV_FILE_VARIABLE
 from graft.environments.declarations import files_for_bundle
 from graft.errors import UsageError
@@ -59,7 +59,7 @@ def collect_files(base: Path, plan: Plan) -> BundleContents:
     base = (base.parent if flow_file else base).resolve()
     if not base.is_dir():
         raise UsageError(f"{base} is not a directory")
-    roots = _roots(base, plan)
+    roots = flow_roots(base, plan)
     secret_files = _secret_files(base, plan)
     top, scan = Path(os.path.commonpath(roots)), _Scan()
     for root in roots:
@@ -84,7 +84,7 @@ def collect_files(base: Path, plan: Plan) -> BundleContents:
     return BundleContents(files, paths, "" if subdirectory == "." else subdirectory, *skipped)
 
 
-def _roots(base: Path, plan: Plan) -> list[Path]:
+def flow_roots(base: Path, plan: Plan) -> list[Path]:
     """Return the outermost directories of the flow and its sub-flows.
 
     A `.graftignore` in a parent directory makes that parent the root.
