@@ -55,6 +55,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     workspace: Workspace = NO_WORKSPACE
     on_waiting: Callable[[bool], None] | None = None  # notifies the supervising process that the timeout is paused
     dataflow: StepDataflow = NO_DATAFLOW  # Python steps only
+    cache_only: bool = False  # on a cache miss, settle as deferred instead of running the step
     undoes_replaced: bool = False  # it undoes a replaced map item, and further attempts undo the rest
     may_spill: bool = False  # its values may be in the blob store
     may_tag: bool = True  # every member can read typed values
