@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Any
 import msgspec
 
 from graft.plan import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
+from graft.plan.executors import LOCAL_EXECUTORS
 from graft_dsl.checks.cache import build_cache
 from graft_dsl.checks.resources import build_concurrency, build_priority
 from graft_dsl.declarations import MISSING, BlockDecl, FlowDecl, NodeDecl, ParamDecl
@@ -86,6 +88,10 @@ def _pairs(options: dict[str, Any]) -> tuple[tuple[str, Any], ...]:
     return tuple(sorted(options.items()))
 
 
+def _executor_options(options: dict[str, Any]) -> tuple[tuple[str, Any], ...]:
+    return _pairs(options | {"time": math.ceil(options["time"] / 1000)} if "time" in options else options)
+
+
 def _for_each(node: NodeDecl) -> ForEach:
     tolerate, percent = node.keys.get("tolerate", (0, False))
     return ForEach(
@@ -119,6 +125,8 @@ _FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     "trust_check": ("trust_check", None),
     **{key: (f"{key}_ms", None) for key in ("timeout", "total_timeout", "queue_timeout", "heartbeat")},
     **{key: (key, _pairs) for key in ("labels", "runs_on", "uses")},
+    "executor": ("executor", lambda name: "" if name in LOCAL_EXECUTORS else name),
+    "executor_options": ("executor_options", _executor_options),
     "when": ("when", tree),
     "catch": ("catch", lambda options: tuple(Catch(tuple(entry["on"]), entry["to"]) for entry in options)),
     "retry": ("retry", _retry),

@@ -14,6 +14,7 @@ from graft.errors import GraftError
 from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.artifacts import below_scratch, files_in
 from graft.plan.codec import has_python_operations
+from graft.plan.executors import with_executor
 from graft.plan.migration import definition
 
 if TYPE_CHECKING:
@@ -70,7 +71,7 @@ def changed_flow(view: RunView) -> Path | None:
 
     try:
         plan = compile_file(file, flows=_reject_import, allow_outside=True).plan
-        return None if plan_hash(plan) == view.plan_hash else file
+        return None if plan_hash(with_executor(plan, view.plan.executor)) == view.plan_hash else file
     except _NeedsImport:
         return None
     except (GraftError, OSError):

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from graft.plan.amounts import render_amounts
 
 if TYPE_CHECKING:
@@ -25,6 +27,8 @@ def unschedulable_nodes(plan: Plan, members: Sequence[MemberCapacity]) -> dict[s
     requirements = {}
     for block in plan.blocks:
         for node in (*block.nodes, *block.finals):
+            if node.executor:  # the engine provides the resources
+                node = evolve(node, resources=())
             if not any(_can_run(member, node) for member in members):
                 required = (label_text(node.runs_on), render_amounts(node.resources))
                 requirements[node.name] = " and ".join(filter(None, required))

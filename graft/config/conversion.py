@@ -35,6 +35,7 @@ LEAVES: dict[Any, tuple[Any, str]] = {
     int: ("int", "number"),
     float: ("float", "number"),
     bool: ("bool", "true or false"),
+    bool | None: ("bool", "true or false"),
     Seconds: ("duration", "duration, `5s`"),
     Size: ("bytes", "size, `64MiB`"),
     SecretText: ("string", "secret string"),

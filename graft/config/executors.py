@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -12,9 +13,11 @@ from typing import Final
 from attrs import frozen
 
 from graft.config.fields import Seconds, above, at_least, matches, setting
+from graft.config.settings import ADDRESS
 from graft.config.sources import Keys
 
 PROJECT_FILES: Final[dict[str, Keys]] = {"graft.toml": ("executors",), "pyproject.toml": ("tool", "graft", "executors")}
+DASK_ADDRESS: Final = re.compile(f"dask://{ADDRESS}")
 REPOSITORY_MARKS: Final = (".git", ".hg", ".jj")
 
 
@@ -22,13 +25,20 @@ REPOSITORY_MARKS: Final = (".git", ".hg", ".jj")
 class ExecutorSettings:
     """The keys of `[executors.NAME]` that do not depend on its type."""
 
-    type: str = setting("", "`dask`, `kubernetes`, `slurm`, `subprocess` or the name of a plug-in.")
+    type: str = setting(
+        "", "`dask`, `kubernetes`, `slurm` or the name of a plug-in.", shown_default="the executor's name"
+    )
     store: str = setting(
         "",
         "Storage that Graft and its jobs share: a directory, `s3://bucket/prefix`, `gs://…` or `az://…`.",
         check=matches(
             r"(s3|gs|az)://[^/@\s]+(/[^@\s]*)?|(?!.*://)[^\0]*", "a directory, or an address such as s3://bucket/prefix"
         ),
+    )
+    shared_filesystem: bool | None = setting(
+        None,
+        "Jobs see the flow's directory at the same path, and work in it instead of in a copy.",
+        shown_default="depends on the type",
     )
     python: str = setting(
         "", "The interpreter that runs jobs. It must have Graft installed.", check=matches(r"[^\0]*", "a program")

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import difflib
 import os
-import re
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
@@ -19,16 +18,17 @@ import attrs
 from attrs import evolve, field, frozen
 
 from graft.config.conversion import Violation, structure
-from graft.config.executors import ExecutorSettings, project_files
+from graft.config.executors import DASK_ADDRESS, ExecutorSettings, project_files
 from graft.config.loader import locate, merge
 from graft.config.problems import config_error
-from graft.config.settings import ADDRESS, Settings
+from graft.config.settings import Settings
 from graft.config.sources import Keys, Origin, read_file
 from graft.errors import InvalidConfig
 from graft.executors.context import ExecutorContext
 from graft.executors.interface import Executor
 from graft.executors.registry import BUILT_IN, load_type, type_names
-from graft.plan.executors import EXECUTOR_NAME, LOCAL_EXECUTORS
+from graft.plan import Plan
+from graft.plan.executors import EXECUTOR_NAME, LOCAL_EXECUTORS, external_executors, misspelled_local
 
 _COMMON_KEYS: Final = tuple(attrs.fields_dict(ExecutorSettings))
 
@@ -78,9 +78,7 @@ def find_executor(
         InvalidConfig: If the executor is unknown or its settings are invalid.
     """
     member = member or {}
-    if project is not None and "://" in name:
-        if not re.fullmatch(f"dask://{ADDRESS}", name):
-            raise InvalidConfig("invalid executor address", hint="expected dask://HOST:PORT, or an executor's name")
+    if project is not None and DASK_ADDRESS.fullmatch(name):
         return evolve(_define(("executors", "dask"), {"address": "tcp" + name.removeprefix("dask")}), name=name)
     for file, keys in project_files(project) if project is not None else ():
         tree, origins = merge(read_file(str(file), environ, under=(*keys, name)))
@@ -90,10 +88,29 @@ def find_executor(
     if name in member:
         return _define(("executors", name), member[name])
     if project is None:
-        raise unknown_executor(name, list(member), "the settings of every member")
+        raise _unknown(name, list(member), "the settings of every member")
     if name in BUILT_IN or name in type_names():
         return _define(("executors", name), {})
-    raise unknown_executor(name, [*project_executors(project), *member, *type_names()], "the project's graft.toml")
+    raise _unknown(name, [*project_executors(project), *member, *type_names()], "the project's graft.toml")
+
+
+def check_executors(
+    plan: Plan,
+    *,
+    project: Path | None,
+    member: Mapping[str, Any] | None = None,
+    environ: Mapping[str, str] = os.environ,
+) -> None:
+    """Raise InvalidConfig unless every executor of `plan` is defined and usable. See `find_executor`."""
+    for name, node in external_executors(plan).items():
+        try:
+            definition = find_executor(name, project=project, member=member, environ=environ)
+            if project is not None:  # otherwise, another member may submit the jobs
+                definition.check(environ)
+        except InvalidConfig as error:
+            if name == plan.executor:
+                raise
+            raise InvalidConfig(f"node `{node}`: {error.message}", error.problems, hint=error.hint) from None
 
 
 def project_executors(project: Path) -> list[str]:
@@ -111,7 +128,7 @@ def member_violations(settings: Settings) -> Iterator[Violation]:
         yield from _structure(("executors", name), table, None)[1]
 
 
-def unknown_executor(name: str, known: list[str], location: str) -> InvalidConfig:
+def _unknown(name: str, known: list[str], location: str) -> InvalidConfig:
     """Return the error for a name that is not defined in `location`."""
     known = list(dict.fromkeys((*LOCAL_EXECUTORS, *known)))
     table = name if EXECUTOR_NAME.fullmatch(name) else "NAME"
@@ -141,8 +158,10 @@ def _define(
 def _structure(path: Keys, table: Any, file: Path | None) -> tuple[ExecutorDefinition | None, list[Violation]]:
     """Convert the table at `path`, whose last key is the executor's name and its default type."""
     name = path[-1]
-    if name in LOCAL_EXECUTORS or not EXECUTOR_NAME.fullmatch(name):
-        expected = "expected up to 63 letters, digits, `_` or `-` that start with a letter, except thread and process"
+    if local := misspelled_local(name):
+        return None, [Violation(path, f"this name is reserved for the `{local}` executor", "choose another name")]
+    if not EXECUTOR_NAME.fullmatch(name):
+        expected = "expected up to 63 letters, digits, `_` or `-` that start with a letter"
         return None, [Violation(path, "invalid executor name", expected)]
     if not isinstance(table, Mapping):
         return None, [Violation(path, "expected a table of settings")]

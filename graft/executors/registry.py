@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from graft.executors.interface import Executor
 
 GROUP: Final = "graft.executors"
-BUILT_IN: Final = ("dask", "kubernetes", "slurm", "subprocess")  # modules of this package
+BUILT_IN: Final = ("dask", "kubernetes", "slurm")  # modules of this package
 
 
 class ExecutorType(Protocol):

@@ -1,7 +1,8 @@
 """The choice of where a node's attempts run.
 
 `thread` and `process` are local, and stored in a Python action. Any other name is stored in the node, outside the
-action and thus outside cache keys. `--executor` rewrites the plan, so the choice is as durable as the run.
+action and thus outside cache keys. `--executor` rewrites the plan, so the choice is as durable as the run,
+but leaves the actions alone.
 """
 
 from __future__ import annotations
@@ -12,11 +13,17 @@ from typing import Final
 
 from attrs import evolve
 
-from graft.plan.actions import PythonAction
 from graft.plan.records import Node, Plan
 
 LOCAL_EXECUTORS: Final = ("thread", "process")
 EXECUTOR_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,62}")
+
+
+def misspelled_local(name: str) -> str | None:
+    """Return the local executor that `name` closely resembles. Such names are reserved, so typos fail to compile."""
+    from difflib import get_close_matches
+
+    return next(iter(get_close_matches(name.lower(), LOCAL_EXECUTORS, n=1, cutoff=0.83)), None)
 
 
 def with_executor(plan: Plan, executor: str) -> Plan:
@@ -24,7 +31,7 @@ def with_executor(plan: Plan, executor: str) -> Plan:
 
     Hooks are not moved to an external executor, so that they can report its failure.
     """
-    if not executor:
+    if executor in ("", plan.executor):
         return plan
 
     def moved(nodes: tuple[Node, ...]) -> tuple[Node, ...]:
@@ -42,12 +49,9 @@ def _move(node: Node, executor: str) -> Node:
         )
     if not node.action.has_executor:
         return node
-    if executor not in LOCAL_EXECUTORS:
-        return evolve(node, executor=executor)
-    action = node.action
-    if isinstance(action, PythonAction):
-        action = evolve(action, isolation="process" if executor == "process" else "thread")
-    return evolve(node, action=action, executor="")
+    if executor in LOCAL_EXECUTORS:
+        return evolve(node, executor="", local_executor=executor)
+    return evolve(node, executor=executor, local_executor="")
 
 
 def external_executors(plan: Plan) -> dict[str, str]:

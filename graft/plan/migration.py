@@ -16,6 +16,7 @@ from attrs import evolve
 
 from graft.errors import PlanError
 from graft.plan.codec import plan_hash
+from graft.plan.executors import with_executor
 from graft.plan.records import Block, Node, Plan
 
 ChangeKind = Literal["same", "changed", "new", "gone"]
@@ -31,7 +32,11 @@ class NodeChange(msgspec.Struct, frozen=True):
 
 
 def align_plan(old: Plan, new: Plan) -> Plan:
-    """Return `new` with the ordinals of `old`, reserving those of removed nodes. Raises PlanError."""
+    """Return `new` with the ordinals of `old`, reserving those of removed nodes. Raises PlanError.
+
+    It inherits the `--executor` of `old` unless it has its own.
+    """
+    new = with_executor(new, new.executor or old.executor)
     places: dict[int, tuple[str, ...]] = {}
     for before, number in _pairs(old, new):
         names = dict.fromkeys(names_of(before))

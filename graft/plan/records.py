@@ -149,6 +149,12 @@ class Node:
     trust_check: bool = False  # a negative `check` counts even while a lost attempt may still be running
     executor: str = ""  # the external executor that runs its attempts as jobs (`graft.plan.executors`)
     executor_options: tuple[tuple[str, str | int], ...] = ()  # sorted; `time` is in seconds
+    local_executor: str = ""  # `thread` or `process` from `--executor`, which overrides the action's `isolation`
+
+    @property
+    def requests_process(self) -> bool:
+        """True if a synchronous function should have a dedicated process."""
+        return (self.local_executor or getattr(self.action, "isolation", "")) == "process"
 
     @property
     def kind(self) -> str:

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 from graft.environments.flow_base import FLOW_FILE_SINCE, with_flow_file
 from graft.environments.header import valid_header
+from graft.plan.executors import external_executors
 from graft.plan.quantities import render_size
+from graft.sdk.data_directory import is_served
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
@@ -27,9 +29,16 @@ async def prepare_base(
     *,
     no_bundle: bool,
 ) -> Path:
-    """Return the base of the flow's runs, after uploading it as a bundle if a server needs it."""
+    """Return the base of the flow's runs, after uploading it as a bundle if a server needs it.
+
+    Raises InvalidConfig if the project cannot provide the flow's executors. A member checks its own.
+    """
     from graft.api.bundles import absolute_base, reads_files
 
+    if external_executors(compiled.plan) and not (location.is_remote or is_served(location.data)):
+        from graft.executors.definitions import check_executors
+
+        check_executors(compiled.plan, project=compiled.base)
     file = compiled.path
     if no_bundle or not location.is_remote or not reads_files(compiled.plan):
         base = absolute_base(compiled.base)

@@ -20,6 +20,7 @@ from graft.errors import GraftError
 from graft.files import read_file
 from graft.plan import plan_hash
 from graft.plan.actions import PythonAction
+from graft.plan.executors import with_executor
 from graft.plan.migration import align_plan
 from graft.sdk.flows import compile_flow
 from graft.targets.by_value.files import is_by_value
@@ -85,7 +86,7 @@ def _flows_in(file: Path, name: str) -> Iterator[str]:
 
 def _has_same_plan(run: RunView, flow: str) -> bool:
     try:
-        plan = compile_flow(flow, allow_outside=True).plan
+        plan = with_executor(compile_flow(flow, allow_outside=True).plan, run.plan.executor)
         return run.plan_hash in (plan_hash(plan), plan_hash(align_plan(run.plan, plan)))
     except GraftError:
         return False

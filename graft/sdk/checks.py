@@ -28,6 +28,13 @@ def check_discovery(settings: Settings) -> Iterator[Violation]:
         yield Violation(("discovery", "kind"), error.message, error.hint)
 
 
+def check_member_executors(settings: Settings) -> Iterator[Violation]:
+    if settings.executors:
+        from graft.executors.definitions import member_violations
+
+        yield from member_violations(settings)
+
+
 def check_worker_user(settings: Settings) -> Iterator[Violation]:
     """Check that the worker user exists. Permission to switch to it depends on who starts the member."""
     from graft.config.conversion import Violation

@@ -97,9 +97,9 @@ def closest_flow(directory: Path, name: str) -> Path | None:
 
 
 def flows_in(directory: Path, suffix: str) -> list[str]:
-    """List the files with `suffix`, excluding flow tests."""
+    """List the files with `suffix`, excluding flow tests and settings."""
     try:
         names = [entry.name for entry in directory.glob(f"*{suffix}")]
     except OSError:
         return []
-    return [entry for entry in names if not entry.endswith(TESTS_SUFFIX)]
+    return [entry for entry in names if not entry.endswith(TESTS_SUFFIX) and entry != "graft.toml"]

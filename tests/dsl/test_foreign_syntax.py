@@ -63,7 +63,6 @@ def test_synonym_is_preferred_over_a_similar_spelling(key: str) -> None:
         ("while = 'true'", "repeat = { until = "),
         ("schedule = '@daily'", '[[schedules]] table with cron = "0 6 * * *"'),
         ("image = 'debian'", "docker run"),
-        ("executor = 'docker'", "commands always run in a subprocess"),
         ("memory = '4GiB'", "resources = { cpu = 2, memory"),
         ("limits = { cpu = 1 }", "`resources`"),
     ],

@@ -1,4 +1,4 @@
-"""Settings that an `undo` or `check` inherits from its step: `cwd`, `env` and, for a check, the result format.
+"""Settings that an `undo` or `check` inherits from its step: `cwd`, `env`, the executor and the result format.
 
 Its own keys take precedence, then the step's, then `[defaults]`.
 """
@@ -11,6 +11,8 @@ from pathlib import Path
 
 from graft.expressions import walk
 from graft.expressions.trees import free_vars
+from graft.plan.actions import ACTIONS
+from graft.plan.executors import LOCAL_EXECUTORS
 from graft.plan.types import assignable, render_type
 from graft_dsl.declarations import Expr, FlowDecl, NodeDecl
 from graft_dsl.kinds.commands import LINES, is_json
@@ -47,6 +49,19 @@ def inherit_cwd_and_env(flow: FlowDecl, step: NodeDecl, attached: NodeDecl) -> N
         items = existing | inherited | own
         tree = ("dict", *((("const", name), value.tree) for name, value in items.items()))
         attached.keys["env"] = Expr(tree, env.at, env.key, items=items)
+
+
+def inherit_executor(step: NodeDecl, attached: NodeDecl) -> None:
+    """Run `attached` on the engine of its step, with the same options. `process` is not inherited."""
+    if attached.kind not in ACTIONS or not ACTIONS[attached.kind].has_executor:
+        return
+    if "executor" in step.keys and "executor" not in attached.written:
+        executor = step.keys["executor"]
+        attached.keys["executor"] = "thread" if executor in LOCAL_EXECUTORS else executor
+    if inherited := step.keys.get("executor_options"):
+        existing, written = attached.keys.get("executor_options", {}), attached.written.get("executor_options")
+        own = {name: value for name, value in existing.items() if isinstance(written, dict) and name in written}
+        attached.keys["executor_options"] = existing | inherited | own
 
 
 def _expects_flow_directory(flow: FlowDecl, cwd: Expr | str, undo: NodeDecl) -> bool:

@@ -21,7 +21,7 @@ from graft_dsl.checks.cache import check_cache
 from graft_dsl.checks.dependencies import resolve_node
 from graft_dsl.checks.effects import check_effects
 from graft_dsl.checks.expression_types import ExpressionTyper
-from graft_dsl.checks.inheritance import inherit_cwd_and_env, inherit_result_format
+from graft_dsl.checks.inheritance import inherit_cwd_and_env, inherit_executor, inherit_result_format
 from graft_dsl.checks.loops import check_each_key, check_until
 from graft_dsl.checks.reachability import mark_skippable
 from graft_dsl.checks.resources import check_flow_concurrency, check_node_resources
@@ -97,6 +97,7 @@ class _Checker:
         attached.needs, attached.needed, attached.index = [node.name], [node], node.index + 1
         self.check_node(block, attached)
         inherit_cwd_and_env(self.flow, node, attached)
+        inherit_executor(node, attached)
         if is_check(attached):
             inherit_result_format(self.flow, node, attached)
 
@@ -133,10 +134,8 @@ class _Checker:
             return None if can_raise else f"a `{node.kind}` node cannot raise it"
         if pattern == "heartbeat" and node.kind in TASK_KINDS and "heartbeat" not in node.keys:
             return "the node has no `heartbeat`"
-        if (
-            pattern == "*"
-            or pattern in PLAIN
-            or any(matches(pattern, error_type) for error_type in self.flow.own_types())
+        if any(matches(pattern, error_type) for error_type in PLAIN) or any(
+            matches(pattern, error_type) for error_type in self.flow.own_types()
         ):
             return None
         return "it is not a built-in type, and no `fail` node raises it"

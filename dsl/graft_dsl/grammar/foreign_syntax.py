@@ -92,8 +92,12 @@ ADVICE: dict[str, str] = {
     "triggers": _SCHEDULE,
     "else": "add a second node with the opposite `when`",
     "switch": "add a node with `when` for each case",
-    "image": "start the container in a command: run = 'docker run --rm IMAGE make test'",
-    "container": "start the container in a command: run = 'docker run --rm IMAGE make test'",
+    **dict.fromkeys(
+        ("image", "container"),
+        "on Kubernetes, set `executor_options.image`; otherwise, "
+        "start the container in a command: run = 'docker run --rm IMAGE make test'",
+    ),
+    **{key: f"for a Slurm job, set `executor_options.{key}`" for key in ("partition", "account")},
     "services": "start the service in one node, and stop it in a `finally` node",
     "name": "the table header names the node: `[nodes.NAME]`; use `doc` for a description",
     "id": "the table header names the node: `[nodes.NAME]`",

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from graft.plan.amounts import CPU, MEMORY
+from graft.plan.executors import EXECUTOR_NAME
 from graft.plan.quantities import DURATION_TEXT
 from graft_dsl.declarations import MAPPING
 from graft_dsl.grammar.keys import MODIFIERS, PARAM, SCHEDULE, SECRET, TASKS, TOP_LEVEL_KEYS, is_inner_key, keys_of
@@ -190,7 +191,8 @@ def _fields_schema(shape: Fields) -> Schema:
 
 def _choice_schema(shape: OneOf) -> Schema:
     choice = {"enum": list(shape.values)} | ({"default": shape.default} if shape.default else {})
-    return {"anyOf": [choice, {"type": "string", "pattern": f"^{TARGET.pattern}$"}]} if shape.or_class else choice
+    other = TARGET if shape.or_class else EXECUTOR_NAME if shape.or_executor else None
+    return {"anyOf": [choice, {"type": "string", "pattern": f"^{other.pattern}$"}]} if other else choice
 
 
 def _list_schema(shape: ListOf) -> Schema:

@@ -83,11 +83,12 @@ class Tolerance(msgspec.Struct, frozen=True):
 
 
 class OneOf(msgspec.Struct, frozen=True):
-    """A fixed choice. `or_class` also accepts `package.module:Class`."""
+    """A fixed choice. `or_class` also accepts `package.module:Class`, and `or_executor` an executor's name."""
 
     values: tuple[str, ...]
     default: str | None = None
     or_class: bool = False
+    or_executor: bool = False
 
 
 class TypeText(msgspec.Struct, frozen=True):
@@ -259,6 +260,8 @@ def describe_shape(shape: Shape, plural: bool = False) -> str:
             return (
                 f"{shape.of} names" if plural else f"the name of {'an' if shape.of[0] in 'aeiou' else 'a'} {shape.of}"
             )
+        case OneOf(or_executor=True):
+            return ", ".join(f'"{choice}"' for choice in shape.values) + " or the name of an executor"
         case OneOf():
             *others, last = [*shape.values, *(["package.module:Class"] if shape.or_class else [])]
             return " or ".join([", ".join(f'"{choice}"' for choice in others)] * bool(others) + [f'"{last}"'])

@@ -9,11 +9,12 @@ from graft.plan import Tree
 from graft.plan.artifacts import FILE
 from graft.plan.types import head, members_of, required
 from graft_dsl.declarations import BlockDecl, Expr, NodeDecl
+from graft_dsl.grammar.executors import EXECUTOR, EXECUTOR_OPTIONS
 from graft_dsl.grammar.modifiers import ARTIFACTS, CWD, ENV, HEARTBEAT, OUTPUT, OUTPUT_PATH, SKIP_ON, STDIN
 from graft_dsl.grammar.node_kind import CheckContext
 from graft_dsl.suggest import quoted
 
-MODIFIERS = (ENV, STDIN, CWD, OUTPUT, OUTPUT_PATH, SKIP_ON, HEARTBEAT, ARTIFACTS)
+MODIFIERS = (ENV, STDIN, CWD, OUTPUT, OUTPUT_PATH, SKIP_ON, EXECUTOR, EXECUTOR_OPTIONS, HEARTBEAT, ARTIFACTS)
 
 EMPTY: Tree = ("dict",)
 LINES: Any = ("list", "string")

@@ -10,6 +10,7 @@ from graft.plan.signature import Signature
 from graft_dsl.checks.arguments import check_arguments
 from graft_dsl.checks.passable import check_passable
 from graft_dsl.declarations import BlockDecl, NodeDecl
+from graft_dsl.grammar.executors import EXECUTOR, EXECUTOR_OPTIONS
 from graft_dsl.grammar.modifiers import ARTIFACTS, HEARTBEAT, WITH, Modifier
 from graft_dsl.grammar.names import TARGET
 from graft_dsl.grammar.node_kind import CheckContext, NodeKind
@@ -89,22 +90,12 @@ def build(node: NodeDecl, numbers: dict[int, int]) -> PythonAction:
     return PythonAction(
         node.keys["python"],
         tree(get("with")) or EMPTY,
-        get("executor", "thread"),
+        "process" if get("executor") == "process" else "thread",
         event_loop=get("event_loop", "auto"),
         pickle=get("pickle", False),
     )
 
 
-EXECUTOR = Modifier(
-    "executor",
-    OneOf(("thread", "process"), "thread"),
-    "opt-in",
-    "per attempt",
-    "where a synchronous function runs",
-    'executor = "process"',
-    "every",
-    instead="remove it: commands always run in a subprocess, and requests do not need one",
-)
 EVENT_LOOP = Modifier(
     "event_loop",
     OneOf(("auto", "asyncio", "trio"), "auto"),
@@ -138,5 +129,5 @@ KIND = NodeKind(
     'python = "shop.pricing:quote"',
     check,
     build,
-    (WITH, EXECUTOR, EVENT_LOOP, HEARTBEAT, ARTIFACTS, EXPANDS, PICKLE),
+    (WITH, EXECUTOR, EXECUTOR_OPTIONS, EVENT_LOOP, HEARTBEAT, ARTIFACTS, EXPANDS, PICKLE),
 )

@@ -12,9 +12,11 @@ from typing import Any
 
 from attrs import define, field
 
+from graft.plan.executors import LOCAL_EXECUTORS
 from graft_dsl.checks.resources import read_concurrency, read_pools
 from graft_dsl.declarations import BROKEN, MAPPING, BlockDecl, Expr, FlowDecl, NodeDecl, ParamDecl, SecretDecl
 from graft_dsl.diagnostics import At, DiagnosticReport, Part
+from graft_dsl.grammar.executors import EXECUTOR_OPTIONS
 from graft_dsl.grammar.foreign_syntax import ADVICE, SYNONYMS, normalize_key
 from graft_dsl.grammar.keys import (
     HOOKS,
@@ -507,6 +509,8 @@ class _FlowReader:
 
     def takes_default(self, node: NodeDecl, key: str) -> bool:
         """Return whether a default applies. Attached nodes accept few keys, and `once` steps never inherit `retry`."""
+        if node.of is not None and key == "executor":  # hooks stay local, so they can report an engine's failure
+            return node.of.kind != "on" and self.defaults[node.kind][key] not in LOCAL_EXECUTORS
         if node.of is not None:
             return is_inner_key(node.kind, key) and (node.name, key) != ("check", "skip_on")
         effect = node.keys.get("effect", self.defaults[node.kind].get("effect"))
@@ -515,7 +519,7 @@ class _FlowReader:
 
 def _merged(shape: Shape, own: Any, default: Any) -> Any:
     """Merge a table over its default. Any other value replaces the default."""
-    if not isinstance(shape, (TableOf, MachineResources)):
+    if not isinstance(shape, (TableOf, MachineResources)) and shape is not EXECUTOR_OPTIONS.shape:
         return own
     if not isinstance(own, Expr):
         return {**default, **own}

@@ -24,6 +24,7 @@ from graft.plan.types import parse_timestamp, parse_type
 from graft_dsl.declarations import Expr
 from graft_dsl.diagnostics import At, DiagnosticReport
 from graft_dsl.expressions import parse_bare, parse_claim, parse_template
+from graft_dsl.grammar.executors import ADDRESS_HINT, is_executor_name
 from graft_dsl.grammar.foreign_syntax import FOREIGN_TEMPLATE, RESOURCE_SYNONYMS, normalize_key
 from graft_dsl.grammar.interpreters import lacks_script_option, program_name, with_script_option
 from graft_dsl.grammar.names import TARGET
@@ -366,13 +367,15 @@ class ValueReader:
             return value
         if not isinstance(value, str):
             return self.report_wrong_type(shape, value, at)
-        guess = self.report.closest(value, shape.values)
+        if shape.or_executor and is_executor_name(value):
+            return value
+        guess, hint = self.report.closest(value, shape.values), ADDRESS_HINT if shape.or_executor else None
         self.report.error(
             "GR013",
             f"{quoted(self.format_key(at))} cannot be {quoted(value)}",
             at,
             expected=describe_shape(shape),
-            suggestion=guess and f'did you mean "{guess}"?',
+            suggestion=f'did you mean "{guess}"?' if guess else hint,
         )
         return INVALID
 

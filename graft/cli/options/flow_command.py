@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 COMPILED, FLAGS, PROBLEM, INTERRUPTS = (f"graft.cli.{name}" for name in ("compiled", "flags", "problem", "interrupts"))
 NO_FLAGS = Flags((), ())
-LATER_OPTIONS = frozenset({ENV_FILE, "--pdb"})
+LATER_OPTIONS = frozenset({ENV_FILE, "--pdb", "--executor"})
 """Options that existing flows may use as parameters. The parameter keeps the flag; the option has a variable."""
 
 

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
+
+from attrs import evolve
 
 from graft.api.run_ids import new_run_id
 from graft.api.validation import validate_run_id
 from graft.clock import now_ms
 from graft.errors import RunConflict, UsageError
 from graft.sdk.data_directory import LAST
+from graft.sdk.executors import EXECUTOR_VARIABLE, choose_executor
 from graft.sdk.library.arguments import Data, Server, check_caller, resolve_location, stored_params
 from graft.sdk.library.calls import call, post, transfer_directory
 from graft.sdk.library.handles import AsyncRun, Run
@@ -22,7 +26,15 @@ from graft.sdk.location import Location
 Params = Mapping[str, Any] | None
 
 
-def run(flow: Flow, params: Params = None, *, id: str | None = None, data: Data = None, server: Server = None) -> Any:
+def run(
+    flow: Flow,
+    params: Params = None,
+    *,
+    id: str | None = None,
+    data: Data = None,
+    server: Server = None,
+    executor: str | None = None,
+) -> Any:
     """Run a flow durably, and return what it returns. A TOML flow returns its outputs as a dict.
 
     Ctrl-C cancels the run, unless it has an `id` by which it can be resumed.
@@ -33,6 +45,7 @@ def run(flow: Flow, params: Params = None, *, id: str | None = None, data: Data 
         id: The id of the run. Repeating it resumes that run, or returns its result if it has finished.
         data: The data directory. Defaults to `GRAFT_DATA`, or `.graft` in the current directory.
         server: The members of a cluster to use instead, as `HOST:PORT`. Defaults to `GRAFT_SERVER`.
+        executor: Where to run all functions and commands, as in `graft run --executor`. Defaults to `GRAFT_EXECUTOR`.
 
     Raises:
         RunFailed: If the run failed, timed out or was cancelled.
@@ -45,26 +58,46 @@ def run(flow: Flow, params: Params = None, *, id: str | None = None, data: Data 
 
         report = graft.run(nightly, {"day": date(2026, 3, 2)}, id="nightly-2026-03-02")
     """
-    return complete(_run(BLOCKING, flow, params, id, resolve_location(data, server)))
+    return complete(_run(BLOCKING, flow, params, id, resolve_location(data, server), executor))
 
 
 async def arun(
-    flow: Flow, params: Params = None, *, id: str | None = None, data: Data = None, server: Server = None
+    flow: Flow,
+    params: Params = None,
+    *,
+    id: str | None = None,
+    data: Data = None,
+    server: Server = None,
+    executor: str | None = None,
 ) -> Any:
     """Run a flow like `run`, under asyncio or Trio. Cancelling the call cancels the run, unless it has an `id`."""
-    return await _run(EVENT_LOOP, flow, params, id, resolve_location(data, server))
+    return await _run(EVENT_LOOP, flow, params, id, resolve_location(data, server), executor)
 
 
-def start(flow: Flow, params: Params = None, *, id: str | None = None, data: Data = None, server: Server = None) -> Run:
+def start(
+    flow: Flow,
+    params: Params = None,
+    *,
+    id: str | None = None,
+    data: Data = None,
+    server: Server = None,
+    executor: str | None = None,
+) -> Run:
     """Start or resume a run like `run`, but return a handle as soon as the start is durable."""
-    return Run(complete(_start(BLOCKING, flow, params, id, resolve_location(data, server))))
+    return Run(complete(_start(BLOCKING, flow, params, id, resolve_location(data, server), executor)))
 
 
 async def astart(
-    flow: Flow, params: Params = None, *, id: str | None = None, data: Data = None, server: Server = None
+    flow: Flow,
+    params: Params = None,
+    *,
+    id: str | None = None,
+    data: Data = None,
+    server: Server = None,
+    executor: str | None = None,
 ) -> AsyncRun:
     """Start or resume a run like `start`, under asyncio or Trio."""
-    return await _start(EVENT_LOOP, flow, params, id, resolve_location(data, server))
+    return await _start(EVENT_LOOP, flow, params, id, resolve_location(data, server), executor)
 
 
 def get_run(id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None) -> Run:
@@ -96,33 +129,38 @@ def shutdown() -> None:
 
 
 async def _prepare(
-    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location
+    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location, executor: str | None
 ) -> tuple[AsyncRun, Callable[[], Awaitable[None]]]:
     """Return the handle of a run, and the function that starts it."""
     check_caller()
     if run_id is not None and validate_run_id(run_id := str(run_id)) in LAST:
         raise UsageError(f"the id {run_id!r} is reserved for the newest run", hint="choose another id")
     loaded = await waiter.compute(lambda: load_flow(flow))
-    plan = loaded.program.plan
+    plan = choose_executor(loaded.program.plan, os.environ.get(EXECUTOR_VARIABLE) if executor is None else executor)
+    program = evolve(loaded.program, plan=plan) if plan.executor else loaded.program
     # A repeated id would return another run's result, and a service can start hundreds of runs in one second.
     run_id = run_id or new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
 
     async def submit() -> None:
         with transfer_directory() as uploads:
             stored = await waiter.compute(lambda: stored_params(loaded.program, params, uploads))
-            await call(waiter, location, "start", loaded.program, stored, run_id, uploads)
+            await call(waiter, location, "start", program, stored, run_id, uploads)
 
     return AsyncRun(run_id, location, loaded, waiter), submit
 
 
-async def _start(waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location) -> AsyncRun:
-    handle, submit = await _prepare(waiter, flow, params, run_id, location)
+async def _start(
+    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location, executor: str | None
+) -> AsyncRun:
+    handle, submit = await _prepare(waiter, flow, params, run_id, location, executor)
     await submit()
     return handle
 
 
-async def _run(waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location) -> Any:
-    handle, submit = await _prepare(waiter, flow, params, run_id, location)
+async def _run(
+    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location, executor: str | None
+) -> Any:
+    handle, submit = await _prepare(waiter, flow, params, run_id, location, executor)
     try:
         await submit()
         return await handle.result()

@@ -23,11 +23,13 @@ from graft.api.starts import Start
 from graft.errors import GraftError, RunConflict, UnknownRun, UsageError
 from graft.expressions.dataflow import uses_pickle
 from graft.formatting import join_names
+from graft.plan.executors import with_executor
 from graft.plan.migration import align_plan, compare_plans
 from graft.plan.spilled import is_spilled
 from graft.queries.history import FILES
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import find_step
+from graft.sdk.executors import check_same_executor
 from graft.sdk.library.exceptions import RunBlocked, failure_of
 from graft.sdk.library.messages import Outputs, Program, ReplyKind
 from graft.sdk.location import Location
@@ -58,7 +60,8 @@ def _find_approval(view: RunView, name: str) -> str:
 def _changed_tasks(run: RunView, program: Program) -> list[str] | None:
     from graft.sdk.flow_objects import changed_tasks
 
-    return changed_tasks(run.plan, align_plan(run.plan, program.plan) if run.upgrades else program.plan)
+    plan = with_executor(program.plan, run.plan.executor)
+    return changed_tasks(run.plan, align_plan(run.plan, plan) if run.upgrades else plan)
 
 
 class Session:
@@ -135,6 +138,7 @@ class Session:
 
     async def _check_is_same(self, reply: Reply, run: RunView, program: Program, params: dict[str, Any]) -> None:
         """Raise RunConflict if the run has another graph or other params, and warn if only its tasks were redefined."""
+        check_same_executor(run, program.plan)
         changed = _changed_tasks(run, program)
         if changed is None or not await self._has_params(run, params):
             raise RunConflict(
@@ -165,6 +169,7 @@ class Session:
             unfinished = {node for node, status in steps if status != "succeeded"}
             nodes = {change.path for change in compare_plans(view.plan, align_plan(view.plan, program.plan), (), ())}
             keep = sorted(nodes & {node for node, _ in steps} - unfinished - set(rerun))
+            program = evolve(program, plan=with_executor(program.plan, view.plan.executor))
             base = str(await self._prepare_base(reply, program))
             await self.submit(reply, Upgrade(run_id, program.plan, base, keep, data=rerun))
         self._track(run_id)

@@ -34,7 +34,7 @@ def needs_run_host(assignment: Assignment) -> bool:
     action = assignment.node.action
     if not assignment.workspace.bundle or not isinstance(action, PythonAction):
         return False
-    return action.isolation != "process" or assignment.node.cache is not None  # its key may have relative paths
+    return not assignment.node.requests_process or assignment.node.cache is not None  # keys may have relative paths
 
 
 class SupervisedHost(Protocol):

@@ -12,6 +12,7 @@ from graft.cli.options.common import outside_option
 from graft.cli.options.env_file import env_file_option
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.errors import GraftError, InvalidFlow
+from graft.sdk.executors import executor_warnings
 from graft.sdk.flows import compile_flow, short_secret_warnings
 
 if TYPE_CHECKING:
@@ -48,7 +49,10 @@ def _show_success(target: str, compiled: Compiled, as_json: bool) -> None:
             out_json(problem(warning) | {"severity": "warning"})
         else:
             note(_rendered((warning,)))
-    for text in short_secret_warnings(compiled.plan, compiled.base):
+    for text in (
+        *short_secret_warnings(compiled.plan, compiled.base),
+        *executor_warnings(compiled.plan, compiled.base),
+    ):
         if as_json:
             out_json({"severity": "warning", "file": target, "code": "", "message": text})
         else:

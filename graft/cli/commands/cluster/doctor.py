@@ -9,11 +9,13 @@ from shlex import quote
 import click
 
 from graft import exit_codes
-from graft.cli.render.terminal import note, out, out_json
+from graft.cli.render.terminal import note, out, out_json, warn
+from graft.errors import InvalidConfig
 from graft.platform.mounts import network_storage_warning
 from graft.safe_text import plain_text
 from graft.sdk.checks import check_directory
 from graft.sdk.data_directory import has_owner, require_data_directory
+from graft.sdk.executors import diagnose_executors
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY
 
 MAX_SHOWN = 20
@@ -38,7 +40,14 @@ def command(data: str, accept: bool, as_json: bool) -> int:
 
     After a failed sync or an unclean shutdown, Graft runs this check at start-up (in the background for a large
     directory). Use --accept to record a successful check now instead.
+
+    It also checks the settings, libraries and programs of the current project's executors, without connecting to them.
     """
+    executors = _check_executors()
+    if executors and data == DEFAULT_DATA_DIRECTORY and not Path(data).exists():  # nothing has run yet
+        if as_json:
+            out_json({"executors": executors})
+        return exit_codes.FAILED if any(executors.values()) else exit_codes.SUCCEEDED
     root = require_data_directory(data)
     if warning := network_storage_warning(root):
         note(f"warning: {warning}")
@@ -49,6 +58,7 @@ def command(data: str, accept: bool, as_json: bool) -> int:
         out_json(
             {"pages": report.pages, "records": report.records, "files": files.count}
             | {"seconds": round(report.seconds, 3), "damages": damages, "accepted": accepted}
+            | ({"executors": executors} if executors else {})
         )
     else:
         for damage in report.damages[:MAX_SHOWN]:
@@ -63,7 +73,19 @@ def command(data: str, accept: bool, as_json: bool) -> int:
             note(f"  {lost if report.damages == files.damages else DAMAGED}")
         elif accepted:
             note("  accepted: the next start will skip the check")
-    return exit_codes.FAILED if report.damages else exit_codes.SUCCEEDED
+    return exit_codes.FAILED if report.damages or any(executors.values()) else exit_codes.SUCCEEDED
+
+
+def _check_executors() -> dict[str, str]:
+    """Report on the project's executors, and return their problems by name."""
+    try:
+        problems = diagnose_executors(Path())
+    except (InvalidConfig, OSError) as error:  # the file may have nothing to do with Graft
+        warn(f"executors were not checked: {error}")
+        return {}
+    for name, problem in problems.items():
+        note(plain_text(f"executor {name}: {problem or 'no problems found'}"))
+    return problems
 
 
 def _accept(data: str) -> bool:

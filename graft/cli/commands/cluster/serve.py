@@ -61,13 +61,14 @@ def command(
     exits. A second signal stops it immediately. SIGHUP reloads the settings.
     """
     from graft.config import Flag, load
+    from graft.sdk.checks import check_member_executors
 
     flags = _flags(name, data, listen, peers, founders, plaintext, assignments)
     named = os.environ.get("GRAFT_CONFIG")
     sources = files or ((named,) if named else ())
     if certs is not None:  # the file names depend on the member's name, which any source may set
         flags |= dict.fromkeys(("security.ca_file", "security.cert_file", "security.key_file"), Flag(certs, "--certs"))
-    loaded = load(sources, environ=os.environ, flags=flags)
+    loaded = load(sources, environ=os.environ, flags=flags, check=check_member_executors)
     if certs is not None:
         member = loaded.settings.node_id
         file_names = {"ca_file": "ca.crt", "cert_file": f"{member}.crt", "key_file": f"{member}.key"}

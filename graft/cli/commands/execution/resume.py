@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
+from attrs import evolve
 
 from graft import exit_codes
 from graft.analysis.upgrade_preview import describe_upgrade
@@ -17,6 +18,7 @@ from graft.cli.read_session import read
 from graft.cli.render.terminal import note
 from graft.errors import UsageError
 from graft.sdk.bundles import prepare_base
+from graft.sdk.executors import choose_executor
 from graft.sdk.flows import compile_flow
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
@@ -228,6 +230,7 @@ def resolve(
     metavar="NODE",
     help="Treat NODE (a path) as unchanged and keep its result. May be repeated.",
 )
+@click.option("--executor", metavar="NAME", help="Move the remaining steps to this executor, as in `graft run`.")
 @reason_option()
 @continuing_options
 @outside_option
@@ -238,6 +241,7 @@ def upgrade(
     run: str,
     target: str,
     keep: tuple[str, ...],
+    executor: str | None,
     reason: str,
     plan_only: bool,
     no_wait: bool,
@@ -253,6 +257,7 @@ def upgrade(
     dependents. The run can be active, paused, waiting or finished. Exit codes and Ctrl-C work as in `graft run`.
     """
     compiled = compile_flow(target, allow_outside=allow_outside)
+    compiled = evolve(compiled, plan=choose_executor(compiled.plan, executor))
     with Interrupts() as interrupts:
         if plan_only:
             for line in read(location, lambda source: preview_upgrade(source, run, compiled, keep, location.flags)):
@@ -273,7 +278,8 @@ def upgrade(
                 for change in stale.kept:
                     note(stale_warning(change, run_id, location.flags))
                 since = await last_event(engine, run_id)
-                base = str(await prepare_base(engine, compiled, location, note, no_bundle=no_bundle))
+                placed = evolve(compiled, plan=choose_executor(compiled.plan, executor or view.plan.executor))
+                base = str(await prepare_base(engine, placed, location, note, no_bundle=no_bundle))
                 for change in await upgrade_run(engine, run_id, compiled.plan, base, keep, stale, reason):
                     note(stale_warning(change, run_id, location.flags))
                 moved.append(run_id)

@@ -25,6 +25,7 @@ from graft.clock import now_ms
 from graft.errors import InvalidParams, UsageError
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import check_id
+from graft.sdk.executors import EXECUTOR_VARIABLE, choose_executor, with_run_executor
 from graft.sdk.flows import short_secret_warnings
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
@@ -64,6 +65,12 @@ if TYPE_CHECKING:
     "--accept-changed", is_flag=True, help="With --from or --only: reuse results even if their nodes changed."
 )
 @click.option("--no-cache", is_flag=True, help="Ignore cached results. New results are still cached.")
+@click.option(
+    "--executor",
+    metavar="NAME",
+    envvar=EXECUTOR_VARIABLE,
+    help="Where to run all functions and commands: a named executor, dask, dask://HOST:PORT, thread or process.",
+)
 @outside_option
 @bundle_option
 @click.option("--dry-run", is_flag=True, help="Print what would run, without running it.")
@@ -94,6 +101,7 @@ def command(ctx: click.Context, /, **options: Any) -> int:
     7 uncertain, 130 interrupted
     """
     compiled: Compiled = ctx.meta[COMPILED]
+    compiled = evolve(compiled, plan=choose_executor(compiled.plan, options["executor"]))
     flags: Flags = ctx.meta[FLAGS]
     if options["ephemeral"] and (options["from_node"] or options["only"]):
         raise UsageError("--from and --only need an earlier run, so they cannot be used with --ephemeral")
@@ -197,16 +205,15 @@ def _start(
     # Choosing the id here makes the start idempotent, even if it is retried against another process.
     run_id = options["run_id"] or new_run_id(plan.name, now_ms(), secrets.randbits(20))
     location: Location = options["location"]
-    if selection is not None and selection.source is not None:
-        if selection.given or not selection.undone:
-            note(f"reusing the results of {selection.reused_summary} {_describe_source(selection.source)}")
-        if selection.undone:
-            note(f"rerunning the steps undone in run {selection.source.run_id}: {', '.join(selection.undone)}")
+    _mention_reuse(selection)
 
     async def start(engine: Service) -> bool:
         """Start the run. Return False if a run with this id has already finished."""
+        nonlocal plan
         if options["run_id"] is None:
             await _mention_interrupted(engine, plan.name, run_id, location)
+        else:
+            plan = await with_run_executor(engine, run_id, plan)
         finished = None if options["run_id"] is None else await find_finished_run(engine, run_id)
         base = compiled.base
         if finished is None:
@@ -256,6 +263,14 @@ def _print_started(run_id: str, location: Location, *, is_active: bool, as_json:
     out(run_id)
     if is_active:
         note(f"started; check its progress with `graft show {run_id}{location.flags}`")
+
+
+def _mention_reuse(selection: Selection | None) -> None:
+    if selection is not None and selection.source is not None:
+        if selection.given or not selection.undone:
+            note(f"reusing the results of {selection.reused_summary} {_describe_source(selection.source)}")
+        if selection.undone:
+            note(f"rerunning the steps undone in run {selection.source.run_id}: {', '.join(selection.undone)}")
 
 
 def _describe_source(source: RunView) -> str:
