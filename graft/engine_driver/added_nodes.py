@@ -20,6 +20,7 @@ from graft.plan.added_nodes import (
     plan_of_next,
     read_added,
 )
+from graft.plan.executors import with_executor
 
 
 def added_plan(values: Values, scope: Scope, adds: bytes) -> bytes:
@@ -29,6 +30,7 @@ def added_plan(values: Values, scope: Scope, adds: bytes) -> bytes:
     plan = (
         embed_plan(added, flow) if isinstance(added, Plan) else plan_of_next(flow, _resolve_requests(enclosing, added))
     )
+    plan = with_executor(plan, values.plan(scope.run).plan.executor)
     try:
         plan_graph(plan, "")
     except Exception as error:  # user code may have corrupted the sending process

@@ -73,7 +73,7 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
     function = load_function(attempt, action)
     resources, process_state, step = attempt.resources, attempt.resources.process_state, attempt.python_step
     assert step is not None
-    if _needs_process(attempt, action, function):
+    if _needs_process(attempt, function):
         resources.output_capture.detach(step)
         return await _isolated_hosts(resources).run(attempt)
     hook_libraries()
@@ -111,14 +111,14 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
             attempt.log.note(f"restored process state changed by the step: {', '.join(changed)}")
 
 
-def _needs_process(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> bool:
+def _needs_process(attempt: RunningAttempt, function: PythonFunction) -> bool:
     """Return whether a function needs a dedicated process.
 
     A `once` step does, because a thread cannot be killed and could take effect after its check has run.
     """
     if function.is_async or attempt.resources.settings.is_isolated or attempt.resources.settings.is_job:
         return False
-    return action.isolation == "process" or attempt.assignment.node.effect == "once"
+    return attempt.assignment.node.requests_process or attempt.assignment.node.effect == "once"
 
 
 def _isolated_hosts(resources: WorkerResources) -> IsolatedHosts:
