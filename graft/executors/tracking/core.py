@@ -44,6 +44,7 @@ from graft.executors.tracking.records import (
     Watch,
     Watched,
 )
+from graft.plan.error_types import JOB_FAILED, UNSCHEDULABLE
 
 TICK_SECONDS: Final = 0.25
 MAX_POLL_SECONDS: Final = 10.0
@@ -266,7 +267,7 @@ class TrackerCore:
             return JobStatus("unknown", reason="the engine does not list the job")
         if self._submit_error:
             reason = f"the engine does not accept the job: {self._submit_error}"
-            return JobStatus("pending", reason=reason, error_type="executor.unschedulable")
+            return JobStatus("pending", reason=reason, error_type=UNSCHEDULABLE)
         return JobStatus("pending", reason="not submitted yet")
 
     def _inspected(self, tracked: TrackedJob, event: Inspected) -> None:
@@ -288,8 +289,8 @@ class TrackerCore:
         if verdict is None or tracked.verdict:
             return
         if verdict.kind == "cancelled" and tracked.cancelled_at == NEVER:  # by an earlier worker
-            verdict = evolve(verdict, kind="failed", error_type="executor.failed")
-        tracked.verdict = evolve(verdict, job_id=tracked.status.job_id)
+            verdict = evolve(verdict, kind="failed", error_type=JOB_FAILED)
+        tracked.verdict = evolve(verdict, job_id=tracked.status.job_id, exit_code=tracked.status.exit_code)
         tracked.has_outcome = verdict.kind == "outcome"
         self._dequeue(tracked.key)
         self._admitted.discard(tracked.key)

@@ -15,6 +15,7 @@ from graft.executors.tracking import records
 from graft.executors.tracking.core import MAX_POLL_SECONDS, TICK_SECONDS, TrackerCore
 from graft.executors.tracking.ledger import BlockingCall, Ledger
 from graft.executors.tracking.records import TrackerConfig, Verdict
+from graft.plan.error_types import JOB_FAILED, JOB_REJECTED
 
 T = TypeVar("T")
 
@@ -40,7 +41,7 @@ async def open_tracker(
 class _Waiter:
     on_status: Callable[[JobStatus], None] | None
     decided: trio.Event = Factory(trio.Event)
-    verdict: Verdict = Verdict("uncertain", reason="the job is no longer tracked")
+    verdict: Verdict | None = None
 
 
 class Tracker:
@@ -143,7 +144,7 @@ class Tracker:
         try:
             self._handle(event)
             await waiter.decided.wait()
-            return waiter.verdict
+            return waiter.verdict or Verdict("uncertain", reason="the job is no longer tracked")
         finally:
             waiters.remove(waiter)
             if not waiters:
@@ -221,5 +222,5 @@ def _error_response(request: records.Request, error: Exception) -> records.Event
     reason = (str(error) if is_expected else "") or f"{type(error).__name__}: {error}"
     if isinstance(error, Unavailable) or not isinstance(request, records.Submit):
         return records.Failed(request, reason)
-    error_type = "executor.rejected" if is_expected else "executor.failed"
+    error_type = JOB_REJECTED if is_expected else JOB_FAILED
     return records.Rejected(request, Verdict("failed", error_type=error_type, reason=reason))

@@ -11,7 +11,9 @@ from graft.executors.interface import Job, JobStatus
 from graft.executors.layout import DUPLICATE_EXIT_CODE
 from graft.executors.tracking.records import Inspect, TrackerConfig, Verdict
 from graft.formatting import duration
+from graft.plan.error_types import JOB_FAILED
 
+_NEW: Final = JobStatus("pending")
 NEVER: Final = math.inf
 ABSENCE_SECONDS: Final = 30.0
 """How long the engine may omit an unclaimed job before it is submitted again."""
@@ -24,7 +26,7 @@ class TrackedJob:
     key: str
     job: Job | None  # None if it is only to be stopped
     is_adopted: bool
-    status: JobStatus = JobStatus("pending")
+    status: JobStatus = _NEW
     verdict: Verdict | None = None
     rejection: Verdict | None = None
 
@@ -103,7 +105,7 @@ class TrackedJob:
         if status.state == "finished":
             code = "" if status.exit_code is None else f" (exit status {status.exit_code})"
             reason = status.reason or f"the job ended without an outcome{code}"
-            return Verdict("failed", error_type=status.error_type or "executor.failed", reason=reason)
+            return Verdict("failed", error_type=status.error_type or JOB_FAILED, reason=reason)
         if now >= self.blocked_since + config.pending_seconds:
             return Verdict("failed", error_type=status.error_type, reason=status.reason or "the job cannot start")
         return self.rejection
