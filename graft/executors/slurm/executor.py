@@ -12,16 +12,18 @@ import shutil
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import trio
 from attrs import evolve
 
-from graft.errors import UsageError
+from graft.errors import InvalidConfig
+from graft.executors.context import ExecutorContext
 from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
 from graft.executors.slurm import submission
 from graft.executors.slurm.settings import Settings
-from graft.executors.slurm.states import FAILED, FORMAT, parse_queue
+from graft.executors.slurm.states import FORMAT, parse_queue
+from graft.plan.error_types import JOB_FAILED
 
 T = TypeVar("T")
 
@@ -40,18 +42,23 @@ class _Refused(Unavailable):
     """A command reported an error that is not known to be transient."""
 
 
+def check(settings: Settings, context: ExecutorContext) -> None:
+    if shutil.which("sbatch", path=context.environ.get("PATH")) is None:
+        raise InvalidConfig(f"the executor `{context.name}` needs `sbatch`", hint="run Graft on a Slurm login node")
+
+
 @asynccontextmanager
-async def open_executor(settings: Settings, context: Any) -> AsyncIterator[SlurmExecutor]:
-    if shutil.which("sbatch") is None:
-        raise UsageError("`sbatch` is not on the PATH", hint="run Graft on a Slurm login node")
-    yield SlurmExecutor(settings)
+async def open_executor(settings: Settings, context: ExecutorContext) -> AsyncIterator[SlurmExecutor]:
+    check(settings, context)
+    yield SlurmExecutor(settings, context)
 
 
 class SlurmExecutor:
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, context: ExecutorContext) -> None:
         self._settings = settings
-        self._root = Path(settings.directory).expanduser().absolute()
-        self._variables = {name: os.environ[name] for name in VARIABLES if name in os.environ}
+        self._root = (context.base / os.path.expanduser(settings.directory)).absolute()
+        self.default_store = str(self._root / "store")
+        self._variables = {name: context.environ[name] for name in VARIABLES if name in context.environ}
         self._submissions = trio.Semaphore(MAX_SUBMISSIONS)
         self._polled_at = -math.inf
 
@@ -147,7 +154,7 @@ def _complete(status: JobStatus | None, directory: Path) -> JobStatus | None:
     if status is None or status.state == "unknown":
         if (exit_code := submission.recorded_exit(directory)) is None:
             return status
-        status = JobStatus("finished", "", f"exit status {exit_code}", FAILED if exit_code else "", exit_code)
+        status = JobStatus("finished", "", f"exit status {exit_code}", JOB_FAILED if exit_code else "", exit_code)
     if status.state != "finished":
         return status
     if not directory.exists():  # it was cleaned up

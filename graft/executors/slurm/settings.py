@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from graft.config.fields import Seconds, setting
+from graft.config.fields import Seconds, above, at_least, setting
 
 
 @frozen
@@ -14,8 +14,12 @@ class Settings:
     directory: str = setting("~/.graft-jobs", "A directory that has the same path here and on the compute nodes.")
     partition: str = setting("", "The default partition.")
     account: str = setting("", "The default account.")
-    time: Seconds = setting(0.0, "The default time limit, rounded up to minutes; 0 uses the partition's.")
+    time: Seconds = setting(
+        0.0, "The default time limit, rounded up to minutes; 0 uses the partition's.", check=at_least(0, "s")
+    )
     setup: tuple[str, ...] = setting((), "Commands that a login shell runs before each job, such as `module load`.")
     sbatch_options: tuple[str, ...] = setting((), "Further arguments for `sbatch`, such as `--qos=high`.")
-    poll_interval: Seconds = setting(2.0, "The minimum time between status requests.")
-    command_timeout: Seconds = setting(60.0, "The time after which an unresponsive Slurm command is retried.")
+    poll_interval: Seconds = setting(2.0, "The minimum time between status requests.", check=above(0, "s"))
+    command_timeout: Seconds = setting(
+        60.0, "The time after which an unresponsive Slurm command is retried.", check=above(0, "s")
+    )

@@ -6,20 +6,20 @@ import re
 from typing import Final
 
 from graft.executors.interface import JobStatus
+from graft.plan.error_types import JOB_FAILED, OUT_OF_MEMORY, PREEMPTED, TIME_LIMIT, UNSCHEDULABLE
 
 FORMAT: Final = "Name:|,JobID:|,State:|,exit_code:|,Reason:"
-FAILED: Final = "executor.failed"
 
 _ROW: Final = re.compile(r"^([a-z0-9-]+)\|(\d+)\|(\w+)\|(\d+)\|(.*)$", re.MULTILINE)
 _FINISHED: Final = {
     "COMPLETED": "",
-    "BOOT_FAIL": FAILED,
-    "CANCELLED": FAILED,
-    "FAILED": FAILED,
-    "DEADLINE": "executor.time_limit",
-    "TIMEOUT": "executor.time_limit",
-    "OUT_OF_MEMORY": "executor.out_of_memory",
-    "PREEMPTED": "executor.preempted",
+    "BOOT_FAIL": JOB_FAILED,
+    "CANCELLED": JOB_FAILED,
+    "FAILED": JOB_FAILED,
+    "DEADLINE": TIME_LIMIT,
+    "TIMEOUT": TIME_LIMIT,
+    "OUT_OF_MEMORY": OUT_OF_MEMORY,
+    "PREEMPTED": PREEMPTED,
 }
 _IMPOSSIBLE: Final = re.compile(
     r"Partition(Config|NodeLimit|TimeLimit)|BadConstraints|Invalid(Account|QOS)|(Account|QOS)NotAllowed"
@@ -48,6 +48,6 @@ def _status(job_id: str, state: str, wait_status: int, reason: str) -> JobStatus
     if state == "NODE_FAIL":  # the node may only be unreachable
         return JobStatus("unknown", job_id, "Slurm lost contact with the job's node (NODE_FAIL)")
     if state in ("PENDING", "CONFIGURING"):
-        error_type = "executor.unschedulable" if _IMPOSSIBLE.match(reason) else ""
+        error_type = UNSCHEDULABLE if _IMPOSSIBLE.match(reason) else ""
         return JobStatus("pending", job_id, "queued" if reason == "None" else reason, error_type)
     return JobStatus("running", job_id, "" if state == "RUNNING" else state)  # a COMPLETING job may have processes

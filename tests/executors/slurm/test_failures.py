@@ -4,6 +4,7 @@ import uuid
 
 import pytest
 
+from graft.executors.context import ExecutorContext
 from graft.executors.interface import Job, JobRejected, Unavailable
 from graft.executors.slurm import Settings
 from graft.executors.slurm.executor import SlurmExecutor
@@ -16,7 +17,9 @@ TIMED_OUT = "echo 'Socket timed out on send/recv operation' >&2; exit 1"
 
 @pytest.fixture
 def connect(slurm, tmp_path):
-    return lambda **keys: SlurmExecutor(Settings(directory=str(tmp_path / "a 'b' %j"), poll_interval=0.1, **keys))
+    return lambda **keys: SlurmExecutor(
+        Settings(directory=str(tmp_path / "a 'b' %j"), poll_interval=0.1, **keys), ExecutorContext("hpc", tmp_path)
+    )
 
 
 def job(script="sleep 900", **keys):
