@@ -32,7 +32,8 @@ from graft.analysis.causes import CAUSE_CODES as CAUSES
 from graft.analysis.time_spent import ACTIVITIES
 from graft.cli import app, overview
 from graft.config import LEAVES
-from graft.config.conversion import type_name
+from graft.config.conversion import iter_settings, type_name
+from graft.config.executors import ExecutorSettings
 from graft.config.rendering import format_value
 from graft.config.units import format_size
 from graft.discovery.kinds import KINDS as DISCOVERY_KINDS
@@ -290,6 +291,19 @@ def settings() -> str:
     return "\n\n".join(parts)
 
 
+def executor_settings() -> str:
+    rows = [
+        (
+            f"`{leaf.key}`",
+            type_name(leaf.type),
+            leaf.meaning.shown_default or code(format_value(leaf.type, leaf.default)),
+            leaf.meaning.about,
+        )
+        for leaf in iter_settings(ExecutorSettings)
+    ]
+    return table(("key", "type", "default", "description"), rows)
+
+
 def diagnostics() -> str:
     return "\n".join(explain(name).replace("# ", "## ", 1) for name in CODES)
 
@@ -508,9 +522,11 @@ PARTS: dict[str, Callable[[], str]] = {
     "discovery-kinds": discovery_kinds,
     "error-types": error_types,
     "exceptions": exceptions,
+    "executor-settings": executor_settings,
     "exit-codes": exit_codes,
     "fields-of-concurrency": lambda: fields_of(keys.MODIFIERS["concurrency"].shape),
     "fields-of-catch": lambda: fields_of(keys.MODIFIERS["catch"].shape),
+    "fields-of-executor-options": lambda: fields_of(keys.MODIFIERS["executor_options"].shape),
     "fields-of-hooks": lambda: fields_of(keys.HOOKS),
     "fields-of-invariant": lambda: fields_of(keys.INVARIANT),
     "fields-of-kinds": fields_of_kinds,

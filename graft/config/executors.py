@@ -38,7 +38,7 @@ class ExecutorSettings:
     shared_filesystem: bool | None = setting(
         None,
         "Jobs see the flow's directory at the same path, and work in it instead of in a copy.",
-        shown_default="depends on the type",
+        shown_default="detected by the job",
     )
     python: str = setting(
         "", "The interpreter that runs jobs. It must have Graft installed.", check=matches(r"[^\0]*", "a program")

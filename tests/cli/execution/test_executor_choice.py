@@ -1,0 +1,123 @@
+"""`--executor`, and the checks of executors before a run starts."""
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+import graft as library
+from graft.errors import InvalidConfig, RunConflict
+from tests.support.plugins import install_plugins
+
+HEAD = 'graft = 1\nname = "placed"\n'
+TASKS = """
+    import os
+    import graft
+
+    def pid(fail: bool = False) -> int:
+        assert not fail
+        return os.getpid()
+
+    @graft.task
+    def added() -> int:
+        return os.getpid()
+
+    @graft.flow
+    def more():
+        added(executor="absent")
+
+    def expand(ctx):
+        ctx.spawn(more)
+"""
+
+
+@pytest.fixture
+def plugins(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", paths := install_plugins(tmp_path / "site"))
+    for path in paths.split(os.pathsep):
+        monkeypatch.syspath_prepend(path)
+
+
+def outputs(ended):
+    assert ended.code == 0, ended.err
+    return json.loads(ended.out)
+
+
+@pytest.mark.parametrize("executor", ["process", pytest.param("near", marks=pytest.mark.slow)])
+def test_the_choice_stays_with_the_run_and_out_of_cache_keys(graft, write, plugins, executor):
+    write("project/graft.toml", '[executors.near]\ntype = "detached"')
+    write("project/placed_tasks.py", TASKS)
+    text = f"""{HEAD}
+        nodes.a = {{ python = "placed_tasks:pid", cache.ttl = "1h" }}
+        nodes.b = {{ needs = ["a"], python = "placed_tasks:pid", with.fail = true, executor = "absent" }}
+        nodes.c = {{ needs = ["b"], python = "placed_tasks:expand", expands = true }}
+        outputs = {{ a = "${{ a.out }}", b = "${{ b.out }}" }}
+    """
+    write("project/flow.toml", text)
+    assert graft("run", "project", "--id", "r", "--executor", executor).code == 1
+    retried = graft("retry", "r").err
+    assert "AssertionError" in retried
+    assert "graft upgrade" not in retried
+    assert "already finished" in graft("run", "project", "--id", "r").err
+    assert "not started on the executor thread" in graft("run", "project", "--id", "r", "--executor", "thread").err
+    write("project/flow.toml", text.replace("fail = true", "fail = false"))
+    moved = outputs(graft("upgrade", "r", "project"))
+    assert os.getpid() not in moved.values()
+    assert outputs(graft("run", "project", "--executor", "thread")) == {"a": moved["a"], "b": os.getpid()}
+
+
+@pytest.mark.slow
+def test_a_job_can_request_more_than_this_machine_has(graft, write, plugins):
+    write("flow.toml", HEAD + 'nodes.a = { run = "echo big", resources.gpu = 8 }\noutputs.a = "${ a.out }"')
+    assert graft("run", "flow.toml", "--id", "r").code == 3
+    assert outputs(graft("upgrade", "r", "flow.toml", "--executor", "detached")) == {"a": "big"}
+    ended = graft("run", "flow.toml", "--executor", "detached")
+    assert outputs(ended) == {"a": "big"}
+    assert "gpu" not in ended.err
+
+
+def test_problems_are_reported_before_any_step_runs(graft, write, plugins):
+    write("graft.toml", '[executors.hpc]\ntype = "detached"\n[executors.bad]\ntype = "detached"\nmax_jobs = 0')
+    write("flow.toml", HEAD + 'nodes.a = { run = "touch ran", undo = { run = "true", executor = "hcp" } }')
+    for executor, expected in {
+        "": "node `a`: unknown executor 'hcp'",
+        "proces": "did you mean `process`?",
+        "bad": "graft.toml:5",
+        "dask://localhost": "expected a name or dask://HOST:PORT",
+    }.items():
+        ended = graft("run", "flow.toml", "--executor", executor)
+        assert (ended.code, expected in ended.err) == (2, True), ended.err
+    assert not Path("ran").exists()
+    checked = graft("check", "flow.toml")
+    assert (checked.code, "did you mean `hpc`?" in checked.err) == (0, True)
+    doctor = graft("doctor", "--json")
+    problems = json.loads(doctor.out)["executors"]
+    assert (doctor.code, problems["hpc"], "max_jobs" in problems["bad"]) == (1, "", True)
+
+
+def test_a_param_keeps_the_flag(graft, write, monkeypatch):
+    nodes = 'nodes.a = { exec = ["echo", "${ params.executor }"], executor = "absent" }\noutputs.a = "${ a.out }"'
+    write("flow.toml", HEAD + 'params.executor.type = "string"\n' + nodes)
+    monkeypatch.setenv("GRAFT_EXECUTOR", "thread")
+    assert outputs(graft("run", "flow.toml", "--executor", "Ada L.")) == {"a": "Ada L."}
+
+
+@pytest.mark.slow
+def test_the_library_moves_a_flow(plugins):
+    @library.task(executor="absent")
+    def double(number: int) -> int:
+        return 2 * number
+
+    @library.flow
+    def doubled():
+        return double(2)
+
+    try:
+        with pytest.raises(InvalidConfig, match="unknown executor 'absent'"):
+            library.run(doubled)
+        assert library.run(doubled, id="r", executor="detached") == library.run(doubled, id="r") == 4
+        with pytest.raises(RunConflict):
+            library.run(doubled, id="r", executor="thread")
+    finally:
+        library.shutdown()
