@@ -12,6 +12,7 @@ Unready pods are included, because no pod is ready during bootstrap. A terminati
 from __future__ import annotations
 
 import json
+import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import aclosing, suppress
 from pathlib import Path
@@ -22,12 +23,18 @@ import trio
 from attrs import frozen
 
 from graft.config.settings import MEMBER_PORT
+from graft.discovery.kubernetes_api import (
+    ACCOUNT,
+    CONNECT_TIMEOUT_SECONDS,
+    CONNECTION_ERRORS,
+    create_tls_context,
+    error_message,
+    in_cluster_server,
+)
 from graft.discovery.records import DiscoveryContext, Peer, ReportPeers, join_host_port
 from graft.errors import DiscoveryError, DiscoveryUnfit
 from graft.files import read_file
 
-ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-CONNECT_TIMEOUT_SECONDS = 10.0
 WATCH_GRACE_SECONDS = 15.0  # a watch that stays silent this long past its timeout is considered dead
 REWATCH_DELAY_SECONDS = 0.5  # avoids a busy loop if the server closes each watch immediately
 MAX_LINE_BYTES = 8 * 2**20
@@ -66,7 +73,7 @@ class Kubernetes:
                     with suppress(Gone):
                         await self._list_and_watch(client, report)
                     await trio.sleep(REWATCH_DELAY_SECONDS)
-        except (httpx2.HTTPError, httpx2.InvalidURL, OSError, UnicodeError) as error:
+        except CONNECTION_ERRORS as error:
             detail = str(error) or type(error).__name__
             raise DiscoveryError(f"cannot reach the API server {self.api_server}: {detail}") from error
 
@@ -93,7 +100,7 @@ class Kubernetes:
         request = client.stream("GET", self._path(), params=params, headers=self._headers(), timeout=timeout)
         async with request as response:
             if response.status_code != 200:
-                raise _api_error(response.status_code, _error_message(await response.aread()))
+                raise _api_error(response.status_code, error_message(await response.aread()))
             rest = b""
             async with aclosing(response.aiter_bytes()) as chunks:
                 async for chunk in chunks:
@@ -138,18 +145,14 @@ class Kubernetes:
     async def _list(self, client: httpx2.AsyncClient) -> Any:
         response = await client.get(self._path(), params=self._selector(), headers=self._headers())
         if response.status_code != 200:
-            raise _api_error(response.status_code, _error_message(response.content))
+            raise _api_error(response.status_code, error_message(response.content))
         return _parse_object(response.content)
 
     def _client(self) -> httpx2.AsyncClient:
-        import ssl
-
         verify: ssl.SSLContext | bool = True
         if self.transport is None and self.api_server.startswith("https:") and self.ca_file.name:
             try:
-                verify = ssl.create_default_context(cafile=str(self.ca_file))
-                verify.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the default since Python 3.13, but older CAs fail it
-                verify.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # `ca.crt` may be an intermediate
+                verify = create_tls_context(ca_file=self.ca_file)
             except OSError as error:
                 raise DiscoveryError(f"the CA of the API server cannot be read from {self.ca_file}: {error}") from error
         return httpx2.AsyncClient(
@@ -174,11 +177,8 @@ class Kubernetes:
 def make(
     context: DiscoveryContext, transport: httpx2.AsyncBaseTransport | None = None, account: Path = ACCOUNT
 ) -> Kubernetes:
-    settings, environ = context.settings.discovery.kubernetes, context.environ
-    host, port = environ.get("KUBERNETES_SERVICE_HOST", ""), environ.get("KUBERNETES_SERVICE_PORT", "443")
-    api_server = settings.api_server or (
-        f"https://{join_host_port(host, int(port))}" if host and port.isdecimal() else ""
-    )
+    settings = context.settings.discovery.kubernetes
+    api_server = settings.api_server or in_cluster_server(context.environ)
     if not api_server:
         hint = "outside a pod, set `discovery.kubernetes.api_server`, or use another `discovery.kind`"
         raise DiscoveryUnfit("KUBERNETES_SERVICE_HOST is not set", hint=hint)
@@ -227,13 +227,6 @@ def _parse_object(text: bytes) -> Any:
     if not isinstance(value, dict):
         raise DiscoveryError(f"the API server sent a response that is not a JSON object: {text[:100]!r}")
     return value
-
-
-def _error_message(body: bytes) -> str:
-    try:
-        return str(json.loads(body)["message"])
-    except (ValueError, KeyError, TypeError, RecursionError):
-        return body[:200].decode("utf-8", "replace")
 
 
 def _resource_version(item: Mapping[str, Any]) -> str:

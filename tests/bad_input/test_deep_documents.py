@@ -13,7 +13,7 @@ import pytest
 from graft.api.bundles import decode_manifest
 from graft.api.runs import RunView
 from graft.api.wire import unpack
-from graft.discovery import kubernetes
+from graft.discovery import kubernetes, kubernetes_api
 from graft.engine.commands import decode_command
 from graft.errors import DiscoveryError, StoreCorrupt, UsageError
 from graft.lsp.frames import FrameDecoder
@@ -68,4 +68,4 @@ def test_deeply_nested_lock_file_has_no_owner(tmp_path: Path) -> None:
 
 
 def test_deeply_nested_kubernetes_error_is_truncated() -> None:
-    assert kubernetes._error_message(JSON) == "[" * 200
+    assert kubernetes_api.error_message(JSON) == "[" * 200
