@@ -49,7 +49,7 @@ def check_same_executor(run: RunView, plan: Plan) -> None:
     if plan.executor not in ("", run.plan.executor):
         raise RunConflict(
             f"run {run.run_id} already exists, and was not started on the executor {plan.executor}",
-            hint=f"choose another id, or move it with `graft upgrade {run.run_id} FLOW --executor {plan.executor}`",
+            hint=f"choose another id, or use `graft upgrade {run.run_id} --to FLOW --executor {plan.executor}`",
         )
 
 

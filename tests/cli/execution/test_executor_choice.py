@@ -19,16 +19,8 @@ TASKS = """
         assert not fail
         return os.getpid()
 
-    @graft.task
-    def added() -> int:
-        return os.getpid()
-
-    @graft.flow
-    def more():
-        added(executor="absent")
-
-    def expand(ctx):
-        ctx.spawn(more)
+    def expand():
+        return graft.NodeResult(0, nodes={"added": {"run": "true", "executor": "absent"}})
 """
 
 
@@ -62,7 +54,7 @@ def test_the_choice_stays_with_the_run_and_out_of_cache_keys(graft, write, plugi
     assert "already finished" in graft("run", "project", "--id", "r").err
     assert "not started on the executor thread" in graft("run", "project", "--id", "r", "--executor", "thread").err
     write("project/flow.toml", text.replace("fail = true", "fail = false"))
-    moved = outputs(graft("upgrade", "r", "project"))
+    moved = outputs(graft("upgrade", "r", "--to", "project"))
     assert os.getpid() not in moved.values()
     assert outputs(graft("run", "project", "--executor", "thread")) == {"a": moved["a"], "b": os.getpid()}
 
@@ -71,7 +63,7 @@ def test_the_choice_stays_with_the_run_and_out_of_cache_keys(graft, write, plugi
 def test_a_job_can_request_more_than_this_machine_has(graft, write, plugins):
     write("flow.toml", HEAD + 'nodes.a = { run = "echo big", resources.gpu = 8 }\noutputs.a = "${ a.out }"')
     assert graft("run", "flow.toml", "--id", "r").code == 3
-    assert outputs(graft("upgrade", "r", "flow.toml", "--executor", "detached")) == {"a": "big"}
+    assert outputs(graft("upgrade", "r", "--to", "flow.toml", "--executor", "detached")) == {"a": "big"}
     ended = graft("run", "flow.toml", "--executor", "detached")
     assert outputs(ended) == {"a": "big"}
     assert "gpu" not in ended.err
@@ -121,3 +113,21 @@ def test_the_library_moves_a_flow(plugins):
             library.run(doubled, id="r", executor="thread")
     finally:
         library.shutdown()
+
+
+def test_job_failures_can_be_mocked_retried_and_caught(graft, write):
+    flow = """
+        defaults = { executor = "absent", resources.gpu = 8 }
+        nodes.a = { run = "false", retry.on = ["executor.preempted"], catch = [{ on = ["executor.*"], to = "b" }] }
+        nodes.b.run = "false"
+    """
+    write("flow.toml", HEAD + flow)
+    case = """
+        [tests.fallback]
+        mock.a.errors = ["executor.preempted", "executor.out_of_memory"]
+        steps = { a = "failed", b = "succeeded" }
+        expect = ["a.error.type == 'executor.out_of_memory'"]
+    """
+    write("flow.flowtest.toml", case)
+    ended = graft("test", "flow.toml")
+    assert (ended.code, "warning" in ended.err) == (0, False), ended.out + ended.err
