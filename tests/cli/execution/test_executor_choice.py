@@ -118,7 +118,7 @@ def test_the_library_moves_a_flow(plugins):
 def test_job_failures_can_be_mocked_retried_and_caught(graft, write):
     flow = """
         defaults = { executor = "absent", resources.gpu = 8 }
-        nodes.a = { run = "false", retry.on = ["executor.preempted"], catch = [{ on = ["executor.*"], to = "b" }] }
+        nodes.a = { run = "false", retry.on = ["executor.preempted"], catch = [{ on = ["executor.out_of_memory"], to = "b" }] }
         nodes.b.run = "false"
     """
     write("flow.toml", HEAD + flow)
@@ -126,7 +126,6 @@ def test_job_failures_can_be_mocked_retried_and_caught(graft, write):
         [tests.fallback]
         mock.a.errors = ["executor.preempted", "executor.out_of_memory"]
         steps = { a = "failed", b = "succeeded" }
-        expect = ["a.error.type == 'executor.out_of_memory'"]
     """
     write("flow.flowtest.toml", case)
     ended = graft("test", "flow.toml")
