@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import yaml
+import yaml  # type: ignore[import-untyped]
 from attrs import field, frozen
 
 from graft.discovery.kubernetes_api import ACCOUNT, in_cluster_server

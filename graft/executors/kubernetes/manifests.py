@@ -92,7 +92,7 @@ def job_manifest(job: Job, settings: Settings, template: Object, grace_seconds: 
     spec["restartPolicy"] = "Never"
     spec.setdefault("terminationGracePeriodSeconds", max(1, math.ceil(grace_seconds)))  # 0 deletes without waiting
     spec.setdefault("enableServiceLinks", False)  # a Service named graft would define GRAFT_* variables
-    if "serviceAccountName" not in spec:
+    if not spec.get("serviceAccountName"):
         spec.setdefault("automountServiceAccountToken", False)
     pod_metadata = {
         "labels": metadata.get("labels", {}) | labels,

@@ -84,6 +84,14 @@ class Namespace:
     def items(self, resource, **params):
         return self.request("GET", resource, **params)["items"]
 
+    def evict(self, pod):
+        name = pod["metadata"]["name"]
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
+        self.request("POST", f"pods/{name}/eviction", eviction)
+
+    def is_empty(self):
+        return not any(self.items(resource) for resource in ("jobs", "pods", "secrets"))
+
     def dump(self):
         return json.dumps([self.items(resource) for resource in ("jobs", "pods", "events")])
 

@@ -65,10 +65,6 @@ async def report(namespace, key, status):
     namespace.request("PATCH", f"{await pod_path(namespace, key)}/status", {"status": status})
 
 
-async def wait_empty(namespace):
-    await until(lambda: not any(namespace.items(resource) for resource in ("jobs", "pods", "secrets")))
-
-
 def pods_created(namespace):
     return len(namespace.items("events", fieldSelector="reason=SuccessfulCreate"))
 
@@ -86,7 +82,7 @@ async def test_racing_submitters_share_one_job_pod_and_secret(executor, connect,
     assert "hunter2" not in namespace.dump()
     assert base64.b64encode(b"hunter2").decode() not in namespace.dump()
     await executor.clean_up(OWNER, ["g-a", *(f"g-{number:050}" for number in range(120))])
-    await wait_empty(namespace)
+    await until(namespace.is_empty)
 
 
 async def test_interrupted_submissions_can_be_completed_or_cancelled(executor, namespace, monkeypatch):
@@ -115,7 +111,7 @@ async def test_interrupted_submissions_can_be_completed_or_cancelled(executor, n
         assert (await wait_status(executor, resumed.key, "finished")).exit_code == 0
         await wait_status(executor, cancelled.key, "finished", "cancelled")
         await executor.clean_up(OWNER, keys)
-        await wait_empty(namespace)
+        await until(namespace.is_empty)
     await until(lambda: pods_created(namespace) == 2)
 
 
@@ -132,7 +128,7 @@ async def test_refusals_leave_nothing_behind(connect, namespace):
         async with connect(**settings) as executor:
             with pytest.raises(JobRejected, match=message):
                 await executor.submit(refused)
-    await wait_empty(namespace)
+    await until(namespace.is_empty)
 
 
 async def test_cancellation_is_not_confirmed_while_the_node_is_silent(executor, connect, namespace):
@@ -168,7 +164,7 @@ async def test_a_pod_orphaned_by_a_plain_delete_is_found_and_stopped(executor, c
     await wait_status(executor, "g-a", "running")
     async with connect() as successor:
         await successor.cancel(OWNER, await successor.reattach(OWNER))
-        await wait_empty(namespace)
+        await until(namespace.is_empty)
         await wait_status(successor, "g-a", "finished")
 
 
@@ -218,9 +214,7 @@ async def test_queueing_preemption_and_eviction_by_the_real_scheduler(executor, 
         await urgent.submit(job("g-urgent", resources={"gpu": 1}))
     assert (await wait_status(executor, "g-first", "finished")).error_type == "executor.preempted"
     await wait_status(executor, "g-urgent", "running")
-    path = await pod_path(namespace, "g-urgent")
-    eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": path.removeprefix("pods/")}}
-    namespace.request("POST", f"{path}/eviction", eviction)
+    namespace.evict(*namespace.items("pods", labelSelector="graft/job=g-urgent"))
     await until(lambda: not namespace.items("pods"))
     for key in ("g-first", "g-urgent"):
         assert (await wait_status(executor, key, "finished")).error_type == "executor.preempted"

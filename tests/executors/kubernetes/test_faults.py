@@ -7,9 +7,13 @@ import trio
 from graft.errors import InvalidConfig
 from graft.executors.context import ExecutorContext
 from graft.executors.interface import Job, Unavailable
+from graft.executors.jobs.directory_store import DirectoryStore
 from graft.executors.kubernetes import Settings, check, open_executor
 from graft.executors.kubernetes.client import ApiClient
 from graft.executors.kubernetes.kubeconfig import find_connection
+from graft.executors.layout import request_name
+from graft.executors.tracking.driver import open_tracker
+from graft.executors.tracking.records import TrackerConfig
 from tests.executors.kubernetes.control_plane import write_kubeconfig
 
 CLUSTER = {"server": "https://api.invalid"}
@@ -62,7 +66,7 @@ async def test_requests_do_not_grow_with_the_number_of_jobs(executor, server, co
     ids=["gone", "gone-event", "silent"],
 )
 async def test_a_broken_watch_neither_hides_changes_nor_spins(executor, server, autojump_clock, response):
-    server.fault = lambda request: "watch" in request.url.params and (response or trio.sleep_forever())
+    server.fault = lambda request: "watch" in request.url.params and (response or trio.Event().wait())
     await executor.reattach("g")
     for key in ("g-1", "g-2"):
         server.keys, started = [key], trio.current_time()
@@ -92,6 +96,25 @@ async def test_an_outage_is_neither_a_failure_nor_a_deletion(executor, server, c
             await method(*arguments)
     server.fault = lambda request: None
     assert await executor.watch("g", [JOB.key], 0) == before
+
+
+async def test_quota_errors_do_not_flood_the_server(executor, server, tmp_path, autojump_clock):
+    async def call(function, *arguments):
+        return function(*arguments)
+
+    async def run(key):
+        store.put(request_name("g", key), b"")
+        verdict = await tracker.run(Job(key, "g", "", ("true",)), trio.lowlevel.checkpoint)
+        assert verdict.error_type == "executor.unschedulable"
+        assert "exceeded quota" in verdict.reason
+
+    server.keys, store = [], DirectoryStore(tmp_path)
+    server.fault = lambda request: request.method == "POST" and httpx2.Response(403, json={"message": "exceeded quota"})
+    config = TrackerConfig(confirm_seconds=600, pending_seconds=60)
+    async with open_tracker(executor, store, "g", config, call=call) as tracker, trio.open_nursery() as nursery:
+        for number in range(100):
+            nursery.start_soon(run, f"g-{number}")
+    assert sum(request.method == "POST" for request in server.requests) < 40
 
 
 def plugin(command, *args):
