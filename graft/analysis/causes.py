@@ -22,6 +22,7 @@ from graft.statuses import (
     FINAL,
     FINALLY_TIMEOUT,
     INTERRUPTED,
+    JOB_PREFIX,
     LOST_MEMBER,
     LOST_RACE,
     NEVER_STARTED,
@@ -49,6 +50,7 @@ CAUSE_CODES: Final = {
     "pool": "waiting for capacity in a pool",
     "key": "waiting for its `concurrency` key",
     "member": "no live member can run it",
+    "job": "its job is pending or running on an external executor",
     "timer": "waiting for a timer",
     "signal": "waiting for a signal",
     "person": "waiting for a user, or decided by one",
@@ -154,6 +156,11 @@ def _queued(tree: RunTree, step: StepView) -> Iterator[Cause]:
     yield Cause(code, step.reason or "about to start")
     if step.due_at is not None:
         yield Cause("timeout", "times out unless it starts", until=step.due_at)
+
+
+def _running(tree: RunTree, step: StepView) -> Iterator[Cause]:
+    if step.reason.startswith(JOB_PREFIX):
+        yield Cause("job", step.reason)
 
 
 def _backing_off(tree: RunTree, step: StepView) -> Iterator[Cause]:
@@ -335,6 +342,7 @@ def _name(scope: str) -> str:
 _BY_STATUS: Final[dict[str, Callable[[RunTree, StepView], Iterator[Cause]]]] = {
     "pending": _pending,
     "queued": _queued,
+    "running": _running,
     "backing_off": _backing_off,
     "waiting": _waiting,
     "uncertain": _uncertain,

@@ -12,6 +12,7 @@ from typing import Final
 import trio
 
 from graft.blobs import BlobDirectory
+from graft.embedded.jobs.service import JobSettings, open_jobs
 from graft.embedded.python_environments import PythonEnvironments
 from graft.embedded.run_environments import RunEnvironments
 from graft.engine.commands import CLUSTER_VERSION
@@ -182,23 +183,22 @@ async def _open_engine(
                 await nursery.start(host.driver.run)
                 await _raise_version(host.driver)
                 settings = WorkerSettings(logs, None if blobs is None else blobs.directory)
-                async with open_caller_hosts(HostSettings(settings)) as hosts, open_worker(settings) as worker:
-                    environments = None if caller is None else RunEnvironments(host, worker, hosts, data, caller)
+                async with (
+                    open_jobs(host, JobSettings(directory or data, settings, is_ephemeral=ephemeral)) as jobs,
+                    open_caller_hosts(HostSettings(settings)) as hosts,
+                    open_worker(settings) as worker,
+                ):
+                    environments = None if caller is None else RunEnvironments(host, worker, hosts, jobs, data, caller)
                     if environments is not None:
                         await nursery.start(environments.run)
-                    runner = environments or PythonEnvironments(host, worker, hosts)
+                    runner = environments or PythonEnvironments(host, worker, hosts, jobs)
                     await host.serve_standalone(_with_bundles(runner, host, directory, nursery), stopped_at)
                     if not ephemeral:
                         nursery.start_soon(_record_liveness, lock)
-                    nursery.start_soon(host.lead)
-                    nursery.start_soon(space.run)  # noqa: ASYNC113 - nothing waits for it to start
-                    nursery.start_soon(run_forever, space.lead)
-                    nursery.start_soon(sweeper.run)  # noqa: ASYNC113
-                    nursery.start_soon(run_forever, sweeper.lead)
-                    nursery.start_soon(run_forever, sweeper.expire_results_periodically)
-                    nursery.start_soon(run_forever, Pruner(host).lead)
-                    nursery.start_soon(collector.run)  # noqa: ASYNC113
-                    nursery.start_soon(indexer.run)  # noqa: ASYNC113
+                    for task in (host.lead, space.run, sweeper.run, collector.run, indexer.run):
+                        nursery.start_soon(task)
+                    for duty in (space.lead, sweeper.lead, sweeper.expire_results_periodically, Pruner(host).lead):
+                        nursery.start_soon(run_forever, duty)
                     engine = Embedded(host, space, sweeper, collector)
                     engine.candidates, engine.environments = indexer, environments
                     try:

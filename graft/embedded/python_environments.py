@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from graft.api.bundles import split_base
 from graft.embedded.environment_fingerprints import root_run_id
+from graft.embedded.jobs.service import JobService
 from graft.engine.records import Run
 from graft.engine_driver.host import AttemptRunner, Host
 from graft.environments.declarations import (
@@ -68,6 +69,7 @@ class _Route:
     must_warn: bool = False  # in the log of the next attempt
     error: UsageError | None = None
     is_ready: bool = True
+    for_jobs: CallerEnvironment | None = None  # that of the default worker, once a job needs it
 
 
 class PythonEnvironments:
@@ -76,8 +78,11 @@ class PythonEnvironments:
     `is_server` means that `worker` has a member's configured environment rather than that of this process.
     """
 
-    def __init__(self, host: Host, worker: AttemptRunner, hosts: CallerHosts, *, is_server: bool = False) -> None:
+    def __init__(
+        self, host: Host, worker: AttemptRunner, hosts: CallerHosts, jobs: JobService, *, is_server: bool = False
+    ) -> None:
         self._host, self._worker, self._hosts, self._is_server = host, worker, hosts, is_server
+        self._jobs = jobs
         self._routes: dict[int, _Route] = {}  # by run number
         self._selecting: dict[object, list[_Route]] = {}  # equal selections in progress are shared
         self._waiting: dict[tuple[StepKey, int], tuple[_Route, Assignment, Settle]] = {}
@@ -228,15 +233,26 @@ class PythonEnvironments:
         if route.digest:
             assignment = replace(assignment, workspace=replace(assignment.workspace, packages=route.digest))
         environment = route.for_python if isinstance(assignment.node.action, PythonAction) else route.for_commands
+        if assignment.job is None:
+            self._worker_for(route, assignment, environment).start(assignment, settle)
+            return
+        route.for_jobs = route.for_jobs or self._default_environment()
+        local = partial(self._worker_for, route, assignment, environment)
+        is_local = route.caller is not None or not self._is_server
+        self._jobs.runner().start(assignment, settle, environment or route.for_jobs, local, is_local=is_local)
+
+    def _worker_for(
+        self, route: _Route, assignment: Assignment, environment: CallerEnvironment | None
+    ) -> AttemptRunner:
         if environment is None:
-            self._worker.start(assignment, settle)
-        else:
-            self._hosts.worker_for(root_run_id(assignment.run_id), route.flow, environment).start(assignment, settle)
+            return self._worker
+        return self._hosts.worker_for(root_run_id(assignment.run_id), route.flow, environment)
 
     def cancel(self, key: StepKey, token: int) -> None:
         if waiting := self._waiting.pop((key, token), None):
             _, assignment, settle = waiting
             trio.lowlevel.current_trio_token().run_sync_soon(settle, assignment, Outcome("cancelled"))
+        self._jobs.cancel(key, token)
         for worker in self._workers():
             worker.cancel(key, token)
 
@@ -245,7 +261,7 @@ class PythonEnvironments:
         self._hosts.limit_slots(count)
 
     def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
-        return [note for worker in self._workers() for note in worker.progress(run_no)]
+        return [note for worker in self._workers() for note in worker.progress(run_no)] + self._jobs.progress(run_no)
 
     def _workers(self) -> tuple[AttemptRunner, ...]:
         return (self._worker, *self._hosts)

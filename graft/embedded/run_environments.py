@@ -26,6 +26,7 @@ from attrs import Factory, frozen
 from msgspec.structs import replace
 
 from graft.embedded.environment_fingerprints import Fingerprint, FingerprintFiles, root_run_id
+from graft.embedded.jobs.service import JobService
 from graft.embedded.python_environments import PythonEnvironments
 from graft.engine.commands import PauseRun, UnpauseRun
 from graft.engine.records import Run
@@ -61,10 +62,16 @@ class RunEnvironments(MemberObserver):
     """
 
     def __init__(
-        self, host: Host, worker: AttemptRunner, hosts: CallerHosts, data: Path, own: CallerEnvironment | None = None
+        self,
+        host: Host,
+        worker: AttemptRunner,
+        hosts: CallerHosts,
+        jobs: JobService,
+        data: Path,
+        own: CallerEnvironment | None = None,
     ) -> None:
         self._host, self._hosts, self.own = host, hosts, own
-        self._worker = PythonEnvironments(host, worker, hosts, is_server=own is None)
+        self._worker = PythonEnvironments(host, worker, hosts, jobs, is_server=own is None)
         self._fingerprints = FingerprintFiles(data)
         self._bindings: dict[str, _Binding] = {}
         self._schedules: dict[str, CallerEnvironment] = {}

@@ -108,6 +108,7 @@ class RegisterMember(Command):
     rules: int = 0
     resources: tuple[tuple[str, int], ...] = ()  # machine capacity (`graft.plan.amounts`)
     origin: str = ""  # `DIRECTORY:TAG`: identifies its data directory and its processes (`graft.engine.orphans`)
+    executors: tuple[str, ...] = ()  # see `Member.executors`
 
 
 class AttemptSettled(Command):
@@ -122,7 +123,7 @@ class AttemptSettled(Command):
     scope: int
     ordinal: int
     token: int
-    status: str  # an `OutcomeStatus`, or PARTLY_UNDONE (from cluster version 11)
+    status: str  # an `OutcomeStatus`, or PARTLY_UNDONE or DETACHED (from cluster version 11)
     jitter: int = 0
     value: bytes | None = None
     error: ErrorRecord | None = None
@@ -463,6 +464,31 @@ class SucceedAttempts(Command):
     successes: tuple[Success, ...]
 
 
+class JobReport(NamedTuple):
+    """An update of a `JobRecord`. A `doubt` says what the executor cannot confirm, and makes the step uncertain."""
+
+    key: str
+    token: int
+    status: str = ""
+    is_staged: bool = False
+    is_local: bool = False
+    doubt: str = ""
+
+
+class ReportJobs(Command):
+    """Record the status of external jobs. Reports with a stale token are ignored."""
+
+    tag = 29
+    reports: tuple[JobReport, ...]
+
+
+class ForgetJobs(Command):
+    """Delete the records of settled jobs that were removed from their executor. Idempotent."""
+
+    tag = 30
+    jobs: tuple[str, ...]  # keys
+
+
 def as_settled(success: Success, now: int = 0, wall: int = 0) -> AttemptSettled:
     return AttemptSettled(*success.id, "succeeded", value=success.value, now=now, wall=wall)
 
@@ -496,6 +522,8 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     UpgradeRun,
     SucceedAttempts,
     ConfirmStopped,
+    ReportJobs,
+    ForgetJobs,
 )
 CLUSTER_VERSION: Final = 11
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
@@ -515,6 +543,8 @@ SINCE: Final[dict[type[Command], int]] = {
     UpgradeRun: 5,
     SucceedAttempts: 9,
     ConfirmStopped: 11,
+    ReportJobs: 11,
+    ForgetJobs: 11,
 }
 """The cluster version that introduced each command, if later than 1."""
 
@@ -542,6 +572,7 @@ _NEW_FIELDS: Final = {
     "leader": LEADER_SINCE,
     "undo_inputs": 11,
     "origin": SINCE[ConfirmStopped],
+    "executors": SINCE[ReportJobs],
 }
 """The cluster version that added each field to an existing command. Older releases ignore such fields."""
 
@@ -614,6 +645,8 @@ _RESTORE: Final[dict[str, Callable[[Any], Any]]] = {
     **dict.fromkeys(("decisions", "decided"), _decisions),
     **dict.fromkeys(("given", "given_items", "slots", "resources", "labels"), _pairs),
     **dict.fromkeys(("runs", "cache_key", "results", "again", "inside"), _pairs),
+    "reports": lambda value: tuple(map(JobReport._make, value)),
+    **dict.fromkeys(("executors", "jobs"), tuple),
     "successes": lambda value: tuple(map(Success._make, value)),
     **dict.fromkeys(("excluded", "node_types", "plans", "schedules", "unused_flows", "unused_pools"), tuple),
 }

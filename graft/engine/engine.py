@@ -18,9 +18,11 @@ import msgspec
 
 from graft.engine import (
     cache,
+    dispatch,
     expansion,
     failures,
     hooks,
+    jobs,
     loops,
     members,
     orphans,
@@ -42,8 +44,10 @@ from graft.engine.commands import (
     DrainMember,
     DropPlans,
     FireSchedule,
+    ForgetJobs,
     ForgetMember,
     ForgetResults,
+    JobReport,
     MemberDown,
     PauseRun,
     PauseSchedule,
@@ -51,6 +55,7 @@ from graft.engine.commands import (
     RegisterPlan,
     RemoveRuns,
     RemoveSchedules,
+    ReportJobs,
     ResolveStep,
     RetryRun,
     SetClockOffset,
@@ -164,10 +169,10 @@ class Engine:
         try:
             rejection = section()
             scopes.run_agenda(s)
-            steps.dispatch(s)
+            dispatch.dispatch(s)
             while s.agenda:
                 scopes.run_agenda(s)
-                steps.dispatch(s)
+                dispatch.dispatch(s)
         except (MemoryError, RecursionError):
             raise
         except Exception as error:
@@ -469,7 +474,7 @@ class Engine:
                 effects.append(steps.decide(s, step))
             elif step.member:
                 effects.append(StartAttempt(key, step.token, step.attempt, step.member, step.incarnation))
-                if step.status == "cancelling":
+                if step.status == "cancelling" or (step.job and step.ending):
                     effects.append(CancelAttempt(key, step.token, step.member, step.incarnation, step.reason))
         for _, scope in sorted(s.scopes.items()):
             if scope.status == "concluding":
@@ -604,7 +609,27 @@ def _losses(engine: Engine, member: str) -> list[Section]:
     """Settle the attempts of a member's dead incarnations, with one section per run."""
     s = engine.state
     runs = members.runs_on_member(s, member)
-    return [(run_no, partial(members.lose_attempts, s, member, run_no)) for run_no in runs]
+    return [(run_no, partial(members.lose_attempts, s, member, run_no)) for run_no in runs] + _handovers(s)
+
+
+def _handovers(s: State) -> list[Section]:
+    return [(run_no, partial(jobs.hand_over_run, s, run_no)) for run_no in jobs.runs_with_jobs(s)]
+
+
+def _drain(engine: Engine, command: DrainMember) -> list[Section]:
+    return [(0, partial(members.drain, engine.state, command)), *_handovers(engine.state)]
+
+
+def _configure(engine: Engine, command: SetClusterConfig) -> list[Section]:
+    return [(0, partial(members.configure, engine.state, command)), *_handovers(engine.state)]
+
+
+def _report_jobs(engine: Engine, command: ReportJobs) -> list[Section]:
+    s, by_run = engine.state, dict[int, list[JobReport]]()
+    for report in command.reports:
+        if report.key in s.jobs:
+            by_run.setdefault(s.jobs[report.key].run, []).append(report)
+    return [(run_no, partial(jobs.report, s, reports)) for run_no, reports in by_run.items()]
 
 
 def _single_section(method: Callable[[Engine, Any], str | None]) -> Callable[[Engine, Any], list[Section]]:
@@ -629,14 +654,16 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     AnswerWait: _single_section(Engine._answer),
     MemberDown: _down,
     ConfirmStopped: _confirm_stopped,
-    DrainMember: _single_section(lambda engine, command: members.drain(engine.state, command)),
+    DrainMember: _drain,
+    ReportJobs: _report_jobs,
+    ForgetJobs: _single_section(lambda engine, command: jobs.forget(engine.state, command)),
     ForgetMember: _forget,
     SetClockOffset: _single_section(Engine._set_clock_offset),
     RemoveRuns: _single_section(Engine._remove),
     SweepRun: _single_section(Engine._sweep),
     ForgetResults: _single_section(Engine._forget_results),
     DropPlans: _single_section(lambda engine, command: removal.drop_plans(engine.state, command)),
-    SetClusterConfig: _single_section(lambda engine, command: members.configure(engine.state, command)),
+    SetClusterConfig: _configure,
     SetSchedules: _single_section(Engine._set_schedules),
     RemoveSchedules: _single_section(lambda engine, command: schedules.remove(engine.state, command)),
     PauseSchedule: _single_section(lambda engine, command: schedules.pause(engine.state, command)),

@@ -20,6 +20,9 @@ NEED: Final = 0  # counts towards the join rule
 AFTER: Final = 1  # only orders
 CATCH: Final = 2  # starts the target of a catch
 
+JOB: Final = "@"
+"""The prefix that turns an external executor's name into a `Requirements.kind`."""
+
 REMOVED_ACTION: Final = ValueAction(("const", None))
 """The placeholder action of a node that an upgrade removed."""
 
@@ -157,7 +160,10 @@ def pool_name(flow: str, name: str) -> str:
 
 
 def _line(node: Node, flow: str) -> QueueLine:
-    requirements = Requirements(node.kind, node.runs_on, node.resources)
+    if executor := node.executor:  # its resources are the executor's, not the member's
+        requirements = Requirements(JOB + executor, node.runs_on)
+    else:
+        requirements = Requirements(node.kind, node.runs_on, node.resources)
     return QueueLine(requirements, tuple((pool_name(flow, name), count) for name, count in node.uses))
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from graft.engine.commands import FAIR_RULES
-from graft.engine.graph import Requirements
+from graft.engine.graph import JOB, Requirements
 from graft.engine.items import ends_batch
 from graft.engine.records import NONE, UNDO, Scope, Step
 from graft.engine.scheduler.concurrency import limit_of
@@ -66,31 +66,40 @@ def nothing_outlives_its_scope(s: State) -> None:
 
 
 def attempt_index_matches_records(s: State) -> None:
-    """Check that `Step.member` is set exactly during an attempt, and refers to a live incarnation."""
+    """Check that `Step.member` is set exactly during an attempt, and is live unless the attempt is a job."""
     expected: dict[str, set[tuple[int, int, int]]] = {member: set() for member in s.attempts}
     for step in s.steps.values():
-        has_attempt = step.status in ("running", "cancelling") and step.child == NONE
+        statuses = ("running", "cancelling", "uncertain") if step.job else ("running", "cancelling")
+        has_attempt = step.status in statuses and step.child == NONE
         assert bool(step.member) == has_attempt, f"{step}: member"
         if has_attempt:
-            member = s.members.get(step.member)
-            live = member is not None and member.live and member.incarnation == step.incarnation
-            assert live, f"{step} is running on a dead incarnation"
+            assert step.job or s.is_attached(step), f"{step} is running on a dead incarnation"
             expected[step.member].add((step.run, step.scope, step.ordinal))
     assert expected == {member: set(keys) for member, keys in s.attempts.items()}, "index of attempts"
+
+
+def jobs_belong_to_attempts(s: State) -> None:
+    """Check that a step has a job only during an attempt, and that the job's record names the step."""
+    for key, step in s.steps.items():
+        if step.job:
+            job = s.jobs[step.job]
+            assert (job.run, job.scope, job.ordinal, job.member) == (*key, step.member), f"{job} is not that of {step}"
+            assert step.status != "running" or not step.ending, f"{step} would cancel its job"
 
 
 def slot_usage_matches_attempts(s: State) -> None:
     """Check that slot usage matches the running attempts (promise 5). A lowered limit may be exceeded."""
     used: Counter[tuple[str, str]] = Counter()
     for step in s.steps.values():
-        if step.member:
-            used[step.member, s.node_of(step).kind] += 1
-            used[step.member, TOTAL] += 1
+        if s.is_attached(step):
+            kind = s.line_of(step).requirements.kind
+            used[step.member, kind] += 1
+            used[step.member, TOTAL] += kind[0] != JOB
     for member in s.ledger.members():
         kinds = {kind for owner, kind in used if owner == member} | {TOTAL}
         for kind in kinds:
             assert s.ledger.used(member, kind) == used[member, kind], f"slots {kind} of {member}"
-        total = sum(count for (owner, kind), count in used.items() if owner == member and kind != TOTAL)
+        total = sum(count for (owner, kind), count in used.items() if owner == member and kind[0] not in (TOTAL, JOB))
         assert s.ledger.used(member) == total, f"total of {member}"
     for kind in {kind for _, kind in used} | {TOTAL}:
         cluster_total = sum(count for (_, used_kind), count in used.items() if used_kind == kind)
@@ -101,7 +110,7 @@ def machine_usage_matches_attempts(s: State) -> None:
     """Check resource usage, and that machines are reserved only for eligible steps that cannot start yet."""
     taken: dict[str, Counter[str]] = {member: Counter() for member in s.ledger.members()}
     for step in s.steps.values():
-        if step.member:
+        if s.is_attached(step):
             taken[step.member].update(dict(s.line_of(step).requirements.needs))
     for member, expected in taken.items():
         assert s.ledger.machines.used(member) == expected, f"the ledger of {member} does not match its usage {expected}"
@@ -330,6 +339,7 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     runs_end_with_their_root,
     nothing_outlives_its_scope,
     attempt_index_matches_records,
+    jobs_belong_to_attempts,
     slot_usage_matches_attempts,
     machine_usage_matches_attempts,
     queue_matches_records,

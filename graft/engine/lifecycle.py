@@ -49,6 +49,7 @@ STEP: Final[dict[str, dict[str, str]]] = {
         "doubt": "uncertain",
     },
     "uncertain": {
+        "reattach": "running",
         "join": "ready",
         "succeed": "succeeded",
         "lose": "queued",

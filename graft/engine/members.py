@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine import orphans, steps
+from graft.engine import dispatch, orphans, steps
 from graft.engine.commands import (
     FAIR_RULES,
     AttemptSettled,
@@ -18,7 +18,7 @@ from graft.engine.commands import (
     RegisterMember,
     SetClusterConfig,
 )
-from graft.engine.records import Member, Step
+from graft.engine.records import Member
 from graft.engine.scheduler import fairness, pools
 from graft.engine.state import State
 from graft.plan import ErrorRecord
@@ -44,11 +44,12 @@ def register(s: State, command: RegisterMember) -> str | None:
     member.slots, member.resources, member.live = command.slots, command.resources, True
     member.address, member.zone, member.version = command.address, command.zone, command.version
     member.labels, member.node_types, member.origin = command.labels, command.node_types, command.origin
+    member.executors = command.executors
     if s.meta.rules < command.rules:
         before, s.meta.rules = s.meta.rules, command.rules
         if before < FAIR_RULES <= command.rules:
             fairness.enable(s)
-    steps.members_changed(s)
+    dispatch.members_changed(s)
     return None
 
 
@@ -75,7 +76,7 @@ def _end_incarnation(s: State, member: Member) -> None:
     s.edit(member)
     member.live = False
     s.ledger.close(member.id)
-    steps.members_changed(s)
+    dispatch.members_changed(s)
 
 
 def drain(s: State, command: DrainMember) -> str | None:
@@ -90,7 +91,7 @@ def drain(s: State, command: DrainMember) -> str | None:
     else:
         member.draining = command.draining
         member.stopping = member.stopping and command.draining
-    steps.members_changed(s)
+    dispatch.members_changed(s)
     return None
 
 
@@ -111,16 +112,16 @@ def forget(s: State, command: ForgetMember) -> str | None:
         s.delete(member)
         if not s.attempts.get(member.id):
             s.attempts.pop(member.id, None)
-        steps.members_changed(s)
+        dispatch.members_changed(s)
     return None
 
 
 def lose_attempts(s: State, member: str, run_no: int) -> str | None:
-    """Settle a run's attempts on dead incarnations of `member` as lost."""
+    """Settle a run's attempts on dead incarnations of `member` as lost. External jobs are handed over instead."""
     for key in sorted(key for key in s.attempts.get(member, ()) if key[0] == run_no):
         step = s.steps[key]
         assert step.member == member, f"{step} is not on {member}"
-        if is_lost(s, step):
+        if not (step.job or s.is_attached(step)):
             error = None
             if s.node_of(step).effect == "once" and orphans.unconfirmed_member(s, step.incarnation):
                 s.edit(step)
@@ -128,12 +129,6 @@ def lose_attempts(s: State, member: str, run_no: int) -> str | None:
             rejection = steps.settle(s, step, AttemptSettled(*key, token=step.token, status="lost", error=error))
             assert rejection is None, f"{step} cannot be lost: {rejection}"
     return None
-
-
-def is_lost(s: State, step: Step) -> bool:
-    """Return whether a step's attempt belongs to a dead incarnation."""
-    member = s.members.get(step.member)
-    return member is None or not member.live or member.incarnation != step.incarnation
 
 
 def runs_on_member(s: State, member: str) -> list[int]:
@@ -145,5 +140,5 @@ def configure(s: State, command: SetClusterConfig) -> str | None:
     s.meta.config = command.config
     s.use_config()
     pools.declare_cluster_pools(s, command.pools)
-    steps.members_changed(s)
+    dispatch.members_changed(s)
     return None

@@ -17,7 +17,7 @@ from graft.engine.state import State
 def track(s: State, member: Member) -> None:
     """Record that the live incarnation of `member` ends, if it leaves orphans."""
     attempts = (s.steps[key] for key in s.attempts.get(member.id, ()))
-    if member.live and member.origin and any(s.node_of(step).effect == "once" for step in attempts):
+    if member.live and member.origin and any(s.node_of(step).effect == "once" and not step.job for step in attempts):
         s.meta.unconfirmed = (*s.meta.unconfirmed, (member.incarnation, member.id, member.origin))
 
 

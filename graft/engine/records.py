@@ -42,6 +42,9 @@ DROPPED: Final = 4  # scope dropped by a retry (ordinal NONE), which the history
 UNDO: Final = NONE - 1
 """The ordinal of the step that compensates its scope."""
 
+ANY_EXECUTOR: Final = "*"  # in `Member.executors`: it resolves names when a step starts
+MOCK_EXECUTOR: Final = "(mock)"  # in `Member.executors`: it simulates jobs as ordinary attempts
+
 REMOVED: Final = b"removed"
 """The marker in the `live` table for a removed run with rows to sweep. Live runs have an empty value."""
 
@@ -308,6 +311,8 @@ class Step(Record):
     reserved_member: str = ""  # the member reserved for it while it is queued
     orphan: int = 0  # the incarnation that lost its attempt, until a check starts after that is confirmed stopped
     replaced_undone: int = 0  # of an undo: how many replaced map items it has undone
+    job: str = ""  # the key of the `JobRecord` of its attempt on an external executor
+    job_status: str = ""  # the executor's job id and state, for display
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -356,6 +361,7 @@ class Member(Record):
     past: tuple[int, ...] = ()
     resources: tuple[tuple[str, int], ...] = ()  # machine capacity (`graft.plan.amounts`)
     origin: str = ""  # see `RegisterMember`
+    executors: tuple[str, ...] = ()  # names of external executors
 
     def key(self) -> bytes:
         return self.id.encode()
@@ -468,15 +474,53 @@ class FlowRetention(Record):
         return meta_key(self)
 
 
-def meta_key(record: Pool | Flow | Schedule | FlowRetention) -> bytes:
+class JobRecord(Record):
+    """A job on an external executor, from the start of its attempt until its removal (`graft.engine.jobs`)."""
+
+    table = "meta"
+    type_tag = "job"
+
+    name: str = ""  # the job key
+    executor: str = ""
+    base: str = ""  # see `Run.base`; it locates the project's settings even after the run is removed
+    run: int = 0
+    scope: int = 0
+    ordinal: int = 0
+    member: str = ""  # the last to track it
+    token: int = 0  # the step's token before any handover
+    settled_at: int = 0  # wall time
+    is_local: bool = False  # a local command ran it, so its executor may be defined by the project
+    is_staged: bool = False  # it may have been submitted; recorded beforehand for `once` steps
+
+    def key(self) -> bytes:
+        return meta_key(self)
+
+    @property
+    def owner(self) -> str:
+        """The part of the key that identifies the incarnation on which the attempt started."""
+        return self.name.partition("-")[0]
+
+
+def meta_key(record: Pool | Flow | Schedule | FlowRetention | JobRecord) -> bytes:
     """Return a named record's key in the `meta` table. Names are hashed to fit the key size limit."""
     return f"{record.type_tag}:".encode() + blake2b(record.name.encode(), digest_size=16).digest()
 
 
-RECORDS: Final[tuple[type[Record], ...]] = (Run, Scope, Step, Member, Pool, Flow, Schedule, FlowRetention, Meta)
+RECORDS: Final[tuple[type[Record], ...]] = (
+    Run,
+    Scope,
+    Step,
+    Member,
+    Pool,
+    Flow,
+    Schedule,
+    FlowRetention,
+    JobRecord,
+    Meta,
+)
 BY_TABLE: Final[dict[str, type[Record]]] = {record.table: record for record in RECORDS}
 META_RECORDS: Final[dict[str, type[Record]]] = {
-    record.type_tag: record for record in (Pool, Flow, Schedule, FlowRetention)
+    record.type_tag: record for record in (Pool, Flow, Schedule, FlowRetention, JobRecord)
 }
 """The other record types in the `meta` table, by the tag that starts their encoding."""
 
@@ -533,6 +577,7 @@ def decode_record(table: str, data: bytes) -> Record:
         record.labels = tuple((name, value) for name, value in record.labels)
         record.resources = tuple((name, amount) for name, amount in record.resources)
         record.node_types, record.past = tuple(record.node_types), tuple(record.past)
+        record.executors = tuple(record.executors)
     elif isinstance(record, Schedule):
         past: Any = record.past
         record.past = tuple(ScheduleFiring(**firing) for firing in past)

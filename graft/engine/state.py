@@ -28,6 +28,7 @@ from graft.engine.records import (
     UNDO,
     Flow,
     FlowRetention,
+    JobRecord,
     Member,
     Meta,
     Pool,
@@ -96,6 +97,7 @@ class State:
         self.flows: dict[str, Flow] = {}  # those with live runs
         self.schedules: dict[str, Schedule] = {}
         self.retentions: dict[str, FlowRetention] = {}  # by flow
+        self.jobs: dict[str, JobRecord] = {}  # by job key
         self.hash = 0
 
         # Indexes
@@ -176,6 +178,8 @@ class State:
                 return self.schedules, record.name
             case FlowRetention():
                 return self.retentions, record.name
+            case JobRecord():
+                return self.jobs, record.name
         raise TypeError(record)
 
     def _index_record(self, record: Record) -> None:
@@ -539,8 +543,8 @@ class State:
         self.children[step.run, step.scope][step.ordinal] = None
         if step.member:
             self.attempts.setdefault(step.member, {})[key] = None
-            member, line = self.members.get(step.member), self.line_of(step)
-            if member is not None and member.live and member.incarnation == step.incarnation:
+            line = self.line_of(step)
+            if self.is_attached(step):
                 self.ledger.take(step.member, line.requirements.kind, line.requirements.needs)
             self.pool_ledger.take(line.uses, key)
         if step.holds_key:
@@ -613,6 +617,11 @@ class State:
         self.edit(step)
         del self.ledger.machines.reserved[step.reserved_member]
         step.reserved_member = ""
+
+    def is_attached(self, step: Step) -> bool:
+        """Return whether a step's attempt belongs to a live incarnation."""
+        member = self.members.get(step.member)
+        return member is not None and member.live and member.incarnation == step.incarnation
 
     def is_open(self, step: Step) -> bool:
         """Return whether a step has a live child scope."""

@@ -6,16 +6,16 @@ long chain of skips does not recurse.
 
 from __future__ import annotations
 
-from contextlib import closing
 from typing import Final
 
 from msgspec.structs import replace
 
-from graft.engine import errors, items, shared_state
+from graft.engine import errors, items, jobs, shared_state
 from graft.engine.additions import check_limits, decode_added
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.effects import CancelAttempt, Decide, StartAttempt
 from graft.engine.graph import (
+    JOB,
     PlanGraph,
     QueueLine,
     constant_key,
@@ -25,10 +25,9 @@ from graft.engine.graph import (
     needs_decision,
 )
 from graft.engine.lifecycle import ENDING
-from graft.engine.records import ARTIFACTS, NONE, OUT, Run, Scope, Step, value_key
+from graft.engine.records import ARTIFACTS, NONE, OUT, Scope, Step, value_key
 from graft.engine.retries import DEFERRAL_BACKOFF, SHORTAGE, delay_ms, may_have_happened, may_park, may_retry
-from graft.engine.scheduler import fairness, machines, pools, queue_timeout
-from graft.engine.scheduler.placement import Eligibility, pick
+from graft.engine.scheduler import fairness, pools, queue_timeout
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
@@ -39,7 +38,6 @@ from graft.statuses import (
     LOST_MEMBER,
     NOT_READY,
     PARTLY_UNDONE,
-    PLACEABLE,
     REUSED,
     SLEEPING,
     STOPPED_OUTSIDE,
@@ -261,145 +259,6 @@ def _join_queue(s: State, step: Step) -> None:
     s.enter_queue(step)
 
 
-def dispatch(s: State) -> None:
-    """Assign free slots to queued steps, and strand those that no live member can run.
-
-    Returns early if a start adds to the agenda, since that work may create the steps that are next.
-    """
-    if s.ledger.machines.reserved:
-        _start_reserved(s)
-        if s.agenda:
-            return
-    if s.queue.only is not None and _start_only(s, *s.queue.only[:2]):
-        return
-    s.queue.index_only()
-    if _start_single_run(s):
-        return
-    while not (s.agenda or s.queue.is_empty()):
-        lines, lacking_resources = _open_lines(s)
-        if not lines:
-            break
-        if s.is_legacy_standalone:
-            lines = {s.queue.first_by_kind(lines)}
-        number = s.meta.next_position
-        if not (lacking_resources and machines.try_reserve(s, *s.queue.first(lines | lacking_resources, number))):
-            _place(s, *s.queue.first(lines, number))
-    s.set_refill_timer()
-
-
-def _start_reserved(s: State) -> None:
-    """Start the steps whose reserved machines now have enough capacity."""
-    for member, line, key in machines.ready(s):
-        has_priorities = s.queue.has_priorities
-        s.leave_queue(s.steps[key])
-        _start_on(s, s.runs[key[0]], s.steps[key], member, line, has_priorities=has_priorities)
-
-
-def _start_only(s: State, line: QueueLine, key: StepKey) -> bool:
-    """Try to start the only queued step."""
-    choice = s.placement.choice(line.requirements, s.members, s.meta.config)
-    run = s.runs[key[0]]
-    if not choice.is_placeable or (member := _member_for(s, run, line, choice)) is None:
-        return False
-    if line.uses and not all(pools.has_capacity(s, *claim) for claim in line.uses):
-        return False
-    s.queue.only = None
-    _start_on(s, run, s.steps[key], member, line, has_priorities=False)
-    return True
-
-
-def _start_single_run(s: State) -> bool:
-    """Start steps on the fast path for a single run. Return True if nothing else can start."""
-    if s.agenda or (single := s.queue.single_run_line()) is None:
-        return s.queue.is_empty()
-    line, run = single[0], s.runs[single[1]]
-    choice = s.placement.choice(line.requirements, s.members, s.meta.config)
-    if not choice.is_placeable:
-        return False
-    if (member := _member_for(s, run, line, choice)) is None:
-        return True
-    with closing(s.queue.pop_single_run()) as keys:
-        for key in keys:
-            _start_on(s, run, s.steps[key], member, line, has_priorities=False)
-            if s.agenda or (member := _member_for(s, run, line, choice)) is None:
-                break
-    return not s.agenda or s.queue.is_empty()
-
-
-def _member_for(s: State, run: Run, line: QueueLine, choice: Eligibility) -> str | None:
-    """Pick the member for a run's next step, or return None if no slot is free."""
-    return pick(line.requirements, choice, s.ledger, run.near, s.zones, run.home)
-
-
-def _open_lines(s: State) -> tuple[set[int], set[int]]:
-    """Return the lines that can start or must be stranded, and those that lack only machine resources."""
-    queue = s.queue
-    for requirements in list(queue.unclassified):
-        queue.classify(requirements, s.placement.choice(requirements, s.members, s.meta.config))
-    free: dict[str, set[str]] = {}  # members with a slot, by kind
-    blocked, stranded, lacking_resources = list[set[int]](), set[int](), set[int]()
-    for (kind, choice, needs), lines in queue.classes.items():
-        if not choice.is_placeable:
-            stranded |= lines
-            continue
-        if kind not in free:
-            free[kind] = s.ledger.free_members(kind)
-        if free[kind].isdisjoint(choice.members):
-            blocked.append(lines)
-        elif needs and not s.ledger.machines.with_capacity(free[kind].intersection(choice.members), needs):
-            blocked.append(lines)
-            lacking_resources |= lines
-    if len(blocked) == len(queue.classes):
-        return set(), set()
-    pools.update_availability(s)
-    open_lines = queue.unblocked.difference(*blocked) if blocked else queue.unblocked
-    return open_lines | stranded if stranded else open_lines, lacking_resources & queue.unblocked
-
-
-def _place(s: State, line: QueueLine, key: StepKey) -> None:
-    """Start a step, or strand its whole line if no member can run it."""
-    choice = s.placement.choice(line.requirements, s.members, s.meta.config)
-    if not choice.is_placeable:
-        for queued in s.queue.steps_in(line):
-            s.leave_queue(s.steps[queued])
-            s.move(s.steps[queued], "strand", choice.reason)
-            s.placement.strand(line.requirements, queued)
-        return
-    has_priorities, run = s.queue.has_priorities, s.runs[key[0]]
-    s.leave_queue(s.steps[key])
-    member = _member_for(s, run, line, choice)
-    assert member is not None, f"{line} was open"
-    _start_on(s, run, s.steps[key], member, line, has_priorities=has_priorities)
-
-
-def _start_on(s: State, run: Run, step: Step, member: str, line: QueueLine, *, has_priorities: bool) -> None:
-    """Start a dequeued step and charge its run for fair queueing."""
-    if step.reserved_member:
-        s.release_machine(step)
-    start(s, step, member, line)
-    fairness.charge(s, run, has_priorities=has_priorities)
-
-
-def members_changed(s: State) -> None:
-    """Recompute placement, and requeue stranded steps that can now run at their original positions."""
-    s.placement.forget_choices()
-    s.queue.forget_choices()
-    s.zones = {member.id: member.zone for member in s.members.values()}
-    for requirements, keys in sorted(s.placement.stranded.items()):
-        choice = s.placement.choice(requirements, s.members, s.meta.config)
-        for key in sorted(keys):
-            step = s.steps[key]
-            if choice.is_placeable:
-                s.move(step, "queue", PLACEABLE)
-                s.enter_queue(step)
-            elif step.reason != choice.reason:
-                s.edit(step)
-                step.reason = choice.reason
-        if choice.is_placeable:
-            del s.placement.stranded[requirements]
-    machines.revalidate(s)
-
-
 def start(s: State, step: Step, member: str, line: QueueLine) -> None:
     assert not step.member, f"{step} has an attempt already"
     assert s.members[member].live, f"{member} is down"
@@ -416,33 +275,42 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
     key = key_of(step)
     if line.uses:
         pools.take(s, line.uses, key)
+    if line.requirements.kind[0] == JOB:
+        jobs.begin(s, step, line.requirements.kind[1:])
     s.attempts[member][key] = None
     s.effects.append(StartAttempt(key, step.token, step.attempt, member, step.incarnation))
     if items.ends_batch(s, step):
         s.agenda.append((FILL, s.scope_of(step)))
 
 
-def _release(s: State, step: Step) -> None:
+def release(s: State, step: Step) -> None:
     """Release a finished attempt's slot, resources and pool units."""
     assert step.member, f"{step} has no attempt"
-    key, member, line = key_of(step), s.members.get(step.member), s.line_of(step)
+    key, line = key_of(step), s.line_of(step)
     s.attempts.get(step.member, {}).pop(key, None)
-    if member is not None and member.live and member.incarnation == step.incarnation:
+    if s.is_attached(step):
         s.ledger.release(step.member, line.requirements.kind, line.requirements.needs)
     if line.uses:
         pools.release(s, line.uses, key)
     s.edit(step)
     step.member, step.incarnation = "", 0
+    if step.job:
+        jobs.end(s, step)
 
 
 def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     """Record an attempt's outcome, or return the reason for rejecting it."""
-    if step is None or step.token != command.token or step.status not in ("running", "cancelling"):
+    if step is None or step.token != command.token or not (step.status in ("running", "cancelling") or step.job):
         return "the attempt no longer holds a valid token"
     if not step.member:
         return "the step has no attempt"
+    if step.job:
+        if command.status == jobs.DETACHED:
+            jobs.detach(s, step, command.error)
+            return None
+        jobs.clear_doubt(s, step)
     ran_on = step.member
-    _release(s, step)
+    release(s, step)
     _store_artifacts(s, step, command.artifacts)
     graph = decode_added(s, step, command)
     if (
@@ -615,7 +483,9 @@ def _fail_or_back_off(s: State, step: Step, command: AttemptSettled) -> None:
 
 def interrupt(s: State, step: Step, reason: str) -> None:
     """Cancel a step's attempt, and requeue the step once it has stopped."""
-    if step.status == "running":
+    if step.job:
+        jobs.request_stop(s, step, reason, RESTART)
+    elif step.status == "running":
         s.move(step, "stop", reason)
         step.ending = RESTART
         s.effects.append(CancelAttempt(key_of(step), step.token, step.member, step.incarnation, reason))
@@ -683,7 +553,9 @@ def cancel(s: State, step: Step, reason: str, ending: str = "cancelled", *, is_o
     if step.ending == RESTART:
         s.edit(step)
         step.ending = ending
-    if step.status in FINAL or step.status == "cancelling":
+    if step.job:
+        jobs.request_stop(s, step, reason, ending)
+    if step.job or step.status in FINAL or step.status == "cancelling":
         return
     if step.status != "running" and not is_open:
         finish(s, step, ending, reason)

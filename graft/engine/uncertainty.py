@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from graft.engine import orphans, steps
 from graft.engine.commands import ResolveStep
+from graft.engine.effects import CancelAttempt
 from graft.engine.records import NONE, Scope, Step, digest
 from graft.engine.state import State
 from graft.statuses import CHECK_INCONCLUSIVE, CHECK_VERDICT_PREFIX, MAY_STILL_RUN, ORPHAN_STOPPED, RESOLVED
@@ -110,15 +111,26 @@ def resolve(s: State, command: ResolveStep) -> str | None:
     s.edit(step)
     step.child = NONE  # discard the check's result
     step.orphan = 0
+    ending = _abandon_job(s, step, reason) if step.job else ""
     if command.did:
         value = command.value or (None if step.out else b"null")  # keep a result from an earlier generation
         steps.finish(s, step, "succeeded", reason, value=value)
+    elif ending not in ("", steps.RESTART):
+        steps.finish(s, step, ending, reason)
     elif step.attempt or _is_held_undo(step):
         step.may_have_effect = False
         steps.renew(s, step, reason)
     else:
         _rerun(s, step, reason)
     return None
+
+
+def _abandon_job(s: State, step: Step, reason: str) -> str:
+    """End an unconfirmed attempt, whose job is then removed as an orphan. Return any `Step.ending` that it had."""
+    s.effects.append(CancelAttempt(steps.key_of(step), step.token, step.member, step.incarnation, reason))
+    steps.release(s, step)
+    ending, step.ending = step.ending, ""
+    return ending
 
 
 def _rerun(s: State, step: Step, reason: str) -> None:

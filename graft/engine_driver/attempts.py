@@ -8,6 +8,8 @@
                               +--cancelled--> settled without running
 
 Effects are only hints. After a snapshot is installed, `reconcile` compares the running attempts with the state.
+
+An external job is never stopped because this member loses it. It is detached, and held again if only the lease expired.
 """
 
 from __future__ import annotations
@@ -21,14 +23,17 @@ from msgspec.structs import replace
 
 from graft.engine import CancelAttempt, Engine, StartAttempt
 from graft.engine.commands import OUTCOMES_SINCE, AttemptSettled, Command, SucceedAttempts, Success, as_settled
+from graft.engine.jobs import DETACHED
+from graft.engine.records import JobRecord
 from graft.engine_driver.assignments import Assigner
 from graft.engine_driver.engine_time import EngineTime
 from graft.engine_driver.environment import MemberEnvironment
-from graft.engine_driver.orders import BeginAttempt, Order, StopAttempt, SubmitCommand
+from graft.engine_driver.job_attempts import JobAttempt
+from graft.engine_driver.orders import BeginAttempt, DetachJob, Order, StopAttempt, SubmitCommand
 from graft.ids import StepKey
 from graft.interfaces import Counter
 from graft.statuses import PARTLY_UNDONE
-from graft.worker.assignment import Assignment, Outcome
+from graft.worker.assignment import Assignment, JobHandle, Outcome
 
 SETTLED: Final = Counter("graft_attempts_settled_total", "Attempts finished on this member, by status.", ("status",))
 MAX_SUBMITTED_BYTES: Final = 8 << 20
@@ -55,6 +60,7 @@ class Attempts:
 
     Attributes:
         incarnation: The identity of this process. It changes if the cluster declares the member down.
+        jobs: The attempts whose external jobs this member tracks.
         is_serving: True while a worker is attached. Otherwise outcomes are discarded.
         is_stopping: True during shutdown.
         may_start: Returns whether the member holds a lease.
@@ -71,6 +77,8 @@ class Attempts:
         self._waiting: deque[_PendingOutcome] = deque()  # not submitted yet
         self._waiting_bytes = 0
         self._held: list[StartAttempt] = []  # waiting for a lease
+        self.jobs: dict[StepKey, JobAttempt] = {}
+        self._suspended: set[StartAttempt] = set()  # jobs that were detached when the lease expired
         self.incarnation = site.entropy.u64() >> 1
         self.is_serving = self.is_stopping = False
         self.may_start: Callable[[], bool] = lambda: True
@@ -92,13 +100,13 @@ class Attempts:
 
     def is_last(self, command: Command) -> bool:
         """Return whether `command` settles the only remaining attempt."""
-        return isinstance(command, AttemptSettled) and len(self._settling) == 1 and not self._running
+        return isinstance(command, AttemptSettled) and len(self._settling) == 1 and not (self._running or self.jobs)
 
     # Engine events
 
     def start(self, effect: StartAttempt) -> Order | None:
         if effect.member != self._member or effect.incarnation != self.incarnation or not self.is_serving:
-            return None
+            return self._detach(effect.key) if effect.key in self.jobs else None
         if (effect.key, effect.token) in self._settling:
             return None  # it already ran, but the installed snapshot predates its outcome
         if not self.may_start():
@@ -107,10 +115,29 @@ class Attempts:
         step = self._engine.state.steps.get(effect.key)
         if step is None or step.token != effect.token or step.member != self._member:
             return None
+        if step.job:
+            return self._begin_job(effect, self._engine.state.jobs[step.job])
         if step.status == "cancelling" and (effect.key, effect.token) not in self._running:
             return self._cancel_unstarted(effect)
         self._running.setdefault((effect.key, effect.token), False)
         return BeginAttempt(self._assigner.assignment(effect))
+
+    def _begin_job(self, effect: StartAttempt, job: JobRecord) -> Order | None:
+        if self.job_attempt(effect.key, effect.token) is not None:
+            return None
+        self.jobs[effect.key] = JobAttempt(effect, may_run=effect.token != job.token or effect in self._suspended)
+        self._suspended.discard(effect)
+        return BeginAttempt(
+            replace(self._assigner.assignment(effect), job=JobHandle(job.name, job.owner, job.executor))
+        )
+
+    def job_attempt(self, key: StepKey, token: int) -> JobAttempt | None:
+        """Return an attempt on an external executor, unless it has settled or was detached."""
+        job = self.jobs.get(key)
+        return job if job is not None and job.effect.token == token else None
+
+    def _detach(self, key: StepKey) -> Order:
+        return DetachJob(key, self.jobs.pop(key).effect.token)
 
     def _cancel_unstarted(self, effect: StartAttempt) -> Order:
         """Settle an attempt that was cancelled while held. The engine will not repeat the cancellation."""
@@ -120,6 +147,10 @@ class Attempts:
         return SubmitCommand(AttemptSettled(*effect.key, token=effect.token, status="cancelled", **stamp))
 
     def cancel(self, effect: CancelAttempt) -> Order | None:
+        if self.job_attempt(effect.key, effect.token) is not None:
+            step = self._engine.state.steps.get(effect.key)
+            if step is None or not step.job or step.token != effect.token:  # a user has resolved it
+                return self._detach(effect.key)
         is_here = effect.incarnation == self.incarnation and self.is_serving
         return StopAttempt(effect.key, effect.token) if is_here else None
 
@@ -142,6 +173,7 @@ class Attempts:
         for attempt in self._settling.keys() - assigned:  # already recorded
             self._forget(attempt)
         orders: list[Order | None] = [StopAttempt(*attempt) for attempt in self._running if attempt not in assigned]
+        orders += [self._detach(key) for key, job in list(self.jobs.items()) if (key, job.effect.token) not in assigned]
         orders += [
             self.start(effect) if isinstance(effect, StartAttempt) else self.cancel(effect) for effect in effects
         ]
@@ -155,14 +187,17 @@ class Attempts:
         return [order for order in map(self.start, held) if order is not None]
 
     def lose(self) -> list[Order]:
-        """Stop all attempts and report them as lost instead of cancelled."""
+        """Stop all attempts and report them as lost instead of cancelled. External jobs are only detached."""
         self._running = dict.fromkeys(self._running, True)
-        return [StopAttempt(*attempt) for attempt in self._running]
+        self._held += (job.effect for job in self.jobs.values())
+        self._suspended.update(job.effect for job in self.jobs.values())
+        return [*(StopAttempt(*attempt) for attempt in self._running), *map(self._detach, list(self.jobs))]
 
     def new_incarnation(self) -> list[Order]:
         """Stop all attempts and draw a new incarnation after being declared down. The caller must register it."""
         orders = self.lose()
         self._held.clear()
+        self._suspended.clear()
         self.incarnation = self._entropy.u64() >> 1
         return orders
 
@@ -171,7 +206,12 @@ class Attempts:
     def settled(self, assignment: Assignment, outcome: Outcome, version: int) -> None:
         """Queue an outcome in a form that cluster `version` supports. Call `submit` afterwards."""
         is_lost = self._running.pop((assignment.key, assignment.token), False) and outcome.status == "cancelled"
-        if self.is_stopping and outcome.error is not None and outcome.error.type in STOPPED_TYPES:
+        is_detached = False
+        if assignment.job is not None:
+            if self.job_attempt(assignment.key, assignment.token) is None:
+                return
+            is_detached = self.jobs.pop(assignment.key).may_run
+        elif self.is_stopping and outcome.error is not None and outcome.error.type in STOPPED_TYPES:
             is_lost = True  # the shutdown signal also reached the child process
         if not self.is_serving:
             return
@@ -181,7 +221,7 @@ class Attempts:
             outcome = self._assigner.with_plan(assignment, outcome)
         if assignment.is_check and outcome.value == b"null" and getattr(assignment.node.action, "output", "") == "none":
             outcome = replace(outcome, value=None)  # it happened; `null` would say that the check cannot tell
-        status: str = "lost" if is_lost else outcome.status
+        status: str = DETACHED if is_detached else "lost" if is_lost else outcome.status
         self._instruments.add(SETTLED, 1, status)
         if assignment.undoes_replaced and status in ("succeeded", "skipped"):
             status, outcome = PARTLY_UNDONE, Outcome("succeeded")
@@ -221,7 +261,7 @@ class Attempts:
         """Submit as many queued outcomes as backpressure allows, or all of them if `everything` is set."""
         if not self._waiting:
             return []
-        is_busy = self._running and len(self._settling) - len(self._waiting) >= MAX_UNBATCHED
+        is_busy = (self._running or self.jobs) and len(self._settling) - len(self._waiting) >= MAX_UNBATCHED
         if is_busy and not everything and self.may_batch():
             return []
         orders: list[Order] = []

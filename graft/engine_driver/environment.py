@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import Factory, frozen
 
 from graft import raft
+from graft.engine.records import MOCK_EXECUTOR
 from graft.interfaces import BlobStore, Clock, Entropy, Snapshots, Store
 from graft.observability.instruments import Registry
 from graft.plan.amounts import CPU, MEMORY, ONE_CPU
@@ -37,6 +38,7 @@ class Offer:
     zone: str = ""
     version: int = 1
     resources: Mapping[str, int] = Factory(dict)
+    executors: tuple[str, ...] = (MOCK_EXECUTOR,)  # see `Member.executors`; real ones need `Host.job_runner`
 
 
 def machine_capacity(cpu: float = 0, memory: int = 0) -> dict[str, int]:

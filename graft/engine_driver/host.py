@@ -15,6 +15,7 @@ from operator import attrgetter
 from typing import Any, Final, Protocol
 
 import trio
+from msgspec.structs import replace
 
 from graft.engine import Applied, CancelAttempt, Change, Happened, LazyChange, RunEnded, RunRemoved, StartAttempt
 from graft.engine.commands import (
@@ -22,18 +23,22 @@ from graft.engine.commands import (
     SINCE,
     Command,
     RegisterMember,
+    ReportJobs,
     SucceedAttempts,
     decode_command,
     encode_command,
     needed_version,
 )
+from graft.engine.records import ANY_EXECUTOR
 from graft.engine_driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer
 from graft.engine_driver.fencing import fence
+from graft.engine_driver.job_attempts import JobRunner
 from graft.engine_driver.large_decisions import LargeDecisions
 from graft.engine_driver.observer import MemberObserver
 from graft.engine_driver.orchestrator import Orchestrator
 from graft.engine_driver.orders import (
     BeginAttempt,
+    DetachJob,
     Order,
     ProposeCommand,
     ReportReplaced,
@@ -125,6 +130,7 @@ class Host:
         self.submitter: Submitter = _LocalSubmitter(self)
         self.admission_check: Callable[[Command], Rejected | None] = lambda command: None
         self.snapshots_installed = 0
+        self.job_runner: JobRunner | None = None
         self._worker: AttemptRunner | None = None
         self._slots: int | None = None  # the limit last sent to the worker
         self._result_size = 1  # size of the latest result
@@ -144,7 +150,7 @@ class Host:
 
     @property
     def running(self) -> int:
-        """The number of running attempts."""
+        """The number of attempts that run on this member, which excludes external jobs."""
         return self.attempts.running
 
     def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
@@ -219,7 +225,11 @@ class Host:
     # Serving
 
     def registration(self) -> RegisterMember:
-        return self.orchestrator.registration(self.driver.version)
+        command = self.orchestrator.registration(self.driver.version)
+        is_standalone = self.job_runner is not None and len(self.driver.configuration.members) == 1
+        if is_standalone and self.driver.version >= SINCE[ReportJobs]:  # local commands bring their own executors
+            return replace(command, executors=(ANY_EXECUTOR,))
+        return command
 
     @property
     def registration_is_stale(self) -> bool:
@@ -231,7 +241,7 @@ class Host:
         registered = state.members.get(self.member)
         if registered is None or not registered.live or registered.incarnation != self.incarnation:
             return False
-        capacity = attrgetter("slots", "resources", "labels", "zone", "origin")
+        capacity = attrgetter("slots", "resources", "labels", "zone", "origin", "executors")
         return state.meta.rules < current.rules or bool(capacity(registered) != capacity(current))
 
     async def serve_standalone(self, worker: AttemptRunner, stopped_at: int | None = None) -> None:
@@ -351,10 +361,11 @@ class Host:
     def _record(self, assignment: Assignment, outcome: Outcome) -> None:
         version = CLUSTER_VERSION if self.orchestrator.decisions.is_standalone else self.driver.version
         self.attempts.settled(assignment, outcome, version)
-        if self.attempts.running:  # batch the attempts that finish in the same event loop iteration
+        if self.attempts.running or self.attempts.jobs:  # batch those that finish in one event loop iteration
             self.driver.before_next_look(self._submit_outcomes)
         else:
             self._submit_outcomes()
+        if not self.attempts.running:
             self._idle.set()
             self._idle = trio.Event()
 
@@ -382,8 +393,15 @@ class Host:
             self._worker.limit_slots(limit)
 
     def _stop_attempt(self, order: StopAttempt) -> None:
-        if self._worker is not None:
+        job = self.attempts.jobs.get(order.key)
+        if job is not None and job.may_run and self.job_runner is not None:
+            self.job_runner.cancel(order.key, order.token)
+        elif self._worker is not None:
             self._worker.cancel(order.key, order.token)
+
+    def _detach_job(self, order: DetachJob) -> None:
+        if self.job_runner is not None:
+            self.job_runner.detach(order.key, order.token)
 
     def _submit(self, order: SubmitCommand) -> None:
         self.submitter.submit(order.command)
@@ -437,6 +455,7 @@ class _LocalSubmitter:
 _ORDER_HANDLERS: Final[dict[type, Callable[[Host, Any], None]]] = {
     BeginAttempt: Host._begin_attempt,
     StopAttempt: Host._stop_attempt,
+    DetachJob: Host._detach_job,
     SubmitCommand: Host._submit,
     ProposeCommand: Host._propose,
     ReportReplaced: Host._report_replaced,

@@ -40,6 +40,7 @@ from graft.engine.commands import (
     ForgetMember,
     PauseRun,
     RegisterMember,
+    ReportJobs,
     rules_for,
 )
 from graft.engine_driver.assignments import Assigner
@@ -171,6 +172,7 @@ class Orchestrator:
             rules_for(version),
             tuple(sorted(offer.resources.items())) if version >= RESOURCES_SINCE else (),
             self.origin if version >= SINCE[ConfirmStopped] else "",
+            offer.executors if version >= SINCE[ReportJobs] else (),
             **self.time.stamp(),
         )
 

@@ -26,6 +26,13 @@ class StopAttempt(msgspec.Struct, frozen=True, eq=False):
     token: int
 
 
+class DetachJob(msgspec.Struct, frozen=True, eq=False):
+    """Stop tracking an external job and leave it running. No outcome is reported."""
+
+    key: StepKey
+    token: int
+
+
 class SubmitCommand(msgspec.Struct, frozen=True, eq=False):
     """Send a command to the current leader, retrying until it is applied."""
 
@@ -47,4 +54,14 @@ class ReportReplaced(msgspec.Struct, frozen=True):
     """Notify watchers and observers that a snapshot replaced the state."""
 
 
-Order = BeginAttempt | StopAttempt | SubmitCommand | ProposeCommand | ReportReplaced | Happened | RunEnded | RunRemoved
+Order = (
+    BeginAttempt
+    | StopAttempt
+    | DetachJob
+    | SubmitCommand
+    | ProposeCommand
+    | ReportReplaced
+    | Happened
+    | RunEnded
+    | RunRemoved
+)

@@ -330,6 +330,10 @@ class _TreeBuilder:
     def _reason(self, step: Step) -> str:
         if step.status == "queued" and not self._run.paused:
             return self._queue_reason(step)
+        if step.job_status and step.status == "running":
+            return step.job_status
+        if step.job_status:
+            return f"{plain_reason(step.reason)} ({step.job_status})"
         return plain_reason(step.reason)
 
     def _count(self, status: str, number: int = 1) -> None:

@@ -102,7 +102,8 @@ def member_capacity(settings: Settings, address: str) -> Offer:
     if "executor" not in resources.roles:
         return Offer((("*", 0),), address, dict(resources.labels), (), resources.zone, VERSION)
     machine = machine_capacity(resources.cpu, resources.memory) | dict(resources.devices)
-    return Offer(resources.kinds(), address, dict(resources.labels), (), resources.zone, VERSION, machine)
+    executors = tuple(sorted(settings.executors))
+    return Offer(resources.kinds(), address, dict(resources.labels), (), resources.zone, VERSION, machine, executors)
 
 
 def worker_settings(settings: Settings, directory: Path) -> WorkerSettings:

@@ -7,7 +7,7 @@ runs the member. See `MemberProcess.stop` for shutdown.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from logging import INFO, WARNING
 from pathlib import Path
@@ -24,6 +24,7 @@ from graft.cluster.operators import ClusterOperators
 from graft.cluster.shared_files import SharedFiles
 from graft.config import Settings
 from graft.embedded.environment_handlers import with_environments
+from graft.embedded.jobs.service import JobSettings, open_jobs
 from graft.embedded.run_environments import RunEnvironments
 from graft.engine_driver.environment import MemberEnvironment
 from graft.engine_driver.observer import MemberObserver
@@ -185,6 +186,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         open_hosted_worker(hosting) as worker,
         open_caller_hosts(hosting) as hosts,
         trio.open_nursery() as nursery,
+        AsyncExitStack() as stack,
     ):
         member = serving.member = known.member = _make_member(parts, worker)
         nursery.start_soon(serving.warn_daily)
@@ -198,7 +200,9 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         if parts.objects is not None:
             shared = SharedFiles(collector, parts.objects, serving.identity.cluster, tell)
         files = serving.files = FileExchange(member.host, member.rpc, copy, shared)
-        environments = RunEnvironments(member.host, worker, hosts, parts.directory)
+        job_settings = JobSettings(parts.directory, hosting.worker, settings.executors, is_server=True)
+        jobs = await stack.enter_async_context(open_jobs(member.host, job_settings))
+        environments = RunEnvironments(member.host, worker, hosts, jobs, parts.directory)
         await nursery.start(environments.run)
         _install_handlers(parts, member, prober, files, collector, environments)
         async with trio.open_nursery() as starting:
@@ -224,6 +228,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
             serving.health.set(False)
             serving.dispatch.close()
             member.host.stop_serving()
+        await stack.aclose()
         nursery.cancel_scope.cancel()
 
 

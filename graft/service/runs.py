@@ -245,7 +245,7 @@ class Runs(RunReader):
         steps = state.steps_of_run(run)
         is_held = run in state.runs and state.runs[run].paused == STORE_FULL
         waits = is_held or any(step.needs_user for step in steps)
-        return waits and not any(step.member for step in steps)
+        return waits and not any(step.member and not step.needs_user for step in steps)
 
     # Operations
 
@@ -321,6 +321,9 @@ class Runs(RunReader):
             while any(step.status == "cancelling" and step.ending == RESTART for step in self._steps_of(run)):
                 with trio.move_on_after(POLL_SECONDS):
                     await self._host.watchers.wait_changed(run.no)
+            if any(step.status == "uncertain" and step.job and step.ending for step in self._steps_of(run)):
+                hint = f"see `graft explain {run_id}`; once the step is resolved, repeat the upgrade"
+                raise RunConflict(f"a job of run {run_id} has to stop, and that could not be confirmed", hint=hint)
 
     async def resolve(
         self, run_id: str, path: str, answer: str, result: str = "", reason: str = "", *, by: str = ""

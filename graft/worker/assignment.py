@@ -32,6 +32,14 @@ CacheLookup = Callable[[KeyParts, Callable[[CacheHit | None], None]], None]
 """A cache lookup on the member. The callback runs on the Trio thread, immediately or later."""
 
 
+class JobHandle(msgspec.Struct, frozen=True):
+    """The committed identity of an attempt on an external executor. It is the same after a handover."""
+
+    key: str
+    owner: str
+    executor: str
+
+
 class Assignment(msgspec.Struct, frozen=True, eq=False):
     """A self-contained description of one attempt. The worker never reads engine state."""
 
@@ -60,6 +68,8 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     may_spill: bool = False  # its values may be in the blob store
     may_tag: bool = True  # every member can read typed values
     limits_payloads: bool = False  # codec payloads count toward `max_result_bytes`
+    cache_only: bool = False  # it only looks up the cached result of a job
+    job: JobHandle | None = None  # set if it runs on an external executor
 
     @property
     def max_inline_bytes(self) -> int:

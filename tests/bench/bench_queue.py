@@ -11,7 +11,7 @@ from collections.abc import Callable
 from heapq import heapify, heappushpop
 from typing import Any
 
-from graft.engine import steps
+from graft.engine import dispatch
 from graft.engine.state import State
 from graft.plan import Block, DeclaredPool, Plan
 from tests.support.engines import EngineHarness, task
@@ -58,18 +58,18 @@ def floor_us() -> float:
 
 def main() -> None:
     print(f"floor: a heap of {STEPS:,} steps, one out and one in: {floor_us():.1f} us")
-    patched: Any = steps
-    dispatch = steps.dispatch
+    patched: Any = dispatch
+    real_dispatch = dispatch.dispatch
     for flows, places, slots in ((1, 10, 40), (10, 10, 40), (1, 200, 40), (1, 10, 400)):
         driven, spent = waiting(flows, places, slots), list[float]()
         queue = driven.engine.state.queue
         what = (
             f"{len(queue):,} steps of {flows} flows in {len(list(queue.lines()))} lines, {places} places, {slots} slots"
         )
-        patched.dispatch = measured(dispatch, spent)
+        patched.dispatch = measured(real_dispatch, spent)
         for _ in range(DECISIONS):
             driven.settle(min(driven.attempts))
-        patched.dispatch = dispatch
+        patched.dispatch = real_dispatch
         spent.sort()
         print(f"{what}: median {spent[DECISIONS // 2] * 1e6:.0f} us, p90 {spent[DECISIONS * 9 // 10] * 1e6:.0f} us")
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from graft.engine import steps
+from graft.engine import dispatch
 from graft.engine.commands import RemoveRuns, SweepRun
 from graft.engine.operations.answers import MAX_BUFFERED, NOT_WAITING
 from graft.engine.records import run_key
@@ -209,7 +209,7 @@ def test_failed_apply_does_not_consume_answer(driven: EngineHarness, monkeypatch
     driven.engine.strict = False
     key = driven.key("ok")
     with monkeypatch.context() as patch:
-        patch.setattr(steps, "dispatch", lambda s: 1 / 0)
+        patch.setattr(dispatch, "dispatch", lambda s: 1 / 0)
         assert driven.answer(key, "1").refused == "internal"
     driven.unpause()
     assert driven.answer(key, "1").refused is None

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from graft.engine import members, steps
+from graft.engine import dispatch, members, steps
 from graft.engine.scheduler.placement import Placement
 from graft.engine.scheduler.slot_ledger import SlotLedger
 from graft.engine.state import State
@@ -32,8 +32,8 @@ def attempts_kept(patch: pytest.MonkeyPatch) -> None:
 
 
 def placed_by_the_next_entry(patch: pytest.MonkeyPatch) -> None:
-    dispatch = steps.dispatch
-    patch.setattr(steps, "dispatch", lambda s: dispatch(s) if s.index % 2 else None)
+    real_dispatch = dispatch.dispatch
+    patch.setattr(dispatch, "dispatch", lambda s: real_dispatch(s) if s.index % 2 else None)
 
 
 def timers_not_loaded(patch: pytest.MonkeyPatch) -> None:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import settings
 from msgspec.structs import replace
 
-from graft.engine import Engine, invariants, steps
+from graft.engine import Engine, dispatch, invariants
 from graft.engine.commands import (
     Command,
     Decided,
@@ -29,11 +29,11 @@ Rows = dict[tuple[str, bytes], bytes]
 
 
 def dispatch_and_fail(s: Any) -> None:
-    dispatch(s)
+    real_dispatch(s)
     raise ZeroDivisionError("planted")
 
 
-dispatch = steps.dispatch
+real_dispatch = dispatch.dispatch
 
 
 class Failing(Random):
@@ -54,7 +54,7 @@ def check_failure(stored: Rows, index: int, command: Command) -> None:
     engine, before = load(stored, index - 1), dict(stored)
     engine.strict = False
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(steps, "dispatch", dispatch_and_fail)
+        patch.setattr(dispatch, "dispatch", dispatch_and_fail)
         applied = load_and_apply(engine, stored, index, command)
     store(engine, stored)
     check_stored(engine, stored)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine import scopes, steps
+from graft.engine import jobs, scopes, steps
 from graft.engine.records import NONE, Run, Step, close_pause
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
@@ -68,3 +68,5 @@ def _resume(s: State, step: Step, shift: int) -> None:
         s.enter_queue(step)
     elif step.status == "ready":
         s.effects.append(steps.decide(s, step))
+    elif step.job:
+        jobs.resume(s, step)

@@ -88,7 +88,8 @@ def _leave_line(s: State, step: Step) -> None:
         s.placement.discard(s.line_of(step).requirements, key)
     elif step.member:
         line = s.line_of(step)
-        s.ledger.release(step.member, line.requirements.kind, line.requirements.needs)
+        if s.is_attached(step):
+            s.ledger.release(step.member, line.requirements.kind, line.requirements.needs)
         s.pool_ledger.release(line.uses, key)
         _invalidate_pools(s, step)
 
@@ -103,7 +104,8 @@ def _enter_line(s: State, step: Step) -> None:
         s.enter_queue(step)
     elif step.member:
         line = s.line_of(step)
-        s.ledger.take(step.member, line.requirements.kind, line.requirements.needs)
+        if s.is_attached(step):
+            s.ledger.take(step.member, line.requirements.kind, line.requirements.needs)
         s.pool_ledger.take(line.uses, (step.run, step.scope, step.ordinal))
         _invalidate_pools(s, step)
 

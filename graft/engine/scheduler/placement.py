@@ -17,9 +17,9 @@ from typing import Final
 
 import msgspec
 
-from graft.engine.graph import Requirements
-from graft.engine.records import ClusterConfig, Member
-from graft.engine.scheduler.slot_ledger import TOTAL, SlotLedger
+from graft.engine.graph import JOB, Requirements
+from graft.engine.records import ANY_EXECUTOR, MOCK_EXECUTOR, ClusterConfig, Member
+from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
 from graft.ids import StepKey
 from graft.plan.amounts import Amounts, render_amounts
 from graft.statuses import UNPLACEABLE
@@ -95,7 +95,10 @@ def unmet_requirements(member: Member, requirements: Requirements, min_version: 
     lacks = []
     if member.version < min_version:
         lacks.append(f"version {min_version}")
-    if (member.node_types and kind not in member.node_types) or 0 in (slots.get(TOTAL), slots.get(kind)):
+    if kind[0] == JOB:
+        if not has_executor(member, kind[1:]):
+            lacks.append(f"the executor {kind[1:]}")
+    elif (member.node_types and kind not in member.node_types) or 0 in (slots.get(TOTAL), slots.get(kind)):
         lacks.append(f"slots for {kind} steps")
     for name, value in required:
         if name not in labels or value not in (ANY, labels[name]):
@@ -104,6 +107,12 @@ def unmet_requirements(member: Member, requirements: Requirements, min_version: 
         capacity = dict(member.resources)
         lacks += [render_amounts((need,)) for need in needs if need[1] > capacity.get(need[0], 0)]
     return tuple(lacks)
+
+
+def has_executor(member: Member, name: str) -> bool:
+    """Return whether a member runs steps and can submit them to an external executor."""
+    is_offered = not {name, ANY_EXECUTOR, MOCK_EXECUTOR}.isdisjoint(member.executors)
+    return is_offered and (TOTAL, 0) not in member.slots
 
 
 def _describe_largest(members: Sequence[Member], needs: Amounts) -> str:
@@ -147,6 +156,8 @@ def explain_queued(
     if not ledger.has_quota(kind):
         return f"the cluster's limit on concurrent {kind} steps is reached"
     free = [member for member in choice.members if ledger.has_slot(member, kind)]
+    if not free and kind[0] == JOB:
+        return f"the limit of {MAX_JOBS} jobs on {kind[1:]} is reached on {_list_members(choice.members)}"
     if not free:
         return f"no slot for {kind} steps is free on {_list_members(choice.members)}"
     if needs and not ledger.machines.with_capacity(free, needs):
@@ -181,7 +192,8 @@ def pick(
     if len(members) == 1:
         (only,) = members
         return only if ledger.has_slot(only, kind) else None
-    loads = [(ledger.used(member), member) for member in members if ledger.has_slot(member, kind)]
+    counted = kind if kind[0] == JOB else TOTAL
+    loads = [(ledger.used(member, counted), member) for member in members if ledger.has_slot(member, kind)]
     if not loads:
         return None
     least, first = min(loads)

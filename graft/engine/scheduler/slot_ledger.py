@@ -5,16 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from graft.engine.graph import JOB
 from graft.engine.scheduler.machine_ledger import MachineLedger
 from graft.plan.amounts import Amounts
 
 TOTAL: Final = "*"  # the limit across all kinds
+MAX_JOBS: Final = 4096  # per member and executor; it bounds the starts in one entry, and affects replay
 
 
 class SlotLedger:
     """Slot limits and usage, together with the `machines` ledger.
 
-    A kind without a limit is bounded only by `*`. Lowering a limit below its usage blocks new starts.
+    A kind without a limit is bounded only by `*`. Lowering a limit below its usage blocks new starts. External
+    jobs are counted by executor, apart from `*` and the cluster-wide limits.
 
     Invariant: cluster usage is the sum over the members with an open account.
     """
@@ -58,7 +61,7 @@ class SlotLedger:
 
     def has_quota(self, kind: str) -> bool:
         """Return whether the cluster-wide limits allow another attempt of `kind`."""
-        if not self._quotas:
+        if not self._quotas or kind[0] == JOB:
             return True
         total, limit = self._quotas[TOTAL], self._quotas.get(kind, self._default_quota)
         return (not total or self._all[TOTAL] < total) and (not limit or self._all.get(kind, 0) < limit)
@@ -66,6 +69,8 @@ class SlotLedger:
     def has_slot(self, member: str, kind: str) -> bool:
         """Return whether a member with an open account has a free slot for `kind`."""
         used, limits = self._used[member], self._limits[member]
+        if kind[0] == JOB:
+            return used.get(kind, 0) < MAX_JOBS
         total = used[TOTAL]
         return total < limits.get(TOTAL, total + 1) and used.get(kind, 0) < limits.get(kind, total + 1)
 
@@ -81,9 +86,10 @@ class SlotLedger:
 
     def take(self, member: str, kind: str, needs: Amounts = ()) -> None:
         used, cluster = self._used[member], self._all
-        used[TOTAL] += 1
+        if kind[0] != JOB:
+            used[TOTAL] += 1
+            cluster[TOTAL] += 1
         used[kind] = used.get(kind, 0) + 1
-        cluster[TOTAL] += 1
         cluster[kind] = cluster.get(kind, 0) + 1
         if needs:
             self.machines.take(member, needs)
@@ -92,10 +98,11 @@ class SlotLedger:
         """Release a slot, unless the member's account has been closed."""
         used = self._used.get(member)
         if used is not None:
-            assert min(used[TOTAL], used.get(kind, 0)) > 0, f"{member} releases a {kind} slot that it never took"
-            used[TOTAL] -= 1
+            assert used.get(kind, 0) > 0, f"{member} releases a {kind} slot that it never took"
+            if kind[0] != JOB:
+                used[TOTAL] -= 1
+                self._all[TOTAL] -= 1
             used[kind] -= 1
-            self._all[TOTAL] -= 1
             self._all[kind] -= 1
             if needs:
                 self.machines.release(member, needs)

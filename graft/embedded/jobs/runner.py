@@ -1,0 +1,344 @@
+"""The attempts of a member that run as external jobs.
+
+Each has a task that stages the job, waits for the tracker's verdict and collects the outcome. Cancelling that task only
+detaches from the job. A job is stopped only if the committed state says so, in `Step.ending`.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import trio
+from attrs import Factory, define, evolve
+from msgspec.structs import replace
+
+from graft.embedded.jobs.reaper import Reaper, project_of
+from graft.embedded.jobs.service import JobSettings
+from graft.embedded.jobs.sessions import Session, Sessions, Target
+from graft.engine.commands import JobReport, ReportJobs
+from graft.engine.retries import SHORTAGE
+from graft.engine_driver.host import AttemptRunner, Host
+from graft.engine_driver.job_attempts import JobAttempt
+from graft.engine_driver.state.bounded_cache import LruCache
+from graft.errors import GraftError, NoQuorum, Rejected
+from graft.executors.interface import JobRejected, JobStatus, Unavailable
+from graft.executors.jobs.command import explain_exit
+from graft.executors.jobs.transport import RunOrigin
+from graft.executors.tracking.records import Verdict
+from graft.ids import StepKey
+from graft.plan import ErrorRecord
+from graft.plan.error_types import JOB_FAILED, JOB_REJECTED
+from graft.statuses import JOB_PREFIX
+from graft.worker import Assignment, Outcome, Settle
+from graft.worker.assignment import JobHandle
+from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
+from graft.worker.heartbeat import ProgressNote
+from graft.worker.hosts.caller import CallerEnvironment
+from graft.worker.python.exceptions import unwrap_group
+
+REPORT_SECONDS: Final = 1.0  # statuses are batched, so short jobs cost no log entry
+MAX_REPORTS: Final = 1000  # per log entry
+MAX_RETRY_SECONDS: Final = 10.0
+CLOSE_SECONDS: Final = 30.0
+CACHED_CONTEXTS: Final = 256
+
+
+class _Vanished(Exception):
+    """The job store has lost a `once` job that may have been submitted."""
+
+
+@define(eq=False)
+class _RunContext:
+    """What the jobs of one generation of a run share on one executor."""
+
+    environment: CallerEnvironment
+    origin: RunOrigin
+    is_local: bool  # a local command runs it, so the project's settings apply
+    target: Target | None = None
+    lock: trio.Lock = Factory(trio.Lock)
+
+
+@define(eq=False)
+class _Task:
+    assignment: Assignment
+    handle: JobHandle
+    attempt: JobAttempt
+    context: _RunContext
+    settle: Settle
+    is_cancelled: bool
+    scope: trio.CancelScope = Factory(trio.CancelScope)  # cancelled to detach
+    waiting: trio.CancelScope = Factory(trio.CancelScope)  # cancelled to stop the job
+    session: Session | None = None
+    exit_code: int | None = None
+
+    def interruptible(self) -> trio.CancelScope:
+        self.waiting = trio.CancelScope()
+        return self.waiting
+
+    def error(self, type: str, title: str, detail: str = "") -> ErrorRecord:
+        assignment = self.assignment
+        return ErrorRecord(
+            type, shorten(title, TITLE_CHARS), shorten(detail, DETAIL_CHARS), assignment.path, assignment.attempt
+        )
+
+
+class ExternalRunner:
+    """A runner of jobs. Its tasks are shielded until `close`, so that an interrupted command still cleans up."""
+
+    _sessions: Sessions
+    _reaper: Reaper
+
+    def __init__(self, host: Host, settings: JobSettings, nursery: trio.Nursery) -> None:
+        self._host, self._settings = host, settings
+        self._tasks: dict[StepKey, _Task] = {}
+        self._contexts = LruCache[object, _RunContext](CACHED_CONTEXTS)
+        self._reports: dict[str, JobReport] = {}
+        self._starts, starts = trio.open_memory_channel[Callable[[], Awaitable[None]]](math.inf)
+        nursery.start_soon(self._serve, starts)
+
+    async def _serve(self, starts: trio.MemoryReceiveChannel[Callable[[], Awaitable[None]]]) -> None:
+        with trio.CancelScope(shield=True) as scope:
+            async with trio.open_nursery() as connections:
+                self._sessions = Sessions(self._settings, connections)
+                self._sessions.on_closed = self._sessions_closed
+                async with trio.open_nursery() as nursery:
+                    self._reaper = Reaper(self._host, self._sessions, nursery)
+                    nursery.start_soon(self._reaper.run)
+                    nursery.start_soon(self._report_periodically)
+                    async for run in starts:
+                        nursery.start_soon(run)
+                    await self._reaper.finish(everything=self._settings.is_ephemeral)
+                    nursery.cancel_scope.cancel()
+                scope.relative_deadline = CLOSE_SECONDS
+                self._sessions.close()
+
+    def close(self) -> None:
+        """Detach from all jobs, and start removing those that have settled."""
+        for key, task in list(self._tasks.items()):
+            self.detach(key, task.assignment.token)
+        self._starts.close()
+
+    def start(
+        self,
+        assignment: Assignment,
+        settle: Settle,
+        environment: CallerEnvironment,
+        local: Callable[[], AttemptRunner],
+        *,
+        is_local: bool,
+    ) -> None:
+        """Submit an attempt's job or reattach to it. The `local` worker looks up cached results."""
+        key, state, handle = assignment.key, self._host.engine.state, assignment.job
+        attempt, step = self._host.attempts.job_attempt(key, assignment.token), state.steps.get(key)
+        if attempt is None or step is None or handle is None:
+            return  # it was detached while its bundle or environment was prepared
+        if (previous := self._tasks.get(key)) is not None:
+            if previous.attempt is attempt:
+                return
+            self.detach(key, previous.assignment.token)
+        run = state.run_of(step)
+        identity = (run.no, run.generation, handle.executor, id(environment))
+        if (context := self._contexts.get(identity)) is None:
+            variables = {os.fsdecode(name): os.fsdecode(value) for name, value in environment.variables.items()}
+            directory = os.fsdecode(environment.directory) if is_local else ""
+            origin = RunOrigin(base=run.base, plan=state.plans[run.plan].plan, variables=variables, directory=directory)
+            context = self._contexts.put(identity, _RunContext(environment, origin, is_local))
+        task = self._tasks[key] = _Task(assignment, handle, attempt, context, settle, bool(step.ending))
+        with suppress(trio.ClosedResourceError):
+            self._starts.send_nowait(partial(self._run, task, local))
+
+    def cancel(self, key: StepKey, token: int) -> None:
+        task = self._tasks.get(key)
+        if task is not None and task.assignment.token == token and not task.is_cancelled:
+            task.is_cancelled = True
+            task.waiting.cancel()
+
+    def detach(self, key: StepKey, token: int) -> None:
+        task = self._tasks.get(key)
+        if task is not None and task.assignment.token == token:
+            del self._tasks[key]
+            task.scope.cancel()
+            if task.session is not None:
+                task.session.tracker.detach(task.handle.key)
+
+    def progress(self, run_no: int) -> list[tuple[StepKey, ProgressNote]]:
+        return [
+            (key, note)
+            for key, task in self._tasks.items()
+            if key[0] == run_no and task.session and (note := task.session.transport.progress(task.handle.key))
+        ]
+
+    def _sessions_closed(self, sessions: list[Session]) -> None:
+        """Give up the attempts of an executor that has crashed. The engine hands them over."""
+        self._reaper.known = {key: session for key, session in self._reaper.known.items() if session not in sessions}
+        for key, task in list(self._tasks.items()):
+            if task.session in sessions:
+                task.session = None
+                self.detach(key, task.assignment.token)
+                task.settle(task.assignment, Outcome("lost", error=task.error(SHORTAGE, "the executor crashed")))
+
+    # One attempt
+
+    async def _run(self, task: _Task, local: Callable[[], AttemptRunner]) -> None:
+        with task.scope:
+            try:
+                outcome = await self._cached_outcome(task, local) or await self._job_outcome(task)
+            except Exception as error:  # if the job may run, this only detaches the attempt
+                outcome = _rejection(task, unwrap_group(error))
+        if task.scope.cancel_called:
+            return
+        self._reports.pop(task.handle.key, None)
+        if task.attempt.may_run:
+            self.detach(task.assignment.key, task.assignment.token)
+        else:
+            del self._tasks[task.assignment.key]
+            self._reaper.known[task.handle.key] = task.session
+        task.settle(task.assignment, outcome)
+
+    async def _cached_outcome(self, task: _Task, local: Callable[[], AttemptRunner]) -> Outcome | None:
+        if task.assignment.node.cache is None or task.attempt.may_run or task.is_cancelled:
+            return None
+        send, receive = trio.open_memory_channel[Outcome](1)
+        local().start(replace(task.assignment, cache_only=True), lambda _, outcome: send.send_nowait(outcome))
+        outcome = await receive.receive()
+        return outcome if outcome.status == "succeeded" or outcome.lacks else None
+
+    async def _job_outcome(self, task: _Task) -> Outcome:
+        """Wait until the end of the job is confirmed, however long the step is uncertain."""
+        target = await self._resolve(task)
+        confirm_seconds, delay = target.definition.common.confirm_timeout, 0.25
+        deadline = trio.current_time() + confirm_seconds
+        while task.attempt.may_run or not task.is_cancelled:
+            try:
+                with task.interruptible():
+                    task.session = await self._sessions.get(target, task.handle.owner)
+                if task.session is None or task.waiting.cancel_called:
+                    continue
+                if (outcome := await self._follow(task, task.session, target)) is not None:
+                    await trio.lowlevel.checkpoint_if_cancelled()
+                    task.attempt.may_run = False
+                    return outcome
+                delay = confirm_seconds
+            except Unavailable as error:
+                self._report_status(task, JobStatus("unknown", reason=str(error)))
+                if trio.current_time() >= deadline:
+                    self._report_doubt(task, f"the executor {task.handle.executor} is unavailable: {error}")
+            delay = min(2 * delay, MAX_RETRY_SECONDS, confirm_seconds)
+            with task.interruptible():
+                await trio.sleep(delay)
+        return Outcome("cancelled", error=task.error(SHORTAGE, "the job never started"))
+
+    async def _resolve(self, task: _Task) -> Target:
+        context = task.context
+        if context.target is not None:
+            return context.target
+        async with context.lock:
+            if context.target is None:
+                project = project_of(context.origin.base) if context.is_local else None
+                environ: Mapping[str, str] = context.origin.variables if context.is_local else os.environ
+                context.target = await self._sessions.resolve(task.handle.executor, project, environ)
+            return context.target
+
+    async def _follow(self, task: _Task, session: Session, target: Target) -> Outcome | None:
+        """Track the job until it has a verdict. Return None if that makes the step uncertain."""
+        key, assignment, tracker, is_adopted = task.handle.key, task.assignment, session.tracker, task.attempt.may_run
+        self._reaper.known[key] = session
+        with session.transport.following(key, assignment):
+            verdict = None
+            if not task.is_cancelled:
+                with task.interruptible():
+                    verdict = await self._submit(task, session, target)
+            await trio.lowlevel.checkpoint_if_cancelled()
+            verdict = verdict or await tracker.cancel(key)
+            # A job that provably never ran is reported as uncertain first, so that the outage is noticed.
+            may_replace = task.is_cancelled or (is_adopted and assignment.node.effect != "once")
+            if verdict.kind == "uncertain" and (verdict.started or not may_replace):
+                await trio.lowlevel.checkpoint_if_cancelled()
+                tracker.detach(key)
+                self._report_doubt(task, verdict.reason if verdict.started else f"it never started: {verdict.reason}")
+                return None
+            outcome = await tracker.retry(partial(session.transport.collect, key, assignment, verdict.outcome or None))
+        return outcome or _outcome_of(task, verdict, is_adopted=is_adopted)
+
+    async def _submit(self, task: _Task, session: Session, target: Target) -> Verdict:
+        key, attempt, is_adopted = task.handle.key, task.attempt, task.attempt.may_run
+        is_once = task.assignment.node.effect == "once"
+        job, stage = session.transport.prepare(key, task.assignment, task.context.origin)
+        python = target.definition.common.python or getattr(session.executor, "default_python", "")
+        job = evolve(job, command=(python or os.fsdecode(task.context.environment.interpreter), *job.command[1:]))
+        if is_once and not self._host.engine.state.jobs[key].is_staged:
+            await stage()
+            await self._commit_staged(task)
+
+        async def stage_if_safe() -> None:
+            if not is_once:
+                await stage()
+            elif is_adopted:
+                raise _Vanished
+            await trio.lowlevel.checkpoint_if_cancelled()
+            attempt.may_run = True
+
+        try:
+            on_status = partial(self._report_status, task)
+            return await session.tracker.run(job, stage_if_safe, adopt=is_adopted, on_status=on_status)
+        except _Vanished:
+            return Verdict("uncertain", reason="its job may have run, but is no longer in the job store")
+
+    async def _commit_staged(self, task: _Task) -> None:
+        """Record that a `once` job may be submitted, so that an empty job store never passes for "not yet"."""
+        report = self._report(task)._replace(is_staged=True)
+        while True:
+            with suppress(Rejected, NoQuorum):
+                await self._host.submitter.request(ReportJobs((report,), **self._host.stamp()))
+            if self._host.engine.state.jobs[report.key].is_staged:
+                return
+            await trio.sleep(REPORT_SECONDS)
+
+    # Reports
+
+    def _report(self, task: _Task) -> JobReport:
+        return JobReport(task.handle.key, task.assignment.token, is_local=task.context.is_local)
+
+    def _report_status(self, task: _Task, status: JobStatus) -> None:
+        task.exit_code = status.exit_code
+        text = f"{JOB_PREFIX}{status.job_id or task.handle.key} on {task.handle.executor} is {status.state}"
+        text = shorten(f"{text}: {status.reason}" if status.reason else text, TITLE_CHARS)
+        self._reports[task.handle.key] = self._report(task)._replace(status=text)
+
+    def _report_doubt(self, task: _Task, reason: str) -> None:
+        step = self._host.engine.state.steps.get(task.assignment.key)
+        if step is not None and step.status != "uncertain":
+            report = self._reports.pop(task.handle.key, self._report(task))._replace(doubt=shorten(reason, TITLE_CHARS))
+            self._host.submitter.submit(ReportJobs((report,), **self._host.stamp()))
+
+    async def _report_periodically(self) -> None:
+        while True:
+            await trio.sleep(REPORT_SECONDS)
+            reports, self._reports = tuple(self._reports.values()), {}
+            for start in range(0, len(reports), MAX_REPORTS):
+                self._host.submitter.submit(ReportJobs(reports[start : start + MAX_REPORTS], **self._host.stamp()))
+
+
+def _outcome_of(task: _Task, verdict: Verdict, *, is_adopted: bool) -> Outcome:
+    """Describe a job that ended without an outcome. A `shortage` tells the engine that the step had no effect."""
+    if verdict.kind == "failed":
+        hint = explain_exit(task.exit_code) if verdict.error_type == JOB_FAILED and task.exit_code is not None else ""
+        detail = f"{JOB_PREFIX}{verdict.job_id or task.handle.key} on {task.handle.executor}\n{hint}".strip()
+        return Outcome("failed", error=task.error(verdict.error_type, verdict.reason, detail))
+    if not task.is_cancelled:
+        return Outcome("lost", error=task.error(SHORTAGE, verdict.reason))
+    may_have_run = verdict.started or is_adopted  # a copy of this store may have run and removed it
+    return Outcome("cancelled", error=None if may_have_run else task.error(SHORTAGE, "the job never started"))
+
+
+def _rejection(task: _Task, error: BaseException) -> Outcome:
+    if isinstance(error, GraftError):
+        title, detail = error.message, error.hint or ""
+    else:
+        title, detail = str(error) if isinstance(error, JobRejected) else f"{type(error).__name__}: {error}", ""
+    return Outcome("failed", error=task.error(JOB_REJECTED, title, detail))

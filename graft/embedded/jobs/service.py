@@ -1,0 +1,89 @@
+"""The lifetime of a member's job runner. Nothing of `graft.executors` is imported until there is a job."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import trio
+from attrs import Factory, frozen
+
+from graft.engine import Happened
+from graft.engine_driver.host import Host
+from graft.engine_driver.observer import MemberObserver
+from graft.ids import StepKey
+from graft.worker.heartbeat import ProgressNote
+from graft.worker.settings import WorkerSettings
+
+if TYPE_CHECKING:
+    from graft.embedded.jobs.runner import ExternalRunner
+
+
+@frozen
+class JobSettings:
+    """The surroundings of a member's jobs.
+
+    Attributes:
+        directory: The data directory.
+        executors: The `executors` of the member's settings.
+        is_ephemeral: The state ends with this process, so its jobs must too.
+    """
+
+    directory: Path
+    worker: WorkerSettings
+    executors: Mapping[str, Any] = Factory(dict)
+    is_server: bool = False
+    is_ephemeral: bool = False
+
+
+class JobService(MemberObserver):
+    """The host's `JobRunner`, which starts the real one on demand."""
+
+    def __init__(self, host: Host, settings: JobSettings, nursery: trio.Nursery) -> None:
+        self._host, self._settings, self._nursery = host, settings, nursery
+        self._runner: ExternalRunner | None = None
+
+    def runner(self) -> ExternalRunner:
+        if self._runner is None:
+            from graft.embedded.jobs.runner import ExternalRunner
+
+            self._runner = ExternalRunner(self._host, self._settings, self._nursery)
+        return self._runner
+
+    def cancel(self, key: StepKey, token: int) -> None:
+        if self._runner is not None:
+            self._runner.cancel(key, token)
+
+    def detach(self, key: StepKey, token: int) -> None:
+        if self._runner is not None:
+            self._runner.detach(key, token)
+
+    def progress(self, run_no: int) -> list[tuple[StepKey, ProgressNote]]:
+        return [] if self._runner is None else self._runner.progress(run_no)
+
+    def run_changed(self, batch: Happened) -> None:
+        self.state_replaced()
+
+    def state_replaced(self) -> None:
+        if self._host.engine.state.jobs:  # this member may have to remove them
+            self.runner()
+
+    def close(self) -> None:
+        if self._runner is not None:
+            self._runner.close()
+
+
+@asynccontextmanager
+async def open_jobs(host: Host, settings: JobSettings) -> AsyncIterator[JobService]:
+    """Run the host's jobs. On exit, remove those that have settled and leave the others running."""
+    async with trio.open_nursery() as nursery:
+        service = host.job_runner = JobService(host, settings, nursery)
+        host.observers.append(service)
+        service.state_replaced()
+        try:
+            yield service
+        finally:
+            host.observers.remove(service)
+            service.close()

@@ -1,0 +1,157 @@
+"""Assignment of queued steps to the members that have a free slot."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from graft.engine import steps
+from graft.engine.graph import (
+    QueueLine,
+)
+from graft.engine.records import Run, Step
+from graft.engine.scheduler import fairness, machines, pools
+from graft.engine.scheduler.placement import Eligibility, pick
+from graft.engine.state import State
+from graft.ids import StepKey
+from graft.statuses import (
+    PLACEABLE,
+)
+
+
+def dispatch(s: State) -> None:
+    """Assign free slots to queued steps, and strand those that no live member can run.
+
+    Returns early if a start adds to the agenda, since that work may create the steps that are next.
+    """
+    if s.ledger.machines.reserved:
+        _start_reserved(s)
+        if s.agenda:
+            return
+    if s.queue.only is not None and _start_only(s, *s.queue.only[:2]):
+        return
+    s.queue.index_only()
+    if _start_single_run(s):
+        return
+    while not (s.agenda or s.queue.is_empty()):
+        lines, lacking_resources = _open_lines(s)
+        if not lines:
+            break
+        if s.is_legacy_standalone:
+            lines = {s.queue.first_by_kind(lines)}
+        number = s.meta.next_position
+        if not (lacking_resources and machines.try_reserve(s, *s.queue.first(lines | lacking_resources, number))):
+            _place(s, *s.queue.first(lines, number))
+    s.set_refill_timer()
+
+
+def _start_reserved(s: State) -> None:
+    """Start the steps whose reserved machines now have enough capacity."""
+    for member, line, key in machines.ready(s):
+        has_priorities = s.queue.has_priorities
+        s.leave_queue(s.steps[key])
+        _start_on(s, s.runs[key[0]], s.steps[key], member, line, has_priorities=has_priorities)
+
+
+def _start_only(s: State, line: QueueLine, key: StepKey) -> bool:
+    """Try to start the only queued step."""
+    choice = s.placement.choice(line.requirements, s.members, s.meta.config)
+    run = s.runs[key[0]]
+    if not choice.is_placeable or (member := _member_for(s, run, line, choice)) is None:
+        return False
+    if line.uses and not all(pools.has_capacity(s, *claim) for claim in line.uses):
+        return False
+    s.queue.only = None
+    _start_on(s, run, s.steps[key], member, line, has_priorities=False)
+    return True
+
+
+def _start_single_run(s: State) -> bool:
+    """Start steps on the fast path for a single run. Return True if nothing else can start."""
+    if s.agenda or (single := s.queue.single_run_line()) is None:
+        return s.queue.is_empty()
+    line, run = single[0], s.runs[single[1]]
+    choice = s.placement.choice(line.requirements, s.members, s.meta.config)
+    if not choice.is_placeable:
+        return False
+    if (member := _member_for(s, run, line, choice)) is None:
+        return True
+    with closing(s.queue.pop_single_run()) as keys:
+        for key in keys:
+            _start_on(s, run, s.steps[key], member, line, has_priorities=False)
+            if s.agenda or (member := _member_for(s, run, line, choice)) is None:
+                break
+    return not s.agenda or s.queue.is_empty()
+
+
+def _member_for(s: State, run: Run, line: QueueLine, choice: Eligibility) -> str | None:
+    """Pick the member for a run's next step, or return None if no slot is free."""
+    return pick(line.requirements, choice, s.ledger, run.near, s.zones, run.home)
+
+
+def _open_lines(s: State) -> tuple[set[int], set[int]]:
+    """Return the lines that can start or must be stranded, and those that lack only machine resources."""
+    queue = s.queue
+    for requirements in list(queue.unclassified):
+        queue.classify(requirements, s.placement.choice(requirements, s.members, s.meta.config))
+    free: dict[str, set[str]] = {}  # members with a slot, by kind
+    blocked, stranded, lacking_resources = list[set[int]](), set[int](), set[int]()
+    for (kind, choice, needs), lines in queue.classes.items():
+        if not choice.is_placeable:
+            stranded |= lines
+            continue
+        if kind not in free:
+            free[kind] = s.ledger.free_members(kind)
+        if free[kind].isdisjoint(choice.members):
+            blocked.append(lines)
+        elif needs and not s.ledger.machines.with_capacity(free[kind].intersection(choice.members), needs):
+            blocked.append(lines)
+            lacking_resources |= lines
+    if len(blocked) == len(queue.classes):
+        return set(), set()
+    pools.update_availability(s)
+    open_lines = queue.unblocked.difference(*blocked) if blocked else queue.unblocked
+    return open_lines | stranded if stranded else open_lines, lacking_resources & queue.unblocked
+
+
+def _place(s: State, line: QueueLine, key: StepKey) -> None:
+    """Start a step, or strand its whole line if no member can run it."""
+    choice = s.placement.choice(line.requirements, s.members, s.meta.config)
+    if not choice.is_placeable:
+        for queued in s.queue.steps_in(line):
+            s.leave_queue(s.steps[queued])
+            s.move(s.steps[queued], "strand", choice.reason)
+            s.placement.strand(line.requirements, queued)
+        return
+    has_priorities, run = s.queue.has_priorities, s.runs[key[0]]
+    s.leave_queue(s.steps[key])
+    member = _member_for(s, run, line, choice)
+    assert member is not None, f"{line} was open"
+    _start_on(s, run, s.steps[key], member, line, has_priorities=has_priorities)
+
+
+def _start_on(s: State, run: Run, step: Step, member: str, line: QueueLine, *, has_priorities: bool) -> None:
+    """Start a dequeued step and charge its run for fair queueing."""
+    if step.reserved_member:
+        s.release_machine(step)
+    steps.start(s, step, member, line)
+    fairness.charge(s, run, has_priorities=has_priorities)
+
+
+def members_changed(s: State) -> None:
+    """Recompute placement, and requeue stranded steps that can now run at their original positions."""
+    s.placement.forget_choices()
+    s.queue.forget_choices()
+    s.zones = {member.id: member.zone for member in s.members.values()}
+    for requirements, keys in sorted(s.placement.stranded.items()):
+        choice = s.placement.choice(requirements, s.members, s.meta.config)
+        for key in sorted(keys):
+            step = s.steps[key]
+            if choice.is_placeable:
+                s.move(step, "queue", PLACEABLE)
+                s.enter_queue(step)
+            elif step.reason != choice.reason:
+                s.edit(step)
+                step.reason = choice.reason
+        if choice.is_placeable:
+            del s.placement.stranded[requirements]
+    machines.revalidate(s)
