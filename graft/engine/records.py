@@ -488,7 +488,8 @@ class JobRecord(Record):
     ordinal: int = 0
     member: str = ""  # the last to track it
     token: int = 0  # the step's token before any handover
-    settled_at: int = 0  # wall time
+    created_at: int = 0  # wall time
+    settled_at: int = 0
     is_local: bool = False  # a local command ran it, so its executor may be defined by the project
     is_staged: bool = False  # it may have been submitted; recorded beforehand for `once` steps
 

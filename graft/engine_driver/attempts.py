@@ -211,6 +211,7 @@ class Attempts:
             if self.job_attempt(assignment.key, assignment.token) is None:
                 return
             is_detached = self.jobs.pop(assignment.key).may_run
+            outcome = Outcome("lost", error=outcome.error) if is_detached else outcome
         elif self.is_stopping and outcome.error is not None and outcome.error.type in STOPPED_TYPES:
             is_lost = True  # the shutdown signal also reached the child process
         if not self.is_serving:

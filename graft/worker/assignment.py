@@ -68,7 +68,6 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     may_spill: bool = False  # its values may be in the blob store
     may_tag: bool = True  # every member can read typed values
     limits_payloads: bool = False  # codec payloads count toward `max_result_bytes`
-    cache_only: bool = False  # it only looks up the cached result of a job
     job: JobHandle | None = None  # set if it runs on an external executor
 
     @property

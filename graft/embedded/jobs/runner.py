@@ -36,7 +36,7 @@ from graft.plan.error_types import JOB_FAILED, JOB_REJECTED
 from graft.statuses import JOB_PREFIX
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.assignment import JobHandle
-from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
+from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, AttemptLost, shorten
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.python.exceptions import unwrap_group
@@ -74,7 +74,6 @@ class _Task:
     scope: trio.CancelScope = Factory(trio.CancelScope)  # cancelled to detach
     waiting: trio.CancelScope = Factory(trio.CancelScope)  # cancelled to stop the job
     session: Session | None = None
-    exit_code: int | None = None
 
     def interruptible(self) -> trio.CancelScope:
         self.waiting = trio.CancelScope()
@@ -248,6 +247,9 @@ class ExternalRunner:
         """Track the job until it has a verdict. Return None if that makes the step uncertain."""
         key, assignment, tracker, is_adopted = task.handle.key, task.assignment, session.tracker, task.attempt.may_run
         self._reaper.known[key] = session
+        if is_adopted and (adopt := getattr(session.executor, "adopt", None)):
+            age_ms = self._host.stamp()["wall"] - self._host.engine.state.jobs[key].created_at
+            adopt(session.owner, key, age_ms / 1000)
         with session.transport.following(key, assignment):
             verdict = None
             if not task.is_cancelled:
@@ -305,7 +307,6 @@ class ExternalRunner:
         return JobReport(task.handle.key, task.assignment.token, is_local=task.context.is_local)
 
     def _report_status(self, task: _Task, status: JobStatus) -> None:
-        task.exit_code = status.exit_code
         text = f"{JOB_PREFIX}{status.job_id or task.handle.key} on {task.handle.executor} is {status.state}"
         text = shorten(f"{text}: {status.reason}" if status.reason else text, TITLE_CHARS)
         self._reports[task.handle.key] = self._report(task)._replace(status=text)
@@ -327,7 +328,11 @@ class ExternalRunner:
 def _outcome_of(task: _Task, verdict: Verdict, *, is_adopted: bool) -> Outcome:
     """Describe a job that ended without an outcome. A `shortage` tells the engine that the step had no effect."""
     if verdict.kind == "failed":
-        hint = explain_exit(task.exit_code) if verdict.error_type == JOB_FAILED and task.exit_code is not None else ""
+        hint = (
+            explain_exit(verdict.exit_code)
+            if verdict.error_type == JOB_FAILED and verdict.exit_code is not None
+            else ""
+        )
         detail = f"{JOB_PREFIX}{verdict.job_id or task.handle.key} on {task.handle.executor}\n{hint}".strip()
         return Outcome("failed", error=task.error(verdict.error_type, verdict.reason, detail))
     if not task.is_cancelled:
@@ -337,6 +342,8 @@ def _outcome_of(task: _Task, verdict: Verdict, *, is_adopted: bool) -> Outcome:
 
 
 def _rejection(task: _Task, error: BaseException) -> Outcome:
+    if isinstance(error, AttemptLost):
+        return Outcome("lost", error=task.error(error.type, error.title), lacks=error.missing_blob)
     if isinstance(error, GraftError):
         title, detail = error.message, error.hint or ""
     else:

@@ -129,7 +129,7 @@ class Sessions:
             self._logs,
             None if worker.file_dir is None else BlobDirectory(worker.file_dir),
             pass_environment=common.pass_environment,
-            shared_filesystem=getattr(executor, "shared_filesystem", False) if is_shared is None else is_shared,
+            shared_filesystem=getattr(executor, "shared_filesystem", None) if is_shared is None else is_shared,
             grace_ms=worker.stop_grace_ms,
         )
         async with open_tracker(executor, connection.store, owner, config) as tracker:
@@ -140,7 +140,7 @@ class Sessions:
 
 
 def _open_job_store(definition: ExecutorDefinition, executor: Executor) -> JobStore:
-    store = definition.common.store or getattr(executor, "default_store", "")
+    store: str | JobStore = definition.common.store or getattr(executor, "default_store", "")
     if not store:
         raise JobRejected(f"set `store` in [executors.{definition.name}] to storage that Graft and its jobs share")
-    return open_store(store)
+    return open_store(store) if isinstance(store, str) else store

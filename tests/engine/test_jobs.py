@@ -1,0 +1,181 @@
+"""An attempt on an external executor is handed over instead of lost, and ends only on confirmation."""
+
+import random
+
+import pytest
+
+from graft.engine import StartAttempt, invariants
+from graft.engine.commands import (
+    AttemptSettled,
+    CancelRun,
+    ForgetJobs,
+    JobReport,
+    PauseRun,
+    ReportJobs,
+    ResolveStep,
+    UnpauseRun,
+    decode_command,
+    encode_command,
+)
+from graft.engine.jobs import DETACHED, MAX_DETACHMENTS
+from graft.engine.records import MOCK_EXECUTOR, NONE
+from graft.plan import DeclaredPool, ErrorRecord, Node
+from graft.plan.actions import PythonAction
+from graft.sim.engine.harness import load, load_and_apply
+from tests.support.engines import EngineHarness, flow
+
+KEY = (1, 0, 0)
+HELPER = Node("helper", PythonAction("shop:helper"))
+
+
+class Jobs(EngineHarness):
+    """A harness that reloads the engine after every command, and lets an attempt start on several members."""
+
+    def apply(self, command):
+        self.log.append(encode_command(command))
+        assert decode_command(self.log[-1]) == command
+        applied = load_and_apply(self.engine, self.stored, len(self.log), command)
+        invariants.check(self.state)
+        self.started = [effect for effect in applied.effects if isinstance(effect, StartAttempt)]
+        self.step = self.state.steps.get(KEY)
+        before = self.engine.state_hash()
+        self.drain()
+        self.engine = load(self.stored, self.engine.applied)
+        assert self.engine.state_hash() == before
+        invariants.check(self.state)
+        return applied
+
+    @property
+    def state(self):
+        return self.engine.state
+
+    def join(self, member, executors=("hpc",)):
+        self.register(member, (("*", 1),), executors=executors, origin="1:tag")
+
+    def end(self, status="succeeded", key=KEY, **more):
+        more = {"token": self.state.steps[key].token, "value": b"1"} | more
+        return self.apply(AttemptSettled(*key, status=status, **more))
+
+    def doubt(self, key=KEY):
+        step = self.state.steps[key]
+        self.apply(ReportJobs((JobReport(step.job, step.token, doubt="unreachable"),)))
+
+
+def job(name="pay", **options):
+    return Node(name, PythonAction("shop:pay"), executor="hpc", **{"effect": "once"} | options)
+
+
+def started(*nodes):
+    jobs = Jobs()
+    jobs.join("a")
+    jobs.configure(pools=(DeclaredPool("db", 1),), total=1)
+    jobs.start(flow(*(nodes or [job()])))
+    return jobs
+
+
+def test_jobs_take_nothing_of_their_member():
+    jobs = started(job(resources=(("gpu", 8),)), job("other"), HELPER)
+    assert (len(jobs.started), len(jobs.state.jobs), jobs.state.ledger.used("a")) == (3, 2, 1)
+
+
+def test_job_waits_for_a_member_with_its_executor():
+    jobs = Jobs()
+    jobs.join("a", ("dask",))
+    jobs.start(flow(job()))
+    assert jobs.step.reason == "unplaceable: no live member has the executor hpc"
+    jobs.join("simulated", (MOCK_EXECUTOR,))
+    assert (jobs.step.member, jobs.step.job) == ("simulated", "")
+
+
+@pytest.mark.parametrize("leave", [Jobs.down, Jobs.forget, Jobs.drain_member])
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_handover_keeps_key_and_pool_and_fences_the_old_member(leave, is_cancelled):
+    jobs = started(job(uses=(("cluster.db", 1),)), job("next", uses=(("cluster.db", 1),)))
+    key, token = jobs.step.job, jobs.step.token
+    leave(jobs, "a")
+    if is_cancelled:
+        jobs.apply(CancelRun(1, NONE, NONE))
+    jobs.join("unable", ())
+    assert not jobs.started
+    jobs.join("b")
+    assert [(start.key, start.member, start.attempt) for start in jobs.started] == [(KEY, "b", 1)]
+    assert jobs.end("cancelled", token=token).refused
+    jobs.apply(ReportJobs((JobReport(key, token, doubt="late"),)))
+    jobs.apply(ForgetJobs((key,)))
+    assert (jobs.step.job, jobs.step.status) == (key, "cancelling" if is_cancelled else "running")
+    assert not jobs.state.meta.unconfirmed
+    jobs.end()
+    assert key in jobs.state.jobs
+    jobs.apply(ForgetJobs((key,)))
+    assert key not in jobs.state.jobs
+
+
+def test_interrupted_run_reattaches_only_when_resumed():
+    jobs = started()
+    jobs.doubt()
+    jobs.apply(PauseRun(1, "interrupted"))
+    jobs.join("a")
+    assert (jobs.started, jobs.step.status) == ([], "uncertain")
+    jobs.apply(UnpauseRun(1))
+    assert (len(jobs.started), jobs.step.status, len(jobs.state.jobs)) == (1, "running", 1)
+
+
+def test_check_waits_until_the_job_has_ended():
+    jobs = started(job(check=HELPER))
+    jobs.doubt()
+    assert (jobs.started, jobs.step.status) == ([], "uncertain")
+    jobs.end("failed", error=ErrorRecord("executor.preempted", "evicted"))
+    assert ([start.key for start in jobs.started], jobs.step.status) == ([(1, 1, 0)], "uncertain")
+
+
+def test_undo_waits_for_an_unconfirmed_cancellation():
+    jobs = started(job(undo=HELPER))
+    jobs.doubt()
+    jobs.apply(CancelRun(1, NONE, NONE))
+    assert (jobs.started, jobs.step.status) == ([], "uncertain")
+    jobs.end("cancelled")
+    assert (len(jobs.started), jobs.step.status) == (1, "cancelled")
+
+
+def test_resolving_abandons_the_job():
+    jobs = started()
+    jobs.doubt()
+    jobs.apply(ResolveStep(*KEY, did=False))
+    assert (jobs.step.status, len(jobs.state.jobs)) == ("running", 2)
+    jobs.apply(CancelRun(1, NONE, NONE))
+    jobs.doubt()
+    jobs.apply(ResolveStep(*KEY, did=False))
+    assert (jobs.step.status, jobs.state.live_runs()) == ("cancelled", [])
+
+
+def test_step_is_uncertain_if_no_member_can_reattach():
+    jobs = started()
+    for _ in range(MAX_DETACHMENTS + 1):
+        jobs.end(DETACHED, error=ErrorRecord("executor.rejected", "unknown executor"))
+    assert (jobs.started, jobs.step.status, len(jobs.state.jobs)) == ([], "uncertain", 1)
+    assert "unknown executor" in jobs.step.reason
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_no_sequence_of_faults_creates_a_second_job_or_strands_the_first(seed):
+    rng, jobs = random.Random(seed), started(job(uses=(("cluster.db", 1),)))
+    key = jobs.step.job
+    faults = [
+        jobs.join,
+        jobs.forget,
+        lambda member: member in jobs.incarnations and jobs.down(member),
+        lambda member: jobs.drain_member(member, rng.random() < 0.5),
+        lambda _: jobs.apply(PauseRun(1, rng.choice(["person", "interrupted"]))),
+        lambda _: jobs.apply(UnpauseRun(1)),
+        lambda _: rng.random() < 0.2 and jobs.apply(CancelRun(*rng.choice([KEY, (1, NONE, NONE)]))),
+        lambda _: jobs.doubt(),
+        lambda _: jobs.end(DETACHED),
+    ]
+    for _ in range(30):
+        rng.choice(faults)(rng.choice("ab"))
+        assert (jobs.step.job, jobs.step.attempt, list(jobs.state.jobs)) == (key, 1, [key])
+    jobs.join("c")
+    jobs.apply(UnpauseRun(1))
+    assert jobs.state.is_attached(jobs.step)
+    jobs.end()
+    assert (jobs.step.status, jobs.state.live_runs()) == ("succeeded", [])
