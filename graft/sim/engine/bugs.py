@@ -35,8 +35,8 @@ BUGS: Final[tuple[Bug, ...]] = (
         "23",
         "next step queued in a second log entry",
         "engine:Engine._section",
-        "steps.dispatch(s)\n        while",
-        "steps.dispatch(s) if s.index % 2 else None\n        while",
+        "dispatch.dispatch(s)\n        while",
+        "dispatch.dispatch(s) if s.index % 2 else None\n        while",
     ),
     _bug(
         "24",
