@@ -37,6 +37,11 @@ def short_digest(text: str) -> str:
     return blake2b(text.encode(errors="surrogatepass"), digest_size=6).hexdigest()  # an entry fits in its inode
 
 
+def writer_of(assignment: Assignment) -> str:
+    # Map items count as one writer, so none collects another's files. Loop iterations build on each other.
+    return short_digest(assignment.path if assignment.node.repeat else _INDEX.sub("", assignment.path))
+
+
 class WriteLedger:
     """The ledger as one attempt sees it. Its shared part is next to the directory `locks`.
 
@@ -46,8 +51,7 @@ class WriteLedger:
     def __init__(self, locks: Path, assignment: Assignment) -> None:
         self._locks, self._shared, self._workspace = locks, locks.with_name("writers"), assignment.workspace
         self.run = short_digest(os.fsdecode(assignment.workspace.scratch) or assignment.run_id)
-        # Map items count as one writer, so none collects another's files. Loop iterations build on each other.
-        self.writer = short_digest(assignment.path if assignment.node.repeat else _INDEX.sub("", assignment.path))
+        self.writer = writer_of(assignment)
 
     def entry(self, ctime_ns: int, content: str = "") -> LedgerEntry:
         return LedgerEntry(ctime_ns, self.run, self.writer, content and short_digest(content))
