@@ -1,0 +1,130 @@
+"""Jobs through outages, restores, upgrades and failovers, with real Graft processes."""
+
+import json
+import os
+import shutil
+import signal
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from graft.exit_codes import WAITING
+from graft.sdk.dev_cluster import free_ports
+from tests.executors.acceptance import HELD, TIMEOUT_SECONDS, WITH_CHILD, Engine, Project, is_alive
+from tests.support.plugins import install_plugins
+from tests.support.waiting import until_sync
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def project(tmp_path_factory):
+    root = tmp_path_factory.mktemp("jobs")
+    project = Project(root, Engine({"type": "outage", "directory": str(root / "engine")}))
+    install_plugins(root / "site", outage="outage_executor")
+    shutil.copy(Path(__file__).with_name("outage_executor.py"), root / "site")
+    yield project
+    project.release()
+
+
+def work(project, *options):
+    return json.loads(project.graft("show", "r", "--json", *options))["steps"][0]
+
+
+def engine_jobs(project):
+    return list((project.root / "engine" / "processes").glob("*/*"))
+
+
+def run_into_outage(project, flow):
+    project.configure(confirm_timeout="3s")
+    with project.running(flow) as run:
+        (project.root / "outage").touch()
+        project.finish(run, WAITING)
+    assert work(project)["status"] == "uncertain"
+    (project.root / "outage").unlink()
+    project.configure()
+
+
+def test_late_outcome_counts_and_a_restored_backup_does_not_repeat_it(project):
+    run_into_outage(project, HELD + 'check.run = "false"')
+    assert "connection refused" in project.graft("explain", "r")
+    project.graft("backup", "../backup")
+    project.release()
+    assert json.loads(project.graft("resume", "r")) == {"answer": 42}
+    project.graft("restore", "../backup", "--data", "../copy")
+    project.graft("resume", "r", "--data", "../copy", code=WAITING)
+    assert "no longer in the job store" in work(project, "--data", "../copy")["reason"]
+    assert (project.calls(), engine_jobs(project)) == (["work"], [])
+
+
+def test_job_of_a_resolved_step_is_removed(project):
+    run_into_outage(project, WITH_CHILD)
+    project.graft("resolve", "r/work", "--did")
+    assert not any(map(is_alive, project.calls()))
+    assert not engine_jobs(project)
+
+
+def test_other_runs_leave_an_interrupted_job_alone_until_it_is_cancelled(project):
+    with project.running(WITH_CHILD):
+        pass
+    project.write('[nodes.a]\nexecutor = "remote"\ncache = true\nrun = "echo a >> @HERE/other"', "other.toml")
+    for options in ((), (), ("--ephemeral", "--id", "r")):
+        project.graft("run", "other.toml", *options)
+    assert (project.root / "other").read_text().split() == ["a", "a"]
+    assert all(map(is_alive, project.calls()))
+    project.graft("cancel", "r")
+    assert not any(map(is_alive, project.calls()))
+    assert not engine_jobs(project)
+
+
+def test_guest_runs_a_job_and_an_upgrade_replaces_an_interrupted_one(project):
+    project.configure(pass_environment=["WHO"])
+    with project.running(WITH_CHILD):
+        project.variables["WHO"] = "guest"
+        project.write('outputs.who = "${ a.out }"\n[nodes.a]\nrun = "echo $WHO"', "other.toml")
+        assert json.loads(project.graft("run", "other.toml", "--executor", "remote")) == {"who": "guest"}
+    project.write('[nodes.work]\nexecutor = "remote"\nrun = "true"')
+    project.graft("upgrade", "r", "flow.toml", "--yes")
+    assert not any(map(is_alive, project.calls()))
+
+
+def test_job_survives_a_frozen_a_stopped_and_a_killed_member(project):
+    addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
+    common = ["--config", "graft.toml", "--insecure"]
+    common += [word for name, address in addresses.items() for word in ("--founder", name, "--peer", address)]
+
+    def serve(name):
+        options = ("--name", name, "--data", f"../{name}", "--listen", addresses[name])
+        return stack.enter_context(project.start("serve", *options, *common))
+
+    def via_other(name):
+        return "--server", next(address for other, address in addresses.items() if other != name), "--insecure"
+
+    def successor(name):
+        until_sync(lambda: work(project, *via_other(name), "--stale")["member"] != name, TIMEOUT_SECONDS)
+        return work(project, *via_other(name), "--stale")["member"]
+
+    with ExitStack() as stack:
+        members = {name: serve(name) for name in addresses}
+        for member in members.values():
+            member.see("joined the cluster")
+        project.write(HELD)
+        project.graft("run", "flow.toml", "--id", "r", "--detach", *via_other(""))
+        until_sync(project.calls, TIMEOUT_SECONDS)
+        frozen, (job,) = successor(""), engine_jobs(project)
+        until_sync(lambda: f"job {job.name} on remote is running" in project.graft("explain", "r", *via_other(frozen)))
+        os.kill(members[frozen].pid, signal.SIGSTOP)
+        stopped = successor(frozen)
+        os.kill(members[frozen].pid, signal.SIGCONT)
+        members[frozen].see("lease expired")
+        members[stopped].send(signal.SIGTERM)
+        project.finish(members[stopped])
+        killed = successor(stopped)
+        serve(stopped).see("joined the cluster")
+        os.kill(members[killed].pid, signal.SIGKILL)
+        successor(killed)
+        project.release()
+        until_sync(lambda: not engine_jobs(project), TIMEOUT_SECONDS)
+        step = work(project, *via_other(killed))
+        assert (step["status"], step["attempt"], project.calls()) == ("succeeded", 1, ["work"])
