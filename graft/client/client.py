@@ -13,6 +13,7 @@ import trio
 
 from graft.api import operations
 from graft.api.channels import put
+from graft.api.log_replays import ReplayFilter
 from graft.api.logs import LogLine
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.resources import ResourceView
@@ -346,11 +347,11 @@ class Client(ClusterClient):
         stale: bool = False,
         lost: OnMemberLost = ignore_lost,
     ) -> AsyncGenerator[LogLine, None]:
-        """Yield the log lines of a run or a step from all live members, merged by time.
+        """Yield the log lines of a run or a step from all members, merged by time.
 
         Args:
             follow: Keep yielding lines, in order of arrival, until the run finishes.
-            lost: Called with the name of each member whose lines are unavailable, and the reason.
+            lost: Called with the name of each unreachable member, whose latest lines may be missing, and the reason.
         """
         request = pb.LogsRequest(run_id=run_id, path=path or "", follow=follow, read=self._call.consistency(stale))
         if len(await self.members(stale=True)) < 2:
@@ -358,9 +359,11 @@ class Client(ClusterClient):
         else:
             logs = LogMerger(request, self._member_addresses, self._link_to, self._call.nursery, lost)
             lines = logs.follow() if follow else logs.read()
+        replays = ReplayFilter()
         async with aclosing(lines):
             async for line in lines:
-                yield line  # noqa: ASYNC119 - closed by its caller
+                if replays.is_new(line):
+                    yield line  # noqa: ASYNC119 - closed by its caller
 
     async def _member_addresses(self) -> Mapping[str, str | None]:
         """Return each member's address, or None if it is down.

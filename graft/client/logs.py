@@ -1,6 +1,7 @@
 """Merging of a run's logs from all members, each of which stores only the attempts that it ran.
 
-Each member gets a separate connection with a short timeout, so that an unreachable one does not delay the rest.
+Each member gets a separate connection with a short timeout, so that an unreachable one does not delay the rest. The
+lines of unreachable and removed members come from the archive, which any member can serve.
 """
 
 from __future__ import annotations
@@ -36,6 +37,9 @@ class MemberLogs:
     is_lost: bool = False
 
 
+Delivered = dict[tuple[str, str], int]
+"""The number of lines delivered so far, by member and step."""
+
 Members = Callable[[], Awaitable[Mapping[str, str | None]]]
 """A function that returns each member's address by name, or None for a member that is down."""
 
@@ -54,13 +58,15 @@ class LogMerger:
         self._request, self._list_members, self._link_to = request, members, link_to
         self._nursery, self._lost = nursery, lost
         self._members: dict[str, MemberLogs] = {}
+        self._delivered: Delivered = {}
         self._failure: GraftError | None = None  # from an unreachable member
 
     async def _refresh(self) -> None:
         """Refresh the list of members."""
         addresses = await self._list_members()
         for name, address in addresses.items():
-            member = self._members.setdefault(name, MemberLogs(name, address, log_pump(self._request)))
+            pump = log_pump(self._request, name, self._delivered)
+            member = self._members.setdefault(name, MemberLogs(name, address, pump))
             member.address = address
             if address is None:
                 self._mark_lost(member, "it is down")
@@ -76,13 +82,14 @@ class LogMerger:
         up = [member for member in self._members.values() if member.address is not None]
         async with AsyncExitStack() as stack:
             streams = [await stack.enter_async_context(aclosing(self._lines(member))) for member in up]
+            streams.append(await stack.enter_async_context(aclosing(self._archived())))  # starts after the others
             async with aclosing(_merge_by_time(streams)) as lines:
                 async for line in lines:
                     yield line  # noqa: ASYNC119 - closed by its caller
         if self._failure is not None and all(member.is_lost for member in up):
             raise self._failure
 
-    async def _lines(self, member: MemberLogs) -> AsyncGenerator[LogLine, None]:
+    async def _lines(self, member: MemberLogs, *, is_archive: bool = False) -> AsyncGenerator[LogLine, None]:
         """Yield one member's lines until they end or the member becomes unreachable."""
         assert member.address is not None
         with self._link_to(member.address) as link:
@@ -96,9 +103,29 @@ class LogMerger:
                     raise
                 if not isinstance(self._failure, NoQuorum):  # keep the more informative error
                     self._failure = error
+                member.is_lost |= is_archive  # only its own stream reports a member as lost
                 self._mark_lost(member, error.message)
             else:
                 member.is_lost = False
+
+    async def _archived(self) -> AsyncGenerator[LogLine, None]:
+        """Yield the undelivered archived lines of all members except those that are responding."""
+        up = [member for member in self._members.values() if member.address is not None and not member.is_lost]
+        request = pb.LogsRequest(archived_except=[member.name for member in up])
+        request.MergeFrom(self._request)
+        request.follow = False
+        for member in up:
+            source = MemberLogs(member.name, member.address, log_pump(request, member.name, self._delivered))
+            async with aclosing(self._lines(source, is_archive=True)) as lines:
+                async for line in lines:
+                    yield line  # noqa: ASYNC119 - closed by its caller
+            if not source.is_lost:
+                return
+
+    async def _send_archived(self, send: trio.MemorySendChannel[LogLine]) -> None:
+        async with aclosing(self._archived()) as lines:
+            async for line in lines:
+                await put(send, line)
 
     def follow(self) -> AsyncGenerator[LogLine, None]:
         """Yield new lines until the run finishes, including those of members that join or recover."""
@@ -107,6 +134,7 @@ class LogMerger:
     async def _follow(self, send: trio.MemorySendChannel[LogLine]) -> None:
         """Forward lines until one member reports that the run has finished and the other streams have ended."""
         await self._refresh()
+        await self._send_archived(send)
         done: set[str] = set()
         running: set[str] = set()
         changed = trio.Event()
@@ -133,6 +161,8 @@ class LogMerger:
                     await changed.wait()
                 changed = trio.Event()
                 await self._try_refresh(bool(running))
+        if done != self._members.keys():
+            await self._send_archived(send)
 
     async def _try_refresh(self, is_streaming: bool) -> None:
         try:
@@ -159,17 +189,20 @@ async def _merge_by_time(streams: Sequence[AsyncGenerator[LogLine, None]]) -> As
         await advance(index)
 
 
-def log_pump(request: pb.LogsRequest) -> Pump[LogLine]:
+def log_pump(request: pb.LogsRequest, member: str = "", delivered: Delivered | None = None) -> Pump[LogLine]:
     """Return a pump for one member's lines. A new stream starts from the beginning, so duplicates are dropped."""
-    delivered: dict[str, int] = {}
+    delivered = {} if delivered is None else delivered
 
     async def pump(channel: Channel, send: trio.MemorySendChannel[LogLine]) -> None:
-        seen: dict[str, int] = {}
+        seen: Delivered = {}
         async with channel.stream("Workflows", "Logs", request) as lines:
             async for line in lines:
-                number = seen[line.path] = seen.get(line.path, 0) + 1
-                if number > delivered.get(line.path, 0):
+                key = line.member or member, line.path
+                if key[0] in request.archived_except:
+                    return  # an older release, which has no archive and sends its own lines
+                number = seen[key] = seen.get(key, 0) + 1
+                if number > delivered.get(key, 0):
                     await put(send, unpack(LogLine, line))
-                    delivered[line.path] = number
+                    delivered[key] = number
 
     return pump

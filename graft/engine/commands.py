@@ -406,6 +406,13 @@ class ForgetResults(Command):
     results: tuple[tuple[bytes, int], ...]
 
 
+class AddLogChunks(Command):
+    """Record archived step logs. `chunks` holds at most one `(run id, run number, JSON record)` per run."""
+
+    tag = 31
+    chunks: tuple[tuple[str, int, bytes], ...]
+
+
 class UpgradeRun(Command):
     """Move a run to another plan as its next generation. Unchanged steps continue.
 
@@ -524,6 +531,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     ConfirmStopped,
     ReportJobs,
     ForgetJobs,
+    AddLogChunks,
 )
 CLUSTER_VERSION: Final = 11
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
@@ -545,6 +553,7 @@ SINCE: Final[dict[type[Command], int]] = {
     ConfirmStopped: 11,
     ReportJobs: 11,
     ForgetJobs: 11,
+    AddLogChunks: 11,
 }
 """The cluster version that introduced each command, if later than 1."""
 
@@ -644,9 +653,9 @@ _RESTORE: Final[dict[str, Callable[[Any], Any]]] = {
     "retention": lambda value: None if value is None else tuple(value),
     **dict.fromkeys(("decisions", "decided"), _decisions),
     **dict.fromkeys(("given", "given_items", "slots", "resources", "labels"), _pairs),
-    **dict.fromkeys(("runs", "cache_key", "results", "again", "inside"), _pairs),
     "reports": lambda value: tuple(map(JobReport._make, value)),
     **dict.fromkeys(("executors", "jobs"), tuple),
+    **dict.fromkeys(("runs", "cache_key", "results", "again", "inside", "chunks"), _pairs),
     "successes": lambda value: tuple(map(Success._make, value)),
     **dict.fromkeys(("excluded", "node_types", "plans", "schedules", "unused_flows", "unused_pools"), tuple),
 }

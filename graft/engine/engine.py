@@ -23,6 +23,7 @@ from graft.engine import (
     failures,
     hooks,
     jobs,
+    log_chunks,
     loops,
     members,
     orphans,
@@ -34,6 +35,7 @@ from graft.engine import (
 )
 from graft.engine.cache import Row
 from graft.engine.commands import (
+    AddLogChunks,
     AnswerWait,
     AttemptSettled,
     CancelRun,
@@ -135,6 +137,8 @@ class Engine:
                 loads.append(Want("results", tuple(key for key, _ in results)))
             case AnswerWait():
                 loads += [Want("id", key) for key in answers.keys_of(command) if key not in s.known_ids]
+            case AddLogChunks(chunks=chunks):
+                loads += [Want("id", key) for run_id, _, _ in chunks if (key := id_key(run_id)) not in s.known_ids]
             case RemoveRuns(runs=runs):
                 loads += [Want("record", run) for run, _ in runs]
             case SweepRun(run=run, limit=limit) if run in s.removed:
@@ -662,6 +666,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     RemoveRuns: _single_section(Engine._remove),
     SweepRun: _single_section(Engine._sweep),
     ForgetResults: _single_section(Engine._forget_results),
+    AddLogChunks: _single_section(lambda engine, command: log_chunks.add(engine.state, command)),
     DropPlans: _single_section(lambda engine, command: removal.drop_plans(engine.state, command)),
     SetClusterConfig: _configure,
     SetSchedules: _single_section(Engine._set_schedules),

@@ -15,7 +15,7 @@ import msgspec
 import trio
 from attrs import frozen
 
-from graft.engine.commands import FireSchedule, PauseRun, RegisterPlan, RetryRun, StartRun, UnpauseRun
+from graft.engine.commands import AddLogChunks, FireSchedule, PauseRun, RegisterPlan, RetryRun, StartRun, UnpauseRun
 from graft.engine.records import id_key
 from graft.engine_driver.host import Host
 from graft.errors import MAKE_ROOM, NoRoom
@@ -218,9 +218,10 @@ _LIMITS: Final[dict[type, Level]] = {
     StartRun: Level.REFUSING,
     FireSchedule: Level.REFUSING,
     RetryRun: Level.REFUSING,
+    AddLogChunks: Level.REFUSING,
     UnpauseRun: Level.PAUSING,
 }
-"""The level at which each command that starts new work is rejected."""
+"""The level at which each command that starts new work, or can wait, is rejected."""
 
 _CONSEQUENCES: Final = {
     Level.FREE: "",

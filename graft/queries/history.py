@@ -120,6 +120,10 @@ class RunReader:
                 if count % CHECKPOINT_INTERVAL == 0:
                     await self._checkpoint()
 
+    def log_chunks(self, run_id: str) -> list[bytes]:
+        """Return the records of a run's archived logs. Raises UnknownRun."""
+        return self._view.log_chunks(self._run(run_id).no)
+
     async def _checkpoint(self) -> None:
         """Yield to other tasks. Subclasses that run in an event loop override this."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 import time
 from collections.abc import AsyncGenerator, Callable, Sequence
 from pathlib import Path
@@ -58,23 +59,31 @@ class StoredRuns(StateReader):
     async def logs(
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
     ) -> AsyncGenerator[LogLine, None]:
-        from graft.queries.history import LOGS
+        from graft.api.log_replays import ReplayFilter
+        from graft.blobs import BlobDirectory
+        from graft.queries.history import FILES, LOGS
+        from graft.worker.logs.archive import archived_lines, decode_chunks
         from graft.worker.logs.store import LogStore
 
-        self._history.status(run_id)  # raises UnknownRun
         store = LogStore(Path(self._data) / LOGS)
+        chunks, origin = decode_chunks(self._history.log_chunks(run_id)), store.origin()
+        foreign = [chunk for chunk in chunks if chunk.origin != origin]
+        archived = archived_lines(foreign, BlobDirectory(Path(self._data) / FILES), path)
         if not follow:
             raise_file_limit()  # merging logs by time opens one file per step
-            for line in store.read(run_id, path):
+            lines = store.read(run_id, path)
+            for line in filter(ReplayFilter().is_new, heapq.merge(archived, lines)) if foreign else lines:
                 yield line
             return
+        for line in filter(ReplayFilter().is_new, archived):
+            yield line
         follower = store.follow(run_id, path)
         while True:
             is_active = self._is_active(run_id)
-            lines = follower.poll()
-            for line in lines:
+            batch = follower.poll()
+            for line in batch:
                 yield line
-            if not lines:
+            if not batch:
                 if not is_active:
                     return
                 self._sleep()

@@ -11,6 +11,7 @@ import trio
 from attrs import evolve
 
 from graft.cluster.files import FileExchange
+from graft.cluster.log_archiver import LogArchiver
 from graft.cluster.member import ClusterMember
 from graft.cluster.operators import ClusterOperators
 from graft.config import Settings
@@ -33,6 +34,7 @@ from graft.transport.server import Server
 
 HAND_OVER_SECONDS: Final = 5.0
 RELEASE_SECONDS: Final = 10.0
+ARCHIVE_SECONDS: Final = 3.0
 DEREGISTER_SECONDS: Final = 3.0
 HOUR_SECONDS, DAY_SECONDS = 3600.0, 86400.0
 
@@ -45,6 +47,7 @@ class MemberProcess:
         self.member: ClusterMember | None = None
         self.server: Server | None = None
         self.tls: TlsFiles | None = None
+        self.archiver: LogArchiver | None = None
         self.files: FileExchange | None = None
         self.http_addresses: tuple[str, ...] = ()  # addresses of the HTTP endpoints
         self.operators: ClusterOperators | None = None
@@ -160,6 +163,9 @@ class MemberProcess:
         member.host.attempts.is_stopping = True
         is_announced = await self._hand_over(member)
         await self._drain_steps(member)
+        if is_announced and self.archiver is not None:
+            with trio.move_on_after(ARCHIVE_SECONDS):
+                await self.archiver.flush()
         if is_announced and not member.host.running and len(member.configuration.members) > 1:
             try:
                 await member.deregister(DEREGISTER_SECONDS)

@@ -19,6 +19,7 @@ from attrs import frozen
 from graft.blobs import BlobDirectory
 from graft.blobs.objects import ObjectBlobs, open_objects
 from graft.cluster.files import FileConnections, FileExchange, ReplicatingWorker
+from graft.cluster.log_archiver import LogArchiver
 from graft.cluster.member import ClusterMember
 from graft.cluster.operators import ClusterOperators
 from graft.cluster.shared_files import SharedFiles
@@ -214,6 +215,8 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
             starting.cancel_scope.cancel()
         nursery.start_soon(files.run)  # noqa: ASYNC113 - no need to wait for start-up
         nursery.start_soon(collector.run)  # noqa: ASYNC113
+        serving.archiver = LogArchiver(member.host, files.replicate)
+        nursery.start_soon(serving.archiver.run)  # noqa: ASYNC113
         if is_new and serving.identity.founders:
             await member.wait_bootstrapped()
         serving.has_joined = True

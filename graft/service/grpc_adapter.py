@@ -62,7 +62,7 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
         "Step": _step,
         "Progress": lambda service, request: service.progress(request.run_id),
         "Watch": lambda service, request: service.watch(request.run_id, request.after),
-        "Logs": lambda service, request: service.logs(request.run_id, request.path or None, follow=request.follow),
+        "Logs": _logs,
         "Artifacts": lambda service, request: service.artifacts(request.run_id),
         "Resources": lambda service, _: service.resources(),
         "Inbox": lambda service, _: service.inbox(),
@@ -280,6 +280,12 @@ async def _event_page(service: LocalService, request: pb.EventsRequest) -> pb.Ev
     events = list(islice(await service.events(request.run_id, request.after, step=request.path), limit + 1))
     is_last = len(events) <= limit and service.is_finished(request.run_id)
     return pb.EventsReply(events=map(pack, events[:limit]), ended=is_last)
+
+
+def _logs(service: LocalService, request: pb.LogsRequest) -> AsyncGenerator[object, None]:
+    if request.archived_except:
+        return service.archived_logs(request.run_id, request.path or None, request.archived_except)
+    return service.logs(request.run_id, request.path or None, follow=request.follow)
 
 
 async def _file(service: LocalService, request: pb.FileRequest) -> AsyncGenerator[pb.FileChunk, None]:

@@ -7,8 +7,10 @@ belong here or in `Runs`, never in an adapter or a front end.
 from __future__ import annotations
 
 import copy
+import heapq
 import os
-from collections.abc import AsyncGenerator, Iterable, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, Self, assert_never
@@ -17,7 +19,7 @@ import trio
 from attrs import evolve
 
 from graft.api import operations
-from graft.api.blob_fetch import Fetch, no_fetch
+from graft.api.blob_fetch import Fetch, fetch_all, no_fetch
 from graft.api.bundles import reads_files, split_base
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.spilled_values import is_oversized, spill_start
@@ -30,6 +32,7 @@ from graft.security.roles import CALLERS, ROLES
 from graft.service.bundles import Bundles, Replicate, no_replication
 from graft.service.reader import StateReader
 from graft.service.runs import Runs
+from graft.worker.logs.archive import archived_lines, blob_hashes, decode_chunks
 from graft.worker.logs.store import LogStore
 
 if TYPE_CHECKING:
@@ -62,6 +65,10 @@ class ReadBarrier(Protocol):
 
 async def _no_barrier(*, lease: bool) -> None:
     """Do nothing, because a standalone member is always up to date."""
+
+
+async def _next_batch(lines: Iterator[LogLine]) -> list[LogLine]:
+    return await trio.to_thread.run_sync(lambda: list(islice(lines, LOG_BATCH_LINES)))
 
 
 class LocalService(StateReader):
@@ -145,14 +152,16 @@ class LocalService(StateReader):
     async def logs(
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
     ) -> AsyncGenerator[LogLine, None]:
-        """Yield the lines of the attempts that ran on this member."""
-        self._runs.status(run_id)  # raises UnknownRun
+        """Yield the lines of the attempts that ran on this member. A sole member adds those of former members."""
         store = LogStore(self._runs.log_directory)
-        if not follow and (path is not None or len(store.paths(run_id)) <= MAX_MERGED_LOGS):
-            lines = store.read(run_id, path)
-            while batch := await trio.to_thread.run_sync(lambda: list(islice(lines, LOG_BATCH_LINES))):
-                for line in batch:
-                    yield self._with_member(line)
+        lines = await self._archived(run_id, path, lambda member: member == self._member or self._runs.is_standalone)
+        is_merged = not follow and (path is not None or len(store.paths(run_id)) <= MAX_MERGED_LOGS)
+        if is_merged:
+            lines = heapq.merge(lines, store.read(run_id, path))
+        while batch := await _next_batch(lines):
+            for line in batch:
+                yield self._with_member(line)
+        if is_merged:
             return
         follower = store.follow(run_id, path)
         while True:
@@ -166,8 +175,26 @@ class LocalService(StateReader):
                     return
                 await trio.sleep(max(LOG_POLL_SECONDS, LOG_POLL_BACKOFF * (trio.current_time() - polled_at)))
 
+    async def archived_logs(
+        self, run_id: str, path: str | None, except_members: Collection[str]
+    ) -> AsyncGenerator[LogLine, None]:
+        """Yield the archived lines of the members that a client cannot read from."""
+        lines = await self._archived(run_id, path, lambda member: member not in except_members)
+        while batch := await _next_batch(lines):
+            for line in batch:
+                yield line
+
+    async def _archived(self, run_id: str, path: str | None, selects: Callable[[str], bool]) -> Iterator[LogLine]:
+        """Return the selected members' archived lines, except those in this member's files. Raises UnknownRun."""
+        chunks, origin = decode_chunks(self._runs.log_chunks(run_id)), LogStore(self._runs.log_directory).origin()
+        chunks = [chunk for chunk in chunks if chunk.origin != origin and selects(chunk.member)]
+        if not chunks or self._runs.blobs is None:
+            return iter(())
+        await fetch_all(self._runs.blobs, partial(self._fetch, seconds=0), blob_hashes(chunks))
+        return archived_lines(chunks, self._runs.blobs, path)
+
     def _with_member(self, line: LogLine) -> LogLine:
-        return evolve(line, member=self._member) if self._member else line
+        return evolve(line, member=self._member) if self._member and not line.member else line
 
     # Writes
 

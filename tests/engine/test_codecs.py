@@ -10,6 +10,7 @@ from msgspec.structs import astuple, replace
 
 from graft.engine.commands import (
     VERSION,
+    AddLogChunks,
     AttemptSettled,
     Command,
     Decided,
@@ -83,6 +84,7 @@ COMMANDS: list[Command] = [
     StartRun("r", "ab", b"{}", key="prod"),
     RemoveRuns(((1, 2), (3, 1))),
     SweepRun(1, 100),
+    AddLogChunks((("r", 1, b"{}"),)),
     DropPlans(("ab", "cd"), 4),
     AttemptSettled(1, 0, 2, token=3, status="succeeded", value=b"1", cache_key=(("code", b"1"),), path="a", reason="r"),
     ForgetResults(((b"ab", 1), (b"cd", 2))),

@@ -12,13 +12,15 @@ from typing import Any
 import pytest
 
 from graft.config import Settings, load, unfit_for_serving
-from graft.server.lifecycle import DEREGISTER_SECONDS, HAND_OVER_SECONDS, RELEASE_SECONDS
+from graft.server.lifecycle import ARCHIVE_SECONDS, DEREGISTER_SECONDS, HAND_OVER_SECONDS, RELEASE_SECONDS
 
 yaml = pytest.importorskip("yaml")
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "examples" / "deploy"
 UNIT = DEPLOY / "systemd" / "graft.service"
-STOP_SECONDS = float(Settings().engine.drain_timeout) + HAND_OVER_SECONDS + RELEASE_SECONDS + DEREGISTER_SECONDS
+STOP_SECONDS = (
+    float(Settings().engine.drain_timeout) + HAND_OVER_SECONDS + RELEASE_SECONDS + ARCHIVE_SECONDS + DEREGISTER_SECONDS
+)
 
 
 def test_kubernetes_manifests_are_valid() -> None:

@@ -17,6 +17,7 @@ from graft.engine.records import (
     ARTIFACTS,
     DROPPED,
     ITEMS,
+    LOG_CHUNK,
     NONE,
     OUT,
     PARAMS,
@@ -189,6 +190,11 @@ class StateView:
     def run_no(self, run_id: str) -> int | None:
         data = self.get("keys", id_key(run_id))
         return None if data is None else int.from_bytes(data, "big")
+
+    def log_chunks(self, run: int) -> list[bytes]:
+        """Return the records of a run's archived logs, oldest first."""
+        rows = self.scan_run("values", run, value_key(run, NONE, 0, 0))
+        return [record for key, record in rows if key[-1] == LOG_CHUNK]
 
     def run_by_id(self, run_id: str) -> Run | None:
         no = self.run_no(run_id)

@@ -390,16 +390,18 @@ class WatchRequest(_message.Message):
     def __init__(self, run_id: _Optional[str] = ..., after: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class LogsRequest(_message.Message):
-    __slots__ = ("run_id", "path", "follow", "read")
+    __slots__ = ("run_id", "path", "follow", "read", "archived_except")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     FOLLOW_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVED_EXCEPT_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     path: str
     follow: bool
     read: Read
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., follow: _Optional[bool] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
+    archived_except: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., follow: _Optional[bool] = ..., read: _Optional[_Union[Read, str]] = ..., archived_except: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ArtifactsRequest(_message.Message):
     __slots__ = ("run_id", "read")

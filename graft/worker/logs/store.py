@@ -32,6 +32,7 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 
 from graft.api.logs import LogLine
+from graft.files import read_file, sync_directory
 from graft.worker.logs.redaction import RedactedStream, Redactor
 
 MAX_BYTES = 64 * 1024 * 1024  # per step
@@ -45,7 +46,9 @@ MAX_NAME = 200  # bytes of a file name; file systems allow 255
 GRAFT_STREAM = "graft"  # the stream for Graft's messages, which are already redacted
 
 TRASH_PREFIX = ".removed-"
+ORIGIN_FILE = ".origin"
 
+_ORIGIN = re.compile(rb"[0-9a-f]{16}")
 _LINE = re.compile(rb"(\S{20,32}) (\d{1,9}) (out|err|log|graft)(\+?) ?(.*)", re.DOTALL)
 
 
@@ -320,6 +323,49 @@ class LogStore:
         paths = self.paths(run_id) if path is None else [path]
         return heapq.merge(*(self._lines(run_id, step) for step in paths))
 
+    def read_block(self, run_id: str, path: str, offset: int, max_bytes: int) -> bytes:
+        """Return a step's complete lines from `offset` on. Only a single line can exceed `max_bytes`."""
+        file = self.file(run_id, path)
+        try:
+            if file.stat().st_size <= offset:
+                return b""
+            with file.open("rb") as stream:
+                stream.seek(offset)
+                data = stream.read(max_bytes)
+                if b"\n" not in data:
+                    data += stream.readline()
+        except FileNotFoundError:
+            return b""
+        return data[: data.rfind(b"\n") + 1]
+
+    def sizes(self, run_id: str) -> dict[str, int]:
+        """Return the size of each step's log, by path."""
+        assert self.directory is not None
+        with suppress(FileNotFoundError), os.scandir(self.directory / safe_name(run_id)) as files:
+            logs = (file for file in files if file.name.endswith(".log") and file.is_file(follow_symlinks=False))
+            return {unquote(file.name.removesuffix(".log")): file.stat().st_size for file in logs}
+        return {}
+
+    def origin(self) -> str:
+        """Return the random id under which this directory is archived, or "" if it has none.
+
+        A member's name would not do: a replaced or restored member has the name, but not the files.
+        """
+        with suppress(FileNotFoundError):
+            if self.directory is not None and _ORIGIN.fullmatch(origin := read_file(self.directory / ORIGIN_FILE)):
+                return origin.decode()
+        return ""
+
+    def ensure_origin(self) -> str:
+        """Like `origin`, but durably create one if the directory exists."""
+        if not self.origin() and self.directory is not None and self.directory.is_dir():
+            (self.directory / ORIGIN_FILE).unlink(missing_ok=True)
+            with open(self.directory / ORIGIN_FILE, "xb", buffering=0) as file:
+                file.write(os.urandom(8).hex().encode())
+                os.fsync(file.fileno())
+            sync_directory(self.directory)
+        return self.origin()
+
     def follow(self, run_id: str, path: str | None = None) -> LogFollower:
         return LogFollower(self, run_id, path)
 
@@ -377,18 +423,7 @@ class LogFollower:
         lines: list[LogLine] = []
         for path in paths:
             offset = self._offsets.get(path, 0)
-            try:
-                file = self._store.file(self._run_id, path)
-                if file.stat().st_size <= offset:
-                    continue
-                with file.open("rb") as stream:
-                    stream.seek(offset)
-                    data = stream.read(max_bytes_per_step)
-                    if b"\n" not in data:
-                        data += stream.readline()
-            except FileNotFoundError:
-                continue
-            complete = data[: data.rfind(b"\n") + 1]
+            complete = self._store.read_block(self._run_id, path, offset, max_bytes_per_step)
             self._offsets[path] = offset + len(complete)
             lines += (parse_line(raw, path) for raw in complete.split(b"\n") if raw)
         lines.sort()

@@ -141,8 +141,8 @@ async def test_logs_span_members_and_minority_reports_no_quorum(tmp_path: Path, 
         for more in ((), ("-f",)):
             ended = await command("logs", "r", "--json", *more, *server(fleet, leader))
             assert ended.code == 0
-            assert {line["member"] for line in records(ended)} == {leader, *others}
-            assert ended.err.startswith(f"{gone} is not responding, so its logs are missing: ")
+            assert {line["member"] for line in records(ended)} >= {leader, *others}  # the rest once it is archived
+            assert ended.err.startswith(f"{gone} is not responding, so its latest logs may be missing: ")
             assert len(ended.err.splitlines()) == 1
         fleet.kill(leader)
         (last,) = others

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 def command(file: str, no_files: bool, as_json: bool, location: Location) -> None:
     """Back up a cluster or a data directory to FILE, without interrupting runs.
 
-    The backup holds the state of the responding member. It includes stored files but not logs. Restore it with `graft
-    restore FILE DIR`.
+    The backup holds the state of the responding member. It includes stored files and, for a cluster, step logs. Restore
+    it with `graft restore FILE DIR`.
     """
     path = Path(file)
     if path.is_dir():

@@ -67,7 +67,7 @@ def command(
     RUN is an id, an id prefix or `last`. STEP is a path such as `pick[3]/pack`, and can also be written as `RUN/STEP`.
     A map, group or sub-flow includes its nested steps.
 
-    In a cluster, logs from all live members are merged by time. With --follow, lines are printed as they arrive.
+    In a cluster, logs from all members are merged by time. With --follow, lines are printed as they arrive.
     """
 
     start_time = "" if since is None else parse_since(since, time.time())
@@ -111,7 +111,7 @@ def command(
             if lost_step.path not in shown
         ]
         for lost_step in lost_steps[:MAX_LOST_STEPS]:
-            note(plain_text(f"the logs of {lost_step.path} were lost with member {lost_step.member}"))
+            note(plain_text(f"{lost_step.path} wrote nothing, or its logs were lost with member {lost_step.member}"))
         if not printer.printed and not lost_steps and tail != 0:
             note(_no_logs_message("this step" if named else f"run {view.run_id}", since is not None))
 
@@ -119,7 +119,7 @@ def command(
 
 
 def _no_logs_message(what: str, has_since: bool) -> str:
-    """Explain empty output. Logs are not backed up, so they may have been lost with their directory."""
+    """Explain empty output. Logs that were not archived may have been lost with their directory."""
     if has_since:
         return f"{what} wrote nothing since then"
     return f"no logs for {what}: it wrote nothing, or they were lost"
@@ -154,7 +154,7 @@ def parse_since(text: str, now: float) -> str:
 
 
 def print_lost(member: str, reason: str) -> None:
-    message = f"{member} is not responding, so its logs are missing: {plain_text(reason)}"
+    message = f"{member} is not responding, so its latest logs may be missing: {plain_text(reason)}"
     note(Paint.of(sys.stderr)(message, "yellow"))
 
 
