@@ -20,6 +20,7 @@ class JobAttempt:
 
     effect: StartAttempt
     may_run: bool
+    has_ended: bool = False
 
 
 class JobRunner(Protocol):

@@ -85,13 +85,13 @@ def test_guest_runs_a_job_and_an_upgrade_replaces_an_interrupted_one(project):
         project.write('outputs.who = "${ a.out }"\n[nodes.a]\nrun = "echo $WHO"', "other.toml")
         assert json.loads(project.graft("run", "other.toml", "--executor", "remote")) == {"who": "guest"}
     project.write('[nodes.work]\nexecutor = "remote"\nrun = "true"')
-    project.graft("upgrade", "r", "flow.toml", "--yes")
+    project.graft("upgrade", "r", "flow.toml")
     assert not any(map(is_alive, project.calls()))
 
 
 def test_job_survives_a_frozen_a_stopped_and_a_killed_member(project):
     addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
-    common = ["--config", "graft.toml", "--insecure"]
+    common = ["--config", "graft.toml", "--plaintext"]
     common += [word for name, address in addresses.items() for word in ("--founder", name, "--peer", address)]
 
     def serve(name):
@@ -99,7 +99,7 @@ def test_job_survives_a_frozen_a_stopped_and_a_killed_member(project):
         return stack.enter_context(project.start("serve", *options, *common))
 
     def via_other(name):
-        return "--server", next(address for other, address in addresses.items() if other != name), "--insecure"
+        return "--server", next(address for other, address in addresses.items() if other != name)
 
     def successor(name):
         until_sync(lambda: work(project, *via_other(name), "--stale")["member"] != name, TIMEOUT_SECONDS)

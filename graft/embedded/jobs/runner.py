@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Final
 
@@ -26,7 +26,7 @@ from graft.engine_driver.host import AttemptRunner, Host
 from graft.engine_driver.job_attempts import JobAttempt
 from graft.engine_driver.state.bounded_cache import LruCache
 from graft.errors import GraftError, NoQuorum, Rejected
-from graft.executors.interface import JobRejected, JobStatus, Unavailable
+from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
 from graft.executors.jobs.command import explain_exit
 from graft.executors.jobs.transport import RunOrigin
 from graft.executors.tracking.records import Verdict
@@ -196,7 +196,7 @@ class ExternalRunner:
             self.detach(task.assignment.key, task.assignment.token)
         else:
             del self._tasks[task.assignment.key]
-            self._reaper.known[task.handle.key] = task.session
+            self._reaper.known.setdefault(task.handle.key, None)
         task.settle(task.assignment, outcome)
 
     async def _cached_outcome(self, task: _Task, local: Callable[[], AttemptRunner]) -> Outcome | None:
@@ -209,6 +209,8 @@ class ExternalRunner:
 
     async def _job_outcome(self, task: _Task) -> Outcome:
         """Wait until the end of the job is confirmed, however long the step is uncertain."""
+        if task.attempt.has_ended:  # restarted after an input was fetched, but a key runs only once
+            return Outcome("lost", error=task.error(SHORTAGE, "an input file was not on this member"))
         target = await self._resolve(task)
         confirm_seconds, delay = target.definition.common.confirm_timeout, 0.25
         deadline = trio.current_time() + confirm_seconds
@@ -220,7 +222,7 @@ class ExternalRunner:
                     continue
                 if (outcome := await self._follow(task, task.session, target)) is not None:
                     await trio.lowlevel.checkpoint_if_cancelled()
-                    task.attempt.may_run = False
+                    task.attempt.may_run, task.attempt.has_ended = False, True
                     return outcome
                 delay = confirm_seconds
             except Unavailable as error:
@@ -250,11 +252,14 @@ class ExternalRunner:
         if is_adopted and (adopt := getattr(session.executor, "adopt", None)):
             age_ms = self._host.stamp()["wall"] - self._host.engine.state.jobs[key].created_at
             adopt(session.owner, key, age_ms / 1000)
+        prepared = None
+        with suppress(JobRejected) if task.is_cancelled else nullcontext():  # a missing secret must not block a cancel
+            prepared = session.transport.prepare(key, assignment, task.context.origin)
         with session.transport.following(key, assignment):
             verdict = None
-            if not task.is_cancelled:
+            if prepared and not task.is_cancelled:
                 with task.interruptible():
-                    verdict = await self._submit(task, session, target)
+                    verdict = await self._submit(task, session, target, *prepared)
             await trio.lowlevel.checkpoint_if_cancelled()
             verdict = verdict or await tracker.cancel(key)
             # A job that provably never ran is reported as uncertain first, so that the outage is noticed.
@@ -264,13 +269,15 @@ class ExternalRunner:
                 tracker.detach(key)
                 self._report_doubt(task, verdict.reason if verdict.started else f"it never started: {verdict.reason}")
                 return None
-            outcome = await tracker.retry(partial(session.transport.collect, key, assignment, verdict.outcome or None))
+            collect = partial(session.transport.collect, key, assignment, verdict.outcome or None)
+            outcome = await tracker.retry(collect) if prepared else None
         return outcome or _outcome_of(task, verdict, is_adopted=is_adopted)
 
-    async def _submit(self, task: _Task, session: Session, target: Target) -> Verdict:
+    async def _submit(
+        self, task: _Task, session: Session, target: Target, job: Job, stage: Callable[[], Awaitable[None]]
+    ) -> Verdict:
         key, attempt, is_adopted = task.handle.key, task.attempt, task.attempt.may_run
         is_once = task.assignment.node.effect == "once"
-        job, stage = session.transport.prepare(key, task.assignment, task.context.origin)
         python = target.definition.common.python or getattr(session.executor, "default_python", "")
         job = evolve(job, command=(python or os.fsdecode(task.context.environment.interpreter), *job.command[1:]))
         if is_once and not self._host.engine.state.jobs[key].is_staged:
