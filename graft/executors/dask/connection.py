@@ -1,0 +1,150 @@
+"""Graft's connection to the scheduler plugin. Dask needs asyncio, so it runs in a dedicated thread.
+
+A restarted scheduler has an empty job store, in which a job that has run looks like one that was never staged. So every
+request names the scheduler that it is meant for, and a new scheduler learns about the outstanding jobs before it
+receives any other request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import pickle
+import threading
+import time
+from collections.abc import Awaitable, Callable, Collection
+from concurrent.futures import CancelledError, Future
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+from distributed import Security
+from distributed.core import ConnectionPool
+
+from graft.executors.dask.messages import PROTOCOL, SchedulerRestarted, send_request
+from graft.executors.dask.scheduler_plugin import install
+from graft.executors.interface import JobRejected, Unavailable
+
+CONNECT_SECONDS: Final = 5
+REQUEST_SECONDS: Final = 60.0
+Locator = Callable[[], Awaitable[tuple[str, dict[str, str]]]]
+"""An asyncio function that returns the scheduler's address and the arguments for `Security`."""
+
+
+class Connection:
+    """A connection that is established on demand. `holds_claims` says whether the scheduler is also the job store."""
+
+    def __init__(self, locate: Locator, *, holds_claims: bool) -> None:
+        self._locate = locate
+        self._holds_claims = holds_claims
+        self._address = self._epoch = ""  # no epoch: not connected
+        self._pool: Any = None
+        self._preparing: asyncio.Task[None] | None = None
+        self._outstanding: dict[str, tuple[str, str]] = {}  # owner and epoch by key, for jobs that may have started
+        self._adopted: dict[str, tuple[str, float]] = {}  # owner and creation time by key, until they are announced
+        self._closing = asyncio.Event()
+        self._loop = asyncio.SelectorEventLoop()
+        self._thread = threading.Thread(target=self._run, name="graft-dask", daemon=True)
+        self._thread.start()
+
+    async def request(self, method: str, *arguments: object) -> Any:
+        """Call the plugin from Trio."""
+        done, token = trio.Event(), trio.lowlevel.current_trio_token()
+
+        def wake(_: object) -> None:
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(done.set)
+
+        future = self._start(method, arguments)
+        future.add_done_callback(wake)
+        await done.wait()
+        return future.result()
+
+    def request_sync(self, method: str, *arguments: object) -> Any:
+        """Call the plugin from a thread."""
+        try:
+            return self._start(method, arguments).result(2 * REQUEST_SECONDS)
+        except (CancelledError, TimeoutError):
+            raise Unavailable("the connection to Dask is closed") from None
+
+    def adopt(self, owner: str, key: str, age_seconds: float) -> None:
+        """Announce another process's job ahead of any later request."""
+        if self._holds_claims:
+            self._loop.call_soon_threadsafe(self._adopted.setdefault, key, (owner, time.time() - age_seconds))
+
+    def forget(self, keys: Collection[str]) -> None:
+        """Stop tracking jobs that have been cleaned up."""
+        self._loop.call_soon_threadsafe(lambda: [self._outstanding.pop(key, None) for key in keys])
+
+    def close(self) -> None:
+        """Disconnect, and wait for the thread to exit."""
+        self._loop.call_soon_threadsafe(self._closing.set)
+        self._thread.join(CONNECT_SECONDS)
+
+    def _run(self) -> None:
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+            asyncio.set_event_loop(self._loop)
+            runner.run(self._closing.wait())
+            if self._pool is not None:
+                runner.run(self._pool.close())
+
+    def _start(self, method: str, arguments: tuple[Any, ...]) -> Future[Any]:
+        if self._closing.is_set():
+            raise Unavailable("the connection to Dask is closed")
+        return asyncio.run_coroutine_threadsafe(self._request(method, arguments), self._loop)
+
+    async def _request(self, method: str, arguments: tuple[Any, ...]) -> Any:
+        try:
+            async with asyncio.timeout(REQUEST_SECONDS):
+                while not self._epoch or self._adopted:
+                    if self._preparing is None or self._preparing.done():
+                        self._preparing = asyncio.create_task(asyncio.wait_for(self._prepare(), REQUEST_SECONDS))
+                    await asyncio.shield(self._preparing)  # concurrent requests share one attempt
+                if method == "submit" and self._holds_claims:
+                    self._outstanding[arguments[0].key] = arguments[0].owner, self._epoch
+                return await send_request(self._pool(self._address), self._epoch, method, *arguments)
+        except JobRejected as error:
+            if method in ("submit", "put"):
+                raise
+            raise Unavailable(str(error)) from None
+        except SchedulerRestarted:
+            self._epoch = ""
+            raise
+        except Exception as error:  # Dask raises many types, including whatever the scheduler raised
+            self._epoch = ""
+            reason = str(error.__cause__ or error).rpartition(">: ")[2] or "no response"
+            raise Unavailable(f"cannot reach the Dask scheduler {self._address}: {reason}") from error
+
+    async def _prepare(self) -> None:
+        """Connect if necessary, and announce the jobs that this scheduler may not know."""
+        epoch = self._epoch or await self._connect()
+        jobs = [(owner, key, math.inf) for key, (owner, seen) in self._outstanding.items() if seen != epoch]
+        jobs += [(owner, key, time.time() - created) for key, (owner, created) in self._adopted.items()]
+        if jobs:
+            await send_request(self._pool(self._address), epoch, "adopt", jobs)
+        for owner, key, _ in jobs:
+            self._adopted.pop(key, None)
+            self._outstanding[key] = owner, epoch
+        self._epoch = epoch
+
+    async def _connect(self) -> str:
+        self._address, credentials = await self._locate()
+        arguments = Security(**credentials).get_connection_args("client")
+        if self._address.startswith("tls://") and arguments["ssl_context"] is None:
+            raise JobRejected(f"{self._address} needs the executor settings `tls_ca_file`, `tls_cert` and `tls_key`")
+        if self._pool is None:
+            self._pool = await ConnectionPool(timeout=CONNECT_SECONDS)
+        self._pool.connection_args = arguments
+        scheduler, advice = f"the Dask scheduler {self._address}", "install the same graft-flow there as here"
+        try:
+            response = await self._pool(self._address).run_function(function=pickle.dumps(install))
+        except ImportError as error:
+            raise JobRejected(f"{scheduler} cannot load Graft: {error}; {advice}") from None
+        except ValueError as error:  # the handler is blocked
+            raise JobRejected(f"{scheduler} refused Graft's plugin: {error}") from None
+        if response is None or response["status"] != "OK":
+            raise OSError(response["exception_text"] if response else "that is not the address of a scheduler")
+        protocol, epoch = response["result"]
+        if protocol != PROTOCOL:
+            raise JobRejected(f"{scheduler} uses the protocol {protocol} instead of {PROTOCOL}; {advice}")
+        return str(epoch)
