@@ -123,6 +123,10 @@ class Project:
         with self.start(*arguments) as program:
             return self.finish(program, code)
 
+    def show(self):
+        """Return the record of the run `r`, followed by those of its steps."""
+        return [json.loads(line) for line in self.graft("show", "r", "--json").splitlines()]
+
     @contextmanager
     def running(self, flow):
         """Start the run `r`, and wait until a step records a call."""
@@ -167,7 +171,7 @@ class Acceptance(WithProject):
                 follower.kill()
         # Leaving the block has killed Graft.
         with project.start("resume", "r") as resumed:
-            project.wait(resumed, lambda: json.loads(project.graft("show", "r", "--json"))["status"] == "running")
+            project.wait(resumed, lambda: project.show()[0]["status"] == "running")
             project.release()
             assert json.loads(project.finish(resumed)) == {"answer": 42}
         assert project.calls() == ["work"], project.calls()
@@ -186,9 +190,7 @@ class Acceptance(WithProject):
                 project.graft("cancel", "r")
             project.finish(run, CANCELLED if cause == "cancel" else FAILED)
             assert [is_alive(pid) for pid in project.calls()] == [False, False], project.calls()
-        step = next(
-            step for step in json.loads(project.graft("show", "r", "--json"))["steps"] if step["path"] == "work"
-        )
+        step = next(step for step in project.show()[1:] if step["path"] == "work")
         assert step["error"]["type"] == "timeout" if cause == "timeout" else step["status"] == "cancelled", step
         assert not project.job_files(), project.job_files()
 

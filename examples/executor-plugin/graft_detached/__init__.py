@@ -33,7 +33,8 @@ class Settings:
 
 @asynccontextmanager
 async def open_executor(settings, context):
-    yield DetachedExecutor(Path(settings.directory or context.state_directory), context.grace_seconds)
+    directory = context.base / settings.directory if settings.directory else context.state_directory
+    yield DetachedExecutor(directory, context.grace_seconds)
 
 
 class DetachedExecutor:
