@@ -43,7 +43,7 @@ class WorkerResources:
         self.background = background
         self.logs = LogStore(settings.log_dir)
         self.blobs = None if settings.file_dir is None else BlobDirectory(settings.file_dir)
-        self.output_locks = OutputLocks(settings.file_dir)
+        self.output_locks = OutputLocks(settings.file_dir, settings.lock_dir)
         self.run_directory = RunDirectory()
         self.secrets = SecretResolver(settings.secrets)
         self.output_capture = OutputCapture(settings.capture_print)

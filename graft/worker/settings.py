@@ -21,6 +21,7 @@ class WorkerSettings:
     capture_print: bool = True  # send the output of Python steps to their logs
     is_isolated: bool = False  # this worker runs in the process for `executor = "process"`
     serves_one_run: bool = False  # only one at a time, so it may enter a bundled run's directory
+    lock_dir: Path | None = None  # for output locks that other machines must see
     is_job: bool = False  # it runs the jobs of an external executor, and is killed once a step has been stopped
     secrets: Mapping[str, str] = field(factory=dict, repr=False)  # declared secrets that were resolved elsewhere
 

@@ -45,16 +45,17 @@ class Session:
     def __init__(self, request: Request, secrets: Mapping[str, str]) -> None:
         self._directory = Path(tempfile.mkdtemp(prefix="graft-job-")).resolve()
         self._blobs, self.logs = BlobDirectory(self._directory / "files"), LogStore(self._directory / "logs")
+        ledger = request.start.workspace.ledger
+        self._mirror = None if _shares_files(request) else Mirror(self._directory / "root", ledger)
         self._settings = WorkerSettings(
             self.logs.directory,
             self._blobs.directory,
             request.grace_ms,
             serves_one_run=True,
+            lock_dir=self._directory if self._mirror else request.files.locks,
             is_job=True,
             secrets=secrets,
         )
-        ledger = request.start.workspace.ledger
-        self._mirror = None if _shares_files(request) else Mirror(self._directory / "root", ledger)
         self._manifest: tuple[str, Manifest] = ("", {})
         self._node: tuple[bytes, Node] | None = None  # reusing it lets the host reuse its compiled expressions
         self._caller: CallerEnvironment | None = None
@@ -135,7 +136,7 @@ class Session:
     def _mark_leftovers(self, assignment: Assignment, mirror: Mirror) -> None:
         """Keep output patterns from matching the files of the node's other items and attempts."""
         if assignment.node.artifacts or getattr(assignment.node.action, "output_path", None):
-            ledger = WriteLedger(OutputLocks(self._blobs.directory).directory(), assignment)
+            ledger = WriteLedger(OutputLocks(None, self._settings.lock_dir).directory(), assignment)
             for path, entry in mirror.entries.items():
                 if entry.writer == ledger.writer:
                     ledger.put(mirror.root + path, ledger.entry(os.stat(mirror.root + path).st_ctime_ns))

@@ -134,8 +134,9 @@ class JobTransport:
                     if not self._inputs.use(sha256):
                         with suppress(StoreCorrupt), self._blobs.open(sha256) as file:  # the job reports a missing one
                             self._inputs.add(file)
-                files = self._files(start, run, started_at)
+                files = replace(self._files(start, run, started_at), locks=self._blobs.directory)
                 request = replace(request, start=start, files=files, declaration=run.declaration)
+                trio.from_thread.check_cancelled()  # the job may have been cleaned up
                 self._store.put(request_name(self._owner, key), encode(request))
         except (OSError, StorageError, UnicodeError) as error:
             raise JobRejected(f"the step's files cannot be sent to a job: {error}") from None

@@ -103,15 +103,17 @@ class OutputLock:
 
 
 class OutputLocks:
-    """One worker's access to the locks. `fallback` replaces `MACHINE_DIRECTORY` if that cannot be used."""
+    """One worker's access to the locks. `shared` replaces `MACHINE_DIRECTORY`, as does `fallback` if that fails."""
 
-    def __init__(self, fallback: Path | None) -> None:
-        self._fallback = fallback
+    def __init__(self, fallback: Path | None, shared: Path | None = None) -> None:
+        self._fallback, self._shared = fallback, shared
         self._known: dict[str, LockRequest] = {}  # by file name; the content of a lock never changes
         self._queues = WeakValueDictionary[Region, trio.StrictFIFOLock]()  # only the first in line polls
 
     def directory(self) -> Path:
         """Return the directory of the locks, creating it if necessary. Raises OSError."""
+        if self._shared is not None:
+            return _private_directory(self._shared) / "locks"
         try:
             return _private_directory(Path(MACHINE_DIRECTORY)) / "locks"
         except OSError:
