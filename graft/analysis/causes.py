@@ -15,6 +15,7 @@ from graft import formatting
 from graft.analysis.failures import error_title
 from graft.analysis.run_tree import RunTree, is_item
 from graft.analysis.time_spent import KEY_WAIT_PREFIX
+from graft.engine.jobs import UNCONFIRMED
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import (
     APPROVAL,
@@ -199,6 +200,9 @@ def _awaiting_response(tree: RunTree, step: StepView) -> Iterator[Cause]:
 def _uncertain(tree: RunTree, step: StepView) -> Iterator[Cause]:
     error = "" if step.error is None else f": {error_title(step.error)}"
     yield Cause("doubt", f"it may or may not have taken effect{error}")
+    if step.error is not None and step.error.type == UNCONFIRMED:
+        remedy = f"`graft resume {tree.view.run_id}` checks it again" if tree.view.paused else "Graft keeps checking it"
+        yield Cause("job", f"its job may still be running; {remedy}")
     checks = [child for child in step.children if child.status not in FINAL]
     if checks:
         yield Cause("doubt", "its `check` is running", (checks[0].path,))

@@ -333,7 +333,7 @@ class _TreeBuilder:
         if step.job_status and step.status == "running":
             return step.job_status
         if step.job_status:
-            return f"{plain_reason(step.reason)} ({step.job_status})"
+            return f"{plain_reason(step.reason)} ({step.job_status.partition(': ')[0]})"
         return plain_reason(step.reason)
 
     def _count(self, status: str, number: int = 1) -> None:

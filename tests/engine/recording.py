@@ -25,11 +25,12 @@ from graft.api.validation import parse_params
 from graft.cli import main as graft
 from graft.embedded.engine import Embedded, open_embedded
 from graft.engine import Engine
-from graft.engine.commands import encode_command
+from graft.engine.commands import ForgetJobs, encode_command
 from graft.statuses import MAY_STILL_RUN
 from graft.system import SystemClock
 from graft_dsl import Compiled, compile_file, compile_text
 from tests.cluster.members import led_by_c, open_cluster
+from tests.engine.test_jobs import job, started
 from tests.support.recorded_logs import GOLDEN, replay, write_log
 from tests.support.waiting import until
 
@@ -186,7 +187,19 @@ async def orphans(base: Path) -> None:
         await cluster.end(leader, run_id)
 
 
-TOGETHER: Final = {"members": members, "home": home, "orphans": orphans}
+async def jobs(base: Path) -> None:
+    """Hand a job over, lose track of it and receive a late outcome, while another job stays live."""
+    await trio.lowlevel.checkpoint()
+    harness = started(job(), job("other"))
+    key = harness.step.job
+    harness.join("b")
+    harness.down("a")
+    harness.doubt()
+    harness.end()
+    harness.apply(ForgetJobs((key,)))
+
+
+TOGETHER: Final = {"jobs": jobs, "members": members, "home": home, "orphans": orphans}
 
 
 async def scenario(name: str, base: Path) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.exit_codes import WAITING
+from graft.exit_codes import UNCERTAIN
 from graft.sdk.dev_cluster import free_ports
 from tests.executors.acceptance import HELD, TIMEOUT_SECONDS, WITH_CHILD, Engine, Project, is_alive
 from tests.support.plugins import install_plugins
@@ -29,7 +29,8 @@ def project(tmp_path_factory):
 
 
 def work(project, *options):
-    return json.loads(project.graft("show", "r", "--json", *options))["steps"][0]
+    lines = map(json.loads, project.graft("show", "r", "--json", *options).splitlines())
+    return next(line for line in lines if line.get("path") == "work")
 
 
 def engine_jobs(project):
@@ -40,7 +41,7 @@ def run_into_outage(project, flow):
     project.configure(confirm_timeout="3s")
     with project.running(flow) as run:
         (project.root / "outage").touch()
-        project.finish(run, WAITING)
+        project.finish(run, UNCERTAIN)
     assert work(project)["status"] == "uncertain"
     (project.root / "outage").unlink()
     project.configure()
@@ -53,7 +54,7 @@ def test_late_outcome_counts_and_a_restored_backup_does_not_repeat_it(project):
     project.release()
     assert json.loads(project.graft("resume", "r")) == {"answer": 42}
     project.graft("restore", "../backup", "--data", "../copy")
-    project.graft("resume", "r", "--data", "../copy", code=WAITING)
+    project.graft("resume", "r", "--data", "../copy", code=UNCERTAIN)
     assert "no longer in the job store" in work(project, "--data", "../copy")["reason"]
     assert (project.calls(), engine_jobs(project)) == (["work"], [])
 
@@ -68,7 +69,9 @@ def test_job_of_a_resolved_step_is_removed(project):
 def test_other_runs_leave_an_interrupted_job_alone_until_it_is_cancelled(project):
     with project.running(WITH_CHILD):
         pass
-    project.write('[nodes.a]\nexecutor = "remote"\ncache = true\nrun = "echo a >> @HERE/other"', "other.toml")
+    project.write(
+        '[nodes.a]\nexecutor = "remote"\ncache = "1h"\neffect = "pure"\nrun = "echo a >> @HERE/other"', "other.toml"
+    )
     for options in ((), (), ("--ephemeral", "--id", "r")):
         project.graft("run", "other.toml", *options)
     assert (project.root / "other").read_text().split() == ["a", "a"]
@@ -85,7 +88,7 @@ def test_guest_runs_a_job_and_an_upgrade_replaces_an_interrupted_one(project):
         project.write('outputs.who = "${ a.out }"\n[nodes.a]\nrun = "echo $WHO"', "other.toml")
         assert json.loads(project.graft("run", "other.toml", "--executor", "remote")) == {"who": "guest"}
     project.write('[nodes.work]\nexecutor = "remote"\nrun = "true"')
-    project.graft("upgrade", "r", "flow.toml")
+    project.graft("upgrade", "r", "--to", "flow.toml")
     assert not any(map(is_alive, project.calls()))
 
 
