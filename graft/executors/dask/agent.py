@@ -49,6 +49,7 @@ class Agent:
 
     def __init__(self, worker: Any, epoch: str) -> None:
         self._worker = worker
+        self._address = worker.contact_address  # as the scheduler knows it
         self._epoch = epoch
         self._loop = worker.loop.asyncio_loop
         self._stop_requests: dict[str, trio.Event] = {}
@@ -64,7 +65,7 @@ class Agent:
         """Run a job and report its status. Call it in a task's thread."""
         stop = self._stop_requests[key] = trio.Event()  # a cancellation can overtake the response below
         try:
-            request = send_request(self._worker.scheduler, self._epoch, "start_job", key, self._worker.address)
+            request = send_request(self._worker.scheduler, self._epoch, "start_job", key, self._address)
             if (fields := asyncio.run_coroutine_threadsafe(request, self._loop).result()) is None:
                 return
             try:
@@ -126,7 +127,7 @@ class Agent:
         try:
             runner = await self._pool.acquire(spec)
         except (SpawnFailed, SupervisorLost, OSError) as error:
-            reason = f"cannot start {spec.command[0]} on the Dask worker {self._worker.address}: {error}"
+            reason = f"cannot start {spec.command[0]} on the Dask worker {self._address}: {error}"
             return JobStatus("finished", "", reason, JOB_REJECTED)
         self._busy.add(runner)
         status = await self._supervise(runner, spec, stop)
@@ -143,7 +144,7 @@ class Agent:
             with suppress(SupervisorLost):
                 exit_code = await runner.run(spec)
             nursery.cancel_scope.cancel()
-        worker = f"the Dask worker {self._worker.address}"
+        worker = f"the Dask worker {self._address}"
         if over_limit.is_set():
             limit = f"{self._worker.memory_manager.memory_limit >> 20:,} MiB"
             return JobStatus("finished", "", f"exceeded the {limit} memory limit of {worker}", OUT_OF_MEMORY, exit_code)
@@ -167,4 +168,4 @@ class Agent:
         await runner.process.close(None if over_limit.is_set() else spec.grace_seconds)
 
     def _preempted(self) -> JobStatus:
-        return JobStatus("finished", "", f"the Dask worker {self._worker.address} shut down", PREEMPTED)
+        return JobStatus("finished", "", f"the Dask worker {self._address} shut down", PREEMPTED)

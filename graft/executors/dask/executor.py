@@ -28,7 +28,8 @@ class DaskExecutor:
     poll_seconds = 0.05
 
     def __init__(self, connection: Connection, settings: Settings, context: ExecutorContext) -> None:
-        self.shared_filesystem = is_local = not settings.address
+        is_local = not settings.address
+        self.shared_filesystem = True if is_local else None  # None: each job finds out
         self.default_python = sys.executable if is_local else WORKER_PYTHON
         self.default_store: JobStore | str = (
             str(context.state_directory.absolute() / "store") if is_local else SchedulerStore(connection.request_sync)

@@ -14,6 +14,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Any, Final
 
+import cloudpickle
 import msgspec
 from attrs import define, field
 from distributed import Client, SchedulerPlugin, Security
@@ -214,9 +215,13 @@ class JobsPlugin(SchedulerPlugin):
 
     async def _declare_resources(self, worker: Any) -> None:
         """Declare a worker's threads and memory as resources, so that Dask reserves them for jobs."""
-        scheduler = self.scheduler
+        scheduler, resources = self.scheduler, _machine_resources(worker)
+
+        async def declare_graft_resources(dask_worker: Any) -> None:
+            await dask_worker.set_resources(**resources)
+
         with contextlib.suppress(OSError):  # it has left
-            await scheduler.rpc(worker.address).set_resources(**_machine_resources(worker))
+            await scheduler.rpc(worker.address).run(function=cloudpickle.dumps(declare_graft_resources))
             if worker in scheduler.running:
                 scheduler.transitions(scheduler.bulk_schedule_unrunnable_after_adding_worker(worker), PROTOCOL)
 

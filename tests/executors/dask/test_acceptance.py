@@ -1,0 +1,69 @@
+"""Flows on Dask through the command line, with the default job stores."""
+
+import json
+
+import pytest
+
+from graft.exit_codes import FAILED
+from tests.executors.acceptance import HELD, Acceptance, Engine, WithProject, is_alive
+from tests.executors.dask.servers import dask_cluster, kill
+from tests.support.waiting import until_sync
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with dask_cluster(tmp_path_factory.mktemp("dask")) as cluster:
+        cluster.start_scheduler()
+        cluster.start_worker()
+        yield cluster
+
+
+@pytest.fixture
+def engine(cluster):
+    return Engine({"type": "dask", "address": cluster.address, "store": None}, dump=cluster.dump)
+
+
+class TestExistingCluster(Acceptance):
+    def test_an_address_is_enough_and_processes_are_reused(self, project, cluster):
+        project.write("import os\ndef pid(): return os.getpid()", "steps.py")
+        project.write('outputs.pids = "${ a.out }"\nnodes.a = { for_each = "${ range(8) }", python = "steps:pid" }')
+        outputs = project.graft("run", "flow.toml", "--executor", cluster.address.replace("tcp:", "dask:"))
+        assert len(set(json.loads(outputs)["pids"])) <= 2
+
+    def test_a_large_output_asks_for_a_store(self, project):
+        project.configure(shared_filesystem=False)
+        project.write("import os\ndef large(): return os.urandom(17 << 20)", "steps.py")
+        project.write('nodes.a = { executor = "remote", python = "steps:large" }')
+        project.graft("run", "flow.toml", "--id", "r", code=FAILED)
+        assert "at most 16 MiB; set the executor's `store`" in project.show()[-1]["error"]["message"]
+
+    def test_a_scheduler_restart_repeats_only_idempotent_steps(self, project, cluster):
+        project.configure(confirm_timeout="5s")
+        safe = '[nodes.safe]\nexecutor = "remote"\neffect = "idempotent"\nrun = "echo safe >> @HERE/calls; @HOLD"'
+        with project.running(HELD + safe) as run:
+            project.wait(run, lambda: len(project.calls()) == 2)
+        kill(cluster.scheduler)
+        cluster.start_scheduler()
+        cluster.start_worker()
+        project.release()
+        with project.start("resume", "r") as resumed:
+            expected = {("work", "uncertain"), ("safe", "succeeded")}
+            project.wait(resumed, lambda: expected <= {(step.get("path"), step["status"]) for step in project.show()})
+        assert sorted(project.calls()) == ["safe", "safe", "work"]
+
+
+class TestLocalCluster(WithProject):
+    @pytest.fixture
+    def engine(self):
+        return Engine({"type": "dask", "store": None, "idle_timeout": "2s"})
+
+    def test_a_job_survives_graft_and_its_outcome_survives_the_cluster(self, project):
+        with project.running(HELD):
+            (contact,) = project.directory.rglob("cluster.json")
+        project.release()  # leaving the block has killed Graft
+        pid = json.loads(contact.read_text())["pid"]
+        until_sync(lambda: not is_alive(pid))
+        assert json.loads(project.graft("resume", "r")) == {"answer": 42}
+        assert project.calls() == ["work"]
