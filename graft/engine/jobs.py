@@ -51,6 +51,8 @@ def end(s: State, step: Step) -> None:
     """Leave the job of a settled attempt to be removed."""
     job = s.jobs[step.job]
     s.edit(job)
+    if was_unconfirmed(step):
+        step.error = None
     job.settled_at, step.job, step.job_status = s.meta.wall, "", ""
 
 
@@ -163,7 +165,11 @@ def clear_doubt(s: State, step: Step) -> None:
     """Return an uncertain step with a job to the status of its attempt."""
     if step.status == "uncertain":
         s.move(step, "stop" if step.ending else "reattach", "reattached to its job")
-        step.error = None
+
+
+def was_unconfirmed(step: Step) -> bool:
+    """Return whether a step's current job has been in doubt. A user may still resolve it after resuming the run."""
+    return bool(step.job) and step.error is not None and step.error.type == UNCONFIRMED
 
 
 def forget(s: State, command: ForgetJobs) -> None:

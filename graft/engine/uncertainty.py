@@ -10,7 +10,7 @@ started after the attempt was confirmed stopped, and is repeated otherwise. The 
 
 from __future__ import annotations
 
-from graft.engine import orphans, steps
+from graft.engine import jobs, orphans, steps
 from graft.engine.commands import ResolveStep
 from graft.engine.effects import CancelAttempt
 from graft.engine.records import NONE, Scope, Step, digest
@@ -103,7 +103,7 @@ def release(s: State, run: int, incarnation: int) -> None:
 def resolve(s: State, command: ResolveStep) -> str | None:
     """Apply a user's verdict on an uncertain or parked step."""
     step = s.steps.get((command.run, command.scope, command.ordinal))
-    if step is None or not (step.status == "uncertain" or s.is_parked(step)):
+    if step is None or not (step.status == "uncertain" or s.is_parked(step) or jobs.was_unconfirmed(step)):
         return NOT_UNCERTAIN
     if s.is_open(step):
         return CHECK_IN_PROGRESS
@@ -129,6 +129,8 @@ def _abandon_job(s: State, step: Step, reason: str) -> str:
     """End an unconfirmed attempt, whose job is then removed as an orphan. Return any `Step.ending` that it had."""
     s.effects.append(CancelAttempt(steps.key_of(step), step.token, step.member, step.incarnation, reason))
     steps.release(s, step)
+    if step.status != "uncertain":
+        s.move(step, "doubt", reason)
     ending, step.ending = step.ending, ""
     return ending
 

@@ -6,6 +6,7 @@ import pytest
 
 from graft.engine import StartAttempt, invariants
 from graft.engine.commands import (
+    CLUSTER_VERSION,
     AttemptSettled,
     CancelRun,
     ForgetJobs,
@@ -19,9 +20,17 @@ from graft.engine.commands import (
 )
 from graft.engine.jobs import DETACHED, MAX_DETACHMENTS
 from graft.engine.records import MOCK_EXECUTOR, NONE
+from graft.engine_driver.environment import MemberEnvironment, Offer
+from graft.engine_driver.orchestrator import Orchestrator
+from graft.engine_driver.orders import DetachJob
 from graft.plan import DeclaredPool, ErrorRecord, Node
 from graft.plan.actions import PythonAction
+from graft.raft_driver import Founding
+from graft.raft_driver.overlay import Overlay
 from graft.sim.engine.harness import load, load_and_apply
+from graft.storage import MemoryStore
+from graft.system import SystemClock, SystemEntropy
+from graft.worker import Outcome
 from tests.support.engines import EngineHarness, flow
 
 KEY = (1, 0, 0)
@@ -118,6 +127,8 @@ def test_interrupted_run_reattaches_only_when_resumed():
     assert (jobs.started, jobs.step.status) == ([], "uncertain")
     jobs.apply(UnpauseRun(1))
     assert (len(jobs.started), jobs.step.status, len(jobs.state.jobs)) == (1, "running", 1)
+    assert not jobs.apply(ResolveStep(*KEY, did=False)).refused
+    assert jobs.apply(ResolveStep(*KEY, did=False)).refused  # the new job is not in doubt
 
 
 def test_check_waits_until_the_job_has_ended():
@@ -154,6 +165,26 @@ def test_step_is_uncertain_if_no_member_can_reattach():
         jobs.end(DETACHED, error=ErrorRecord("executor.rejected", "unknown executor"))
     assert (jobs.started, jobs.step.status, len(jobs.state.jobs)) == ([], "uncertain", 1)
     assert "unknown executor" in jobs.step.reason
+
+
+def test_expired_lease_detaches_a_job_and_renewal_reattaches_it():
+    jobs = started()
+    site = MemberEnvironment(Founding("a"), MemoryStore(), SystemClock(), SystemEntropy())
+    orchestrator = Orchestrator(site, Offer(()), Overlay())
+    attempts = orchestrator.attempts
+    attempts.incarnation, attempts.is_serving = 1, True
+    for index, data in enumerate(jobs.log, 1):
+        applied = orchestrator.apply(index, decode_command(data))
+        orchestrator.view.stage(*orchestrator.preview())
+    first = orchestrator.dispatch([applied])[0].assignment
+    assert (attempts.running, attempts.jobs[KEY].may_run) == (0, False)
+    assert [type(order) for order in attempts.lose()] == [DetachJob]
+    attempts.settled(first, Outcome("cancelled"), CLUSTER_VERSION)
+    assert not attempts.submit()
+    (again,) = attempts.start_held()
+    assert again.assignment.job == first.job
+    attempts.settled(first, Outcome("failed"), CLUSTER_VERSION)  # before the executor was consulted
+    assert [order.command.status for order in attempts.submit()] == [DETACHED]
 
 
 @pytest.mark.parametrize("seed", range(30))

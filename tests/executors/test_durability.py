@@ -53,7 +53,7 @@ def test_late_outcome_counts_and_a_restored_backup_does_not_repeat_it(project):
     project.graft("backup", "../backup")
     project.release()
     assert json.loads(project.graft("resume", "r")) == {"answer": 42}
-    project.graft("restore", "../backup", "--data", "../copy")
+    project.graft("restore", "../backup", "../copy")
     project.graft("resume", "r", "--data", "../copy", code=UNCERTAIN)
     assert "no longer in the job store" in work(project, "--data", "../copy")["reason"]
     assert (project.calls(), engine_jobs(project)) == (["work"], [])
@@ -90,6 +90,16 @@ def test_guest_runs_a_job_and_an_upgrade_replaces_an_interrupted_one(project):
     project.write('[nodes.work]\nexecutor = "remote"\nrun = "true"')
     project.graft("upgrade", "r", "--to", "flow.toml")
     assert not any(map(is_alive, project.calls()))
+
+
+def test_ephemeral_run_stops_its_job_when_terminated(project):
+    project.write(WITH_CHILD)
+    with project.start("run", "flow.toml", "--ephemeral") as run:
+        project.wait(run, project.calls)
+        run.send(signal.SIGTERM)
+        run.end()
+    assert not any(map(is_alive, project.calls()))
+    assert not engine_jobs(project)
 
 
 def test_job_survives_a_frozen_a_stopped_and_a_killed_member(project):
