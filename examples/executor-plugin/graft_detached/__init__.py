@@ -22,6 +22,7 @@ from attrs import frozen
 from graft.executors.interface import JobStatus, Unavailable
 
 SUPERVISOR = Path(__file__).with_name("supervisor.py")
+INHERITED = ("PATH", "HOME", "LANG", "TMPDIR")  # other variables may hold the secrets of other steps
 
 
 @frozen
@@ -52,7 +53,7 @@ class DetachedExecutor:
             launcher = await trio.run_process(
                 [sys.executable, "-IS", SUPERVISOR, str(self.grace_seconds), *job.command],
                 cwd=directory,
-                env={**os.environ, **job.secrets},
+                env={name: os.environ[name] for name in INHERITED if name in os.environ} | dict(job.secrets),
                 stdout=output,
                 stderr=output,
                 pass_fds=[lock.fileno()],
