@@ -131,6 +131,8 @@ class RunFiles:
 
     def _note(self) -> str:
         names = [f"{os.path.relpath(path, self._base)} (may be secret)" for path in sorted(self._skipped)[:MAX_LISTED]]
+        if any(os.path.exists(f"{root}/{IGNORE_FILE}") for root in self._roots):
+            names.append(f"the files in {IGNORE_FILE}")
         if not is_within(str(self.directory), self._roots):
             names.append(f"the working directory {self.directory} (outside the flow's)")
         return f"not copied to the job: {', '.join(names)}".encode(errors="replace").decode() if names else ""

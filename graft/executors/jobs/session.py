@@ -184,7 +184,7 @@ def _shares_files(request: Request) -> bool:
     """Return whether the job may work in the run's own directories."""
     files, scratch = request.files, request.start.workspace.scratch
     if files.identity == ():  # as configured
-        return all(map(os.path.isdir, (files.base, files.directory, os.path.dirname(scratch))))
+        return os.path.isdir(files.base) and os.path.isdir(files.directory) and os.path.isdir(os.path.dirname(scratch))
     try:
         is_same = files.identity == directory_identity(files.base, files.directory, scratch)
     except OSError:
