@@ -92,8 +92,8 @@ class TestInCopies(WithProject):
         with s3_bucket("job-features") as url:
             project.configure(store=url, pass_environment=["AWS_*"])
             project.variables |= {name: text for name, text in os.environ.items() if name.startswith("AWS_")}
-            assert json.loads(project.graft("run", "flow.toml")) == OUTPUTS
-            project.graft("run", "flow.toml", "--only", "cached")
+            for _ in range(2):
+                assert json.loads(project.graft("run", "flow.toml")) == OUTPUTS
             assert (project.calls(), open_store(url).names("")) == (["cached"], [])
 
     async def test_a_bundled_run_on_a_member(self, project, tmp_path, monkeypatch):
