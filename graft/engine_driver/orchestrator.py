@@ -47,7 +47,7 @@ from graft.engine_driver.assignments import Assigner
 from graft.engine_driver.attempts import Attempts
 from graft.engine_driver.decisions import Decisions
 from graft.engine_driver.engine_time import EngineTime
-from graft.engine_driver.environment import MemberEnvironment, Offer
+from graft.engine_driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer
 from graft.engine_driver.orders import Order, ReportReplaced, SubmitCommand
 from graft.engine_driver.result_limits import ResultLimits
 from graft.engine_driver.scheduler import Scheduler
@@ -55,7 +55,6 @@ from graft.engine_driver.state.evaluation import Decider
 from graft.engine_driver.state.loader import Loader
 from graft.engine_driver.state.values import Values
 from graft.engine_driver.state.view import StateView
-from graft.plan.spilled import MAX_JSON_BYTES
 from graft.raft_driver.overlay import Overlay
 from graft.statuses import INTERRUPTED
 
@@ -73,7 +72,7 @@ class Orchestrator:
         offer: Offer,
         overlay: Overlay,
         *,
-        max_result_bytes: int = MAX_JSON_BYTES,
+        max_result_bytes: int = MAX_RESULT_BYTES,
         strict: bool = False,
         directory: int = 0,
     ) -> None:

@@ -26,6 +26,8 @@ from graft.engine_driver.host import Host
 from graft.errors import StoreCorrupt, StoreFull
 from graft.interfaces import Blob
 from graft.maintenance.blob_collector import FileCollector
+from graft.plan import Node as PlanNode
+from graft.plan.actions import SleepAction
 from graft.security.certs import generate_dev_certificates
 from graft.security.tls import ClientSecurity, ServerSecurity
 from graft.transport.proto import graft_pb2 as pb
@@ -379,7 +381,7 @@ async def test_step_cancelled_during_a_fetch_never_starts(autojump_clock: object
         async def replicate(self, *_: object) -> None:
             raise AssertionError("it kept none")
 
-    assignment = SimpleNamespace(key=(1, 0, 0), token=7)
+    assignment = SimpleNamespace(key=(1, 0, 0), token=7, recall=None, node=PlanNode("a", SleepAction(("const", 1))))
     async with trio.open_nursery() as nursery:
         worker = ReplicatingWorker(cast(Any, Lacking()), cast(Any, Files()), nursery)
         worker.start(cast(Any, assignment), lambda _, outcome: settled.append(outcome))

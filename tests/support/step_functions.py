@@ -111,6 +111,7 @@ def asks(ctx, base):
 def odd():
     return {"lines": [1, {"price": object()}]}
 
+def cyclic():
     a = []
     a.append(a)
     return a

@@ -72,7 +72,12 @@ class FlowProcess:
         core = raft.Raft(config, recovered, rng.u64, cluster.time.monotonic())
         self.replica = Replica(core, store, self, cluster.time, snapshots=None, entropy=rng)
         self.orchestrator = Orchestrator(
-            site, cluster.capacities[id], self.replica.overlay, strict=True, directory=identity.incarnation
+            site,
+            cluster.capacities[id],
+            self.replica.overlay,
+            strict=True,
+            directory=identity.incarnation,
+            max_result_bytes=MAX_JSON_BYTES,  # there is no blob store to spill to
         )
         self._host = SimulatedHost(self)
         self._unsettled = 0  # submitted commands that are not applied yet

@@ -646,7 +646,7 @@ def _drain(descriptor: int) -> None:
 
 
 def main() -> None:
-    """Run the supervisor. The arguments are: socket descriptor, Graft's PID, open file limit for steps, root tag."""
+    """Run the supervisor. The arguments are: socket, Graft's PID, open file limit for steps, root tag, `watches`."""
     for number in (*_STOP_SIGNALS, signal.SIGPIPE):
         signal.signal(number, signal.SIG_IGN)
     ours = int(sys.argv[1])
@@ -657,6 +657,7 @@ def main() -> None:
     os.set_inheritable(control.fileno(), False)
     control.setblocking(False)
     supervisor = Supervisor(control, int(sys.argv[2]), sys.argv[4], int(sys.argv[3]))
+    supervisor.watches |= sys.argv[5] == "True"
     try:
         supervisor.run()
     except Exception:

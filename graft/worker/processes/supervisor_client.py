@@ -398,8 +398,8 @@ class SupervisorClient:
 
     def _live_link(self) -> _Connection:
         if self._link is None or self._link.dead:
-            self._link = _start(self._root, self._nursery)
-            self._watch_sent = False
+            self._link = _start(self._root, self._nursery, self._watching)  # we may die before sending anything
+            self._watch_sent = self._watching
         if self._watching and not self._watch_sent:
             self._watch_sent = True
             self._link.send("watch")
@@ -417,14 +417,14 @@ _RUN = "import sys; sys.path += sys.argv.pop(1), sys.argv.pop(1); import supervi
 """Importing the supervisor uses cached bytecode. Running it as a script would double its start-up time."""
 
 
-def _start(root: str, nursery: trio.Nursery) -> _Connection:
+def _start(root: str, nursery: trio.Nursery, watches: bool) -> _Connection:
     """Start a supervisor process. Raises OSError."""
     ours, theirs = socket.socketpair()
     with START_LOCK, theirs, contextlib.ExitStack() as failed:
         failed.enter_context(ours)
         options = _OPTIONS + "B" * sys.dont_write_bytecode
         parents = Path(program.__file__).parents
-        arguments = (parents[0], parents[3], theirs.fileno(), os.getpid(), INHERITED_FILES_LIMIT, root)
+        arguments = (parents[0], parents[3], theirs.fileno(), os.getpid(), INHERITED_FILES_LIMIT, root, watches)
         process = subprocess.Popen(
             [sys.executable, options, "-c", _RUN, *map(str, arguments)],
             stdin=subprocess.DEVNULL,

@@ -264,7 +264,7 @@ def test_junit_includes_violation_without_faults(graft: Graft, tmp_path: Path) -
         ("[nodes.a]\nrun = 'a'", ("--save-seeds", __file__), "is not a seed"),
         ("[params.id]\ntype = 'string'\npattern = 'o_[0-9]'\n[nodes.a]\nrun = 'a'", (), "[sim] params = { id = … }"),
         (
-            "[nodes.a]\nrun = 'a'\noutput = 'json'\n[nodes.b]\nvalue = '${ a.out[7] }'",
+            "[nodes.a]\nrun = 'a'\noutput = 'json'\n[nodes.b]\nvalue = '${ a.out[70] }'",
             (),
             "[sim.mock.a] returns = …",
         ),

@@ -83,6 +83,7 @@ def resolve_target(target: str) -> FunctionType:
         value = vars(value)[name] if isinstance(value, type) else getattr(value, name)
     if isinstance(value, property):
         value = value.fget
+    value = inspect.unwrap(value)
     assert isinstance(value, FunctionType), target
     return value
 
