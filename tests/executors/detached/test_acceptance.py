@@ -141,4 +141,5 @@ class TestWithOtherFeatures(WithProject):
                 view = await client.wait("r")
             assert (view.outputs, project.calls()) == ({"answer": 42}, ["work"]), view.error
             assert await texts() == ["first", "second"]
-            await until(lambda: not jobs(tmp_path) and not project.job_files())
+            # The claim stays, to fence a late submission by the lost member.
+            await until(lambda: not jobs(tmp_path) and [file.name for file in project.job_files()] == ["claim"])
