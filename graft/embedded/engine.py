@@ -12,7 +12,8 @@ from typing import Final
 import trio
 
 from graft.blobs import BlobDirectory
-from graft.embedded.jobs.service import JobSettings, open_jobs
+from graft.embedded.jobs.service import open_jobs
+from graft.embedded.jobs.settings import JobSettings
 from graft.embedded.python_environments import PythonEnvironments
 from graft.embedded.run_environments import RunEnvironments
 from graft.engine.commands import CLUSTER_VERSION
@@ -207,11 +208,20 @@ async def _open_engine(
                         host.stop_serving()
                         with trio.move_on_after(RECORD_SECONDS, shield=True):
                             await host.wait_recorded()
+                        if not ephemeral:
+                            _report_detached_jobs(host, notify)
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
             raise _root_cause(group) from None
     finally:
         store.close()
+
+
+def _report_detached_jobs(host: Host, notify: Callable[[str], None]) -> None:
+    """Warn that jobs outlive this process, since local steps do not."""
+    for run in sorted({key[0] for key in host.attempts.jobs}):
+        run_id = host.engine.state.runs[run].id
+        notify(f"jobs may still be running: `graft resume {run_id}` reattaches, and `graft cancel {run_id}` stops them")
 
 
 async def _raise_version(driver: RaftDriver) -> None:

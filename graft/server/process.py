@@ -25,7 +25,8 @@ from graft.cluster.operators import ClusterOperators
 from graft.cluster.shared_files import SharedFiles
 from graft.config import Settings
 from graft.embedded.environment_handlers import with_environments
-from graft.embedded.jobs.service import JobSettings, open_jobs
+from graft.embedded.jobs.service import open_jobs
+from graft.embedded.jobs.settings import JobSettings
 from graft.embedded.run_environments import RunEnvironments
 from graft.engine_driver.environment import MemberEnvironment
 from graft.engine_driver.observer import MemberObserver

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.exit_codes import UNCERTAIN
+from graft.exit_codes import FAILED, INTERRUPTED, UNCERTAIN
 from graft.sdk.dev_cluster import free_ports
 from tests.executors.acceptance import HELD, TIMEOUT_SECONDS, WITH_CHILD, Engine, Project, is_alive
 from tests.support.plugins import install_plugins
@@ -67,8 +67,14 @@ def test_job_of_a_resolved_step_is_removed(project):
 
 
 def test_other_runs_leave_an_interrupted_job_alone_until_it_is_cancelled(project):
-    with project.running(WITH_CHILD):
-        pass
+    with project.running(WITH_CHILD) as run:
+        (project.root / "outage").touch()
+        run.send(signal.SIGINT)
+        run.see("work  cancelling")
+        run.send(signal.SIGINT)
+        project.finish(run, INTERRUPTED)
+    (project.root / "outage").unlink()
+    assert "`graft cancel r` stops them" in run.err
     project.write(
         '[nodes.a]\nexecutor = "remote"\ncache = "1h"\neffect = "pure"\nrun = "echo a >> @HERE/other"', "other.toml"
     )
@@ -92,13 +98,36 @@ def test_guest_runs_a_job_and_an_upgrade_replaces_an_interrupted_one(project):
     assert not any(map(is_alive, project.calls()))
 
 
-def test_ephemeral_run_stops_its_job_when_terminated(project):
-    project.write(WITH_CHILD)
+def test_ephemeral_run_stops_its_job_on_exit(project):
+    project.write(WITH_CHILD.replace("(@HOLD)", "trap '' TERM; (@HOLD)"))
     with project.start("run", "flow.toml", "--ephemeral") as run:
         project.wait(run, project.calls)
-        run.send(signal.SIGTERM)
+        run.send(signal.SIGINT)
+        run.see("work  cancelling")
+        run.send(signal.SIGINT)
         run.end()
     assert not any(map(is_alive, project.calls()))
+    assert not engine_jobs(project)
+
+
+def test_every_attempt_item_undo_and_generation_gets_its_own_job(project):
+    project.write("""
+        [nodes.work]
+        executor = "remote"
+        for_each = [1, 2]
+        resources = { cpu = 512 }
+        run = "echo work >> @HERE/calls"
+        undo.run = "echo undo >> @HERE/calls"
+        [nodes.last]
+        executor = "remote"
+        needs = ["work"]
+        retry = { attempts = 2, initial = "1ms" }
+        run = "echo last >> @HERE/calls; test ! -e @HERE/hold"
+    """)
+    project.graft("run", "flow.toml", "--id", "r", code=FAILED)
+    project.release()
+    project.graft("retry", "r")
+    assert " ".join(project.calls()) == "work work last last undo undo work work last"
     assert not engine_jobs(project)
 
 

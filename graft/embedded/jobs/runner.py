@@ -18,8 +18,8 @@ from attrs import Factory, define, evolve
 from msgspec.structs import replace
 
 from graft.embedded.jobs.reaper import Reaper, project_of
-from graft.embedded.jobs.service import JobSettings
 from graft.embedded.jobs.sessions import Session, Sessions, Target
+from graft.embedded.jobs.settings import JobSettings
 from graft.engine.commands import JobReport, ReportJobs
 from graft.engine.retries import SHORTAGE
 from graft.engine_driver.host import AttemptRunner, Host

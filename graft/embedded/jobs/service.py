@@ -2,40 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import trio
-from attrs import Factory, frozen
 
+from graft.embedded.jobs.settings import JobSettings
 from graft.engine import Happened
 from graft.engine_driver.host import Host
 from graft.engine_driver.observer import MemberObserver
 from graft.ids import StepKey
 from graft.worker.heartbeat import ProgressNote
-from graft.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
     from graft.embedded.jobs.runner import ExternalRunner
-
-
-@frozen
-class JobSettings:
-    """The surroundings of a member's jobs.
-
-    Attributes:
-        directory: The data directory.
-        executors: The `executors` of the member's settings.
-        is_ephemeral: The state ends with this process, so its jobs must too.
-    """
-
-    directory: Path
-    worker: WorkerSettings
-    executors: Mapping[str, Any] = Factory(dict)
-    is_server: bool = False
-    is_ephemeral: bool = False
 
 
 class JobService(MemberObserver):

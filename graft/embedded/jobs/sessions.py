@@ -15,7 +15,7 @@ import trio
 from attrs import Factory, define, field, frozen
 
 from graft.blobs import BlobDirectory
-from graft.embedded.jobs.service import JobSettings
+from graft.embedded.jobs.settings import JobSettings
 from graft.executors.definitions import ExecutorDefinition, find_executor
 from graft.executors.interface import Executor, JobRejected, JobStore
 from graft.executors.jobs.stores import open_store
