@@ -378,6 +378,9 @@ async def test_step_cancelled_during_a_fetch_never_starts(autojump_clock: object
         async def fetch(self, sha256: str) -> None:
             await is_here.wait()
 
+        async def prefetch(self, hashes) -> None:
+            assert not hashes
+
         async def replicate(self, *_: object) -> None:
             raise AssertionError("it kept none")
 
