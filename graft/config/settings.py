@@ -513,6 +513,6 @@ class Settings:
     webhooks: WebhookSettings = section(WebhookSettings, "Signal delivery over HTTP.")
     executors: Mapping[str, Any] = setting(
         {},
-        "Named executors, as `[executors.NAME]` tables. Must be the same on all members; see "
+        "Named executors, as `[executors.NAME]` tables. A name must mean the same on all members; see "
         "[executors](../how-to/executors.md).",
     )

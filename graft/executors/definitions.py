@@ -57,10 +57,10 @@ class ExecutorDefinition:
     def open(self, context: ExecutorContext) -> AbstractAsyncContextManager[Executor]:
         return load_type(self.common.type).open_executor(self.settings, context)
 
-    def check(self, environ: Mapping[str, str] = os.environ) -> None:
+    def check(self) -> None:
         """Raise InvalidConfig if this machine lacks something that the executor needs."""
         if check := getattr(load_type(self.common.type), "check", None):
-            check(self.settings, self.context(Path(os.devnull), environ=environ))
+            check(self.settings, self.context(Path(os.devnull)))
 
 
 def find_executor(
@@ -88,25 +88,17 @@ def find_executor(
     if name in member:
         return _define(("executors", name), member[name])
     if project is None:
-        raise _unknown(name, list(member), "the settings of every member")
+        raise unknown_executor(name, list(member))
     if name in BUILT_IN or name in type_names():
         return _define(("executors", name), {})
-    raise _unknown(name, [*project_executors(project), *member, *type_names()], "the project's graft.toml")
+    raise unknown_executor(name, [*project_executors(project), *member, *type_names()], "the project's graft.toml")
 
 
-def check_executors(
-    plan: Plan,
-    *,
-    project: Path | None,
-    member: Mapping[str, Any] | None = None,
-    environ: Mapping[str, str] = os.environ,
-) -> None:
-    """Raise InvalidConfig unless every executor of `plan` is defined and usable. See `find_executor`."""
+def check_executors(plan: Plan, *, project: Path) -> None:
+    """Raise InvalidConfig unless this machine can use every executor of a project's plan."""
     for name, node in external_executors(plan).items():
         try:
-            definition = find_executor(name, project=project, member=member, environ=environ)
-            if project is not None:  # otherwise, another member may submit the jobs
-                definition.check(environ)
+            find_executor(name, project=project).check()
         except InvalidConfig as error:
             if name == plan.executor:
                 raise
@@ -128,7 +120,7 @@ def member_violations(settings: Settings) -> Iterator[Violation]:
         yield from _structure(("executors", name), table, None)[1]
 
 
-def _unknown(name: str, known: list[str], location: str) -> InvalidConfig:
+def unknown_executor(name: str, known: list[str], location: str = "the settings of `graft serve`") -> InvalidConfig:
     """Return the error for a name that is not defined in `location`."""
     known = list(dict.fromkeys((*LOCAL_EXECUTORS, *known)))
     table = name if EXECUTOR_NAME.fullmatch(name) else "NAME"

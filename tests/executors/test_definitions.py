@@ -74,7 +74,7 @@ def test_a_member_has_only_its_own_executors(project):
     assert find_executor("hpc", project=None, member=loaded.settings.executors).settings.width == 3
     assert "private" not in render(loaded)
     for name in ("dask", "detached", "dask://127.0.0.1:1"):
-        with pytest.raises(InvalidConfig, match="settings of every member"):
+        with pytest.raises(InvalidConfig, match="settings of `graft serve`"):
             find_executor(name, project=None, member=loaded.settings.executors)
     file.write_text('[executors.process]\ntype = "batch"')
     with pytest.raises(InvalidConfig, match=r"member.toml:2: .* reserved"):
