@@ -57,10 +57,10 @@ class ExecutorDefinition:
     def open(self, context: ExecutorContext) -> AbstractAsyncContextManager[Executor]:
         return load_type(self.common.type).open_executor(self.settings, context)
 
-    def check(self) -> None:
+    def check(self, environ: Mapping[str, str] = os.environ) -> None:
         """Raise InvalidConfig if this machine lacks something that the executor needs."""
         if check := getattr(load_type(self.common.type), "check", None):
-            check(self.settings, self.context(Path(os.devnull)))
+            check(self.settings, self.context(Path(os.devnull), environ=environ))
 
 
 def find_executor(
@@ -94,11 +94,13 @@ def find_executor(
     raise unknown_executor(name, [*project_executors(project), *member, *type_names()], "the project's graft.toml")
 
 
-def check_executors(plan: Plan, *, project: Path) -> None:
+def check_executors(
+    plan: Plan, project: Path, member: Mapping[str, Any] | None = None, environ: Mapping[str, str] = os.environ
+) -> None:
     """Raise InvalidConfig unless this machine can use every executor of a project's plan."""
     for name, node in external_executors(plan).items():
         try:
-            find_executor(name, project=project).check()
+            find_executor(name, project=project, member=member, environ=environ).check(environ)
         except InvalidConfig as error:
             if name == plan.executor:
                 raise
@@ -143,7 +145,8 @@ def _define(
 ) -> ExecutorDefinition:
     definition, violations = _structure(path, table, file)
     if definition is None:
-        raise config_error([locate(violation, origins or {}) for violation in violations])
+        problems = [locate(violation, origins or {}) for violation in violations]
+        raise config_error([evolve(problem, where=problem.where or str(file or "")) for problem in problems])
     return definition
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 import heapq
 import os
-from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -71,6 +71,14 @@ async def _next_batch(lines: Iterator[LogLine]) -> list[LogLine]:
     return await trio.to_thread.run_sync(lambda: list(islice(lines, LOG_BATCH_LINES)))
 
 
+PlanCheck = Callable[["Plan", Path | str, str], Awaitable[None]]
+"""A function of a plan, its base and the id of its run (or ""), which raises UsageError to reject the plan."""
+
+
+async def _accept_any_plan(plan: Plan, base: Path | str, run_id: str) -> None:
+    """Do nothing, because a local command has already checked its plan."""
+
+
 class LocalService(StateReader):
     """The `Service` of one member. The defaults suit a standalone member.
 
@@ -83,6 +91,7 @@ class LocalService(StateReader):
         read_barrier: Brings this member up to date.
         fetch: Copies a stored file from another member.
         replicate: Copies stored files to a majority of the voters.
+        check_plan: Rejects a plan that the cluster cannot run.
         watch_batch_seconds: How long `watch` collects events before it yields them.
     """
 
@@ -97,11 +106,13 @@ class LocalService(StateReader):
         read_barrier: ReadBarrier = _no_barrier,
         fetch: Fetch = no_fetch,
         replicate: Replicate = no_replication,
+        check_plan: PlanCheck = _accept_any_plan,
         watch_batch_seconds: float = 0.0,
     ) -> None:
         super().__init__(runs, lambda: runs.wall_time())
         self._runs, self._member, self._fetch = runs, member, fetch
         self._user, self._roles = user, ROLES
+        self._check_plan = check_plan
         self._watch_batch_seconds = watch_batch_seconds
         self.read_barrier = read_barrier
         self.bundles = Bundles(runs, fetch, replicate)
@@ -212,6 +223,7 @@ class LocalService(StateReader):
         check_nodes(start.plan, [*(split_item(path)[0] for path in start.given), *start.excluded])
         start = evolve(start, params=validate_params(start.plan, start.params))
         await self._accept_base(start.base)
+        await self._check_plan(start.plan, start.base, start.run_id or "")
         if self._runs.may_spill and is_oversized(start):
             start = await trio.to_thread.run_sync(spill_start, start, self.bundles.store_value)
         return await self._runs.start_run(start, plan_hash)
@@ -230,6 +242,7 @@ class LocalService(StateReader):
                 await runs.retry(run_id, path, reason, by=user)
             case operations.Upgrade(run_id, plan, base, keep, reason, data):
                 await self._accept_base(base)
+                await self._check_plan(plan, base, run_id)
                 await runs.upgrade(run_id, plan, base, keep, reason, data=data, by=user, roles=roles)
             case operations.Resolve(run_id, path, answer, result, reason):
                 await runs.resolve(run_id, path, answer, result, reason, by=user)
@@ -281,6 +294,7 @@ class LocalService(StateReader):
         schedules = validate_schedules(plan, schedules)
         await self._accept_base(base)
         runs = await self._current_runs()
+        await self._check_plan(plan, base, "")
         await runs.schedule_acts.declare(plan, schedules, base=base, retention=retention)
         return [schedule.name for schedule in schedules]
 

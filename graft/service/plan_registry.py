@@ -8,12 +8,10 @@ from graft.engine.commands import RegisterPlan, SetSchedules, StartRun, UpgradeR
 from graft.engine.effects import Applied
 from graft.engine.engine import NO_PLAN
 from graft.engine.graph import plan_graph
-from graft.engine.records import ANY_EXECUTOR, MOCK_EXECUTOR
 from graft.engine_driver.host import Host
 from graft.engine_driver.state.bounded_cache import LruCache
 from graft.plan import Plan, encode
 from graft.plan.codec import hash_of_encoded
-from graft.plan.executors import external_executors
 from graft.plan.retention import KEEP_ALL, RunRetention
 from graft.queries.waits import WaitInspector
 
@@ -73,21 +71,8 @@ class PlanRegistry:
         self, plan: Plan, command: StartRun | SetSchedules | UpgradeRun, retention: RunRetention | None
     ) -> Applied:
         """Submit a command, registering its plan again if that was garbage-collected in the meantime."""
-        self._check_executors(plan)
         applied = await self._host.submitter.request(command)
         if applied.refused == NO_PLAN:
             await self.register(plan, retention)
             applied = await self._host.submitter.request(command)
         return applied
-
-    def _check_executors(self, plan: Plan) -> None:
-        """Raise InvalidConfig if the plan names an executor that no member defines."""
-        own = self._host.orchestrator.offer.executors
-        if ANY_EXECUTOR in own or MOCK_EXECUTOR in own:
-            return
-        for name in external_executors(plan):
-            known = set(own).union(*(member.executors for member in self._host.engine.state.members.values()))
-            if name not in known:
-                from graft.executors.definitions import unknown_executor
-
-                raise unknown_executor(name, sorted(known - {ANY_EXECUTOR, MOCK_EXECUTOR}))

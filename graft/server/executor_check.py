@@ -1,0 +1,42 @@
+"""A member's check that the executors of a submitted plan exist, so that a typo fails before any step runs."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import trio
+from attrs import frozen
+
+from graft.embedded.run_environments import RunEnvironments
+from graft.engine_driver.host import Host
+from graft.environments.flow_base import base_directory
+from graft.plan import Plan
+from graft.plan.executors import EXECUTOR_NAME, external_executors
+
+
+@frozen
+class ExecutorCheck:
+    """A `PlanCheck`. `configured` is the `executors` setting of this member."""
+
+    host: Host
+    environments: RunEnvironments
+    configured: Mapping[str, Any]
+
+    async def __call__(self, plan: Plan, base: Path | str, run_id: str) -> None:
+        if not (names := external_executors(plan)):
+            return
+        from graft.executors.definitions import check_executors, unknown_executor
+
+        if (caller := self.environments.caller_of(run_id)) is not None:
+            run = self.host.view.run_by_id(run_id)
+            project = Path(base_directory(str(base) or (run.base if run else "")))
+            environ = {os.fsdecode(name): os.fsdecode(value) for name, value in caller.variables.items()}
+            await trio.to_thread.run_sync(check_executors, plan, project, self.configured, environ)
+            return
+        offered = (name for member in self.host.engine.state.members.values() for name in member.executors)
+        known = {*self.configured, *filter(EXECUTOR_NAME.fullmatch, offered)}
+        if unknown := names.keys() - known:
+            raise unknown_executor(min(unknown), sorted(known))
