@@ -159,6 +159,11 @@ class RunEnvironments(MemberObserver):
         if was_orphan:
             self._resume_hooks(root)
 
+    def caller_of(self, run_id: str) -> CallerEnvironment | None:
+        """Return the environment of the local command that a run is bound to, if any."""
+        binding = self._bindings.get(root_run_id(run_id))
+        return None if binding is None else binding.environment
+
     def rebinds(self, operation: str, run_id: str, *, is_remote: bool) -> bool:
         """Return whether the operation gives the run a new environment. An active run keeps the one it has."""
         run, root = self._host.view.run_by_id(run_id), root_run_id(run_id)

@@ -58,6 +58,7 @@ from graft.server.configuration import (
     transport_limits,
 )
 from graft.server.endpoints import MemberEndpoints
+from graft.server.executor_check import ExecutorCheck
 from graft.server.identity import ensure_identity, save_identity
 from graft.server.join_handler import JoinHandler
 from graft.server.lifecycle import MemberProcess
@@ -355,6 +356,7 @@ def _install_handlers(
         read_barrier=member.runs.fresh,
         fetch=partial(files.fetch, seconds=FETCH_TIMEOUT_SECONDS),
         replicate=files.replicate,
+        check_plan=ExecutorCheck(member.host, environments, parts.settings.executors),
     )
     serving.dispatch.handlers |= {
         "Cluster": {**cluster_handlers(operators), **probing},
