@@ -39,7 +39,7 @@ def begin(s: State, step: Step, executor: str) -> None:
     identity = (step.run, step.scope, step.ordinal, step.token, step.position, s.meta.wall)
     step.job = f"{owner_of(step.incarnation)}-{digest(repr(identity).encode()):016x}"
     base = s.run_of(step).base
-    s.add(JobRecord(step.job, executor, base, step.run, step.scope, step.ordinal, step.member, step.token, s.meta.wall))
+    s.add(JobRecord(step.job, executor, base, step.run, step.scope, step.ordinal, step.member, step.token))
 
 
 def owner_of(incarnation: int) -> str:

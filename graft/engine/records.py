@@ -489,8 +489,7 @@ class JobRecord(Record):
     ordinal: int = 0
     member: str = ""  # the last to track it
     token: int = 0  # the step's token before any handover
-    created_at: int = 0  # wall time
-    settled_at: int = 0
+    settled_at: int = 0  # wall time
     is_local: bool = False  # a local command ran it, so its executor may be defined by the project
     is_staged: bool = False  # it may have been submitted; recorded beforehand for `once` steps
 

@@ -20,7 +20,7 @@ STATES = {
     "files": (9, "061fac133d24a49a"),
     "home": (9, "f7a3590286c90932"),
     "hooks": (9, "0364b1d167728efc"),
-    "jobs": (9, "fb771679a09238f8"),
+    "jobs": (9, "a29d8bc2e547016a"),
     "machines": (8, "34c78477b531bc4b"),
     "members": (19, "141e46ae1b7b64d8"),
     "orphans": (18, "a236b741abfc6b04"),

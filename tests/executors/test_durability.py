@@ -55,6 +55,8 @@ def test_late_outcome_counts_and_a_restored_backup_does_not_repeat_it(project):
     assert json.loads(project.graft("resume", "r")) == {"answer": 42}
     project.graft("restore", "../backup", "../copy")
     project.graft("resume", "r", "--data", "../copy", code=UNCERTAIN)
+    with project.start("cancel", "r", "--data", "../copy") as cancel:
+        cancel.end()
     assert "no longer in the job store" in work(project, "--data", "../copy")["reason"]
     assert (project.calls(), engine_jobs(project)) == (["work"], [])
 
@@ -100,7 +102,7 @@ def test_guest_runs_a_job_and_an_upgrade_replaces_an_interrupted_one(project):
 
 def test_ephemeral_run_stops_its_job_on_exit(project):
     project.write(WITH_CHILD.replace("(@HOLD)", "trap '' TERM; (@HOLD)"))
-    with project.start("run", "flow.toml", "--ephemeral") as run:
+    with project.start("run", "flow.toml", "--id", "r", "--ephemeral") as run:
         project.wait(run, project.calls)
         run.send(signal.SIGINT)
         run.see("work  cancelling")

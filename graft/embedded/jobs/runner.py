@@ -29,6 +29,7 @@ from graft.errors import GraftError, NoQuorum, Rejected
 from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
 from graft.executors.jobs.command import explain_exit
 from graft.executors.jobs.transport import RunOrigin
+from graft.executors.layout import request_name
 from graft.executors.tracking.records import Verdict
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
@@ -46,6 +47,7 @@ MAX_REPORTS: Final = 1000  # per log entry
 MAX_RETRY_SECONDS: Final = 10.0
 CLOSE_SECONDS: Final = 30.0
 CACHED_CONTEXTS: Final = 256
+VANISHED: Final = Verdict("uncertain", reason="its job may have run, but is no longer in the job store")
 
 
 class _Vanished(Exception):
@@ -249,9 +251,6 @@ class ExternalRunner:
         """Track the job until it has a verdict. Return None if that makes the step uncertain."""
         key, assignment, tracker, is_adopted = task.handle.key, task.assignment, session.tracker, task.attempt.may_run
         self._reaper.known[key] = session
-        if is_adopted and (adopt := getattr(session.executor, "adopt", None)):
-            age_ms = self._host.stamp()["wall"] - self._host.engine.state.jobs[key].created_at
-            adopt(session.owner, key, age_ms / 1000)
         prepared = None
         with suppress(JobRejected) if task.is_cancelled else nullcontext():  # a missing secret must not block a cancel
             prepared = session.transport.prepare(key, assignment, task.context.origin)
@@ -261,7 +260,7 @@ class ExternalRunner:
                 with task.interruptible():
                     verdict = await self._submit(task, session, target, *prepared)
             await trio.lowlevel.checkpoint_if_cancelled()
-            verdict = verdict or await tracker.cancel(key)
+            verdict = verdict or await self._cancel_job(key, session)
             # A job that provably never ran is reported as uncertain first, so that the outage is noticed.
             may_replace = task.is_cancelled or (is_adopted and assignment.node.effect != "once")
             if verdict.kind == "uncertain" and (verdict.started or not may_replace):
@@ -296,7 +295,15 @@ class ExternalRunner:
             on_status = partial(self._report_status, task)
             return await session.tracker.run(job, stage_if_safe, adopt=is_adopted, on_status=on_status)
         except _Vanished:
-            return Verdict("uncertain", reason="its job may have run, but is no longer in the job store")
+            return VANISHED
+
+    async def _cancel_job(self, key: str, session: Session) -> Verdict:
+        """Stop a job. Winning its claim proves nothing in a store that has lost the job."""
+        verdict = await session.tracker.cancel(key)
+        if verdict.started or not self._host.engine.state.jobs[key].is_staged:
+            return verdict
+        read_request = partial(session.store.get, request_name(session.owner, key))
+        return verdict if await trio.to_thread.run_sync(read_request, abandon_on_cancel=True) else VANISHED
 
     async def _commit_staged(self, task: _Task) -> None:
         """Record that a `once` job may be submitted, so that an empty job store never passes for "not yet"."""
@@ -316,7 +323,7 @@ class ExternalRunner:
     def _report_status(self, task: _Task, status: JobStatus) -> None:
         text = f"{JOB_PREFIX}{status.job_id or task.handle.key} on {task.handle.executor} is {status.state}"
         text = shorten(f"{text}: {status.reason}" if status.reason else text, TITLE_CHARS)
-        self._reports[task.handle.key] = self._report(task)._replace(status=text)
+        self._reports[task.handle.key] = self._report(task)._replace(status=text, is_staged=bool(status.job_id))
 
     def _report_doubt(self, task: _Task, reason: str) -> None:
         step = self._host.engine.state.steps.get(task.assignment.key)

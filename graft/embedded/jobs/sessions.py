@@ -47,6 +47,7 @@ class Session:
 
     owner: str
     executor: Executor
+    store: JobStore
     tracker: Tracker
     transport: JobTransport
 
@@ -134,7 +135,7 @@ class Sessions:
         )
         async with open_tracker(executor, connection.store, owner, config) as tracker:
             await trio.lowlevel.checkpoint_if_cancelled()
-            connection.sessions[owner] = Session(owner, executor, tracker, transport)
+            connection.sessions[owner] = Session(owner, executor, connection.store, tracker, transport)
             task_status.started()
             await transport.run()
 
