@@ -414,6 +414,7 @@ PYTHON_API = (
     ("Embedding a member", "graft", "Cluster Factory"),
     ("Configuration", "graft.config", "load Loaded"),
     ("Testing", "graft.testing", "play PlayedRun simulate fault_plans FaultPlan plan_text StepEffect Declined"),
+    ("Executor plug-ins", "graft.executors.interface", "Executor Job JobStatus JobStore JobRejected Unavailable"),
     ("Compiling flows", "graft_dsl", "compile_file compile_text Compiled Diagnostic render coerce_params"),
     ("Flow tools", "graft_dsl", "format_text to_toml render_graph json_schema explain"),
 )
