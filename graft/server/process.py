@@ -356,7 +356,7 @@ def _install_handlers(
         read_barrier=member.runs.fresh,
         fetch=partial(files.fetch, seconds=FETCH_TIMEOUT_SECONDS),
         replicate=files.replicate,
-        check_plan=ExecutorCheck(member.host, environments, parts.settings.executors),
+        check_plan=ExecutorCheck(member.host, environments, serving.settings.executors),
     )
     serving.dispatch.handlers |= {
         "Cluster": {**cluster_handlers(operators), **probing},
