@@ -1,18 +1,16 @@
 """Graft's connection to the scheduler plugin. Dask needs asyncio, so it runs in a dedicated thread.
 
-A restarted scheduler has an empty job store, in which a job that has run looks like one that was never staged. So every
-request names the scheduler that it is meant for, and a new scheduler learns about the outstanding jobs before it
-receives any other request.
+A restarted scheduler has an empty job store. Every request names the scheduler that was current when it was made, so a
+request that spans a restart fails rather than, say, winning the claim of a job that has already run.
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
 import pickle
 import threading
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from typing import Any, Final
@@ -27,21 +25,21 @@ from graft.executors.interface import JobRejected, Unavailable
 
 CONNECT_SECONDS: Final = 5
 REQUEST_SECONDS: Final = 60.0
+RECHECK_SECONDS: Final = 20.0  # after such a pause, a local cluster may have exited; waiting for it would waste time
 Locator = Callable[[], Awaitable[tuple[str, dict[str, str]]]]
 """An asyncio function that returns the scheduler's address and the arguments for `Security`."""
 
 
 class Connection:
-    """A connection that is established on demand. `holds_claims` says whether the scheduler is also the job store."""
+    """A connection that is established on demand."""
 
-    def __init__(self, locate: Locator, *, holds_claims: bool) -> None:
+    def __init__(self, locate: Locator) -> None:
         self._locate = locate
-        self._holds_claims = holds_claims
-        self._address = self._epoch = ""  # no epoch: not connected
+        self._address = self._epoch = ""
+        self._is_connected = False
+        self._used_at = 0.0
         self._pool: Any = None
-        self._preparing: asyncio.Task[None] | None = None
-        self._outstanding: dict[str, tuple[str, str]] = {}  # owner and epoch by key, for jobs that may have started
-        self._adopted: dict[str, tuple[str, float]] = {}  # owner and creation time by key, until they are announced
+        self._connecting: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()
         self._loop = asyncio.SelectorEventLoop()
         self._thread = threading.Thread(target=self._run, name="graft-dask", daemon=True)
@@ -67,15 +65,6 @@ class Connection:
         except (CancelledError, TimeoutError):
             raise Unavailable("the connection to Dask is closed") from None
 
-    def adopt(self, owner: str, key: str, age_seconds: float) -> None:
-        """Announce another process's job ahead of any later request."""
-        if self._holds_claims:
-            self._loop.call_soon_threadsafe(self._adopted.setdefault, key, (owner, time.time() - age_seconds))
-
-    def forget(self, keys: Collection[str]) -> None:
-        """Stop tracking jobs that have been cleaned up."""
-        self._loop.call_soon_threadsafe(lambda: [self._outstanding.pop(key, None) for key in keys])
-
     def close(self) -> None:
         """Disconnect, and wait for the thread to exit."""
         self._loop.call_soon_threadsafe(self._closing.set)
@@ -94,40 +83,30 @@ class Connection:
         return asyncio.run_coroutine_threadsafe(self._request(method, arguments), self._loop)
 
     async def _request(self, method: str, arguments: tuple[Any, ...]) -> Any:
+        epoch = self._epoch
+        if time.monotonic() - self._used_at > RECHECK_SECONDS:
+            self._is_connected = False
+        self._used_at = time.monotonic()
         try:
             async with asyncio.timeout(REQUEST_SECONDS):
-                while not self._epoch or self._adopted:
-                    if self._preparing is None or self._preparing.done():
-                        self._preparing = asyncio.create_task(asyncio.wait_for(self._prepare(), REQUEST_SECONDS))
-                    await asyncio.shield(self._preparing)  # concurrent requests share one attempt
-                if method == "submit" and self._holds_claims:
-                    self._outstanding[arguments[0].key] = arguments[0].owner, self._epoch
-                return await send_request(self._pool(self._address), self._epoch, method, *arguments)
+                if not self._is_connected:
+                    if self._connecting is None or self._connecting.done():
+                        self._connecting = asyncio.create_task(asyncio.wait_for(self._connect(), REQUEST_SECONDS))
+                    await asyncio.shield(self._connecting)  # concurrent requests share one attempt
+                return await send_request(self._pool(self._address), epoch or self._epoch, method, *arguments)
         except JobRejected as error:
             if method in ("submit", "put"):
                 raise
             raise Unavailable(str(error)) from None
         except SchedulerRestarted:
-            self._epoch = ""
+            self._is_connected = False
             raise
         except Exception as error:  # Dask raises many types, including whatever the scheduler raised
-            self._epoch = ""
+            self._is_connected = False
             reason = str(error.__cause__ or error).rpartition(">: ")[2] or "no response"
             raise Unavailable(f"cannot reach the Dask scheduler {self._address}: {reason}") from error
 
-    async def _prepare(self) -> None:
-        """Connect if necessary, and announce the jobs that this scheduler may not know."""
-        epoch = self._epoch or await self._connect()
-        jobs = [(owner, key, math.inf) for key, (owner, seen) in self._outstanding.items() if seen != epoch]
-        jobs += [(owner, key, time.time() - created) for key, (owner, created) in self._adopted.items()]
-        if jobs:
-            await send_request(self._pool(self._address), epoch, "adopt", jobs)
-        for owner, key, _ in jobs:
-            self._adopted.pop(key, None)
-            self._outstanding[key] = owner, epoch
-        self._epoch = epoch
-
-    async def _connect(self) -> str:
+    async def _connect(self) -> None:
         self._address, credentials = await self._locate()
         arguments = Security(**credentials).get_connection_args("client")
         if self._address.startswith("tls://") and arguments["ssl_context"] is None:
@@ -147,4 +126,4 @@ class Connection:
         protocol, epoch = response["result"]
         if protocol != PROTOCOL:
             raise JobRejected(f"{scheduler} uses the protocol {protocol} instead of {PROTOCOL}; {advice}")
-        return str(epoch)
+        self._epoch, self._is_connected = epoch, True

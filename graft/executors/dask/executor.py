@@ -65,11 +65,6 @@ class DaskExecutor:
 
     async def clean_up(self, owner: str, keys: Collection[str]) -> None:
         await self._connection.request("clean_up", owner, list(keys))
-        self._connection.forget(list(keys))
-
-    def adopt(self, owner: str, key: str, age_seconds: float) -> None:
-        """Note that an earlier process may have submitted a job, up to `age_seconds` ago."""
-        self._connection.adopt(owner, key, age_seconds)
 
 
 @asynccontextmanager
@@ -92,4 +87,4 @@ def _open_connection(settings: Settings, context: ExecutorContext) -> Connection
             return settings.scheduler_address, tls_files(settings, context)
         return await local_cluster.locate(settings, context)
 
-    return Connection(locate, holds_claims=bool(settings.address) and not context.store)
+    return Connection(locate)

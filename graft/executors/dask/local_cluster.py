@@ -28,7 +28,7 @@ LOCK, CONTACT, LOG = "cluster.lock", "cluster.json", "cluster.log"
 POLL_SECONDS: Final = 0.05
 IDLE_CHECK_SECONDS: Final = 0.5
 VARIABLES: Final = ("PATH", "HOME", "USER", "LOGNAME", "LANG", "TZ", "TMPDIR", "VIRTUAL_ENV", "LD_LIBRARY_PATH")
-DASK_CONFIG: Final = {
+DASK_CONFIG: Final[dict[str, object]] = {
     "distributed.scheduler.http.routes": [],
     "distributed.scheduler.idle-timeout": None,
     "distributed.scheduler.worker-ttl": None,  # a laptop may sleep

@@ -14,16 +14,15 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Any, Final
 
-import cloudpickle
+import cloudpickle  # type: ignore[import-untyped]
 import msgspec
 from attrs import define, field
 from distributed import Client, SchedulerPlugin, Security
-from distributed.protocol import deserialize
+from distributed.protocol.serialize import deserialize
 
 from graft.executors.dask.messages import CPU, MEMORY, PROTOCOL, JobSpec, envelope, task_key
 from graft.executors.dask.store import StoredObjects
 from graft.executors.interface import JobRejected, JobStatus
-from graft.executors.layout import claim_name, request_name
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED, PREEMPTED, UNSCHEDULABLE
 
 SILENCE_SECONDS: Final = 15.0  # more than Dask's heartbeat interval, less than its TCP timeout
@@ -84,13 +83,13 @@ class JobsPlugin(SchedulerPlugin):
         self.scheduler = scheduler
         self.client = client
         self.jobs: dict[str, JobRecord] = {}  # by task key
-        self.store = store = StoredObjects()
+        store = StoredObjects()
         self.used_at = time.monotonic()
         self._changes = defaultdict[str, Changes](Changes)
         self._batch: list[JobRecord] = []
         self._declarations = set[asyncio.Task[None]]()
         methods: list[Callable[..., Any]] = [self.submit, self.watch, self.cancel, self.reattach, self.clean_up]
-        methods += [self.adopt, self.start_job, store.put, store.claim, store.get, store.names, store.remove]
+        methods += [self.start_job, store.put, store.claim, store.get, store.names, store.remove]
         self._methods = {method.__name__: method for method in methods}
 
     async def handle(self, request: Any) -> Any:
@@ -147,16 +146,6 @@ class JobsPlugin(SchedulerPlugin):
         if not any(job.owner == owner for job in self.jobs.values()):
             self._notify(owner)
             del self._changes[owner]
-
-    def adopt(self, jobs: list[tuple[str, str, float]]) -> None:
-        """Mark unknown jobs that are older than this scheduler as claimed, since their real claims may be lost."""
-        uptime_seconds = time.time() - self.scheduler.time_started
-        status = JobStatus("unknown", reason="the Dask scheduler restarted and lost its job store")
-        for owner, key, age_seconds in jobs:
-            if task_key(key) not in self.jobs and age_seconds > uptime_seconds:
-                self.store.claim(claim_name(owner, key), b"lost")
-                self.store.claim(request_name(owner, key), b"")
-                self.jobs[task_key(key)] = JobRecord(owner, key, status)
 
     # Messages from workers
 

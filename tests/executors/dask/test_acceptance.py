@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from graft.exit_codes import FAILED
-from tests.executors.acceptance import HELD, Acceptance, Engine, WithProject, is_alive
+from graft.exit_codes import FAILED, UNCERTAIN
+from tests.executors.acceptance import HELD, WITH_CHILD, Acceptance, Engine, WithProject, is_alive
 from tests.executors.dask.servers import dask_cluster, kill
 from tests.support.waiting import until_sync
 
@@ -37,10 +37,9 @@ class TestExistingCluster(Acceptance):
         project.write("import os\ndef large(): return os.urandom(17 << 20)", "steps.py")
         project.write('nodes.a = { executor = "remote", python = "steps:large" }')
         project.graft("run", "flow.toml", "--id", "r", code=FAILED)
-        assert "at most 16 MiB; set the executor's `store`" in project.show()[-1]["error"]["message"]
+        assert "at most 16 MiB; set the executor's `store`" in project.show()[-1]["error"]["title"]
 
     def test_a_scheduler_restart_repeats_only_idempotent_steps(self, project, cluster):
-        project.configure(confirm_timeout="5s")
         safe = '[nodes.safe]\nexecutor = "remote"\neffect = "idempotent"\nrun = "echo safe >> @HERE/calls; @HOLD"'
         with project.running(HELD + safe) as run:
             project.wait(run, lambda: len(project.calls()) == 2)
@@ -48,10 +47,22 @@ class TestExistingCluster(Acceptance):
         cluster.start_scheduler()
         cluster.start_worker()
         project.release()
-        with project.start("resume", "r") as resumed:
-            expected = {("work", "uncertain"), ("safe", "succeeded")}
-            project.wait(resumed, lambda: expected <= {(step.get("path"), step["status"]) for step in project.show()})
+        project.graft("resume", "r", code=UNCERTAIN)
+        assert {step["path"]: step["status"] for step in project.show()[1:]} == {
+            "work": "uncertain",
+            "safe": "succeeded",
+        }
         assert sorted(project.calls()) == ["safe", "safe", "work"]
+
+    def test_a_scheduler_restart_during_a_run_kills_the_job_and_does_not_repeat_it(self, project, cluster):
+        project.configure(confirm_timeout="8s")
+        with project.running(WITH_CHILD + 'effect = "once"') as run:
+            kill(cluster.scheduler)
+            cluster.start_scheduler()
+            cluster.start_worker()
+            project.finish(run, UNCERTAIN)
+        until_sync(lambda: not any(map(is_alive, project.calls())))
+        assert len(project.calls()) == 2
 
 
 class TestLocalCluster(WithProject):

@@ -4,13 +4,11 @@ import signal
 import sys
 
 import pytest
-import trio
 from attrs import evolve
 
 from graft.executors.context import ExecutorContext
 from graft.executors.dask import Settings, open_executor
 from graft.executors.interface import JobRejected, Unavailable
-from graft.executors.layout import claim_name
 from graft.plan.error_types import JOB_REJECTED, OUT_OF_MEMORY, PREEMPTED, UNSCHEDULABLE
 from graft.platform.processes import start_time
 from graft.testing.executor_contract import HOLD, Harness
@@ -79,26 +77,6 @@ async def test_the_job_of_a_silent_worker_is_unknown(cluster, harness):
         assert start_time(pid)
         worker.send_signal(signal.SIGCONT)
         await until(lambda: not start_time(pid))
-
-
-@pytest.mark.parametrize("is_adopted", [False, True])
-async def test_a_restarted_scheduler_treats_earlier_jobs_as_claimed(cluster, harness, is_adopted):
-    cluster.start_scheduler()
-    cluster.start_worker()
-    async with harness.connect() as executor, harness.connect() as successor:
-        submitted_at = trio.current_time()
-        job, pid = await start(harness, executor, "a")
-        kill(cluster.scheduler)
-        await until(lambda: not start_time(pid))
-        cluster.start_scheduler()
-        if is_adopted:
-            executor = successor
-            executor.adopt(job.owner, job.key, trio.current_time() - submitted_at)
-            executor.adopt(job.owner, "new", 0)
-        for key, winner in ((job.key, b"lost"), ("new", b"runner")):
-            claim = executor.default_store.claim, claim_name(job.owner, key), b"runner"
-            assert await harness.call(trio.to_thread.run_sync, *claim) == winner
-        assert "restarted" in (await reach("unknown", harness, executor, job)).reason
 
 
 async def test_resources_are_reserved_and_shortages_are_explained(cluster, harness):
