@@ -101,13 +101,14 @@ def test_guest_runs_a_job_and_an_upgrade_replaces_an_interrupted_one(project):
 
 
 def test_ephemeral_run_stops_its_job_on_exit(project):
-    project.write(WITH_CHILD.replace("(@HOLD)", "trap '' TERM; (@HOLD)"))
+    project.configure(confirm_timeout="3s")
+    project.write(WITH_CHILD)
     with project.start("run", "flow.toml", "--id", "r", "--ephemeral") as run:
         project.wait(run, project.calls)
-        run.send(signal.SIGINT)
-        run.see("work  cancelling")
-        run.send(signal.SIGINT)
-        run.end()
+        (project.root / "outage").touch()
+        run.see("work  uncertain")
+        (project.root / "outage").unlink()
+        project.finish(run, UNCERTAIN)
     assert not any(map(is_alive, project.calls()))
     assert not engine_jobs(project)
 

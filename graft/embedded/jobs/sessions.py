@@ -26,6 +26,7 @@ from graft.worker.logs.store import LogStore
 from graft.worker.python.exceptions import unwrap_group
 
 STATE_DIRECTORY: Final = "executors"  # in the data directory
+RUNNER_GRACE_SECONDS: Final = 3.0  # for the runner to kill a step that ignores SIGTERM, before it is killed itself
 ENGINE_VARIABLES: Final = ("KUBE", "SLURM_CONF", "SBATCH_", "DASK_", "AWS_")
 """Prefixes of variables that select an engine or an account. Commands that differ in them share no connection."""
 
@@ -100,7 +101,8 @@ class Sessions:
         definition, settings = target.definition, self._settings
         directory = settings.directory.absolute() / STATE_DIRECTORY / quote(definition.name, safe="")
         await trio.Path(directory).mkdir(0o700, parents=True, exist_ok=True)
-        context = definition.context(directory, settings.worker.stop_grace_ms / 1000, target.environ)
+        grace_seconds = settings.worker.stop_grace_ms / 1000 + RUNNER_GRACE_SECONDS
+        context = definition.context(directory, grace_seconds, target.environ)
         try:
             async with definition.open(context) as executor, trio.open_nursery() as nursery:
                 store = await trio.to_thread.run_sync(_open_job_store, definition, executor)
