@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from graft.plan.executors import EXECUTOR_NAME, LOCAL_EXECUTORS, misspelled_local
+from graft.plan.executors import LOCAL_EXECUTORS
 from graft_dsl.grammar.modifiers import Modifier
 from graft_dsl.grammar.shapes import Duration, Fields, KeySpec, OneOf, Text
 
@@ -39,7 +39,3 @@ EXECUTOR_OPTIONS = Modifier(
     is_inner=True,
     instead=EXECUTOR.instead,
 )
-
-
-def is_executor_name(text: str) -> bool:
-    return bool(EXECUTOR_NAME.fullmatch(text)) and not misspelled_local(text)

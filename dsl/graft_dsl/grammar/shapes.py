@@ -9,6 +9,9 @@ from typing import Final
 
 import msgspec
 
+from graft.plan.executors import EXECUTOR_NAME, misspelled_local
+from graft_dsl.grammar.names import TARGET
+
 
 class Text(msgspec.Struct, frozen=True):
     """A literal string."""
@@ -89,6 +92,11 @@ class OneOf(msgspec.Struct, frozen=True):
     default: str | None = None
     or_class: bool = False
     or_executor: bool = False
+
+    def accepts(self, text: str) -> bool:
+        if text in self.values or (self.or_class and TARGET.fullmatch(text)):
+            return True
+        return self.or_executor and bool(EXECUTOR_NAME.fullmatch(text)) and not misspelled_local(text)
 
 
 class TypeText(msgspec.Struct, frozen=True):

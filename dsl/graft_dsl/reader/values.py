@@ -24,10 +24,9 @@ from graft.plan.types import parse_timestamp, parse_type
 from graft_dsl.declarations import Expr
 from graft_dsl.diagnostics import At, DiagnosticReport
 from graft_dsl.expressions import parse_bare, parse_claim, parse_template
-from graft_dsl.grammar.executors import ADDRESS_HINT, is_executor_name
+from graft_dsl.grammar.executors import ADDRESS_HINT
 from graft_dsl.grammar.foreign_syntax import FOREIGN_TEMPLATE, RESOURCE_SYNONYMS, normalize_key
 from graft_dsl.grammar.interpreters import lacks_script_option, program_name, with_script_option
-from graft_dsl.grammar.names import TARGET
 from graft_dsl.grammar.shapes import (
     Anything,
     Argv,
@@ -363,12 +362,10 @@ class ValueReader:
     def choice(self, shape: OneOf, value: Any, at: At) -> Any:
         if self.reject_template(value, at):
             return INVALID
-        if isinstance(value, str) and (value in shape.values or (shape.or_class and TARGET.fullmatch(value))):
+        if isinstance(value, str) and shape.accepts(value):
             return value
         if not isinstance(value, str):
             return self.report_wrong_type(shape, value, at)
-        if shape.or_executor and is_executor_name(value):
-            return value
         guess, hint = self.report.closest(value, shape.values), ADDRESS_HINT if shape.or_executor else None
         self.report.error(
             "GR013",

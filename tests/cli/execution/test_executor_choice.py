@@ -67,6 +67,9 @@ def test_a_job_can_request_more_than_this_machine_has(graft, write, plugins):
     ended = graft("run", "flow.toml", "--executor", "detached")
     assert outputs(ended) == {"a": "big"}
     assert "gpu" not in ended.err
+    assert graft("replay", "last").code == 0
+    write("runs.jsonl", graft("runs", "--all", "--workload").out)
+    assert "2 runs with 2 attempts" in graft("sim", "--workload", "runs.jsonl").out
 
 
 def test_problems_are_reported_before_any_step_runs(graft, write, plugins):
