@@ -142,7 +142,8 @@ class CapacitySimulation:
         self._last = 0  # the last time that a run or attempt finished
         for id, offer in required_capacities(plans.values(), setup).items():
             labels = tuple(sorted(offer.labels.items()))
-            self._pending.append(RegisterMember(id, 1, offer.slots, labels=labels, version=offer.version, rules=RULES))
+            member = RegisterMember(id, 1, offer.slots, labels=labels, version=offer.version, rules=RULES)
+            self._pending.append(replace(member, executors=offer.executors))
 
     def simulate(self) -> CapacityResult:
         hashes = {old: self._register(plan) for old, plan in self._plans.items()}
@@ -252,7 +253,8 @@ class CapacitySimulation:
         return FALSE if self._tries[subject] < len(self._recorded(subject).attempts) else TRUE
 
     def _start_attempt(self, key: StepKey, token: int) -> None:
-        kind = self._engine.state.node_of(self._engine.state.steps[key]).kind
+        node = self._engine.state.node_of(self._engine.state.steps[key])
+        kind = "" if node.executor else node.kind  # a job takes no slot
         self._waits.append(self._now - self._queued.pop(key, self._now))
         self._running[key, token] = (kind, self._now)
         attempts = self._recorded(key).attempts or (WorkloadAttempt(0),)
@@ -265,7 +267,8 @@ class CapacitySimulation:
         if (key, token) not in self._running:
             return
         kind, since = self._running.pop((key, token))
-        self._busy[kind] += self._now - since
+        if kind:
+            self._busy[kind] += self._now - since
         self._last = self._now
         adds, is_ok = self._recorded(key).adds, attempt.status == "succeeded"
         command = AttemptSettled(
