@@ -121,7 +121,9 @@ def test_the_library_moves_a_flow(plugins):
 def test_job_failures_can_be_mocked_retried_and_caught(graft, write):
     flow = """
         defaults = { executor = "absent", resources.gpu = 8 }
-        nodes.a = { run = "false", retry.on = ["executor.preempted"], catch = [{ on = ["executor.out_of_memory"], to = "b" }] }
+        nodes.a.run = "false"
+        nodes.a.retry.on = ["executor.preempted"]
+        nodes.a.catch = [{ on = ["executor.out_of_memory"], to = "b" }]
         nodes.b.run = "false"
     """
     write("flow.toml", HEAD + flow)
