@@ -333,7 +333,8 @@ def declared_metrics() -> list[Metric]:
     """Return every metric that a module declares, as a constant or in a tuple of readings, sorted by name."""
     by_name: dict[str, Metric] = {}
     for module in pkgutil.walk_packages(graft.__path__, "graft."):
-        if not module.name.endswith((".__main__", ".pytest_plugin")):
+        needs_extra = module.name.startswith(("graft.executors.dask.", "graft.testing.", "graft.values."))
+        if not (needs_extra or module.name.endswith(".__main__")):
             for value in vars(import_module(module.name)).values():
                 rows = value if isinstance(value, tuple) else (value,)
                 metrics = [row.metric if isinstance(row, Reading) else row for row in rows]

@@ -97,7 +97,7 @@ class Sessions:
         for connection in self._connections.values():
             connection.nursery.cancel_scope.cancel()
 
-    async def _connect(self, target: Target, *, task_status: trio.TaskStatus[None]) -> None:
+    async def _connect(self, target: Target, *, task_status: trio.TaskStatus[None]) -> None:  # noqa: ASYNC114 - not started by a context manager
         definition, settings = target.definition, self._settings
         directory = settings.directory.absolute() / STATE_DIRECTORY / quote(definition.name, safe="")
         await trio.Path(directory).mkdir(0o700, parents=True, exist_ok=True)
@@ -118,7 +118,7 @@ class Sessions:
             if (connection := self._connections.pop(target, None)) is not None:
                 self.on_closed(list(connection.sessions.values()))
 
-    async def _track(
+    async def _track(  # noqa: ASYNC114 - not started by a context manager
         self, definition: ExecutorDefinition, connection: _Connection, owner: str, *, task_status: trio.TaskStatus[None]
     ) -> None:
         common, executor, worker = definition.common, connection.executor, self._settings.worker

@@ -63,7 +63,7 @@ class Connection:
         try:
             return self._start(method, arguments).result(2 * REQUEST_SECONDS)
         except (CancelledError, TimeoutError):
-            raise Unavailable("the connection to Dask is closed") from None
+            raise Unavailable("the connection to Dask is closed") from None  # noqa: ASYNC104 - a future's, not a task's
 
     def close(self) -> None:
         """Disconnect, and wait for the thread to exit."""

@@ -31,6 +31,7 @@ MAX_SUBMISSIONS: Final = 4  # concurrent `sbatch` commands
 VARIABLES: Final = ("HOME", "LANG", "LD_LIBRARY_PATH", "LOGNAME", "PATH", "SLURM_CONF", "SLURM_CONF_SERVER", "USER")
 """The variables that commands and jobs inherit. Others could leak, or hide jobs as SQUEUE_PARTITION does."""
 
+_UNCONFIGURED: Final = "Could not establish a configuration source"
 _TRANSIENT: Final = re.compile(
     r"timed out|unable to contact|temporar|try again|connection|zero bytes|message (send|receive)|standby"
     r"|Submit\w*Limit",
@@ -74,10 +75,12 @@ class SlurmExecutor:
             script = submission.batch_script(job, self._settings, directory)
             try:
                 await self._run("sbatch", *submission.sbatch_options(job, self._settings), stdin=script)
+                return
             except _Refused as error:
-                if job.key not in await self._queue():
-                    await self.clean_up(job.owner, [job.key])
-                    raise JobRejected(str(error)) from None
+                reason = str(error)
+            if _UNCONFIGURED in reason or job.key not in await self._queue():
+                await self.clean_up(job.owner, [job.key])
+                raise JobRejected(reason)
 
     async def watch(self, owner: str, keys: Collection[str], wait_seconds: float) -> Mapping[str, JobStatus]:
         await trio.sleep_until(max(trio.current_time() + wait_seconds, self._polled_at + self._settings.poll_interval))
@@ -124,7 +127,8 @@ class SlurmExecutor:
             raise Unavailable(f"cannot run {command[0]}: {error.strerror}") from None
         if result.returncode:
             message = "; ".join(result.stderr.decode(errors="replace").splitlines()) or f"{command[0]} failed"
-            raise (Unavailable if result.returncode < 0 or _TRANSIENT.search(message) else _Refused)(message)
+            is_transient = result.returncode < 0 or (_TRANSIENT.search(message) and _UNCONFIGURED not in message)
+            raise (Unavailable if is_transient else _Refused)(message)
         return result.stdout.decode(errors="replace")
 
     async def _on_disk(self, function: Callable[..., T], *arguments: object) -> T:

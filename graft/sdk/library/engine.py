@@ -178,10 +178,10 @@ class _Engine:
             self._calls, self._used_at = self._calls - 1, time.monotonic()
 
     async def _dispatch(self, session: Session, call: _Call, method: str, arguments: tuple[Any, ...]) -> None:
+        if method in Session.WAITS and self._is_closing.is_set():
+            return
         async with trio.open_nursery() as nursery:
             if method in Session.WAITS:
-                if self._is_closing.is_set():
-                    return
                 self._waits.add(nursery.cancel_scope)
                 nursery.start_soon(call.cancel_when_closed, nursery.cancel_scope)
             try:

@@ -105,7 +105,7 @@ class Session:
             try:
                 await self._service.submit(Resume(run_id))
             except RunConflict:
-                if (await self._service.summary(run_id)).is_interrupted:  # otherwise another caller was faster
+                if (await self._service.summary(run_id)).is_interrupted:  # noqa: ASYNC120 - otherwise another caller was faster
                     raise
             self._track(run_id)
 

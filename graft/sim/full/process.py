@@ -7,7 +7,7 @@ expires.
 
 from __future__ import annotations
 
-from asyncio import CancelledError
+import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
@@ -406,7 +406,7 @@ class TrioProcess:
                 value = await call_function(attempt, action, self._shared.sandbox)
             except AdapterBypassed as error:
                 self._shared.abort(error)
-            except (Exception, CancelledError) as error:
+            except (Exception, asyncio.CancelledError) as error:  # noqa: ASYNC103 - the step's own error, not Trio's
                 done(attempt.failed(classify_exception(unwrap_group(error), base, attempt.cause)))
             else:
                 done(Outcome("succeeded"))

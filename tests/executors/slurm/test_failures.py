@@ -94,7 +94,10 @@ async def test_requests_reach_slurm_but_secrets_and_the_environment_do_not(slurm
     assert not list(tmp_path.rglob("secrets"))
 
 
-async def test_jobs_that_cannot_start(connect):
+async def test_jobs_that_cannot_start(slurm, connect):
+    fatal = "echo 'fatal: Could not establish a configuration source' >&2; exit 1"
+    with slurm.fault("sbatch", fatal), slurm.fault("squeue", fatal), pytest.raises(JobRejected, match="configuration"):
+        await connect().submit(job())
     with pytest.raises(JobRejected, match="invalid partition"):
         await connect().submit(job(options={"partition": "nope"}))
     assert not await connect().reattach("me")
