@@ -14,6 +14,7 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 from graft.sim.engine import command
+from graft.sim.executors import command as executors_command
 from graft.sim.raft.bugbank import BUGS, BY_NAME, KINDS, Bug, planted, shipped
 from graft.sim.raft.faults import SimulationPlan, draw, loads
 from graft.sim.raft.phases import Result, run
@@ -29,6 +30,8 @@ def main(arguments: list[str] | None = None) -> int:
     argv = sys.argv[1:] if arguments is None else arguments
     if "--engine" in argv:
         return command.main([argument for argument in argv if argument != "--engine"])
+    if "--executors" in argv:
+        return executors_command.main([argument for argument in argv if argument != "--executors"])
     options = _parser().parse_args(argv)
     if options.bugs:
         return _bugs(options)
@@ -47,6 +50,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--ranges", metavar="N", type=int, default=RANGES, help="with --bugs: number of seed ranges")
     parser.add_argument("--table", metavar="FILE", type=Path, help="with --bugs: write the table into this page")
     parser.add_argument("--engine", action="store_true", help="simulate the workflow engine (see --engine --help)")
+    parser.add_argument("--executors", action="store_true", help="simulate external jobs (see --executors --help)")
     return parser
 
 

@@ -1,4 +1,4 @@
-"""The command-line options and process pool shared by the Raft and engine sweeps."""
+"""The command-line options and process pool shared by the Raft, engine and executor sweeps."""
 
 from __future__ import annotations
 

@@ -1,0 +1,35 @@
+"""The simulation of the job tracker."""
+
+import pytest
+
+from graft.sim.__main__ import main
+from graft.sim.executors.bugs import BUGS, find_bug
+from graft.sim.executors.world import run_seed
+from graft.sim.raft.bugbank.mutation import planted
+
+pytestmark = [pytest.mark.pure, pytest.mark.slow]
+
+
+def test_the_invariants_hold_under_every_fault(capsys):
+    assert main(["--executors", "--seeds", "0:200"]) == 0, capsys.readouterr().out
+
+
+def test_a_seed_is_deterministic():
+    for seed in range(10):
+        assert run_seed(seed) == run_seed(seed)
+
+
+@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
+def test_a_planted_bug_violates_an_invariant(bug):
+    seeds, violation = find_bug(bug, 1_000)
+    assert seeds
+    assert not violation.startswith("no exception")
+
+
+def test_a_shrunk_failure_can_be_replayed(capsys):
+    seeds, _ = find_bug(BUGS[0], 100)
+    with planted(BUGS[0]):
+        assert main(["--executors", "--shrink", str(seeds - 1)]) == 1
+        shrunk = capsys.readouterr().out
+        assert main(["--executors", "--replay", shrunk.split()[-1]]) == 1
+        assert capsys.readouterr().out == shrunk
