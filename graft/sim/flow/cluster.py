@@ -19,6 +19,7 @@ from graft import raft
 from graft.engine import Applied, Happened
 from graft.engine.commands import AttemptSettled, Command, RegisterPlan, SucceedAttempts, as_settled
 from graft.engine.graph import PlanGraph, plan_graph
+from graft.engine.records import MOCK_EXECUTOR
 from graft.engine_driver.environment import Offer
 from graft.ids import StepKey
 from graft.interfaces import Clock
@@ -128,6 +129,7 @@ class ClusterSetup:
     slots: tuple[tuple[str, int], ...] = (("*", 8),)
     epoch_ms: int = EPOCH_MS
     tier: Callable[[], Tier] = HeapTier
+    executors: tuple[str, ...] = (MOCK_EXECUTOR,)  # see `Member.executors`
 
 
 class FlowCluster:
@@ -320,7 +322,7 @@ def required_capacities(plans: Iterable[Plan], setup: ClusterSetup) -> dict[str,
         {name: values[i % len(values)] for name, values in label_values.items()} for i in range(len(setup.members))
     ]
     return {
-        id: Offer(setup.slots, labels=member_labels, resources=machine)
+        id: Offer(setup.slots, labels=member_labels, resources=machine, executors=setup.executors)
         for id, member_labels in zip(setup.members, labels, strict=True)
     }
 

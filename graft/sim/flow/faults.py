@@ -15,7 +15,8 @@ from attrs import frozen
 from graft.plan.sim_settings import FREEZE, FULL_TIER_FAULTS, LOST_REPLY, NO_ANSWER
 from graft.sim.faults import Fault, Undo
 from graft.sim.flow.cluster import FlowCluster
-from graft.sim.flow.steps import MockWorker
+from graft.sim.flow.jobs import MockExecutors
+from graft.sim.flow.steps import PREEMPTION, MockWorker
 from graft.sim.network import PARTITION_SHAPES, RELIABLE, Rates
 from graft.sim.rng import SplitMix, stream
 
@@ -31,6 +32,7 @@ DURATIONS: Final[dict[str, tuple[int, int]]] = {
     "lost_messages": (300, 5_000),
     "torn_write": (500, 2_000),
     "clock_jump": (0, 0),
+    "executor_outage": (300, 12_000),
     "paused_run": (200, 5_000),
     "new_leader": (0, 2_000),
     "restart": (0, 0),
@@ -49,7 +51,8 @@ SUSPENDED: Final = "still"
 OPERATIONS: Final = ("write", "send", "apply")
 """The member operations that a crash can be injected before."""
 
-STEP_FAULTS: Final = frozenset({"step_error", LOST_REPLY})
+STEP_FAULTS: Final = frozenset({"step_error", LOST_REPLY, PREEMPTION})
+JOB_FAULTS: Final = frozenset({PREEMPTION, "executor_outage"})
 
 
 @frozen
@@ -61,12 +64,14 @@ class RunProfile:
         steps: The paths of the steps that ran on a worker.
         asked: The paths of the steps that waited for an answer.
         acts: The number of writes, sends and applies, by member and operation.
+        jobs: The paths of the steps that ran on an external executor.
     """
 
     moments: int
     steps: tuple[str, ...]
     asked: tuple[str, ...]
     acts: Mapping[tuple[str, str], int]
+    jobs: tuple[str, ...] = ()
 
 
 def draw_faults(seed: int, profile: RunProfile, kinds: Sequence[str]) -> tuple[Fault, ...]:
@@ -96,6 +101,8 @@ def _draw_some(
 
 
 def _is_possible(kind: str, course: RunProfile) -> bool:
+    if kind in JOB_FAULTS:
+        return bool(course.jobs)
     return bool(course.steps) if kind in STEP_FAULTS else bool(course.asked) if kind == NO_ANSWER else True
 
 
@@ -104,7 +111,7 @@ def _draw(name: str, kind: str, course: RunProfile, rng: SplitMix) -> Fault:
         return Fault(kind, name=name, step=rng.choice(course.asked))
     if kind in STEP_FAULTS:
         times = rng.choice((1, 1, 2, PERMANENT)) if kind == "step_error" else rng.choice((1, 1, 2, 3))
-        return Fault(kind, name=name, step=rng.choice(course.steps), times=times)
+        return Fault(kind, name=name, step=rng.choice(course.jobs if kind == PREEMPTION else course.steps), times=times)
     point, delay = rng.below(course.moments), rng.choice((0, 5 * MS, 100 * MS, 1_000 * MS))
     for_us = rng.between(*DURATIONS[kind]) * MS
     return Fault(kind, rng.exponential(delay), for_us, rng.u64() >> 16, name, point)
@@ -118,6 +125,7 @@ class FaultTarget(Protocol):
 
     cluster: FlowCluster
     steps: MockWorker
+    executors: MockExecutors
     is_finished: bool
 
     @property
@@ -241,6 +249,23 @@ def _clock_jump(world: FaultTarget, fault: Fault, member: str, rng: SplitMix) ->
     return lambda: None
 
 
+def _executor_outage(world: FaultTarget, fault: Fault, member: str, rng: SplitMix) -> Undo | None:
+    """Cut the members off from the executors. Half of these outages outlast `confirm_timeout`."""
+    executors = world.executors
+    if not executors.is_reachable or not executors.has_jobs:
+        return None
+    executors.is_reachable = False
+    world.log("the executors become unreachable", fault=fault.name)
+    if rng.chance(500):
+        world.cluster.heap.after(fault.for_us // 2, executors.exceed_confirm_timeout)
+
+    def undo() -> None:
+        world.log("the executors are reachable again")
+        executors.recover()
+
+    return undo
+
+
 _INJECTORS: Final[dict[str, Callable[[Any, Fault, str, SplitMix], Undo | None]]] = {
     "crash": _crash,
     "outage": _crash,
@@ -250,4 +275,5 @@ _INJECTORS: Final[dict[str, Callable[[Any, Fault, str, SplitMix], Undo | None]]]
     "lost_messages": _lost_messages,
     "torn_write": torn_write,
     "clock_jump": _clock_jump,
+    "executor_outage": _executor_outage,
 }

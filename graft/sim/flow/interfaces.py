@@ -24,7 +24,25 @@ from graft.sim.trace import Trace
 from graft.worker.assignment import Assignment, Outcome
 
 
-class FlowMember(Protocol):
+class AttemptHost(Protocol):
+    """Where a mocked attempt runs: a member process or an external job."""
+
+    is_paused: bool
+
+    @property
+    def id(self) -> str: ...
+
+    def run_callback(self, call: Callable[..., None], *args: Any) -> None:
+        """Run a callback in the process, deferring it while the process is suspended."""
+
+    def settled(self, assignment: Assignment, outcome: Outcome) -> None:
+        """Report the outcome of an attempt."""
+
+    def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None]) -> bool:
+        """Call a step's real function from `base`. Return False if this tier cannot."""
+
+
+class FlowMember(AttemptHost, Protocol):
     """A member process in either tier.
 
     Attributes:
@@ -32,11 +50,8 @@ class FlowMember(Protocol):
         tears_next_write: The process will crash during its next log write.
     """
 
-    is_paused: bool
     tears_next_write: bool
 
-    @property
-    def id(self) -> str: ...
     @property
     def store(self) -> SimulatedStore: ...
     @property
@@ -80,17 +95,8 @@ class FlowMember(Protocol):
     def propose(self, command: Command, done: Callable[[Applied], None]) -> None:
         """Propose a client's command. `done` may never be called."""
 
-    def run_callback(self, call: Callable[..., None], *args: Any) -> None:
-        """Run a callback in the process, deferring it while the process is suspended."""
-
     def receive(self, message: Any) -> None:
         """Receive a peer message."""
-
-    def settled(self, assignment: Assignment, outcome: Outcome) -> None:
-        """Report the outcome of an attempt."""
-
-    def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None]) -> bool:
-        """Call a step's real function from `base`. Return False if this tier cannot."""
 
 
 class CoreProcess(FlowMember, Protocol):

@@ -23,12 +23,13 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.actions import evaluated_fields
 from graft.plan.added_nodes import NextNode, encode_next
+from graft.plan.error_types import PREEMPTED
 from graft.plan.sim_settings import LOST_REPLY, Mock, Simulation
 from graft.plan.state import validate_update
 from graft.plan.types import problems
 from graft.sim.flow.cache_keys import cache_key
 from graft.sim.flow.cluster import FlowCluster
-from graft.sim.flow.interfaces import FlowMember, KnownSteps
+from graft.sim.flow.interfaces import AttemptHost, KnownSteps
 from graft.sim.flow.mock_values import example_value
 from graft.sim.flow.models import Declined, ServiceModels, StepEffect
 from graft.sim.flow.runs import display_path
@@ -37,6 +38,7 @@ from graft.sim.rng import SplitMix, stream
 from graft.statuses import OutcomeStatus
 from graft.worker.assignment import Assignment, CacheHit, Outcome
 
+PREEMPTION: Final = "preemption"
 LATENCY_US: Final = 100_000  # default mean step duration
 CACHE_HIT_US: Final = 5_000  # duration of a cache hit
 STOP_US: Final = 20_000  # mean cancellation latency
@@ -125,7 +127,7 @@ class MockAttempt:
         outlasts_stop: True if it ignores cancellation.
     """
 
-    process: FlowMember
+    process: AttemptHost
     assignment: Assignment
     path: str
     name: str
@@ -168,11 +170,11 @@ class MockWorker:
         self._known = known
         self.effects, self.world = EffectLedger(), world
         self.running: dict[tuple[str, StepKey, int], MockAttempt] = {}
-        self._frozen: dict[FlowMember, list[partial[None]]] = {}  # calls that wait for the thaw
+        self._frozen: dict[AttemptHost, list[partial[None]]] = {}  # calls that wait for the thaw
         self.cluster: FlowCluster
         self.observer: StepObserver
 
-    def start(self, process: FlowMember, assignment: Assignment) -> None:
+    def start(self, process: AttemptHost, assignment: Assignment) -> None:
         path, node = display_path(assignment.run_id, assignment.path), assignment.node
         name, effects = known_name(path, self._simulation.results), self.effects
         self.cluster.attempt_started(assignment.key, assignment.token)
@@ -191,8 +193,8 @@ class MockWorker:
             return
         if failure.startswith("http.4") and any(effect.key == assignment.idempotency_key for effect in effects.all):
             failure = ""  # the service replays its first response for a known key
-        has_effect = failure in ("", LOST_REPLY)
-        attempt.error = LOST[node.kind] if failure == LOST_REPLY else failure
+        has_effect = failure in ("", LOST_REPLY, PREEMPTION)
+        attempt.error = LOST[node.kind] if failure == LOST_REPLY else PREEMPTED if failure == PREEMPTION else failure
         mock = self._simulation.mocks.get(name, Mock())
         is_called = mock.real and has_effect
         if not (is_called and process.call(assignment, Path(self._simulation.base), partial(self._called, attempt))):
@@ -376,7 +378,7 @@ class MockWorker:
 
     # Frozen members
 
-    def freeze(self, process: FlowMember) -> Callable[[], None]:
+    def freeze(self, process: AttemptHost) -> Callable[[], None]:
         """Suspend the attempts of a member, and whatever would stop them. Return the function that thaws them."""
         self._frozen[process] = []
 
@@ -387,7 +389,7 @@ class MockWorker:
 
         return thaw
 
-    def _defer(self, process: FlowMember, function: Callable[..., None], *args: Any) -> bool:
+    def _defer(self, process: AttemptHost, function: Callable[..., None], *args: Any) -> bool:
         """Postpone a call until the thaw if `process` is frozen. Return whether it is."""
         if process in self._frozen:
             self._frozen[process].append(partial(function, *args))
@@ -395,7 +397,7 @@ class MockWorker:
 
     # Cancellation
 
-    def stop(self, process: FlowMember, key: StepKey, token: int) -> None:
+    def stop(self, process: AttemptHost, key: StepKey, token: int) -> None:
         attempt = self.running.get((process.id, key, token))
         if attempt is not None and not attempt.outlasts_stop:
             delay = stream(self._seed, "stop", attempt.id).exponential(STOP_US)
@@ -405,11 +407,11 @@ class MockWorker:
         if not attempt.is_finished and not self._defer(attempt.process, self._stopped, attempt):
             self._settle(attempt, Outcome("cancelled"))
 
-    def stop_all(self, process: FlowMember) -> None:
+    def stop_all(self, process: AttemptHost) -> None:
         for attempt in [other for other in self.running.values() if other.process is process]:
             self._stopped(attempt)
 
-    def forget(self, process: FlowMember) -> None:
+    def forget(self, process: AttemptHost) -> None:
         for key, attempt in list(self.running.items()):
             if attempt.process is process:
                 attempt.is_finished = True

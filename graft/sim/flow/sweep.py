@@ -76,6 +76,8 @@ class FlowSimulator:
                 raise UsageError(f"the core tier does not support the fault `{name}`", hint="use `--tier full`")
         chosen = tuple(kind for name in simulation.faults for kind in fault_kinds(name) if kind in kinds)
         setup = ClusterSetup(tuple(MEMBERS[: simulation.members]), tier=tier)
+        if tier is HeapTier:  # the full tier runs jobs as ordinary attempts
+            setup = evolve(setup, executors=("*",))
         scene = prepare_scenario(plan, simulation, setup)
         freezes = FREEZE in simulation.faults or any(step.node.effect == "once" for step in scene.planned.values())
         return cls(scene, tuple(kind for kind in chosen or kinds if freezes or kind != FREEZE), run_baseline(scene))

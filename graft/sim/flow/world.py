@@ -27,10 +27,11 @@ from graft.sim.flow.cluster import BootstrappedCluster, FlowCluster
 from graft.sim.flow.faults import STEP_FAULTS, RunProfile, inject
 from graft.sim.flow.interfaces import NOTHING_KNOWN, FlowMember, KnownSteps
 from graft.sim.flow.invariants import Finding, InvariantChecker, PlannedStep
+from graft.sim.flow.jobs import MockExecutors
 from graft.sim.flow.models import ServiceModel, ServiceModels
 from graft.sim.flow.operators import Operators
 from graft.sim.flow.runs import RunStart, SimulatedRun, display_path, display_run
-from graft.sim.flow.steps import ERRORS, MockAttempt, MockWorker, known_name
+from graft.sim.flow.steps import ERRORS, PREEMPTION, MockAttempt, MockWorker, known_name
 from graft.sim.flow.value_usage import ValueUsage
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
@@ -144,8 +145,9 @@ class FlowWorld:
         world = ServiceModels(simulation, scenario.models)
         self.steps = MockWorker(simulation, trial.seed, scenario.usage, scenario.programs, scenario.known, world)
         self.operators = Operators(simulation, trial.seed, self.steps, scenario.known)
+        self.executors = MockExecutors(self.steps, self.log)
         plan = founded.graph.plan
-        self.cluster = FlowCluster(founded.members, plan, trial.seed, self.steps, self._on_report, founded.setup)
+        self.cluster = FlowCluster(founded.members, plan, trial.seed, self.executors, self._on_report, founded.setup)
         self.steps.cluster = self.operators.cluster = self.cluster
         self.steps.observer = self
         self.trace: list[TraceLine] = []
@@ -157,6 +159,7 @@ class FlowWorld:
         self.runs = [SimulatedRun(start) for start in scenario.starts]
         self.asked: list[str] = []
         self._failed = set[str]()  # steps whose failure is already in the trace
+        self._jobs: dict[str, None] = {}  # the paths of external steps
         self._backing_off = set[str]()
         self._reason = ""  # the last run status reason in the trace
         self.moments = 0
@@ -243,7 +246,13 @@ class FlowWorld:
 
     def attempt_started(self, attempt: MockAttempt) -> str:
         path, kind = attempt.path, attempt.assignment.node.kind
-        self.log(f"starts `{path}`{' again' if attempt.number > 1 else ''}", attempt.process.id, opens=attempt.id)
+        executor = attempt.assignment.node.executor
+        if executor:
+            self._jobs[path] = None
+        subject = "" if attempt.process.id else f"the executor {executor} "
+        self.log(
+            f"{subject}starts `{path}`{' again' if attempt.number > 1 else ''}", attempt.process.id, opens=attempt.id
+        )
         self._injection_point(attempt.process.id)
         self.checker.check_invariants()
         failure, fault = self._failure_for(path, attempt.number)
@@ -251,7 +260,7 @@ class FlowWorld:
             return ""
         self.fired[failure if failure in STEP_FAULTS else "step_error"] += 1
         error = ERRORS[kind] if failure == "step_error" else failure
-        prediction = "take effect, but its reply will be lost" if failure == LOST_REPLY else f"fail: {error}"
+        prediction = _PREDICTIONS.get(failure, f"fail: {error}")
         self.log(f"`{path}` will {prediction}", attempt.process.id, fault=fault)
         return error
 
@@ -509,7 +518,13 @@ class FlowWorld:
             story=tuple(self.trace),
             fired=self.fired,
             struck=tuple(dict.fromkeys(self.injected)),
-            course=RunProfile(self.moments, tuple(effects.attempt_counts), tuple(self.asked), dict(self._operations)),
+            course=RunProfile(
+                self.moments,
+                tuple(effects.attempt_counts),
+                tuple(self.asked),
+                dict(self._operations),
+                tuple(self._jobs),
+            ),
             helped=tuple(self.operators.unblocked),
             repeated=tuple(sorted({name for (name, _), times in done.items() if times > 1})),
             trace_hash=self.cluster.trace.hexdigest(),
@@ -537,6 +552,10 @@ def _summarize_error(error: ErrorRecord) -> str:
     return "; ".join(leaves[:2])
 
 
+_PREDICTIONS: Final = {
+    LOST_REPLY: "take effect, but its reply will be lost",
+    PREEMPTION: "take effect, and then be preempted",
+}
 _ATTEMPT_VERBS: Final = {"succeeded": "succeeds", "cancelled": "is stopped", "lost": "is lost with its process"}
 _RUN_VERBS: Final = {
     "cancelling": "is stopping",
