@@ -50,6 +50,8 @@ FAULTS: Final[dict[str, str]] = {
     "clock_jump": "all system clocks jump forward or back",
     "step_error": "a step fails without an effect, once or permanently",
     "lost_reply": "a step has its effect, but the response is lost",
+    "preemption": "a job on an external executor is preempted after it has had its effect",
+    "executor_outage": "the external executors are unreachable, sometimes beyond `confirm_timeout`; core tier only",
     "no_answer": "an approval or a signal never arrives",
     **{name: f"{text}; full tier only" for name, text in FULL_TIER_FAULTS.items()},
 }
@@ -61,6 +63,7 @@ FAULT_CLASSES: Final[dict[str, tuple[str, ...]]] = {
     "disks": ("torn_write", "slow_disk", "full_disk", "failed_write", "rotten_entry", "lost_disk"),
     "clocks": ("clock_jump",),
     "steps": ("step_error", "lost_reply"),
+    "executors": ("preemption", "executor_outage"),
     "people": ("no_answer", "paused_run"),
 }
 """Named groups of faults."""
