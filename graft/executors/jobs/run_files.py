@@ -6,6 +6,7 @@ also includes whatever earlier jobs of the run have written.
 
 from __future__ import annotations
 
+import glob
 import os
 import stat
 import threading
@@ -26,15 +27,20 @@ from graft.environments import ENV_FILE_VARIABLE, declarations
 from graft.environments.flow_base import base_directory, base_file
 from graft.errors import UsageError
 from graft.executors.interface import JobRejected
+from graft.executors.jobs.credentials import credential_files
 from graft.executors.jobs.paths import is_within, open_file, version_of, walk
+from graft.executors.jobs.patterns import file_patterns
 from graft.executors.jobs.records import DIRECTORY, Entry, Files, Manifest, encode_manifest
 from graft.executors.jobs.shared_inputs import SharedInputs
 from graft.executors.jobs.write_back import WriteBack
-from graft.plan import Plan, encode
+from graft.plan import Node, Plan, encode
+from graft.plan.actions import PythonAction
 from graft.plan.quantities import render_size
 from graft.targets.by_value.files import targets_in, task_file
 from graft.worker.files.file_clock import is_current_tick
 from graft.worker.workspace import Workspace
+
+CLOCK_LAG_NS = 10_000_000  # of file timestamps
 
 
 @frozen
@@ -64,6 +70,8 @@ class RunFiles:
         self._hashes: dict[str, tuple[tuple[int, ...], str]] = {}  # by path, with the version that was hashed
         self._rules = cache(lambda root: cache(IgnoreRules(Path(root)).classify))
         self._skipped: set[str] = set()
+        self._copied: Manifest = {}
+        self._copied_ns = 0  # files that changed later may be missing from the snapshot
         self._latest: tuple[float, Files] | None = None  # with the time at which it started
 
     @cached_property
@@ -92,6 +100,16 @@ class RunFiles:
         return set(map(os.path.realpath, files))
 
     @cached_property
+    def _credentials(self) -> set[str]:
+        variables = self._origin.variables
+        files = [self.directory / name for name in variables.get("KUBECONFIG", "").split(os.pathsep)]
+        return {
+            os.path.realpath(file)
+            for file in (*files, *credential_files(self._base, variables))
+            if os.path.isfile(file)
+        }
+
+    @cached_property
     def _required_files(self) -> list[str]:
         """The files that are sent even if they are ignored or outside the flow's directory."""
         if self._bundle:
@@ -114,12 +132,44 @@ class RunFiles:
         if self._latest is None or self._latest[0] < not_before:
             started_at, files = time.monotonic(), Files(self._base, self.directory, None)
             try:
-                manifest = self._inputs.add(BytesIO(encode_manifest(self._manifest())))
+                self._copied_ns, self._copied = time.time_ns() - CLOCK_LAG_NS, self._manifest()
+                manifest = self._inputs.add(BytesIO(encode_manifest(self._copied)))
                 files = replace(files, manifest=manifest, aliases=self._aliases(), note=self._note())
             except (JobRejected, UsageError, OSError) as error:
                 files = replace(files, problem=str(error).encode(errors="replace").decode())
             self._latest = started_at, files
         return self._latest[1]
+
+    def omitted_input(self, node: Node, inputs: bytes) -> str:
+        """Return an error message if a step looks for a file that the latest snapshot omits."""
+        if self._bundle:
+            return ""
+        directories = {self._base, self.directory} if isinstance(node.action, PythonAction) else {self._base}
+        for pattern in sorted(file_patterns(node, inputs, self._base)):
+            if os.path.isabs(pattern) and not is_within(pattern, self._roots):
+                continue
+            for directory in directories:
+                for name in glob.iglob(pattern, root_dir=directory, recursive=True):
+                    if self._is_omitted(path := os.path.normpath(directory / name)):
+                        return (
+                            f"`{pattern}` matches {path!r}, which is not copied to jobs: keep it in the flow's "
+                            f"directory and include it with `!NAME` in {IGNORE_FILE}, or use a shared file system"
+                        )
+        return ""
+
+    def _is_omitted(self, path: str) -> bool:
+        if (
+            path in self._copied
+            or path in self._credentials
+            or "__pycache__" in path
+            or is_within(path, self._excluded)
+        ):
+            return False
+        with suppress(OSError):  # links are copied as links, so their targets may exist where the job runs
+            return (
+                os.path.realpath(path) == path and os.path.isfile(path) and os.stat(path).st_ctime_ns < self._copied_ns
+            )
+        return False
 
     def _aliases(self) -> dict[bytes, bytes]:
         roots = [*self._roots, self._scratch]
@@ -170,13 +220,13 @@ class RunFiles:
 
     def _is_sent(self, root: str, entry: os.DirEntry[str]) -> bool:
         if self._bundle:  # it was filtered when it was uploaded
-            return True
+            return entry.name != "graft.toml"
         is_directory = entry.is_dir(follow_symlinks=False)
         verdict = self._rules(root)(entry.path[len(root) + 1 :] + "/" * is_directory)
         if verdict == "secret" or entry.path in self._secret_files:
             self._skipped.add(entry.path)
             return False
-        if verdict == "ignore" or entry.path in self._excluded:
+        if verdict == "ignore" or entry.path in self._excluded or entry.path in self._credentials:
             return False
         return verdict == "wanted" or not (is_directory and ignores_itself(Path(entry.path)))
 

@@ -25,6 +25,7 @@ from graft.executors import layout
 from graft.executors.interface import JobRejected, JobStore, Unavailable
 from graft.executors.jobs.command import NO_REQUEST, NO_STORE, WRONG_VERSION
 from graft.executors.jobs.logs import LogSender
+from graft.executors.jobs.oom import kernel_kills
 from graft.executors.jobs.records import Report, Request, decode, encode, failure, output_name, progress_name
 from graft.executors.jobs.secrets import VARIABLE, JobSecrets, join_secrets
 from graft.executors.jobs.session import Session
@@ -44,7 +45,8 @@ MIN_SEND_SECONDS: Final = 0.5
 MAX_SEND_SECONDS: Final = 30.0
 SEND_FRACTION: Final = 0.01  # of the elapsed time, so that long jobs do not store too many log chunks
 SIGNAL_SECONDS: Final = 0.5  # an engine may signal the step before the runner
-KILLED: Final = ("signal.SIGKILL", f"exit.{128 + signal.SIGKILL}")
+KILLED: Final = "signal.SIGKILL"
+CHILD_KILLED: Final = f"exit.{128 + signal.SIGKILL}"  # as a shell reports it, but a step may also choose this code
 _HOST_EXIT: Final = re.compile(r"it exited with (\d+)|it was killed by signal (\d+)")
 
 
@@ -128,13 +130,15 @@ class Runner:
         """Run the step and report it. Return whether the session can run another."""
         file = session.logs.file(assignment.run_id, assignment.path)
         log = LogSender(job.store, job.owner, job.key, file)
+        kills_before = kernel_kills()
         outcome = await self._attempt(job, session.worker(self._supervisor, self._nursery), assignment, log)
         if outcome.status in ("cancelled", "timed_out", "lost"):  # its thread may still be running
             await session.stop_worker()
         if outcome.status == "lost" and not outcome.lacks:
             await trio.sleep(SIGNAL_SECONDS)
             outcome = _explain_crash(outcome)
-        is_killed = outcome.error is not None and outcome.error.type in KILLED
+        error_type = outcome.error.type if outcome.error else ""
+        is_killed = error_type == KILLED or (error_type == CHILD_KILLED and kernel_kills() > kills_before)
         if outcome.status != "succeeded" and (self.signal or is_killed):
             with suppress(Unavailable, JobRejected):
                 await trio.to_thread.run_sync(log.send)

@@ -6,10 +6,8 @@ User code never runs in the runner's own process, so a step that hangs or crashe
 from __future__ import annotations
 
 import os
-import shutil
-import tempfile
 from collections.abc import Mapping
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import trio
@@ -24,6 +22,7 @@ from graft.executors.jobs.blobs import download_blob, outcome_hashes, relocate_o
 from graft.executors.jobs.mirror import Mirror
 from graft.executors.jobs.paths import directory_identity, relocate
 from graft.executors.jobs.records import Manifest, Report, Request, decode_manifest, input_name
+from graft.executors.jobs.temporary import session_directory
 from graft.expressions import ProgramCache
 from graft.plan import Node
 from graft.plan.artifacts import named_hashes
@@ -43,7 +42,8 @@ class Session:
     """A session that starts with `request`. `secrets` are the declared ones, by name. Raises OSError."""
 
     def __init__(self, request: Request, secrets: Mapping[str, str]) -> None:
-        self._directory = Path(tempfile.mkdtemp(prefix="graft-job-")).resolve()
+        self._cleanup = ExitStack()
+        self._directory = self._cleanup.enter_context(session_directory())
         self._blobs, self.logs = BlobDirectory(self._directory / "files"), LogStore(self._directory / "logs")
         ledger = request.start.workspace.ledger
         self._mirror = None if _shares_files(request) else Mirror(self._directory / "root", ledger)
@@ -78,7 +78,7 @@ class Session:
 
     async def close(self) -> None:
         await self.stop_worker()
-        await trio.to_thread.run_sync(lambda: shutil.rmtree(self._directory, ignore_errors=True))
+        await trio.to_thread.run_sync(self._cleanup.close)
 
     # These methods block
 
@@ -112,7 +112,7 @@ class Session:
         """Update the mirror, and return the request with its paths translated."""
         files, start, root = request.files, request.start, os.fsencode(mirror.root)
         if files.problem:
-            raise JobRejected(f"the job cannot reach the run's directories, and has no copy: {files.problem}")
+            raise JobRejected(f"the job cannot reach the run's directories or use a copy: {files.problem}")
         if self._manifest[0] != files.manifest:
             if (data := store.get(name := input_name(owner, files.manifest))) is None:
                 raise FileNotFoundError(name)

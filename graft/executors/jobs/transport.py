@@ -27,6 +27,7 @@ from graft.executors.jobs.run_files import RunFiles, RunOrigin
 from graft.executors.jobs.secrets import resolve_declared, select_params, split_secrets
 from graft.executors.jobs.shared_inputs import SharedInputs
 from graft.executors.layout import request_name
+from graft.plan import Node
 from graft.plan.artifacts import named_hashes
 from graft.plan.codec import encode_node
 from graft.worker.assignment import Assignment, Outcome
@@ -109,7 +110,7 @@ class JobTransport:
         command = runner_command(self._python, self._store.url, self._owner, key)
         label = f"{assignment.run_id} {assignment.path}"
         job = Job(key, self._owner, label, command, variables, dict(node.resources), dict(node.executor_options))
-        stage = partial(self._stage, key, request, run, time.monotonic(), is_cached=node.cache is not None)
+        stage = partial(self._stage, key, request, run, time.monotonic(), node)
         return job, partial(_in_thread, self._staging, stage)
 
     def _run_files(self, assignment: Assignment, origin: RunOrigin) -> RunFiles:
@@ -123,25 +124,25 @@ class JobTransport:
             self._runs[identity] = RunFiles(origin, workspace, self._inputs, excluded)
         return self._runs[identity]
 
-    def _stage(self, key: str, request: Request, run: RunFiles, started_at: float, *, is_cached: bool) -> None:
+    def _stage(self, key: str, request: Request, run: RunFiles, started_at: float, node: Node) -> None:
         assert self._blobs is not None
         start = request.start
         try:
             with self._inputs.staging():
-                if is_cached and not start.workspace.packages:
+                if node.cache is not None and not start.workspace.packages:
                     start = replace(start, workspace=replace(start.workspace, packages=_packages_digest(run)))
                 for sha256 in named_hashes(start.values):
                     if not self._inputs.use(sha256):
                         with suppress(StoreCorrupt), self._blobs.open(sha256) as file:  # the job reports a missing one
                             self._inputs.add(file)
-                files = replace(self._files(start, run, started_at), locks=self._blobs.directory)
+                files = replace(self._files(start, run, started_at, node), locks=self._blobs.directory)
                 request = replace(request, start=start, files=files, declaration=run.declaration)
                 trio.from_thread.check_cancelled()  # the job may have been cleaned up
                 self._store.put(request_name(self._owner, key), encode(request))
         except (OSError, StorageError, UnicodeError) as error:
             raise JobRejected(f"the step's files cannot be sent to a job: {error}") from None
 
-    def _files(self, start: wire.Start, run: RunFiles, started_at: float) -> Files:
+    def _files(self, start: wire.Start, run: RunFiles, started_at: float, node: Node) -> Files:
         base = start.base.resolve()
         if not self._is_privileged:
             start.workspace.make_scratch()
@@ -151,6 +152,7 @@ class JobTransport:
             raise JobRejected("a member with a worker user sends only bundles to jobs: run without --no-bundle")
         with run.lock:
             files = replace(run.snapshot(started_at), base=base)
+            files = replace(files, problem=files.problem or run.omitted_input(node, start.values))
         if self._is_shared is None and not self._is_privileged:
             return replace(files, identity=directory_identity(base, run.directory, start.workspace.scratch))
         if files.problem:

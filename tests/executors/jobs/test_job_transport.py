@@ -13,8 +13,11 @@ from msgspec.structs import replace
 
 from graft.blobs import BlobDirectory
 from graft.executors import layout
+from graft.executors.interface import JobRejected
 from graft.executors.jobs import command, records
+from graft.executors.jobs.run_files import CLOCK_LAG_NS
 from graft.executors.jobs.stores import open_store
+from graft.executors.jobs.temporary import session_directory
 from graft.executors.jobs.transport import JobTransport, RunOrigin
 from graft.plan import DeclaredSecret
 from graft.plan.actions import PythonAction, RunAction
@@ -32,6 +35,7 @@ STEPS = """
 import os, time
 from pathlib import Path
 
+def count(): return len(list(Path("raw").glob("*.csv")))
 def pid(): return os.getpid()
 def crash(code): os.kill(os.getpid(), code)
 def hang(ctx):
@@ -160,6 +164,31 @@ async def test_a_job_gets_only_its_secrets_and_the_store_gets_none(jobs):
     assert "-secret" not in value(await jobs.do("env | tr A-Z a-z | sed s/used/x/"))
 
 
+async def test_a_copy_omits_credentials_and_rejects_patterns_that_miss_files(jobs):
+    (jobs.base / "raw").mkdir()
+    settings = '[executors.k]\nkubeconfig = "cluster"\naddress = "file:address"\ncontext = "a-secret"'
+    files = dict.fromkeys(("raw/a.csv", "cluster", "address", "variables", "../b.tsv"), "a-secret")
+    for name, text in (files | {".graftignore": "raw/", "graft.toml": settings}).items():
+        (jobs.base / name).write_text(text)
+    jobs.variables["GRAFT_ENV_FILE"] = "variables"
+    wait_for_file_clock(time.time_ns() + CLOCK_LAG_NS)
+    for action in ("cat raw/*.csv | wc -l", "find raw", "echo ../*.tsv", call("count")):
+        with pytest.raises(JobRejected, match="is not copied to jobs"):
+            await jobs.stage(action)
+    await jobs.stage("ls *.part; echo $((2 * 3))")
+    assert [name for name in jobs.store.names("") if b"-secret" in jobs.store.get(name)] == []
+
+
+def test_only_abandoned_directories_are_removed(tmp_path, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    code = f"from {session_directory.__module__} import *\nwith session_directory(): os.kill(os.getpid(), 9)"
+    subprocess.run([sys.executable, "-c", code], env={"TMPDIR": str(tmp_path)}, check=False)
+    assert len(os.listdir(tmp_path)) == 1
+    with session_directory() as first, session_directory() as second:
+        assert set(tmp_path.iterdir()) == {first, second}
+    assert not os.listdir(tmp_path)
+
+
 async def test_a_job_runs_once_and_its_inputs_are_swept(jobs):
     job, assignment = await jobs.stage(call("pid"))
     await jobs.transport.sweep()
@@ -177,6 +206,7 @@ async def test_a_job_runs_once_and_its_inputs_are_swept(jobs):
 
 async def test_the_runner_survives_crashes_and_timeouts(jobs):
     assert error(await jobs.do(call("crash", code=14))).type == "signal.SIGALRM"
+    assert error(await jobs.do("exit 137")).type == "exit.137"
     staged = await jobs.stage(call("crash", code=9))
     assert (jobs.execute(staged[0]), await jobs.collect(*staged)) == (137, None)
     pid = value(await jobs.do(call("pid")))
