@@ -25,6 +25,7 @@ from graft.executors.dask.messages import PROTOCOL, JobSpec, envelope, send_requ
 from graft.executors.dask.runners import Runner, RunnerPool
 from graft.executors.dask.store import SOCKET_VARIABLE
 from graft.executors.interface import JobStatus
+from graft.executors.jobs.oom import kernel_kills
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED, OUT_OF_MEMORY, PREEMPTED
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorLost, open_supervisor
 
@@ -136,7 +137,7 @@ class Agent:
         return status
 
     async def _supervise(self, runner: Runner, spec: JobSpec, stop: trio.Event) -> JobStatus:
-        kills_before = memory.kernel_kills()
+        kills_before = kernel_kills()
         over_limit = trio.Event()
         exit_code = None
         async with trio.open_nursery() as nursery:
@@ -154,7 +155,7 @@ class Agent:
             return JobStatus("finished", exit_code=0)
         if self._closing.is_set() or await runner.process.was_signalled(0):
             return self._preempted()
-        if exit_code in (-signal.SIGKILL, 128 + signal.SIGKILL) and memory.kernel_kills() > kills_before:
+        if exit_code in (-signal.SIGKILL, 128 + signal.SIGKILL) and kernel_kills() > kills_before:
             return JobStatus("finished", "", f"{worker} ran out of memory", OUT_OF_MEMORY, exit_code)
         return JobStatus("finished", "", runner.last_error(spec.secrets), JOB_FAILED, exit_code)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from pathlib import Path
 
 import psutil
 
@@ -18,11 +17,3 @@ def exceeds(pid: int, limit_bytes: int) -> bool:
             usages = [process.memory_full_info() for process in tree]
             return bool(sum(getattr(usage, "pss", usage.uss) for usage in usages) > limit_bytes)
     return False
-
-
-def kernel_kills() -> int:
-    """Return how many processes Linux has killed for lack of memory, or 0 if that is unknown."""
-    try:
-        return int(Path("/proc/vmstat").read_bytes().partition(b"\noom_kill ")[2].partition(b"\n")[0])
-    except (OSError, ValueError):
-        return 0
