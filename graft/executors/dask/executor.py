@@ -19,6 +19,8 @@ from graft.executors.interface import Job, JobStatus, JobStore
 if TYPE_CHECKING:
     from graft.executors.dask.connection import Connection
 
+SECONDS_PER_KEY: Final = 0.001
+MAX_BATCH_SECONDS: Final = 0.5
 MAX_WAIT_SECONDS: Final = 30.0  # well below the request timeout
 
 
@@ -45,7 +47,8 @@ class DaskExecutor:
         await self._connection.request("submit", spec)
 
     async def watch(self, owner: str, keys: Collection[str], wait_seconds: float) -> Mapping[str, JobStatus]:
-        batch_seconds = min(wait_seconds, self.poll_seconds)  # bounds the request rate, however many jobs change
+        # Bound the request rate however many jobs change, and more so when the responses are large.
+        batch_seconds = max(min(wait_seconds, self.poll_seconds), min(len(keys) * SECONDS_PER_KEY, MAX_BATCH_SECONDS))
         await trio.sleep(batch_seconds)
         seen, wait_seconds = self._seen_changes.get(owner, -1), min(wait_seconds - batch_seconds, MAX_WAIT_SECONDS)
         self._seen_changes[owner], groups = await self._connection.request(

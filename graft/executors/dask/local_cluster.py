@@ -49,14 +49,18 @@ def base_environment(environ: Mapping[str, str]) -> dict[bytes, bytes]:
 async def locate(settings: Settings, context: ExecutorContext) -> tuple[str, dict[str, str]]:
     """Return the cluster's address and credentials, starting it if necessary. Runs under asyncio."""
     directory = context.state_directory
-    _start_unless_running(settings, context)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    has_started = False
     while True:
-        with suppress(FileNotFoundError):
-            contact = json.loads((directory / CONTACT).read_bytes())
-            return contact["address"], contact["credentials"]
         with (directory / LOCK).open("ab") as lock:
             if _try_lock(lock.fileno()):
-                raise JobRejected(f"the local Dask cluster failed to start; see {directory / LOG}")
+                if has_started:
+                    raise JobRejected(f"the local Dask cluster failed to start; see {directory / LOG}")
+                _start(settings, context, lock.fileno())
+                has_started = True
+        with suppress(FileNotFoundError):  # it is starting or exiting
+            contact = json.loads((directory / CONTACT).read_bytes())
+            return contact["address"], contact["credentials"]
         await asyncio.sleep(POLL_SECONDS)
 
 
@@ -68,27 +72,23 @@ def _try_lock(descriptor: int) -> bool:
     return True
 
 
-def _start_unless_running(settings: Settings, context: ExecutorContext) -> None:
+def _start(settings: Settings, context: ExecutorContext, lock: int) -> None:
     directory = context.state_directory
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with (directory / LOCK).open("ab") as lock:
-        if not _try_lock(lock.fileno()):
-            return
-        (directory / CONTACT).unlink(missing_ok=True)
-        options = json.dumps([settings.threads, dask_resources(settings.resources), settings.idle_timeout])
-        program = f"import os; os.fork() and os._exit(0); from {__name__} import main; main()"
-        with (directory / LOG).open("wb") as log:
-            subprocess.run(
-                [sys.executable, "-P", "-c", program, options],
-                cwd=directory,
-                env=base_environment(context.environ),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                pass_fds=[lock.fileno()],
-                start_new_session=True,
-                check=False,
-            )
+    (directory / CONTACT).unlink(missing_ok=True)
+    options = json.dumps([settings.threads, dask_resources(settings.resources), settings.idle_timeout])
+    program = f"import os; os.fork() and os._exit(0); from {__name__} import main; main()"
+    with (directory / LOG).open("wb") as log:
+        subprocess.run(
+            [sys.executable, "-P", "-c", program, options],
+            cwd=directory,
+            env=base_environment(context.environ),
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            pass_fds=[lock],
+            start_new_session=True,
+            check=False,
+        )
 
 
 def _publish(address: str, security: Any) -> None:
@@ -126,6 +126,8 @@ async def _serve(threads: int, resources: dict[str, int], idle_seconds: float) -
         while scheduler.workers and _is_needed(scheduler.plugins[PROTOCOL], idle_seconds):  # noqa: ASYNC110
             await asyncio.sleep(IDLE_CHECK_SECONDS)
         scheduler.handlers[PROTOCOL] = lambda request: None  # late requests go to the next cluster
+        with suppress(FileNotFoundError):
+            os.unlink(CONTACT)
 
 
 def main() -> None:

@@ -49,7 +49,7 @@ def task_key(key: str) -> str:
 
 
 def envelope(message: object) -> Any:
-    """Encode a message as a memoryview, whose content does not appear even in Dask's debug log."""
+    """Encode a request as a memoryview, whose content does not appear even in Dask's debug log."""
     from distributed.protocol.serialize import to_serialize
 
     return to_serialize(memoryview(msgpack.encode(message)))

@@ -20,7 +20,7 @@ from attrs import define, field
 from distributed import Client, SchedulerPlugin, Security
 from distributed.protocol.serialize import deserialize
 
-from graft.executors.dask.messages import CPU, MEMORY, PROTOCOL, JobSpec, envelope, task_key
+from graft.executors.dask.messages import CPU, MEMORY, PROTOCOL, JobSpec, task_key
 from graft.executors.dask.store import StoredObjects
 from graft.executors.interface import JobRejected, JobStatus
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED, PREEMPTED, UNSCHEDULABLE
@@ -28,6 +28,7 @@ from graft.plan.error_types import JOB_FAILED, JOB_REJECTED, PREEMPTED, UNSCHEDU
 SILENCE_SECONDS: Final = 15.0  # more than Dask's heartbeat interval, less than its TCP timeout
 KILL_SECONDS: Final = 2.0  # for the jobs of a disconnected worker to be killed
 BATCH_SECONDS: Final = 0.01
+BUSY_BATCH_SECONDS: Final = 0.1  # new tasks would queue anyway
 UNLIMITED: Final = 1 << 52
 PENDING: Final = JobStatus("pending", reason="waiting for a free Dask worker")
 Resources = tuple[tuple[str, int], ...]
@@ -89,7 +90,7 @@ class JobsPlugin(SchedulerPlugin):
         self._batch: list[JobRecord] = []
         self._declarations = set[asyncio.Task[None]]()
         methods: list[Callable[..., Any]] = [self.submit, self.watch, self.cancel, self.reattach, self.clean_up]
-        methods += [self.start_job, store.put, store.claim, store.get, store.names, store.remove]
+        methods += [self.start_job, store.put, store.claim, store.claim_and_get, store.get, store.names, store.remove]
         self._methods = {method.__name__: method for method in methods}
 
     async def handle(self, request: Any) -> Any:
@@ -100,9 +101,9 @@ class JobsPlugin(SchedulerPlugin):
         self.used_at = time.monotonic()
         try:
             result = self._methods[method](*arguments)
-            return envelope(("ok", await result if inspect.iscoroutine(result) else result))
+            return msgspec.msgpack.encode(("ok", await result if inspect.iscoroutine(result) else result))
         except JobRejected as error:
-            return envelope(("rejected", str(error)))
+            return msgspec.msgpack.encode(("rejected", str(error)))
 
     # Requests from Graft
 
@@ -216,7 +217,8 @@ class JobsPlugin(SchedulerPlugin):
 
     def _enqueue(self, job: JobRecord) -> None:
         if not self._batch:
-            asyncio.get_running_loop().call_later(BATCH_SECONDS, self._submit_batch)
+            delay_seconds = BUSY_BATCH_SECONDS if self.scheduler.queued else BATCH_SECONDS
+            asyncio.get_running_loop().call_later(delay_seconds, self._submit_batch)
         self._batch.append(job)
 
     def _submit_batch(self) -> None:

@@ -16,7 +16,7 @@ from msgspec import msgpack
 
 from graft.executors.dask.messages import decode_response
 from graft.executors.interface import JobRejected, Unavailable
-from graft.executors.layout import outcomes_directory
+from graft.executors.layout import outcomes_directory, request_name
 
 SOCKET_VARIABLE: Final = "GRAFT_DASK_SOCKET"
 MAX_OBJECT_BYTES: Final = 16 << 20
@@ -43,6 +43,9 @@ class StoredObjects:
         if name not in self._objects:
             self._free_bytes -= len(content)
         return self._objects.setdefault(name, content)
+
+    def claim_and_get(self, name: str, content: bytes, other: str) -> tuple[bytes, bytes | None]:
+        return self.claim(name, content), self.get(other)
 
     def get(self, name: str) -> bytes | None:
         return self._objects.get(name)
@@ -90,11 +93,27 @@ class SchedulerStore:
             self._request("remove", list(names))
 
 
+class _RunnerStore(SchedulerStore):
+    """A runner's view. It reads its request right after its claim, so one round trip serves both."""
+
+    _prefetched: tuple[str, bytes | None] | None = None
+
+    def claim(self, name: str, content: bytes) -> bytes:
+        request = request_name(*name.split("/")[:2])
+        winner, prefetched = self._request("claim_and_get", name, content, request)
+        self._prefetched = request, prefetched
+        return cast(bytes, winner)
+
+    def get(self, name: str) -> bytes | None:
+        prefetched, self._prefetched = self._prefetched, None
+        return prefetched[1] if prefetched and prefetched[0] == name else super().get(name)
+
+
 def open_store(url: str) -> SchedulerStore:
     """Open the store from a job runner."""
     if SOCKET_VARIABLE not in os.environ:
         raise Unavailable(f"only jobs on a Dask worker can open {url}")
-    return SchedulerStore(partial(_request_through_worker, os.environ[SOCKET_VARIABLE]))
+    return _RunnerStore(partial(_request_through_worker, os.environ[SOCKET_VARIABLE]))
 
 
 def _request_through_worker(path: str, method: str, *arguments: object) -> Any:

@@ -73,8 +73,8 @@ class TestLocalCluster(WithProject):
     def test_a_job_survives_graft_and_its_outcome_survives_the_cluster(self, project):
         with project.running(HELD):
             (contact,) = project.directory.rglob("cluster.json")
-        project.release()  # leaving the block has killed Graft
         pid = json.loads(contact.read_text())["pid"]
+        project.release()  # leaving the block has killed Graft
         until_sync(lambda: not is_alive(pid))
         assert json.loads(project.graft("resume", "r")) == {"answer": 42}
         assert project.calls() == ["work"]

@@ -94,4 +94,4 @@ async def test_the_local_cluster_exits_only_when_idle_and_restarts_on_demand(tmp
         await until(lambda: not start_time(pid))
         await harness.call(executor.submit, harness.job("b", "touch b"))
         await harness.wait_file("b")
-    await until(lambda: not start_time(contact(tmp_path)["pid"]))
+    await until(lambda: not (tmp_path / "cluster.json").exists())
