@@ -104,6 +104,7 @@ CHECK_INCONCLUSIVE: Final = "its check cannot tell whether it happened"
 MAY_STILL_RUN: Final = "a lost attempt may still be running on member "  # followed by the member and a hint
 ORPHAN_STOPPED: Final = "the lost attempt has stopped, and may have had its effect"
 JOB_PREFIX: Final = "job "  # followed by the id and state of an external job
+OUTAGE_PREFIX: Final = "cannot reach the executor "  # follows the state of a job and a colon
 GAVE_UP: Final = "gave up"  # prefix; the step is parked for an operator
 RESOLVED: Final = "resolved by a person"
 REOPENED: Final = "retried by a person"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, aclosing, nullcontext, suppress
 from functools import partial
@@ -32,8 +33,9 @@ from graft.cli.render.terminal import (
 from graft.clock import now_ms
 from graft.engine_driver.state.reasons import display_reason
 from graft.errors import GraftError, RunConflict
+from graft.plan.executors import external_executors
 from graft.sdk.interrupts import Interrupts
-from graft.statuses import FINAL, PERSON
+from graft.statuses import FINAL, OUTAGE_PREFIX, PERSON
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine
@@ -43,6 +45,8 @@ if TYPE_CHECKING:
 FRAME_SECONDS = 0.1
 PROGRESS_SECONDS = 0.5  # poll interval for step progress
 QUEUED_SECONDS = 1.0  # poll interval for the reason why steps are queued
+OUTAGE_SECONDS = 2.0  # shortest poll interval for unreachable executors
+OUTAGE_POLL_SHARE = 0.02  # of the CPU time, at most, since reading a large run is slow
 LOG_BATCH_SIZE = 200  # log lines per write above the live tree
 DEFAULT = Verbosity()
 IDLE_SECONDS = 0.1  # inactivity after which the run counts as blocked
@@ -256,6 +260,12 @@ def _notify(spans: list[Span], screen: Screen) -> None:
     screen.notify(spans)
 
 
+def _outages(view: RunView) -> dict[str, str]:
+    """Return a message for each unreachable executor, keyed by the part before its cause, which may vary."""
+    reasons = (step.reason.partition(": ")[2] for step in walk_steps(view.steps) if step.status == "running")
+    return {reason.partition(": ")[0]: reason for reason in reasons if reason.startswith(OUTAGE_PREFIX)}
+
+
 class _Follower:
     def __init__(
         self, engine: Service, run_id: str, board: Board, screen: Screen, wait: bool, *, brief: bool = False
@@ -309,6 +319,8 @@ class _Follower:
                     nursery.start_soon(self._refresh)
                     nursery.start_soon(self._poll_queued)
                     nursery.start_soon(self._poll_progress)
+                    if external_executors(self._board.plan):
+                        nursery.start_soon(self._poll_outages)
                     if self._output is not None:
                         nursery.start_soon(self._output.follow)
             if self._output is not None:
@@ -394,6 +406,23 @@ class _Follower:
             if reason != reported and not self._cancel_requested.is_set():
                 reported, spans = reason, [(reason, "yellow")] if reason else []
                 self._show(partial(_notify, spans))
+
+    async def _poll_outages(self) -> None:
+        """Report each outage of an executor once, however many steps wait for it."""
+        reported: set[str] = set()
+        elapsed = 0.0
+        while True:
+            await trio.sleep(max(OUTAGE_SECONDS, elapsed / OUTAGE_POLL_SHARE))
+            with suppress(GraftError):  # the event stream reports a lost connection
+                started = time.process_time()
+                is_running = self._board.counts["running"]
+                outages = _outages(await self._engine.get(self._run_id, brief=True)) if is_running else {}
+                elapsed = time.process_time() - started
+                if self._cancel_requested.is_set():
+                    return
+                if outages.keys() != reported:
+                    reported = set(outages)
+                    self._show(partial(_notify, [("; ".join(outages.values()), "yellow")] if outages else []))
 
     async def _queue_reason(self) -> str:
         """Return why the run or its first queued step is queued, or "" if nothing is queued any more."""

@@ -19,6 +19,7 @@ from graft.cli.render.errors import leaves_of
 from graft.cli.render.summary import fetch_log_tails, print_summary
 from graft.cli.render.terminal import flush, note, out_json, silence_broken_pipes
 from graft.errors import GraftError, NoQuorum, Unreachable
+from graft.plan.executors import external_executors
 from graft.sdk.connection import Body, run_in_loop, with_detached, with_service
 from graft.sdk.data_directory import require_data_directory
 from graft.sdk.interrupts import Interrupts
@@ -83,6 +84,8 @@ async def attach_to_run(
         known = 0 if fresh else since
         after = await last_event(engine, run_id) if known is None else known
         run, board = await _initial_state(engine, run_id, new_plan if fresh else None)
+        if not persistent and (executors := ", ".join(external_executors(board.plan))):
+            note(f"warning: if this --ephemeral run is killed, its jobs on {executors} will be left running")
         opened_at = None if since is None else await generation_started_at(engine, run_id, since)
         final, code = await follow(
             engine,

@@ -19,7 +19,7 @@ from tests.support.python_flows import forget, signatures_of
 
 GOLDEN = Path(__file__).parent / "golden"
 VALID = sorted(path.parent for path in GOLDEN.glob("*/plan.json"))
-EXAMPLES = sorted((Path(__file__).parents[2] / "examples").glob("*/*.toml"))
+EXAMPLES = sorted(path for path in Path(__file__).parents[2].glob("examples/*/*.toml") if path.name != "pyproject.toml")
 
 
 def comments(text: str) -> list[str]:

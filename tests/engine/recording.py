@@ -25,7 +25,7 @@ from graft.api.validation import parse_params
 from graft.cli import main as graft
 from graft.embedded.engine import Embedded, open_embedded
 from graft.engine import Engine
-from graft.engine.commands import ForgetJobs, encode_command
+from graft.engine.commands import AddLogChunks, ForgetJobs, encode_command
 from graft.statuses import MAY_STILL_RUN
 from graft.system import SystemClock
 from graft_dsl import Compiled, compile_file, compile_text
@@ -199,7 +199,16 @@ async def jobs(base: Path) -> None:
     harness.apply(ForgetJobs((key,)))
 
 
-TOGETHER: Final = {"jobs": jobs, "members": members, "home": home, "orphans": orphans}
+async def log_chunks(base: Path) -> None:
+    """Archive the logs of a run, and ignore those of a removed run and of another with the same id."""
+    await trio.lowlevel.checkpoint()
+    harness = started(job())
+    run = harness.state.runs[1]
+    harness.end()
+    harness.apply(AddLogChunks(((run.id, run.no, b"{}"), (run.id, run.no + 1, b"{}"), ("removed", 9, b"{}"))))
+
+
+TOGETHER: Final = {"jobs": jobs, "log_chunks": log_chunks, "members": members, "home": home, "orphans": orphans}
 
 
 async def scenario(name: str, base: Path) -> None:

@@ -1,6 +1,6 @@
-"""A plug-in that wraps the type in $WRAPPED_EXECUTOR, and kills Graft around a submission.
+"""A plug-in that wraps the type in $WRAPPED_EXECUTOR, and kills Graft around a submission or before a clean-up.
 
-A file named `crash-before` or `crash-after` in $CRASH_DIRECTORY triggers one crash.
+A file named `crash-before`, `crash-after` or `crash-clean-up` in $CRASH_DIRECTORY triggers one crash.
 """
 
 import os
@@ -34,6 +34,10 @@ class CrashingExecutor:
         crash_if_requested("before")
         await self._executor.submit(job)
         crash_if_requested("after")
+
+    async def clean_up(self, owner, keys):
+        crash_if_requested("clean-up")
+        await self._executor.clean_up(owner, keys)
 
 
 def crash_if_requested(when):

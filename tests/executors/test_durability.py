@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.exit_codes import FAILED, INTERRUPTED, UNCERTAIN
+from graft.exit_codes import CANCELLED, FAILED, INTERRUPTED, UNCERTAIN
 from graft.sdk.dev_cluster import free_ports
 from tests.executors.acceptance import HELD, TIMEOUT_SECONDS, WITH_CHILD, Engine, Project, is_alive
 from tests.support.plugins import install_plugins
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 def project(tmp_path_factory):
     root = tmp_path_factory.mktemp("jobs")
     project = Project(root, Engine({"type": "outage", "directory": str(root / "engine")}))
-    install_plugins(root / "site", outage="outage_executor")
+    install_plugins(root / "site", outage="outage_executor", crashing="crashing_executor")
     shutil.copy(Path(__file__).with_name("outage_executor.py"), root / "site")
     yield project
     project.release()
@@ -68,6 +68,58 @@ def test_job_of_a_resolved_step_is_removed(project):
     assert not engine_jobs(project)
 
 
+def run_locally(project):
+    project.write('[nodes.a]\nrun = "true"', "local.toml")
+    project.graft("run", "local.toml")
+
+
+def test_orphan_of_a_crash_is_removed_but_an_interrupted_job_is_not(project):
+    project.configure(type="crashing")
+    with project.running(WITH_CHILD):
+        interrupted = engine_jobs(project)
+    (project.root / "crash-clean-up").touch()
+    project.write('[nodes.a]\nexecutor = "remote"\nrun = "true"', "other.toml")
+    project.graft("run", "other.toml", code=-signal.SIGKILL)
+    assert len(engine_jobs(project)) == 2
+    run_locally(project)
+    assert engine_jobs(project) == interrupted
+    assert all(map(is_alive, project.calls()))
+
+
+def test_orphan_of_a_removed_run_is_stopped(project):
+    run_into_outage(project, WITH_CHILD)
+    (project.root / "outage-connect").touch()
+    project.graft("resolve", "r/work", "--did")
+    project.graft("rm", "r")
+    assert all(map(is_alive, project.calls()))
+    (project.root / "outage-connect").unlink()
+    run_locally(project)
+    assert not any(map(is_alive, project.calls()))
+    assert (engine_jobs(project), project.job_files()) == ([], [])
+
+
+def test_timeout_keeps_running_during_a_handover(project):
+    with project.running(WITH_CHILD + 'timeout = "3s"'):
+        processes = project.calls()
+    until_sync(lambda: not any(map(is_alive, processes)), TIMEOUT_SECONDS)
+    project.release()  # another start would succeed
+    project.graft("resume", "r", code=FAILED)
+    assert (work(project)["error"]["type"], project.calls()) == ("timeout", processes)
+
+
+@pytest.mark.parametrize("outage", ["outage", "outage-connect", "outage-store"])
+def test_unreachable_executor_is_reported_once_and_ctrl_c_cancels(project, outage):
+    project.configure(store=None)
+    (project.root / outage).touch()
+    project.write(WITH_CHILD + "for_each = [1, 2, 3]")
+    with project.start("run", "flow.toml") as run:
+        run.see("connection refused")
+        run.send(signal.SIGINT)
+        project.finish(run, CANCELLED)
+    assert run.err.count("cannot reach the executor remote (retrying for up to 10m") == 1
+    assert not project.calls()
+
+
 def test_other_runs_leave_an_interrupted_job_alone_until_it_is_cancelled(project):
     with project.running(WITH_CHILD) as run:
         (project.root / "outage").touch()
@@ -109,6 +161,7 @@ def test_ephemeral_run_stops_its_job_on_exit(project):
         run.see("work  uncertain")
         (project.root / "outage").unlink()
         project.finish(run, UNCERTAIN)
+    assert run.err.count("if this --ephemeral run is killed, its jobs on remote will be left running") == 1
     assert not any(map(is_alive, project.calls()))
     assert not engine_jobs(project)
 

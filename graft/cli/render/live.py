@@ -89,11 +89,12 @@ class LiveTree:
 
     def frame(self, columns: int, lines: int) -> Group:
         now = int(self._now() * 1000)
-        rows = self._board.rows(min(MAX_ROWS, max(MIN_ROWS, lines - MARGIN)))
+        footer = list(_whole(self.footer).wrap(self._console, columns)) if self.footer else []
+        rows = self._board.rows(min(MAX_ROWS, max(MIN_ROWS, lines - MARGIN - len(footer[1:]))))
         labels = [len(label_of(row.line)) + 2 * row.depth for row in rows if row.line is not None]
         column = min(MAX_COLUMN, columns // 2, max(labels, default=0) + 4)
         body = [render_row(row, now, column, idle=self._board.idle, unicode=self._unicode) for row in rows]
-        return Group(*(_text(spans) for spans in (self._header(now), *body, self.footer) if spans))
+        return Group(*(_text(spans) for spans in (self._header(now), *body) if spans), *footer)
 
     def _header(self, now: int) -> list[Span]:
         root = self._board.root

@@ -30,7 +30,7 @@ POLL_SECONDS: Final = 0.5
 RETRY_SECONDS: Final = 60.0
 LISTING_SECONDS: Final = 300.0
 EXIT_SECONDS: Final = 15.0  # how long a stopping process waits for its own jobs to be removed
-INHERITED_EXIT_SECONDS: Final = 3.0  # and for those of earlier processes, whose engine may be gone
+SHORT_EXIT_SECONDS: Final = 3.0  # and for unstarted ones or those of earlier processes, whose engine may be gone
 EXPIRY_MS: Final = 7 * 86_400_000  # until a job that cannot be removed is forgotten
 
 log = logging.getLogger("graft.executors")
@@ -41,11 +41,13 @@ class Reaper:
 
     Attributes:
         known: The session of each job that this process has handled, or None if the job was never staged.
+        unstarted: The jobs that were cancelled before they started, and so can never run.
     """
 
     def __init__(self, host: Host, sessions: Sessions, nursery: trio.Nursery) -> None:
         self._host, self._sessions, self._nursery = host, sessions, nursery
         self.known: dict[str, Session | None] = {}
+        self.unstarted: set[str] = set()
         self._removing: set[str] = set()
         self._retry_at: dict[str, float] = {}
         self._progress = trio.lowlevel.ParkingLot()
@@ -58,7 +60,8 @@ class Reaper:
 
     async def finish(self, *, everything: bool) -> None:
         """Remove what can be removed before the process exits. With `everything`, cancel live jobs too."""
-        with trio.move_on_after(EXIT_SECONDS if self._sessions.all() else INHERITED_EXIT_SECONDS):
+        only_unstarted = self.known and self.known.keys() <= self.unstarted
+        with trio.move_on_after(EXIT_SECONDS if self._sessions.all() and not only_unstarted else SHORT_EXIT_SECONDS):
             self._poll(everything=everything)
             while self._removing:
                 await self._progress.park()
@@ -107,6 +110,7 @@ class Reaper:
         else:
             for key in keys:
                 self.known.pop(key, None)
+                self.unstarted.discard(key)
                 self._retry_at.pop(key, None)
         finally:
             self._removing.difference_update(keys)

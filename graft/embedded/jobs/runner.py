@@ -30,11 +30,12 @@ from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
 from graft.executors.jobs.command import explain_exit
 from graft.executors.jobs.transport import RunOrigin
 from graft.executors.layout import request_name
-from graft.executors.tracking.records import Verdict
+from graft.executors.tracking.records import ENGINE_OUTAGE, STORE_OUTAGE, Verdict
+from graft.formatting import duration
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED
-from graft.statuses import JOB_PREFIX
+from graft.statuses import JOB_PREFIX, OUTAGE_PREFIX
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.assignment import JobHandle
 from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, AttemptLost, shorten
@@ -199,6 +200,8 @@ class ExternalRunner:
         else:
             del self._tasks[task.assignment.key]
             self._reaper.known.setdefault(task.handle.key, None)
+            if outcome.status == "cancelled" and outcome.error is not None and outcome.error.type == SHORTAGE:
+                self._reaper.unstarted.add(task.handle.key)
         task.settle(task.assignment, outcome)
 
     async def _cached_outcome(self, task: _Task, local: Callable[[], AttemptRunner]) -> Outcome | None:
@@ -228,13 +231,13 @@ class ExternalRunner:
                     return outcome
                 delay = confirm_seconds
             except Unavailable as error:
-                self._report_status(task, JobStatus("unknown", reason=str(error)))
+                self._report_status(task, target, JobStatus("unknown", reason=f"{ENGINE_OUTAGE}{error}"))
                 if trio.current_time() >= deadline:
                     self._report_doubt(task, f"the executor {task.handle.executor} is unavailable: {error}")
             delay = min(2 * delay, MAX_RETRY_SECONDS, confirm_seconds)
             with task.interruptible():
                 await trio.sleep(delay)
-        return Outcome("cancelled", error=task.error(SHORTAGE, "the job never started"))
+        return _never_started(task)
 
     async def _resolve(self, task: _Task) -> Target:
         context = task.context
@@ -260,6 +263,8 @@ class ExternalRunner:
                 with task.interruptible():
                     verdict = await self._submit(task, session, target, *prepared)
             await trio.lowlevel.checkpoint_if_cancelled()
+            if verdict is None and not task.attempt.may_run:  # never submitted, so there is nothing to confirm
+                return _never_started(task)
             verdict = verdict or await self._cancel_job(key, session)
             # A job that provably never ran is reported as uncertain first, so that the outage is noticed.
             may_replace = task.is_cancelled or (is_adopted and assignment.node.effect != "once")
@@ -292,7 +297,7 @@ class ExternalRunner:
             attempt.may_run = True
 
         try:
-            on_status = partial(self._report_status, task)
+            on_status = partial(self._report_status, task, target)
             return await session.tracker.run(job, stage_if_safe, adopt=is_adopted, on_status=on_status)
         except _Vanished:
             return VANISHED
@@ -320,9 +325,13 @@ class ExternalRunner:
     def _report(self, task: _Task) -> JobReport:
         return JobReport(task.handle.key, task.assignment.token, is_local=task.context.is_local)
 
-    def _report_status(self, task: _Task, status: JobStatus) -> None:
+    def _report_status(self, task: _Task, target: Target, status: JobStatus) -> None:
+        reason = status.reason
+        if reason.startswith((ENGINE_OUTAGE, STORE_OUTAGE)):
+            limit, cause = duration(target.definition.common.confirm_timeout * 1000), reason.removeprefix(ENGINE_OUTAGE)
+            reason = f"{OUTAGE_PREFIX}{task.handle.executor} (retrying for up to {limit}): {cause}"
         text = f"{JOB_PREFIX}{status.job_id or task.handle.key} on {task.handle.executor} is {status.state}"
-        text = shorten(f"{text}: {status.reason}" if status.reason else text, TITLE_CHARS)
+        text = shorten(f"{text}: {reason}" if reason else text, TITLE_CHARS)
         self._reports[task.handle.key] = self._report(task)._replace(status=text, is_staged=bool(status.job_id))
 
     def _report_doubt(self, task: _Task, reason: str) -> None:
@@ -352,7 +361,11 @@ def _outcome_of(task: _Task, verdict: Verdict, *, is_adopted: bool) -> Outcome:
     if not task.is_cancelled:
         return Outcome("lost", error=task.error(SHORTAGE, verdict.reason))
     may_have_run = verdict.started or is_adopted  # a copy of this store may have run and removed it
-    return Outcome("cancelled", error=None if may_have_run else task.error(SHORTAGE, "the job never started"))
+    return Outcome("cancelled") if may_have_run else _never_started(task)
+
+
+def _never_started(task: _Task) -> Outcome:
+    return Outcome("cancelled", error=task.error(SHORTAGE, "the job never started"))
 
 
 def _rejection(task: _Task, error: BaseException) -> Outcome:
