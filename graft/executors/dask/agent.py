@@ -54,7 +54,7 @@ class Agent:
         self._epoch = epoch
         self._loop = worker.loop.asyncio_loop
         self._stop_requests: dict[str, trio.Event] = {}
-        self._busy = set[Runner]()
+        self._busy = list[Runner]()
         self._closing = trio.Event()
         started = Future[tuple[trio.lowlevel.TrioToken, RunnerPool]]()
         self._thread = threading.Thread(target=trio.run, args=(self._serve, started), name="graft-agent", daemon=True)
@@ -118,7 +118,7 @@ class Agent:
 
     async def _relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Forward a runner's store request to the scheduler, under asyncio. On failure, send no response."""
-        with closing(writer), suppress(OSError, msgspec.DecodeError):
+        with closing(writer), suppress(OSError, ValueError):
             request = envelope((self._epoch, *msgspec.msgpack.decode(await reader.read())))
             writer.write(await getattr(self._worker.scheduler, PROTOCOL)(request=request) or b"")
 
@@ -130,7 +130,7 @@ class Agent:
         except (SpawnFailed, SupervisorLost, OSError) as error:
             reason = f"cannot start {spec.command[0]} on the Dask worker {self._address}: {error}"
             return JobStatus("finished", "", reason, JOB_REJECTED)
-        self._busy.add(runner)
+        self._busy.append(runner)
         status = await self._supervise(runner, spec, stop)
         await self._pool.release(runner, is_healthy=status == JobStatus("finished", exit_code=0))
         self._busy.remove(runner)

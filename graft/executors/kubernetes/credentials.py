@@ -93,7 +93,7 @@ async def _run_plugin(plugin: Plugin, cluster: Cluster, environ: Mapping[str, st
         raise Unavailable(f"{subject} exited with status {result.returncode}: {detail}")
     try:
         credentials = msgspec.json.decode(result.stdout, type=PluginOutput).status
-    except (msgspec.DecodeError, UnicodeError) as error:
+    except ValueError as error:
         raise Unavailable(f"{subject} did not print an ExecCredential: {error}") from None
     if not (credentials.token or credentials.client_certificate_data):
         raise Unavailable(f"{subject} printed neither a token nor a certificate")

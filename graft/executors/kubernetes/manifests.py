@@ -68,7 +68,7 @@ def load_pod_template(path: Path) -> Object:
         # The round trip separates values that share a YAML anchor.
         template: Object = msgspec.json.decode(msgspec.json.encode(read_yaml(path, "pod template")))
         containers = msgspec.convert(template, _PodTemplate).spec.containers
-    except (msgspec.MsgspecError, TypeError, ValueError, RecursionError) as error:
+    except (msgspec.ValidationError, TypeError, ValueError, RecursionError) as error:
         hint = "expected the `metadata` and `spec` of a Pod"
         raise InvalidConfig(f"invalid pod template {path}: {error}", hint=hint) from None
     if containers and all(container.name != CONTAINER for container in containers):

@@ -20,6 +20,7 @@ from attrs import define, evolve
 from graft.executors.interface import Job, JobStatus
 from graft.executors.tracking.evidence import NEVER, TrackedJob
 from graft.executors.tracking.records import (
+    ENGINE_OUTAGE,
     Cancel,
     Detach,
     Done,
@@ -240,7 +241,7 @@ class TrackerCore:
                 self._watch = None
                 for tracked in self._among(*keys):
                     tracked.absent_since = NEVER
-                    self._observe(tracked, JobStatus("unknown", reason=f"the engine is unavailable: {reason}"))
+                    self._observe(tracked, JobStatus("unknown", reason=ENGINE_OUTAGE + reason))
             case Inspect(key):
                 for tracked in self._among(key):
                     tracked.store_error, tracked.next_inspection = reason, self._now + self._interval

@@ -82,14 +82,14 @@ class Tracker:
                 await stage()
             except Unavailable as error:
                 if on_status:
-                    on_status(JobStatus("unknown", reason=f"the job store is unavailable: {error}"))
+                    on_status(JobStatus("unknown", reason=f"{records.STORE_OUTAGE}{error}"))
                 raise
             return False
 
         try:
             may_exist = await self.retry(ensure_staged)
         except Unavailable as error:
-            return Verdict("uncertain", reason=f"the job store is unavailable: {error}", started=adopt)
+            return Verdict("uncertain", reason=f"{records.STORE_OUTAGE}{error}", started=adopt)
         return await self._wait(job.key, records.Track(job, adopt, may_exist), _Waiter(on_status))
 
     async def cancel(self, key: str) -> Verdict:

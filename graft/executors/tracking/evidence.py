@@ -9,7 +9,7 @@ from attrs import define, evolve
 
 from graft.executors.interface import Job, JobStatus
 from graft.executors.layout import DUPLICATE_EXIT_CODE
-from graft.executors.tracking.records import Inspect, TrackerConfig, Verdict
+from graft.executors.tracking.records import STORE_OUTAGE, Inspect, TrackerConfig, Verdict
 from graft.formatting import duration
 from graft.plan.error_types import JOB_FAILED
 
@@ -86,7 +86,7 @@ class TrackedJob:
         if now < min(self.unconfirmed_since, self.cancelled_at) + config.confirm_seconds:
             return None
         if self.store_error:
-            detail = f"the job store is unavailable: {self.store_error}"
+            detail = STORE_OUTAGE + self.store_error
         elif self.status.state != "finished":
             detail = self.status.reason or f"its state is {self.status.state}"
         elif self.has_duplicate:

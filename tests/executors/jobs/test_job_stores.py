@@ -29,12 +29,12 @@ def test_objects_are_stored_claimed_listed_and_removed(store, tmp_path):
         store.put("o/a", tmp_path / "file")
         open_store(store.url).download("o/a", tmp_path / "copy")
         assert (tmp_path / "copy").read_bytes() == content
-    store.put("o.shared/b", b"b")
+    store.put("o.inputs/b", b"b")
     assert store.claim("o/k/claim", b"first") == store.claim("o/k/claim", b"second") == b"first"
     assert store.names("o") == store.names("o/") == ["o/a", "o/k/claim"]
     store.remove([])
     store.remove(["o/missing", "o/a", "o/k/claim"])
-    assert (store.names("o"), store.get("o.shared/b")) == ([], b"b")
+    assert (store.names("o"), store.get("o.inputs/b")) == ([], b"b")
 
 
 def test_concurrent_claims_have_one_winner_and_leave_nothing(tmp_path):
