@@ -49,3 +49,13 @@ def _cgroup_limits(*names: str, controller: str = "") -> Iterator[str]:
         for group in (own, *own.parents):
             with suppress(OSError):
                 yield " ".join((CGROUP_ROOT / controller / group / name).read_text().strip() for name in names)
+
+
+def kernel_kills() -> int:
+    """Return how many processes Linux has killed for lack of memory, or 0 if that is unknown."""
+    if not LINUX:
+        return 0
+    try:
+        return int(Path("/proc/vmstat").read_bytes().partition(b"\noom_kill ")[2].partition(b"\n")[0])
+    except (OSError, ValueError):
+        return 0

@@ -13,7 +13,7 @@ from graft.errors import NoQuorum, RunConflict, UnknownRun, UsageError
 from graft.formatting import join_names
 from graft.ids import HOOK_MARK
 from graft.sdk.data_directory import LAST, match_run_id
-from graft.statuses import APPROVAL, FINAL, INTERRUPTED, PERSON
+from graft.statuses import APPROVAL, FINAL, INTERRUPTED, JOB_PREFIX, PERSON
 
 if TYPE_CHECKING:
     from graft.api.runs import RunSummary, RunView, StepView
@@ -177,8 +177,10 @@ def describe_resume(view: RunView) -> list[str]:
     lines = [f"resume {view.run_id} ({view.name}): {done} of {total} steps have already finished"]
     if view.paused == PERSON:
         lines.append(f"  it was {view.reason}")
-    if restarted:
-        lines.append(f"  restarts: {join_names(restarted)}")
+    jobs = {step.path for step in steps if step.reason.startswith(JOB_PREFIX)}
+    for label, is_job in (("restarts", False), ("reattaches to", True)):
+        if paths := [path for path in restarted if (path in jobs) == is_job]:
+            lines.append(f"  {label}: {join_names(paths)}")
     left = total - done - len(restarted)
     if left:
         lines.append(f"  pending: {left} step{'s' if left != 1 else ''}")

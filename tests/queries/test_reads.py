@@ -45,6 +45,7 @@ READS: dict[str, Callable[[Embedded, str], Any]] = {
     "inbox": lambda graft, run: graft.inbox(),
     "interrupted": lambda graft, run: graft.interrupted(),
     "live_runs": lambda graft, run: graft.live_runs(),
+    "log_chunks": lambda graft, run: list(graft.log_chunks(run)),
     "map_items": lambda graft, run: graft.map_items(run, "pick"),
     "number_of": lambda graft, run: graft.number_of(run),
     "output": lambda graft, run: graft.output(run, "value"),

@@ -28,6 +28,7 @@ DISPLAY_PHRASES: Final = {
     "a failure started it": "triggered by a caught failure",
     "another need was faster": "lost the race",
     "taken from an earlier run": "reused from an earlier run",
+    "it may have happened: it never started": "its job never started",
     "it may have happened: ": "it may have had its effect: ",
     "its check says that it happened": "its check confirmed the effect",
     "its check says that it did not happen": "its check found no effect",

@@ -25,8 +25,8 @@ from graft.executors.dask.messages import PROTOCOL, JobSpec, envelope, send_requ
 from graft.executors.dask.runners import Runner, RunnerPool
 from graft.executors.dask.store import SOCKET_VARIABLE
 from graft.executors.interface import JobStatus
-from graft.executors.jobs.oom import kernel_kills
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED, OUT_OF_MEMORY, PREEMPTED
+from graft.platform.limits import kernel_kills
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorLost, open_supervisor
 
 CHECK_SECONDS: Final = 0.5

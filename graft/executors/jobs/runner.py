@@ -25,12 +25,12 @@ from graft.executors import layout
 from graft.executors.interface import JobRejected, JobStore, Unavailable
 from graft.executors.jobs.command import NO_REQUEST, NO_STORE, WRONG_VERSION
 from graft.executors.jobs.logs import LogSender
-from graft.executors.jobs.oom import kernel_kills
 from graft.executors.jobs.records import Report, Request, decode, encode, failure, output_name, progress_name
 from graft.executors.jobs.secrets import VARIABLE, JobSecrets, join_secrets
 from graft.executors.jobs.session import Session
 from graft.executors.jobs.stores import open_store
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED
+from graft.platform.limits import kernel_kills
 from graft.platform.processes import signal_name
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.hosts import wire

@@ -33,6 +33,7 @@ from urllib.parse import quote, unquote
 
 from graft.api.logs import LogLine
 from graft.files import read_file, sync_directory
+from graft.platform.disks import sync_file
 from graft.worker.logs.redaction import RedactedStream, Redactor
 
 MAX_BYTES = 64 * 1024 * 1024  # per step
@@ -362,7 +363,7 @@ class LogStore:
             (self.directory / ORIGIN_FILE).unlink(missing_ok=True)
             with open(self.directory / ORIGIN_FILE, "xb", buffering=0) as file:
                 file.write(os.urandom(8).hex().encode())
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             sync_directory(self.directory)
         return self.origin()
 
