@@ -7,6 +7,7 @@ request that spans a restart fails rather than, say, winning the claim of a job 
 from __future__ import annotations
 
 import asyncio
+import logging
 import pickle
 import threading
 import time
@@ -29,6 +30,8 @@ RECHECK_SECONDS: Final = 20.0  # after such a pause, a local cluster may have ex
 Locator = Callable[[], Awaitable[tuple[str, dict[str, str]]]]
 """An asyncio function that returns the scheduler's address and the arguments for `Security`."""
 
+log = logging.getLogger("graft.executors")
+
 
 class Connection:
     """A connection that is established on demand."""
@@ -36,7 +39,7 @@ class Connection:
     def __init__(self, locate: Locator) -> None:
         self._locate = locate
         self._address = self._epoch = ""
-        self._is_connected = False
+        self._is_connected = self._has_warned = False
         self._used_at = 0.0
         self._pool: Any = None
         self._connecting: asyncio.Task[None] | None = None
@@ -63,7 +66,7 @@ class Connection:
         try:
             return self._start(method, arguments).result(2 * REQUEST_SECONDS)
         except (CancelledError, TimeoutError):
-            raise Unavailable("the connection to Dask is closed") from None  # noqa: ASYNC104 - a future's, not a task's
+            raise Unavailable("the connection to Dask is closed") from None  # noqa: ASYNC104 - not a Trio cancellation  # noqa: ASYNC104 - a future's, not a task's
 
     def close(self) -> None:
         """Disconnect, and wait for the thread to exit."""
@@ -104,7 +107,11 @@ class Connection:
         except Exception as error:  # Dask raises many types, including whatever the scheduler raised
             self._is_connected = False
             reason = str(error.__cause__ or error).rpartition(">: ")[2] or "no response"
-            raise Unavailable(f"cannot reach the Dask scheduler {self._address}: {reason}") from error
+            message = f"cannot reach the Dask scheduler {self._address}: {reason}"
+            if not self._epoch and not self._has_warned:  # it has never responded, so the settings may be wrong
+                self._has_warned = True
+                log.warning("%s; retrying until `confirm_timeout`", message)
+            raise Unavailable(message) from error
 
     async def _connect(self) -> None:
         self._address, credentials = await self._locate()

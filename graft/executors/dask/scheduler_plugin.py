@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import math
 import time
 from collections import defaultdict
 from collections.abc import Callable
@@ -59,7 +60,7 @@ class _SchedulerSecurity(Security):
     """Credentials for a client inside the scheduler, which may have no client certificate."""
 
     def __init__(self, scheduler: Any) -> None:
-        super().__init__()
+        super().__init__()  # type: ignore[no-untyped-call]
         self._scheduler = scheduler
 
     def get_connection_args(self, role: str) -> Any:
@@ -271,7 +272,7 @@ def _machine_resources(worker: Any) -> dict[str, int]:
 
 
 def _describe(name: str, amount: int) -> str:
-    descriptions = {CPU: f"{amount / 1000:g} threads", MEMORY: f"{amount / (1 << 20):,.0f} MiB of memory"}
+    descriptions = {CPU: f"--nthreads {math.ceil(amount / 1000)}", MEMORY: f"{amount / (1 << 20):,.0f} MiB of memory"}
     return descriptions.get(name, f"the resource {name}={amount}")
 
 

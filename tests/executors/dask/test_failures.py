@@ -89,7 +89,7 @@ async def test_resources_are_reserved_and_shortages_are_explained(cluster, harne
         assert (await harness.wait_state(executor, early, "finished")).exit_code == 0
 
         shortages = (
-            ("cpu", 3000, "3 threads"),
+            ("cpu", 3000, "--nthreads 3"),
             ("memory", 1 << 29, "512 MiB of memory"),
             ("gpu", 2, "the resource GPU=2"),
         )
