@@ -17,7 +17,7 @@ class ExecutorContext:
         name: The name by which flows select it, for messages.
         state_directory: A private local directory that survives restarts.
         store: The URL or absolute path of the job store, or "" to use the executor's `default_store`.
-        grace_seconds: The time between SIGTERM and SIGKILL when a job is cancelled.
+        stop_grace_seconds: The time between SIGTERM and SIGKILL when a job is cancelled.
         base: The directory against which relative paths in its settings resolve.
         environ: The environment in which to look for programs and credentials.
     """
@@ -25,6 +25,6 @@ class ExecutorContext:
     name: str
     state_directory: Path
     store: str = ""
-    grace_seconds: float = 5.0
+    stop_grace_seconds: float = 5.0
     base: Path = field(factory=Path)
     environ: Mapping[str, str] = field(factory=lambda: os.environ, repr=False)

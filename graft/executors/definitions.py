@@ -49,10 +49,10 @@ class ExecutorDefinition:
     file: Path | None = None
 
     def context(
-        self, state_directory: Path, grace_seconds: float = 5.0, environ: Mapping[str, str] = os.environ
+        self, state_directory: Path, stop_grace_seconds: float = 5.0, environ: Mapping[str, str] = os.environ
     ) -> ExecutorContext:
         base = self.file.parent if self.file else Path()
-        return ExecutorContext(self.name, state_directory, self.common.store, grace_seconds, base, environ)
+        return ExecutorContext(self.name, state_directory, self.common.store, stop_grace_seconds, base, environ)
 
     def open(self, context: ExecutorContext) -> AbstractAsyncContextManager[Executor]:
         return load_type(self.common.type).open_executor(self.settings, context)

@@ -18,7 +18,7 @@ async def open_executor(settings, context):
     directory = Path(settings.directory)
     if directory.with_name("outage-connect").exists():
         refuse()
-    executor = OutageExecutor(directory, context.grace_seconds)
+    executor = OutageExecutor(directory, context.stop_grace_seconds)
     if directory.with_name("outage-store").exists():
         executor.default_store = UnreachableStore()
     yield executor

@@ -35,7 +35,7 @@ class Settings:
 @asynccontextmanager
 async def open_executor(settings, context):
     directory = context.base / settings.directory if settings.directory else context.state_directory
-    yield DetachedExecutor(directory, context.grace_seconds)
+    yield DetachedExecutor(directory, context.stop_grace_seconds)
 
 
 class DetachedExecutor:

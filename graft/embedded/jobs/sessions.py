@@ -133,7 +133,7 @@ class Sessions:
             None if worker.file_dir is None else BlobDirectory(worker.file_dir),
             pass_environment=common.pass_environment,
             shared_filesystem=getattr(executor, "shared_filesystem", None) if is_shared is None else is_shared,
-            grace_ms=worker.stop_grace_ms,
+            stop_grace_ms=worker.stop_grace_ms,
         )
         async with open_tracker(executor, connection.store, owner, config) as tracker:
             await trio.lowlevel.checkpoint_if_cancelled()

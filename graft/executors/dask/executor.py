@@ -37,7 +37,7 @@ class DaskExecutor:
             str(context.state_directory.absolute() / "store") if is_local else SchedulerStore(connection.request_sync)
         )
         self._connection = connection
-        self._grace_seconds = context.grace_seconds
+        self._grace_seconds = context.stop_grace_seconds
         self._environment = local_cluster.base_environment(context.environ) if is_local else None
         self._seen_changes: dict[str, int] = {}  # by owner
 

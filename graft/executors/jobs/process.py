@@ -25,7 +25,7 @@ async def _run(arguments: list[str]) -> int:
     variables = {VARIABLE: os.environ.pop(VARIABLE)} if VARIABLE in os.environ else {}
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         async with open_supervisor() as supervisor, trio.open_nursery() as nursery:
-            runner = Runner(supervisor, nursery)
+            runner = Runner(supervisor, nursery, is_reusable=not arguments)
             jobs = None if arguments else trio.lowlevel.FdStream(_take_descriptor(0))
             nursery.start_soon(_watch_signals, signals, runner, jobs)
             try:

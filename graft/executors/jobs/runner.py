@@ -62,10 +62,14 @@ class _Job:
 
 
 class Runner:
-    """A runner of one job at a time. Jobs share a session only if they have the same run, secrets and variables."""
+    """A runner of one job at a time. Jobs share a session only if they have the same run, secrets and variables.
 
-    def __init__(self, supervisor: SupervisorClient, nursery: trio.Nursery) -> None:
-        self._supervisor, self._nursery = supervisor, nursery
+    An engine such as Slurm stops a job by signalling all of its processes. The step may then exit first, even with
+    status 0, so its outcome counts only if no signal follows. Only Graft signals a runner that `is_reusable`.
+    """
+
+    def __init__(self, supervisor: SupervisorClient, nursery: trio.Nursery, *, is_reusable: bool) -> None:
+        self._supervisor, self._nursery, self._is_reusable = supervisor, nursery, is_reusable
         self._sessions: dict[object, Session] = {}  # least recently used first
         self._store: tuple[object, JobStore] | None = None
         self._interrupt: Callable[[], None] = lambda: None
@@ -134,12 +138,14 @@ class Runner:
         outcome = await self._attempt(job, session.worker(self._supervisor, self._nursery), assignment, log)
         if outcome.status in ("cancelled", "timed_out", "lost"):  # its thread may still be running
             await session.stop_worker()
-        if outcome.status == "lost" and not outcome.lacks:
+        has_crashed = outcome.status == "lost" and not outcome.lacks
+        if not self.signal and (has_crashed or not self._is_reusable):
             await trio.sleep(SIGNAL_SECONDS)
+        if has_crashed:
             outcome = _explain_crash(outcome)
         error_type = outcome.error.type if outcome.error else ""
         is_killed = error_type == KILLED or (error_type == CHILD_KILLED and kernel_kills() > kills_before)
-        if outcome.status != "succeeded" and (self.signal or is_killed):
+        if self.signal or is_killed:
             with suppress(Unavailable, JobRejected):
                 await trio.to_thread.run_sync(log.send)
             raise _terminated(self.signal or signal.SIGKILL)

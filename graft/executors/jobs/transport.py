@@ -70,10 +70,10 @@ class JobTransport:
         python: str = "",
         pass_environment: Sequence[str] = (),
         shared_filesystem: bool | None = None,
-        grace_ms: int = 5000,
+        stop_grace_ms: int = 5000,
     ) -> None:
         self._store, self._owner, self._logs, self._blobs = store, owner, logs, blobs
-        self._python, self._passed, self._grace_ms = python or sys.executable, pass_environment, grace_ms
+        self._python, self._passed, self._grace_ms = python or sys.executable, pass_environment, stop_grace_ms
         self._is_shared = shared_filesystem
         self._inputs = SharedInputs(store, owner)
         self._runs: dict[object, RunFiles] = {}

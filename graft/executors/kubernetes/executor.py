@@ -47,7 +47,7 @@ async def open_executor(settings: Settings, context: ExecutorContext) -> AsyncIt
     """Yield an executor that connects on first use. Raises InvalidConfig."""
     connection, template = await trio.to_thread.run_sync(_read_files, settings, context)
     async with aclosing(ApiClient(connection, context.environ)) as client:
-        yield KubernetesExecutor(client, settings, template, context.grace_seconds)
+        yield KubernetesExecutor(client, settings, template, context.stop_grace_seconds)
 
 
 def _read_files(settings: Settings, context: ExecutorContext) -> tuple[Connection, Object]:

@@ -33,13 +33,13 @@ def existing(tmp_path_factory):
         cluster.start_worker(*tls)
         cluster.start_worker(*tls)
         settings = Settings(cluster.address, tls_ca_file="ca.pem", tls_cert="dask.pem")
-        yield settings, ExecutorContext("dask", directory, grace_seconds=0.3, base=directory)
+        yield settings, ExecutorContext("dask", directory, stop_grace_seconds=0.3, base=directory)
 
 
 @pytest.fixture(scope="module")
 def local(tmp_path_factory):
     directory = tmp_path_factory.mktemp("local")
-    yield Settings(threads=2, idle_timeout=300), ExecutorContext("dask", directory, grace_seconds=0.3)
+    yield Settings(threads=2, idle_timeout=300), ExecutorContext("dask", directory, stop_grace_seconds=0.3)
     pid = contact(directory)["pid"]
     shutil.rmtree(directory, ignore_errors=True)  # this ends the cluster
     until_sync(lambda: not start_time(pid))

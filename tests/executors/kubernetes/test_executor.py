@@ -31,7 +31,9 @@ def connect(namespace, tmp_path):
             (tmp_path / "pod.yaml").write_text(json.dumps({"spec": pod_spec}))
             settings["pod_template"] = "pod.yaml"
         settings = Settings(**{"image": "graft", "kubeconfig": str(namespace.kubeconfig), **settings})
-        return open_executor(settings, ExecutorContext("k8s", tmp_path, grace_seconds=0, base=tmp_path, environ={}))
+        return open_executor(
+            settings, ExecutorContext("k8s", tmp_path, stop_grace_seconds=0, base=tmp_path, environ={})
+        )
 
     return connect
 
