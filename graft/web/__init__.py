@@ -1,0 +1,1 @@
+"""The HTTP API and the web UI: a thin adapter over the service protocol."""
