@@ -23,6 +23,7 @@ def contradictions(settings: Settings) -> list[Violation]:
         *_check_certificates(settings),
         *_check_bootstrap(settings),
         *_check_webhooks(settings),
+        *_check_web(settings),
         *independent_violations(settings),
     ]
 
@@ -101,6 +102,19 @@ def _check_webhooks(settings: Settings) -> Iterator[Violation]:
     """Require a shared key, so that every member can verify the webhook URLs issued by the others."""
     if settings.webhooks.listen and not settings.security.secrets_key.reveal():
         yield Violation(("webhooks", "listen"), "expected `security.secrets_key` to be set as well")
+
+
+def _check_web(settings: Settings) -> Iterator[Violation]:
+    """Require TLS wherever tokens and session cookies would cross a network."""
+    web = settings.web
+    if bool(web.cert_file) != bool(web.key_file):
+        given, missing = ("cert_file", "key_file") if web.cert_file else ("key_file", "cert_file")
+        yield Violation(("web", missing), f"expected a file, because `web.{given}` is set; got nothing")
+    elif web.cert_file and web.plaintext:
+        yield Violation(("web", "plaintext"), "expected either a certificate or `plaintext`, got both")
+    elif web.listen and not (web.cert_file or web.plaintext or is_loopback(web.listen.rpartition(":")[0])):
+        message = f"expected a loopback address, because `web.cert_file` is not set; got {web.listen}"
+        yield Violation(("web", "listen"), message, "behind a proxy that terminates TLS, set `web.plaintext`")
 
 
 def _check_founders(settings: Settings) -> Iterator[Violation]:

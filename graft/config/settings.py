@@ -51,6 +51,7 @@ is_host = matches(r"[0-9A-Fa-f:.%a-z]+|[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?"
 is_peer = matches(rf"({NAME}=)?{ADDRESS}", "an address such as 10.0.0.1:7400, or graft-0=10.0.0.1:7400")
 is_listener = matches(rf"unix:.+|{HOST}:(0|{PORT})", "an address such as 0.0.0.0:7401, or unix:/run/graft.sock")
 is_http_listener = matches(rf"({HOST}:(0|{PORT}))?", "an address such as 127.0.0.1:7480")
+is_origin = matches(rf"(https?://{HOST}(:{PORT})?/?)?", "a URL without a path, such as https://graft.example.org")
 is_blob_location = matches(
     r"((s3|gs|az)://[^/@\s]+(/[^@\s]*)?|/.+)?", "an address such as s3://bucket/prefix, or /mnt/files"
 )
@@ -496,6 +497,26 @@ class WebhookSettings:
 
 
 @frozen
+class WebSettings:
+    """Settings for the web UI and the HTTP API."""
+
+    listen: str = setting(
+        "",
+        "`host:port` for the web UI and the HTTP API. Disabled if empty; port 0 picks a free port. Unless it is a "
+        "loopback address, it requires `cert_file` or `plaintext`.",
+        check=is_http_listener,
+    )
+    address: str = setting(
+        "",
+        "The URL that users open, such as https://graft.example.org. Defaults to the listen address.",
+        check=is_origin,
+    )
+    cert_file: str = setting("", "PEM file of the HTTPS certificate, with the chain. Reloaded when it changes.")
+    key_file: str = setting("", "PEM file of the HTTPS certificate's private key.")
+    plaintext: bool = setting(False, "Allow plain HTTP on any interface, for use behind a proxy that terminates TLS.")
+
+
+@frozen
 class Settings:
     """All settings of a member."""
 
@@ -516,3 +537,4 @@ class Settings:
         "Named executors, as `[executors.NAME]` tables. A name must mean the same on all members; see "
         "[executors](../how-to/executors.md).",
     )
+    web: WebSettings = section(WebSettings, "The web UI and the HTTP API.")
