@@ -1,0 +1,83 @@
+"""A flow's `[[triggers]]`. They belong to its deployment, and are not part of the plan or its hash."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import Final, Literal
+
+import msgspec
+from attrs import evolve, frozen
+
+from graft.errors import PlanError
+from graft.plan.codec import frozen as without_lists
+from graft.plan.schedules import LOCAL_NAME
+from graft.plan.trees import Tree
+
+TriggerKind = Literal["webhook", "file", "flow"]
+
+MAX_TRIGGERS: Final = 32  # per flow
+
+
+@frozen
+class DeclaredTrigger:
+    """A rule that starts a deployed flow when an event occurs. Its expressions read the event as `trigger`.
+
+    Attributes:
+        name: Its name within the flow.
+        kind: The kind of event.
+        source: A webhook's authentication (`token` or `hmac`), an absolute file pattern, or the upstream flow's name.
+        params: An expression for the table of params.
+        when: A condition that an event must meet.
+        secret: The name of the flow's secret that authenticates a webhook.
+        header: The header that carries a webhook's token or signature, if it is not the default one.
+        delivery_id: An expression for a webhook's delivery id.
+        settle_ms: How long a file must stay unchanged to count as complete.
+        statuses: The final statuses of the upstream run that count as an event.
+    """
+
+    name: str
+    kind: TriggerKind
+    source: str
+    params: Tree = ("dict",)
+    when: Tree | None = None
+    secret: str = ""
+    header: str = ""
+    delivery_id: Tree | None = None
+    settle_ms: int = 0
+    statuses: tuple[str, ...] = ()
+
+    def describe(self) -> str:
+        """Return a one-line description of the event."""
+        detail = f" {' or '.join(self.statuses)}" if self.statuses else ""
+        return f"webhook ({self.source})" if self.kind == "webhook" else f"{self.kind} {self.source}{detail}"
+
+
+_encode = msgspec.json.Encoder(order="sorted").encode
+_decode = msgspec.json.Decoder(DeclaredTrigger).decode
+
+
+def encode_trigger(trigger: DeclaredTrigger) -> bytes:
+    """Encode a trigger as canonical JSON."""
+    return _encode(trigger)
+
+
+@lru_cache(maxsize=1024)
+def decode_trigger(data: bytes) -> DeclaredTrigger:
+    """Decode a trigger, or raise PlanError."""
+    try:
+        trigger = _decode(data)
+        params, when, delivery_id = map(without_lists, (trigger.params, trigger.when, trigger.delivery_id))
+        return evolve(trigger, params=params, when=when, delivery_id=delivery_id)
+    except (ValueError, RecursionError) as error:
+        raise PlanError(f"not a trigger: {error}") from None
+
+
+def check_triggers(triggers: Iterable[DeclaredTrigger], flow: str) -> None:
+    """Raise PlanError unless the triggers of `flow` have unique, valid names."""
+    names = [trigger.name for trigger in triggers]
+    if len(names) > MAX_TRIGGERS:
+        raise PlanError(f"the flow {flow} has {len(names)} triggers; the limit is {MAX_TRIGGERS}")
+    for name in names:
+        if not LOCAL_NAME.fullmatch(name) or names.count(name) > 1:
+            raise PlanError(f"the flow {flow} cannot have the trigger {name[:80]}")
