@@ -1,0 +1,28 @@
+import { Copy } from "lucide-react";
+import { Button } from "./Button";
+import { toast } from "./Toasts";
+
+export function CopyButton({ text, label = "Copy" }: { text: string; label?: string }) {
+  async function copy() {
+    try {
+      await navigator.clipboard.writeText(text);
+      toast("Copied");
+    } catch {
+      toast("The browser denied access to the clipboard.", "danger");
+    }
+  }
+  return <Button small variant="ghost" icon={Copy} aria-label={label} onClick={copy} />;
+}
+
+export function Code({ children }: { children: string }) {
+  return (
+    <div className="code">
+      <pre tabIndex={0}>{children}</pre>
+      <CopyButton text={children} />
+    </div>
+  );
+}
+
+export function Json({ value }: { value: unknown }) {
+  return <Code>{JSON.stringify(value ?? null, null, 2)}</Code>;
+}

@@ -1,0 +1,71 @@
+import {
+  Ban,
+  CircleCheck,
+  CircleDashed,
+  CircleHelp,
+  CirclePause,
+  CircleX,
+  Clock,
+  LoaderCircle,
+  type LucideIcon,
+  RotateCw,
+  SkipForward,
+  TimerOff,
+  TriangleAlert,
+  Undo2,
+} from "lucide-react";
+import type { ReactNode } from "react";
+import { humanize } from "../lib/format";
+
+export type Tone = "neutral" | "success" | "danger" | "active" | "warning";
+
+const LOOKS: Record<string, [Tone, LucideIcon]> = {
+  succeeded: ["success", CircleCheck],
+  failed: ["danger", CircleX],
+  timed_out: ["danger", TimerOff],
+  quarantined: ["danger", TriangleAlert],
+  running: ["active", LoaderCircle],
+  cancelling: ["warning", LoaderCircle],
+  compensating: ["warning", Undo2],
+  waiting: ["warning", Clock],
+  paused: ["warning", CirclePause],
+  backing_off: ["warning", RotateCw],
+  uncertain: ["warning", CircleHelp],
+  cancelled: ["neutral", Ban],
+  skipped: ["neutral", SkipForward],
+};
+
+const lookOf = (status: string): [Tone, LucideIcon] => LOOKS[status] ?? ["neutral", CircleDashed];
+
+/** Return the `data-tone` of a run or step status. */
+export const toneOf = (status: string) => lookOf(status)[0];
+
+export function Badge({ tone = "neutral", children }: { tone?: Tone; children: ReactNode }) {
+  return (
+    <span className="badge" data-tone={tone}>
+      {children}
+    </span>
+  );
+}
+
+export function StatusIcon({ status }: { status: string }) {
+  const [tone, Icon] = lookOf(status);
+  return (
+    <Icon
+      role="img"
+      aria-label={humanize(status)}
+      data-tone={tone}
+      className={Icon === LoaderCircle ? "toned spin" : "toned"}
+    />
+  );
+}
+
+export function StatusBadge({ status }: { status: string }) {
+  const [tone, Icon] = lookOf(status);
+  return (
+    <Badge tone={tone}>
+      <Icon className={Icon === LoaderCircle ? "spin" : undefined} />
+      {humanize(status)}
+    </Badge>
+  );
+}

@@ -1,0 +1,25 @@
+import { formatDuration, formatRelative, formatTime } from "../lib/format";
+import { createStore } from "../lib/store";
+
+const clock = createStore(Date.now() / 1000);
+setInterval(() => clock.set(Date.now() / 1000), 1000);
+
+/** Return the current timestamp, and render again every second. */
+export const useNow = clock.useValue;
+
+/** A relative time, with the absolute time as its tooltip. */
+export function Time({ at }: { at?: number | null }) {
+  const now = useNow();
+  if (!at) return <span className="muted">–</span>;
+  return (
+    <time className="numeric" dateTime={new Date(at * 1000).toISOString()} title={formatTime(at)}>
+      {formatRelative(at, now)}
+    </time>
+  );
+}
+
+/** The time between two timestamps. It counts up while there is no `end`. */
+export function Duration({ start, end }: { start?: number | null; end?: number | null }) {
+  const now = useNow();
+  return <span className="numeric">{start ? formatDuration((end || now) - start) : "–"}</span>;
+}

@@ -1,0 +1,34 @@
+/** Formatters. Timestamps are seconds since the epoch, and durations are seconds. */
+
+export function formatDuration(seconds: number): string {
+  if (seconds < 0.9995) return `${Math.max(0, Math.round(seconds * 1000))}ms`;
+  if (seconds < 9.95) return `${seconds.toFixed(1)}s`;
+  const whole = Math.round(seconds);
+  if (whole < 60) return `${whole}s`;
+  if (whole < 3600) return `${Math.floor(whole / 60)}m ${whole % 60}s`;
+  if (whole < 86400) return `${Math.floor(whole / 3600)}h ${Math.floor(whole / 60) % 60}m`;
+  return `${Math.floor(whole / 86400)}d ${Math.floor(whole / 3600) % 24}h`;
+}
+
+export function formatRelative(timestamp: number, now: number): string {
+  const distance = Math.abs(now - timestamp);
+  if (distance < 10) return "just now";
+  const [amount] = formatDuration(distance).split(" ");
+  return timestamp < now ? `${amount} ago` : `in ${amount}`;
+}
+
+const DATE_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
+
+export const formatTime = (timestamp: number) => DATE_TIME.format(timestamp * 1000);
+
+export const formatCount = (count: number) => count.toLocaleString("en");
+
+export const plural = (count: number, noun: string) => `${formatCount(count)} ${noun}${count === 1 ? "" : "s"}`;
+
+export function formatBytes(bytes: number): string {
+  const power = Math.min(4, Math.floor(Math.log10(Math.max(1, bytes)) / 3));
+  return `${(bytes / 1000 ** power).toFixed(power ? 1 : 0)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+}
+
+/** Turn `timed_out` into `Timed out`. */
+export const humanize = (name: string) => name.charAt(0).toUpperCase() + name.slice(1).replaceAll("_", " ");
