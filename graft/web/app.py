@@ -1,0 +1,156 @@
+"""The ASGI application: it authenticates, authorizes, decodes and dispatches each request of the route table."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack
+from typing import Any
+
+import trio
+from attrs import Factory, frozen
+from starlette.middleware import Middleware
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route as Endpoint
+from starlette.routing import Router
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from graft.errors import GraftError
+from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
+from graft.transport.methods import allowed_roles, may_call
+from graft.web.backend import ANONYMOUS, Backend, Caller
+from graft.web.decoding import decode_body, decode_parameters, read_body
+from graft.web.problems import HttpError, not_found, problem_response
+from graft.web.responses import json_response
+from graft.web.routing import PREFIX, PUBLIC, Call, Route, all_routes
+
+log = logging.getLogger("graft.web")
+
+Authenticate = Callable[[Request], Awaitable[Caller | None]]
+"""A function that identifies the caller. It returns None, or raises a 401 HttpError, without valid credentials."""
+
+
+def create_app(
+    backend: Backend,
+    authenticate: Authenticate,
+    nursery: trio.Nursery,
+    *,
+    audit: Audit = log_audit_record,
+    components: Iterable[object] = (),
+    middleware: Sequence[Middleware] = (),
+    fallback: ASGIApp | None = None,
+) -> ASGIApp:
+    """Build the application. To serve it under a path prefix, set the ASGI `root_path`.
+
+    Args:
+        backend: The source of services.
+        authenticate: Identifies the caller of each API request.
+        nursery: Owns the tasks that outlive a request. Cancel it at shutdown.
+        audit: Receives denied requests.
+        components: Objects that handlers look up by class, with `Call.shared`.
+        middleware: Wraps every request, outermost first.
+        fallback: Serves the paths outside `/api/`.
+    """
+    dispatcher = _Dispatcher(backend, authenticate, audit, nursery, {type(part): part for part in components})
+    by_path: dict[str, dict[str, Route]] = {}
+    for route in all_routes():
+        by_path.setdefault(route.path, {})[route.method] = route
+    endpoints = [Endpoint(PREFIX + path, _Resource(dispatcher, routes)) for path, routes in by_path.items()]
+    unknown = _Resource(dispatcher, {})
+    endpoints.append(Endpoint("/api/{rest:path}", unknown))
+    return Router(endpoints, redirect_slashes=False, default=fallback or unknown, middleware=middleware)
+
+
+@frozen
+class _Resource:
+    """The ASGI application for one path. `routes` is keyed by HTTP method."""
+
+    dispatcher: _Dispatcher
+    routes: dict[str, Route]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] != "http":
+            await send({"type": "websocket.close"})
+        elif route := self.routes.get("GET" if scope["method"] == "HEAD" else scope["method"]):
+            await self.dispatcher.serve(route, Request(scope, receive), send)
+        elif allowed := ", ".join(self.routes):
+            error = HttpError(405, "method_not_allowed", f"this path supports only {allowed}")
+            await problem_response(error, {"Allow": allowed})(scope, receive, send)
+        else:
+            error = not_found("there is no such route", hint=f"{PREFIX}/openapi.json lists them")
+            await problem_response(error)(scope, receive, send)
+
+
+@frozen
+class _Dispatcher:
+    backend: Backend
+    authenticate: Authenticate
+    audit: Audit
+    nursery: trio.Nursery
+    components: dict[type, Any]
+    denials: RepeatFilter = Factory(RepeatFilter)
+
+    async def serve(self, route: Route, request: Request, send: Send) -> None:
+        has_started = False
+
+        async def tracked_send(message: Message) -> None:
+            nonlocal has_started
+            has_started = True
+            await send(message)
+
+        try:
+            async with AsyncExitStack() as services:
+                response = await _invoke(route, await self._authorize(route, request), services)
+                response.headers.setdefault("Cache-Control", "no-store")
+                await response(request.scope, request.receive, tracked_send)
+        except Exception as error:
+            reported = _client_error(route, error)
+            if not has_started:  # otherwise the server aborts the incomplete response
+                await problem_response(reported)(request.scope, request.receive, send)
+
+    async def _authorize(self, route: Route, request: Request) -> Call:
+        """Return the call, or raise HttpError if the caller may not use the route."""
+        caller = await self.authenticate(request)
+        call = Call(request, caller or ANONYMOUS, self.backend, self.audit, self.nursery, self.components)
+        if route.rule == PUBLIC or may_call(route.rule, call.caller.roles):
+            return call
+        operation = f"{route.method} {PREFIX}{route.path}"
+        if caller is None:
+            hint = "sign in, or send an API token as `Authorization: Bearer TOKEN`"
+            raise HttpError(401, "unauthenticated", f"{operation} requires authentication", hint=hint)
+        roles, needed = tuple(sorted(caller.roles)), " or ".join(sorted(allowed_roles(route.rule)))
+        name = f"{caller.user or call.address} ({', '.join(roles) or 'no role'})"
+        text = f"{name} may not call {operation}, which requires the role {needed}"
+        if not self.denials.is_repeat((call.address, text), trio.current_time()):
+            self.audit(AuditRecord("role", text, call.address, caller.user, roles, route.rule))
+        raise HttpError(403, "forbidden", text)
+
+
+async def _invoke(route: Route, call: Call, services: AsyncExitStack) -> Response:
+    """Call the route's handler with the arguments that it declares."""
+    request, hints = call.request, route.hints
+    arguments = decode_parameters(route, request)
+    if "body" in hints:
+        data = await read_body(request, route.max_body_bytes)
+        arguments["body"] = decode_body(data, request.headers.get("content-type", ""), hints["body"])
+    if "call" in hints:
+        arguments["call"] = call
+    if "reader" in hints:
+        arguments["reader"] = await services.enter_async_context(call.backend.reading(call.caller))
+    if "service" in hints:
+        arguments["service"] = await services.enter_async_context(call.backend.writing(call.caller))
+    result = await route.handler(**arguments)
+    if isinstance(result, Response):
+        return result
+    return Response(status_code=204) if result is None else json_response(result, route.status)
+
+
+def _client_error(route: Route, error: Exception) -> GraftError:
+    """Return the error to report. An unexpected one is logged, and its details are withheld."""
+    while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    if isinstance(error, GraftError):
+        return error
+    log.error("%s %s failed", route.method, route.path, exc_info=error)
+    return GraftError("the request failed; see the server's log")

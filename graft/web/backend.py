@@ -1,0 +1,39 @@
+"""The interface between the HTTP API and the process that serves it: a member, or `graft ui`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Protocol
+
+from attrs import frozen
+
+from graft.api.membership import ClusterStatus, MemberView
+from graft.api.protocol import RunReader, Service
+
+
+@frozen
+class Caller:
+    """The client of a request. `user` is the name to record in a run's history."""
+
+    user: str
+    roles: frozenset[str]
+
+
+ANONYMOUS = Caller("", frozenset())
+
+
+class Backend(Protocol):
+    """A source of services that act on behalf of a caller, who has already been authorized."""
+
+    def reading(self, caller: Caller) -> AbstractAsyncContextManager[RunReader]:
+        """Open a reader that reflects every acknowledged write. A streaming response may hold it for a long time."""
+
+    def writing(self, caller: Caller) -> AbstractAsyncContextManager[Service]:
+        """Open a service that reflects every acknowledged write. Runs continue after it is closed."""
+
+    async def status(self) -> ClusterStatus | None:
+        """Return the status of the cluster, even without a quorum, or None for a local data directory."""
+
+    async def members(self) -> Sequence[MemberView]:
+        """List the members, even without a quorum. A local data directory has none."""

@@ -1,0 +1,94 @@
+"""Decoding of request parameters and bodies. Types are strict, and unknown names are errors."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Any
+
+import attrs
+import msgspec
+from starlette.requests import Request
+
+from graft.api.validation import read_json
+from graft.errors import InvalidParams, UsageError
+from graft.web.problems import HttpError
+from graft.web.routing import JSON, PUBLIC, Parameter, Route
+
+MAX_INTEGER = 1 << 62  # of a parameter, so that it fits in a storage key and a protobuf field
+
+
+def decode_parameters(route: Route, request: Request) -> dict[str, Any]:
+    """Return the path and query arguments of the route's handler. Raises UsageError."""
+    if route.rule != PUBLIC:  # identity providers and webhook senders add their own parameters
+        expected = [parameter.name for parameter in route.parameters if parameter.location == "query"]
+        _check_names(request.query_params, expected, "query parameter")
+    arguments = {}
+    for parameter in route.parameters:
+        name = parameter.name
+        texts = [request.path_params[name]] if parameter.location == "path" else request.query_params.getlist(name)
+        if texts:
+            arguments[name] = _decode_parameter(parameter, texts)
+        elif parameter.is_required:
+            raise UsageError(f"the query parameter `{name}` is required")
+    return arguments
+
+
+def _decode_parameter(parameter: Parameter, texts: list[str]) -> Any:
+    subject = f"the {parameter.location} parameter `{parameter.name}`"
+    is_repeatable = parameter.default == ()
+    if len(texts) > 1 and not is_repeatable:
+        raise UsageError(f"{subject} is given more than once")
+    try:
+        value = msgspec.convert(texts if is_repeatable else texts[0], parameter.type, strict=False)
+    except msgspec.ValidationError as error:
+        raise UsageError(f"{subject} is invalid: {error}") from None
+    if isinstance(value, int) and abs(value) > MAX_INTEGER:
+        raise UsageError(f"{subject} is out of range")
+    return value
+
+
+async def read_body(request: Request, max_bytes: int) -> bytes:
+    """Read the body, and raise HttpError as soon as it exceeds `max_bytes`."""
+    body = bytearray()
+    while True:
+        message = await request.receive()
+        if message["type"] != "http.request":
+            raise UsageError("the client disconnected before the request was complete")
+        body += message.get("body", b"")
+        if len(body) > max_bytes:
+            raise HttpError(413, "too_large", f"the request body exceeds the limit of {max_bytes} bytes")
+        if not message.get("more_body"):
+            return bytes(body)
+
+
+def decode_body(data: bytes, content_type: str, record: Any) -> Any:
+    """Decode a JSON body as `record`. An empty body is an empty object."""
+    if record is bytes:
+        return data
+    if data and content_type.partition(";")[0].strip().lower() != JSON:
+        hint = f"send the header `Content-Type: {JSON}`"
+        raise HttpError(415, "unsupported_media_type", "the request body must be JSON", hint=hint)
+    try:
+        raw = read_json(data or b"{}", "the request body", wrappers=2)
+        body = msgspec.convert(raw, record)
+    except InvalidParams as error:
+        raise UsageError(error.message) from None
+    except msgspec.ValidationError as error:
+        raise UsageError(f"the request body is invalid: {error}") from None
+    _check_fields(raw, body)
+    return body
+
+
+def _check_fields(raw: Any, decoded: Any) -> None:
+    """Reject unknown fields, which msgspec ignores in attrs classes."""
+    if attrs.has(type(decoded)):
+        _check_names(raw, attrs.fields_dict(type(decoded)), "field")
+        for name, value in raw.items():
+            _check_fields(value, getattr(decoded, name))
+
+
+def _check_names(names: Iterable[str], expected: Collection[str], noun: str) -> None:
+    for name in names:
+        if name not in expected:
+            hint = f"expected one of: {', '.join(expected)}" if expected else None
+            raise UsageError(f"unknown {noun} `{name[:80]}`", hint=hint)

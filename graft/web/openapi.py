@@ -1,0 +1,105 @@
+"""The OpenAPI 3.1 document of the route table. `python -m graft.web.openapi` prints it."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import sys
+from types import NoneType
+from typing import Any, Final
+
+import attrs
+import msgspec
+from starlette.responses import Response
+
+from graft.transport.methods import allowed_roles
+from graft.web.problems import PROBLEM_JSON, Problem
+from graft.web.routing import JSON, PREFIX, PUBLIC, Parameter, Route, all_routes
+
+Schema = dict[str, Any]
+REFERENCE: Final = "#/components/schemas/{name}"
+DESCRIPTION: Final = "Timestamps are Unix time in milliseconds. Errors are problem details (RFC 9457)."
+
+
+def build_document() -> Schema:
+    builder = _Builder()
+    paths: dict[str, Schema] = {}
+    for route in all_routes():
+        paths.setdefault(PREFIX + route.path, {})[route.method.lower()] = builder.operation(route)
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": "Graft HTTP API", "version": "1", "description": DESCRIPTION},
+        "paths": paths,
+        "components": {
+            "schemas": dict(sorted(builder.schemas.items())),
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+        },
+    }
+
+
+class _Builder:
+    """A builder of operations, which collects the named schemas that they refer to."""
+
+    def __init__(self) -> None:
+        self.schemas: dict[str, Schema] = {}
+
+    def operation(self, route: Route) -> Schema:
+        summary, _, description = (inspect.getdoc(route.handler) or "").partition("\n\n")
+        problem = {"description": "An error", "content": {PROBLEM_JSON: {"schema": self._schema(Problem)}}}
+        operation = {
+            "operationId": route.name,
+            "tags": [route.path.split("/")[1]],
+            "summary": summary,
+            "description": description,
+            "security": [] if route.rule == PUBLIC else [{"token": []}],
+            "x-roles": sorted(allowed_roles(route.rule)),
+            "parameters": [self._parameter(parameter) for parameter in route.parameters],
+            "responses": self._success(route) | {"default": problem},
+        }
+        if record := route.hints.get("body"):
+            schema = {} if record is bytes else self._schema(record, is_request=True)
+            is_required = attrs.has(record) and any(field.default is attrs.NOTHING for field in attrs.fields(record))
+            operation["requestBody"] = {"required": is_required, "content": {JSON: {"schema": schema}}}
+        return operation
+
+    def _parameter(self, parameter: Parameter) -> Schema:
+        schema = self._schema(parameter.type, is_request=True)
+        if len(options := [option for option in schema.get("anyOf", ()) if option != {"type": "null"}]) == 1:
+            del schema["anyOf"]  # None means that the parameter is omitted
+            schema |= options[0]
+        if not parameter.is_required and parameter.default:
+            schema["default"] = parameter.default
+        described = {"description": schema.pop("description")} if "description" in schema else {}
+        return {
+            "name": parameter.name,
+            "in": parameter.location,
+            "required": parameter.is_required,
+            "schema": schema,
+        } | described
+
+    def _success(self, route: Route) -> Schema:
+        record = route.schema or route.hints["return"]
+        if record is NoneType or route.status == 204:
+            return {"204": {"description": "Success"}}
+        if route.status >= 300:
+            return {str(route.status): {"description": "A redirect"}}
+        is_opaque = inspect.isclass(record) and issubclass(record, Response)
+        content = {route.media_type: {"schema": {} if is_opaque else self._schema(record)}}
+        return {str(route.status): {"description": "Success", "content": content}}
+
+    def _schema(self, record: Any, *, is_request: bool = False) -> Schema:
+        (schema,), components = msgspec.json.schema_components([record], ref_template=REFERENCE)
+        for name, component in components.items():
+            if "description" in component:  # Python 3.13 strips the indentation of docstrings
+                component["description"] = inspect.cleandoc(component["description"])
+            if "properties" in component:  # a response always has every field
+                component |= {"additionalProperties": False} if is_request else {"required": [*component["properties"]]}
+            if self.schemas.setdefault(name, component) != component:
+                raise TypeError(
+                    f"two records of the HTTP API are named {name}, or one is both a request and a response"
+                )
+        return schema
+
+
+if __name__ == "__main__":
+    sys.stdout.write(json.dumps(build_document(), indent=2) + "\n")

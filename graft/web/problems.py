@@ -1,0 +1,80 @@
+"""Error responses in the problem details format of RFC 9457."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Final
+
+from attrs import asdict, frozen
+from starlette.responses import Response
+
+from graft import errors
+from graft.errors import GraftError
+
+PROBLEM_JSON: Final = "application/problem+json"
+MAX_DETAIL_CHARS: Final = 4096
+
+# (class, status, code). The first matching class wins.
+STATUSES: Final[tuple[tuple[type[GraftError], int, str], ...]] = (
+    (errors.UnknownRun, 404, "unknown_run"),
+    (errors.RunConflict, 409, "conflict"),
+    (errors.InvalidParams, 400, "invalid_params"),
+    (errors.UsageError, 400, "invalid_request"),
+    (errors.ExpressionError, 400, "invalid_expression"),
+    (errors.PlanError, 400, "invalid_plan"),
+    (errors.StoreFull, 507, "store_full"),
+    (errors.StoreHeld, 503, "store_held"),
+    (errors.StoreReadOnly, 409, "store_read_only"),
+    (errors.Denied, 403, "forbidden"),
+    (errors.Unreachable, 503, "unreachable"),
+    (errors.GraftError, 500, "internal"),
+)
+REJECTIONS: Final = {  # by `Rejected.reason`; any other is 503
+    errors.NoRoom.REASON: 507,
+    errors.TOO_OLD: 409,
+    "overloaded": 429,
+    "too_large": 413,
+    "invalid": 400,
+}
+HEADERS: Final = {401: {"WWW-Authenticate": "Bearer"}, 429: {"Retry-After": "1"}, 503: {"Retry-After": "1"}}
+
+
+@frozen
+class Problem:
+    """An error. `code` is a stable identifier, `detail` describes the problem, and `hint` suggests a fix."""
+
+    title: str
+    status: int
+    code: str
+    detail: str
+    hint: str | None
+
+
+class HttpError(GraftError):
+    """An error with an explicit HTTP status and problem code."""
+
+    def __init__(self, status: int, code: str, message: str, *, hint: str | None = None) -> None:
+        super().__init__(message, hint=hint)
+        self.status, self.code = status, code
+
+
+def not_found(message: str, *, hint: str | None = None) -> HttpError:
+    return HttpError(404, "not_found", message, hint=hint)
+
+
+def to_problem(error: GraftError) -> Problem:
+    if isinstance(error, HttpError):
+        status, code = error.status, error.code
+    elif isinstance(error, errors.Rejected):
+        status, code = REJECTIONS.get(error.reason, 503), error.reason
+    else:
+        status, code = next((status, code) for cls, status, code in STATUSES if isinstance(error, cls))
+    return Problem(HTTPStatus(status).phrase, status, code, error.message[:MAX_DETAIL_CHARS], error.hint)
+
+
+def problem_response(error: GraftError, headers: Mapping[str, str] | None = None) -> Response:
+    problem = to_problem(error)
+    headers = {**HEADERS.get(problem.status, {}), **(headers or {})}
+    return Response(json.dumps(asdict(problem)), problem.status, headers, PROBLEM_JSON)

@@ -1,0 +1,134 @@
+"""The route table, from which dispatch, authorization, the OpenAPI document and the UI's types are derived.
+
+A handler is an async function. Its name is the operation id, and its docstring the description. It receives only the
+parameters that it declares:
+
+====================  ==========================================================================================
+``call``              the `Call`
+``reader``            a `RunReader` for the caller, open until the response has been sent
+``service``           a `Service` for the caller, likewise
+``body``              the JSON body, decoded as the annotated attrs class; or the raw body, if annotated `bytes`
+any other name        a path parameter if the path has ``{name}``, and otherwise a query parameter
+====================  ==========================================================================================
+
+Use `Annotated[..., msgspec.Meta(...)]` for bounds and descriptions. A handler returns an attrs record (sent as JSON),
+None (204), or a Starlette `Response`. It reports errors by raising `GraftError` or `graft.web.problems.HttpError`.
+Annotations are evaluated, so their types cannot be imported under `TYPE_CHECKING`.
+"""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import pkgutil
+from collections.abc import Awaitable, Callable
+from functools import cache, cached_property
+from typing import Any, Final, Literal, TypeVar, get_type_hints
+
+import trio
+from attrs import frozen
+from starlette.requests import Request
+
+from graft.observability.audit import Audit
+from graft.web import routes
+from graft.web.backend import Backend, Caller
+
+T = TypeVar("T")
+
+PREFIX: Final = "/api/v1"
+PUBLIC: Final = "public"
+"""The `rule` of a route that requires no role."""
+MAX_BODY_BYTES: Final = 1 << 20
+JSON: Final = "application/json"
+INJECTED: Final = frozenset({"call", "reader", "service", "body"})
+
+
+@frozen
+class Call:
+    """A request in progress.
+
+    Attributes:
+        caller: `ANONYMOUS` if a public route was called without credentials.
+        nursery: For tasks that outlive the request. They must handle their own errors.
+    """
+
+    request: Request
+    caller: Caller
+    backend: Backend
+    audit: Audit
+    nursery: trio.Nursery
+    _components: dict[type, Any]
+
+    def shared(self, cls: type[T]) -> T:
+        """Return the application's instance of `cls`: the one passed to `create_app`, or else a cached `cls()`."""
+        if cls not in self._components:
+            self._components[cls] = cls()
+        component: T = self._components[cls]
+        return component
+
+    @property
+    def address(self) -> str:
+        """The client's IP address, or "" if it is unknown."""
+        return self.request.client.host if self.request.client else ""
+
+
+@frozen
+class Parameter:
+    """A path or query parameter of a route."""
+
+    name: str
+    location: Literal["path", "query"]
+    type: Any
+    default: Any
+
+    @property
+    def is_required(self) -> bool:
+        return self.default is inspect.Parameter.empty
+
+
+@frozen(slots=False)
+class Route:
+    """An operation of the HTTP API.
+
+    Attributes:
+        path: Relative to `PREFIX`, such as `/runs/{run_id}`.
+        rule: The gRPC method whose roles may call it, such as `Workflows/Act`, or `PUBLIC`.
+        status: The status of a successful response, unless the handler returns None.
+        media_type: The content type, if the handler returns a `Response`.
+        schema: The record that such a response contains, for the OpenAPI document.
+        replayable: False if the response must not be stored for an `Idempotency-Key`, because it contains a secret.
+    """
+
+    method: Literal["GET", "POST", "PUT", "DELETE"]
+    path: str
+    handler: Callable[..., Awaitable[Any]]
+    rule: str
+    status: int = 200
+    media_type: str = JSON
+    schema: Any = None
+    max_body_bytes: int = MAX_BODY_BYTES
+    replayable: bool = True
+
+    @property
+    def name(self) -> str:
+        return self.handler.__name__
+
+    @cached_property
+    def hints(self) -> dict[str, Any]:
+        return get_type_hints(self.handler, include_extras=True)
+
+    @cached_property
+    def parameters(self) -> tuple[Parameter, ...]:
+        return tuple(
+            Parameter(name, "path" if f"{{{name}}}" in self.path else "query", self.hints[name], parameter.default)
+            for name, parameter in inspect.signature(self.handler).parameters.items()
+            if name not in INJECTED
+        )
+
+
+@cache
+def all_routes() -> tuple[Route, ...]:
+    """Return every route in matching order: a literal path segment sorts before a parameter."""
+    modules = pkgutil.iter_modules(routes.__path__, f"{routes.__name__}.")
+    table = [route for module in modules for route in importlib.import_module(module.name).ROUTES]
+    return tuple(sorted(table, key=lambda route: (route.path, route.method)))

@@ -1,0 +1,74 @@
+"""The HTTP API over an engine in this process, without sockets or real credentials."""
+
+from contextlib import asynccontextmanager
+
+import httpx2
+import trio
+
+from graft.api.starts import Start
+from graft.service.local import LocalService
+from graft.web.app import create_app
+from graft.web.backend import Caller
+from graft_dsl import compile_text
+from tests.support.servers import open_engine
+
+
+class EngineBackend:
+    def __init__(self, service):
+        self.service = service
+
+    @asynccontextmanager
+    async def writing(self, caller):
+        yield self.service.for_caller(caller.user, caller.roles)
+
+    reading = writing
+
+    async def status(self):
+        return None
+
+    async def members(self):
+        return ()
+
+
+def as_user(user, *roles):
+    """Return the headers of a request from another caller than the operator `ann`. An empty name is anonymous."""
+    return {"x-test-caller": " ".join([user, *roles])}
+
+
+async def authenticate(request):
+    user, *roles = request.headers.get("x-test-caller", "ann operator").split(" ")
+    return Caller(user, frozenset(roles)) if user else None
+
+
+class Api(httpx2.AsyncClient):
+    """A client whose paths are relative to /api/v1. It buffers responses, so streams must be finite."""
+
+    def __init__(self, engine, base, nursery, **options):
+        self.engine, self.base, self.audit = engine, base, []
+        self.service = LocalService(engine)
+        self.backend = EngineBackend(self.service)
+        self.app = create_app(self.backend, authenticate, nursery, audit=self.audit.append, **options)
+        super().__init__(transport=httpx2.ASGITransport(self.app), base_url="http://localhost/api/v1", trust_env=False)
+
+    def compile(self, text, name="f"):
+        return compile_text(f"graft = 1\nname = '{name}'\n{text}", filename=f"{name}.toml", base=self.base)
+
+    async def run(self, text, run_id="r", *, name="f", params=None):
+        """Start a run, and wait until it finishes or needs user input."""
+        await self.service.start_run(Start(self.compile(text, name).plan, params or {}, self.base, run_id))
+        return await self.engine.wait(run_id)
+
+    async def read(self, url, /, **query):
+        """Return the JSON of a successful GET."""
+        response = await self.get(url, params=query or None)
+        assert response.status_code == 200, response.text
+        return response.json()
+
+
+@asynccontextmanager
+async def open_api(directory, **options):
+    (directory / "flows").mkdir(exist_ok=True)
+    async with open_engine(directory) as engine, trio.open_nursery() as nursery:
+        async with Api(engine, directory / "flows", nursery, **options) as api:
+            yield api
+        nursery.cancel_scope.cancel()
