@@ -9,3 +9,4 @@ export * from "./Table";
 export * from "./Tabs";
 export * from "./Time";
 export * from "./Toasts";
+export * from "./ValueFields";

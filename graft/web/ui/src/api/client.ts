@@ -1,0 +1,47 @@
+/** The typed HTTP client. `npm run schema` generates its types from the OpenAPI document. */
+
+import createClient from "openapi-fetch";
+import { useState } from "react";
+import { parseJson } from "../lib/json";
+import { createStore } from "../lib/store";
+import { PREFIX } from "../lib/urls";
+import { ApiError } from "./errors";
+import type { components, paths } from "./schema";
+
+export type Schemas = components["schemas"];
+
+const READ_TIMEOUT_MS = 30_000;
+
+export const csrfToken = createStore("");
+
+async function send(request: Request): Promise<Response> {
+  const signals = [request.signal];
+  if (request.method === "GET") signals.push(AbortSignal.timeout(READ_TIMEOUT_MS));
+  else request.headers.set("X-CSRF-Token", csrfToken.get());
+  try {
+    const response = await fetch(request, { signal: AbortSignal.any(signals) });
+    response.json = async () => parseJson(await response.text());
+    return response;
+  } catch (error) {
+    throw request.signal.aborted ? error : new ApiError(0, "The server is not responding.");
+  }
+}
+
+export const api = createClient<paths>({ baseUrl: PREFIX, fetch: send });
+
+/** Return the body of a successful response, or throw its problem as an ApiError. */
+export async function unwrap<T>(call: Promise<{ data?: T; error?: unknown; response: Response }>): Promise<T> {
+  const { data, error, response } = await call;
+  if (response.ok) return data as T;
+  const problem = error as { detail?: string; title?: string } | undefined;
+  throw new ApiError(
+    response.status,
+    problem?.detail || problem?.title || `The server responded with status ${response.status}.`,
+  );
+}
+
+/** Return headers that make a form safe to submit again after a lost response. */
+export function useIdempotencyKey() {
+  const [key] = useState(() => crypto.getRandomValues(new Uint32Array(4)).join("-"));
+  return { "Idempotency-Key": key };
+}

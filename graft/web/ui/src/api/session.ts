@@ -1,0 +1,18 @@
+import { useQuery } from "@tanstack/react-query";
+import { api, csrfToken, unwrap } from "./client";
+
+export function useSession() {
+  return useQuery({
+    queryKey: ["session"],
+    staleTime: 60_000,
+    refetchOnWindowFocus: "always",
+    async queryFn() {
+      const session = await unwrap(api.GET("/api/v1/session"));
+      csrfToken.set(session.csrf_token ?? "");
+      return session;
+    },
+  });
+}
+
+/** Return whether to offer actions. The server authorizes each request regardless. */
+export const useCanWrite = () => useSession().data?.can_write ?? false;

@@ -1,0 +1,103 @@
+import { useMutation } from "@tanstack/react-query";
+import { LogOut, WifiOff } from "lucide-react";
+import { Suspense, useEffect, useRef } from "react";
+import { Link, Navigate, Outlet, useLocation } from "react-router";
+import { api, unwrap } from "../api/client";
+import { useOutage } from "../api/queries";
+import { useSession } from "../api/session";
+import { Async, Button, Loading, toast, Toasts } from "../components";
+import { PREFIX } from "../lib/urls";
+import { ErrorBoundary } from "./ErrorBoundary";
+import "./layout.css";
+import logo from "./logo.svg";
+import { SECTIONS } from "./sections";
+import { Shortcuts } from "./Shortcuts";
+import { ThemeButton } from "./ThemeButton";
+
+function Account() {
+  const session = useSession().data;
+  const signOut = useMutation({
+    mutationFn: () => unwrap(api.DELETE("/api/v1/session")),
+    onSuccess: () => location.assign(`${PREFIX}/sign-in`),
+    onError: (error) => toast(error.message, "danger"),
+  });
+  return (
+    <div className="account row">
+      <div className="grow small">
+        <div className="truncate">
+          <strong>{session?.user}</strong>
+        </div>
+        <div className="muted truncate">{session?.can_write ? session.roles.join(", ") : "Read-only"}</div>
+      </div>
+      <Shortcuts />
+      <ThemeButton />
+      {session?.can_sign_out && (
+        <Button small variant="ghost" icon={LogOut} aria-label="Sign out" onClick={() => signOut.mutate()} />
+      )}
+    </div>
+  );
+}
+
+function OutageBanner() {
+  const outage = useOutage();
+  return (
+    outage && (
+      <div className="outage notice row" data-tone="warning" role="status">
+        <WifiOff />
+        <span>
+          <strong>Connection lost. Reconnecting…</strong> {outage.message}
+        </span>
+      </div>
+    )
+  );
+}
+
+function Frame() {
+  const { pathname } = useLocation();
+  const main = useRef<HTMLElement>(null);
+  const page = pathname.split("/", 3).join("/");
+  useEffect(() => {
+    scrollTo(0, 0);
+  }, [page]);
+  return (
+    <div className="app">
+      <header className="sidebar">
+        <Button className="skip" onClick={() => main.current?.focus()}>
+          Skip to content
+        </Button>
+        <Link to="/" className="brand row">
+          <img src={logo} alt="" width={24} height={24} />
+          Graft
+        </Link>
+        <nav aria-label="Main">
+          {SECTIONS.map(({ label, to, icon: Icon, paths }) => (
+            <Link key={to} to={to} aria-current={paths.test(pathname) ? "page" : undefined}>
+              <Icon />
+              {label}
+            </Link>
+          ))}
+        </nav>
+        <Account />
+      </header>
+      <main ref={main} tabIndex={-1}>
+        <OutageBanner />
+        <ErrorBoundary key={page}>
+          <Suspense fallback={<Loading />}>
+            <Outlet />
+          </Suspense>
+        </ErrorBoundary>
+      </main>
+      <Toasts />
+    </div>
+  );
+}
+
+export function Layout() {
+  const { pathname, search } = useLocation();
+  const signIn = `/sign-in?${new URLSearchParams({ next: pathname + search })}`;
+  return (
+    <Async query={useSession()}>
+      {(session) => (session.authenticated ? <Frame /> : <Navigate replace to={signIn} />)}
+    </Async>
+  );
+}

@@ -1,0 +1,44 @@
+import { SearchX } from "lucide-react";
+import { lazy } from "react";
+import { BrowserRouter, Link, Route, Routes } from "react-router";
+import { Card, Empty, Page } from "./components";
+import { InboxPage } from "./inbox/InboxPage";
+import { Layout } from "./layout/Layout";
+import { SignInPage } from "./layout/SignInPage";
+import { PREFIX } from "./lib/urls";
+
+// The graph libraries are a third of the bundle, and only this page needs them.
+const RunPage = lazy(async () => ({ default: (await import("./run/RunPage")).RunPage }));
+
+function NotFoundPage() {
+  return (
+    <Page title="Page not found">
+      <Card>
+        <Empty
+          icon={SearchX}
+          title="There is no page at this address"
+          action={
+            <Link className="button" to="/">
+              Go to the overview
+            </Link>
+          }
+        />
+      </Card>
+    </Page>
+  );
+}
+
+export function Router() {
+  return (
+    <BrowserRouter basename={`${PREFIX}/`} useTransitions={false}>
+      <Routes>
+        <Route path="sign-in" element={<SignInPage />} />
+        <Route element={<Layout />}>
+          <Route path="run/:id/*" element={<RunPage />} />
+          <Route path="inbox" element={<InboxPage />} />
+          <Route path="*" element={<NotFoundPage />} />
+        </Route>
+      </Routes>
+    </BrowserRouter>
+  );
+}
