@@ -5,7 +5,7 @@
     GraftError
     +-- UsageError
     |   +-- InvalidFlow, InvalidConfig, InvalidParams
-    |   +-- UnknownRun, RunConflict
+    |   +-- UnknownFlow, UnknownRun, RunConflict
     +-- ExpressionError
     |   +-- AbsentValue, BudgetExceeded
     +-- PlanError
@@ -79,6 +79,10 @@ class InvalidParams(UsageError):
 
 class UnknownRun(UsageError):
     """No run has the given id."""
+
+
+class UnknownFlow(UsageError):
+    """No flow has the given name, or the flow has no such version."""
 
 
 class RunConflict(UsageError):

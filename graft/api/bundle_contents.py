@@ -8,14 +8,14 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
 from attrs import define, field, frozen
 
-from graft.api.bundles import MAX_BYTES, MAX_FILES, BundledFile
+from graft.api.bundles import MAX_BYTES, MAX_FILES, BundledFile, bundle_base
 from graft.api.ignore_rules import IGNORE_FILE, IgnoreRules, ignores_itself
 from graft.environments import ENV_FILE_VARIABLE
 from graft.environments.declarations import files_for_bundle
@@ -24,6 +24,7 @@ from graft.plan import Plan, encode
 from graft.plan.quantities import render_size
 from graft.targets.by_value.files import targets_in, task_file
 
+CHUNK_BYTES: Final = 256 << 10
 MAX_LISTED: Final = 5  # files to list when the bundle is too large
 PARENT_PATH: Final = re.compile(r"(?<![\w./])(?:\.\./)+[\w./-]*\w")
 PRIVATE_KEY: Final = b"PRIVATE KEY-----"
@@ -42,6 +43,28 @@ class _Scan:
 
 
 @frozen
+class SentBundle:
+    """The result of an upload.
+
+    Attributes:
+        base: The value to pass as `base` for runs and schedules.
+        count: The number of files in the bundle. `size` is their total size in bytes.
+        sent: The number of files that had to be uploaded.
+        secrets: Files that were skipped because they may contain secrets.
+        links: Symbolic links that were skipped.
+        outside: Files that the flow mentions but that are outside its directory.
+    """
+
+    base: str
+    count: int
+    size: int
+    sent: int
+    secrets: Sequence[str] = ()
+    links: Sequence[str] = ()
+    outside: Sequence[str] = ()
+
+
+@frozen
 class BundleContents:
     """The contents of a bundle. `paths` maps each hash to a local file."""
 
@@ -51,6 +74,17 @@ class BundleContents:
     secrets: Sequence[str]
     links: Sequence[str]
     outside: Sequence[str]  # paths that the flow mentions but that are not included
+
+    def report(self, bundle: str, sent: int) -> SentBundle:
+        """Describe an upload in which `sent` files were missing from the bundle with the given hash."""
+        base, size = bundle_base(bundle, self.subdirectory), sum(file.size for file in self.files)
+        return SentBundle(base, len(self.files), size, sent, self.secrets, self.links, self.outside)
+
+
+def single_file(path: Path) -> BundleContents:
+    """Return a bundle of just one file. Raises UsageError."""
+    files = list(filter(None, [_hash_file(path.name, path, may_be_key=False)]))
+    return BundleContents(files, {file.sha256: path for file in files}, "", (), (), ())
 
 
 def collect_files(base: Path, plan: Plan) -> BundleContents:
@@ -226,6 +260,16 @@ def _hash_file(name: str, path: Path, *, may_be_key: bool) -> BundledFile | None
     except OSError as error:
         raise read_error(path, error) from None
     return BundledFile(name, size, digest.hexdigest(), is_program=bool(mode & 0o100))
+
+
+def read_chunks(path: Path) -> Iterator[bytes]:
+    """Yield the contents of a collected file. Raises UsageError."""
+    try:
+        with open(path, "rb") as file:
+            while chunk := file.read(CHUNK_BYTES):
+                yield chunk
+    except OSError as error:
+        raise read_error(path, error) from None
 
 
 def read_error(path: Path, error: OSError) -> UsageError:

@@ -18,6 +18,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
+    from graft.api.bundle_contents import BundleContents, SentBundle
+    from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity, MemberView
     from graft.api.operations import Operation
@@ -111,6 +113,12 @@ class RunReader(Protocol):
     async def schedules(self) -> Sequence[ScheduleView]:
         """List the schedules by name."""
 
+    async def deployments(self) -> Sequence[DeploymentSummary]:
+        """List the deployed flows by name."""
+
+    async def deployment(self, name: str, version: int = 0) -> DeploymentView:
+        """Return a deployed flow with one version, by default the current one. Raises UnknownFlow."""
+
     async def cached(self, node: str = "") -> Sequence[CachedView]:
         """List cached results, newest first."""
 
@@ -144,6 +152,18 @@ class Service(RunReader, Protocol):
 
     async def uncache(self, node: str = "") -> int:
         """Delete cached results, and return their number."""
+
+    async def send_files(self, contents: BundleContents) -> SentBundle:
+        """Store local files as a bundle."""
+
+    async def deploy(self, request: Deploy, reason: str = "") -> int:
+        """Make `request` the current version of its flow, and return the version's number."""
+
+    async def activate_version(self, name: str, version: int, reason: str = "") -> None:
+        """Roll a flow back or forward to a stored version."""
+
+    async def remove_deployment(self, name: str) -> None:
+        """Remove a flow's versions, schedules and triggers, if it is deployed."""
 
     async def set_schedules(
         self,

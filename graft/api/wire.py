@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from graft.api.codec import Codec, Shape
+from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView, VersionView
 from graft.api.logs import LogLine
 from graft.api.membership import ChangeResult, ClusterStatus, MemberView
 from graft.api.resources import ResourceView
@@ -27,7 +28,10 @@ from graft.api.runs import (
 )
 from graft.api.schedules import MomentView, ScheduleView
 from graft.plan import ErrorRecord, Plan, decode, encode
+from graft.plan.retention import RunRetention
+from graft.plan.schedules import DeclaredSchedule, decode_schedule, encode_schedule
 from graft.plan.spilled import decode_stored
+from graft.plan.triggers import DeclaredTrigger, decode_trigger, encode_trigger
 
 RECORDS: Final[tuple[type, ...]] = (
     *(RunSummary, RunView, AddedNodes, StepView, StepResult, StepProgress, Inputs, MapView, EventView, LogLine),
@@ -36,6 +40,7 @@ RECORDS: Final[tuple[type, ...]] = (
     InboxItem,
     ArtifactView,
     *(ScheduleView, MomentView),
+    *(DeploymentSummary, DeploymentView, VersionView, Deploy, RunRetention),
     CachedView,
 )
 
@@ -59,6 +64,8 @@ SPECIAL: Final = {
     dict[str, Any]: Shape("bytes", encode_value, lambda data: decode_value(data) or {}),
     ErrorRecord: Shape("bytes", encode_value, lambda data: decode_value(data, ErrorRecord)),  # may nest deeply
     Plan: Shape("bytes", encode, decode),
+    DeclaredSchedule: Shape("bytes", encode_schedule, decode_schedule),
+    DeclaredTrigger: Shape("bytes", encode_trigger, decode_trigger),
     Idle: Shape(  # flattened pairs
         "repeated uint64",
         lambda idle: [timestamp for pair in idle for timestamp in pair],

@@ -3,59 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Final
 
 import trio
-from attrs import frozen
 
-from graft.api.bundle_contents import BundleContents, collect_files, read_error
-from graft.api.bundles import MIN_CLUSTER_VERSION, bundle_base, encode_manifest
-from graft.api.membership import ClusterStatus
-from graft.api.wire import unpack
+from graft.api.bundle_contents import BundleContents, collect_files, read_chunks
+from graft.api.bundle_contents import SentBundle as SentBundle
+from graft.api.bundles import MIN_CLUSTER_VERSION, encode_manifest
 from graft.client.calls import ClientCalls
-from graft.errors import Denied, GraftError, UsageError, too_old
+from graft.client.versions import call_since
+from graft.errors import UsageError
 from graft.plan import Plan
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
 
-CHUNK_BYTES: Final = 256 << 10  # bytes
-
-
-@frozen
-class SentBundle:
-    """The result of an upload.
-
-    Attributes:
-        base: The value to pass as `base` for runs and schedules.
-        count: The number of files in the bundle. `size` is their total size in bytes.
-        sent: The number of files that had to be uploaded.
-        secrets: Files that were skipped because they may contain secrets.
-        links: Symbolic links that were skipped.
-        outside: Files that the flow mentions but that are outside its directory.
-    """
-
-    base: str
-    count: int
-    size: int
-    sent: int
-    secrets: Sequence[str] = ()
-    links: Sequence[str] = ()
-    outside: Sequence[str] = ()
-
 
 async def send_bundle(calls: ClientCalls, plan: Plan, directory: Path) -> SentBundle:
     """Upload a flow directory. Raises Rejected if the cluster version does not support bundles."""
-    contents = await trio.to_thread.run_sync(collect_files, directory, plan)
-    try:
-        return await calls.link.retry(lambda channel, _: send(contents, channel), streams=True)
-    except GraftError as error:
-        if type(error) not in (GraftError, Denied):
-            raise
-        problem = error
-    status = unpack(ClusterStatus, await calls("Cluster", "Status", pb.StatusRequest()))
-    version = status.cluster_version  # older members do not implement SendBundle
-    raise too_old(version, MIN_CLUSTER_VERSION) if version < MIN_CLUSTER_VERSION else problem
+    return await send_files(calls, await trio.to_thread.run_sync(collect_files, directory, plan))
+
+
+async def send_files(calls: ClientCalls, contents: BundleContents) -> SentBundle:
+    upload = partial(calls.link.retry, lambda channel, _: send(contents, channel), streams=True)
+    return await call_since(calls, MIN_CLUSTER_VERSION, upload)
 
 
 async def send(contents: BundleContents, channel: Channel) -> SentBundle:
@@ -69,10 +40,7 @@ async def send(contents: BundleContents, channel: Channel) -> SentBundle:
             else:
                 sent = len(reply.lacking)
                 requests.request_files(reply.lacking)
-    size = sum(file.size for file in contents.files)
-    base = bundle_base(bundle, contents.subdirectory)
-    skipped = contents.secrets, contents.links, contents.outside
-    return SentBundle(base, len(contents.files), size, sent, *skipped)
+    return contents.report(bundle, sent)
 
 
 class _Upload:
@@ -109,10 +77,6 @@ def _read_chunks(paths: Mapping[str, Path], missing: Sequence[str]) -> Iterator[
     for sha256 in missing:
         if sha256 not in paths:
             raise UsageError("the cluster requested a file that is not in the bundle")
-        try:
-            with open(paths[sha256], "rb") as file:
-                while data := file.read(CHUNK_BYTES):
-                    yield pb.BundlePiece(data=data)
-        except OSError as error:
-            raise read_error(paths[sha256], error) from None
+        for data in read_chunks(paths[sha256]):
+            yield pb.BundlePiece(data=data)
         yield pb.BundlePiece(ends=True)

@@ -36,7 +36,7 @@ from graft.api.starts import Start
 from graft.api.wire import unpack
 from graft.client.asyncio_support import supports_asyncio
 from graft.client.bundles import SentBundle, send_bundle
-from graft.client.cluster import ClusterClient
+from graft.client.deployments import DeploymentClient
 from graft.client.files import read_file
 from graft.client.link import Link
 from graft.client.logs import LogMerger, log_pump
@@ -59,7 +59,7 @@ T = TypeVar("T")
 
 
 @supports_asyncio
-class Client(ClusterClient):
+class Client(DeploymentClient):
     """An async connection to a Graft cluster, or to the process that owns a data directory.
 
     Any member accepts any request. If one fails, the client tries the next address, and takes care that no request is

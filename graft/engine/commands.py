@@ -9,11 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, ClassVar, Final, NamedTuple, dataclass_transform
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import astuple
 
+from graft.engine.command_base import Command as Command
+from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.records import ClusterConfig, config_from, error_from
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
@@ -45,14 +47,6 @@ _RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: RULES}  
 def rules_for(version: int) -> int:
     """Return the latest replay rules that a cluster version supports."""
     return max(rules for since, rules in _RULES_SINCE.items() if since <= version)
-
-
-@dataclass_transform(frozen_default=True)
-class Command(msgspec.Struct, frozen=True, kw_only=True):
-    tag: ClassVar[int]
-
-    now: int = 0
-    wall: int = 0
 
 
 class RegisterPlan(Command):
@@ -532,6 +526,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     ReportJobs,
     ForgetJobs,
     AddLogChunks,
+    *(DeployFlow, ActivateVersion, RemoveDeployment),
 )
 CLUSTER_VERSION: Final = 11
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
@@ -554,6 +549,7 @@ SINCE: Final[dict[type[Command], int]] = {
     ReportJobs: 11,
     ForgetJobs: 11,
     AddLogChunks: 11,
+    **dict.fromkeys((DeployFlow, ActivateVersion, RemoveDeployment), 11),
 }
 """The cluster version that introduced each command, if later than 1."""
 
@@ -654,7 +650,7 @@ _RESTORE: Final[dict[str, Callable[[Any], Any]]] = {
     **dict.fromkeys(("decisions", "decided"), _decisions),
     **dict.fromkeys(("given", "given_items", "slots", "resources", "labels"), _pairs),
     "reports": lambda value: tuple(map(JobReport._make, value)),
-    **dict.fromkeys(("executors", "jobs"), tuple),
+    **dict.fromkeys(("executors", "jobs", "triggers"), tuple),
     **dict.fromkeys(("runs", "cache_key", "results", "again", "inside", "chunks"), _pairs),
     "successes": lambda value: tuple(map(Success._make, value)),
     **dict.fromkeys(("excluded", "node_types", "plans", "schedules", "unused_flows", "unused_pools"), tuple),

@@ -14,10 +14,9 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final
 
-import msgspec
-
 from graft.engine import (
     cache,
+    deployments,
     dispatch,
     expansion,
     failures,
@@ -72,6 +71,7 @@ from graft.engine.commands import (
     UpgradeRun,
     as_settled,
 )
+from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.operations import answers, pause, removal, reopen, upgrade
@@ -79,6 +79,7 @@ from graft.engine.records import NONE, REUSED_ITEMS, Run, Scope, Step, digest, i
 from graft.engine.scheduler import admission, pools, queue_timeout
 from graft.engine.scheduler.placement import explain_queued
 from graft.engine.state import HASH_KEY, REFILL_TIMER, State
+from graft.engine.wants import Want, wants
 from graft.errors import PlanError
 from graft.ids import StepKey
 from graft.plan import Concurrency, decode, plan_hash
@@ -89,18 +90,6 @@ OTHER_GENERATION: Final = "the run has another generation"
 NO_PLAN: Final = "its plan is not registered"
 TICK_MS: Final = 10_000
 TOO_MANY_RUNS: Final = "there are as many live runs as the cluster's configuration allows"
-
-
-class Want(msgspec.Struct, frozen=True):
-    """Data that the driver must load before a command is applied.
-
-    The kinds and their keys are `id` (a key of the `keys` table), `plan` (a hash), `run` (a number; all its records),
-    `record` (only the `Run`), `rows` (a removed run and a row limit) and `results` (cache keys). For the last three,
-    the driver must first drain the engine.
-    """
-
-    what: str
-    key: Any
 
 
 class Engine:
@@ -117,38 +106,7 @@ class Engine:
 
     def wants(self, command: Command) -> list[Want]:
         """Return the data that must be loaded before `command` is applied."""
-        s = self.state
-        loads: list[Want] = []
-        is_uncached_outcome = isinstance(command, AttemptSettled) and not command.cache_key
-        if is_uncached_outcome or isinstance(command, (Decided, SucceedAttempts)):
-            return loads  # the common case
-        match command:
-            case StartRun() | FireSchedule():
-                if command.run_id and id_key(command.run_id) not in s.known_ids:
-                    loads.append(Want("id", id_key(command.run_id)))
-                if command.plan not in s.plans:
-                    loads.append(Want("plan", command.plan))
-            case SetSchedules(plan=plan) if plan not in s.plans:
-                loads.append(Want("plan", plan))
-            case AttemptSettled() if command.cache_key:
-                if (result := cache.key_to_replace(s, command)) is not None:
-                    loads.append(Want("results", (result,)))
-            case ForgetResults(results=results):
-                loads.append(Want("results", tuple(key for key, _ in results)))
-            case AnswerWait():
-                loads += [Want("id", key) for key in answers.keys_of(command) if key not in s.known_ids]
-            case AddLogChunks(chunks=chunks):
-                loads += [Want("id", key) for run_id, _, _ in chunks if (key := id_key(run_id)) not in s.known_ids]
-            case RemoveRuns(runs=runs):
-                loads += [Want("record", run) for run, _ in runs]
-            case SweepRun(run=run, limit=limit) if run in s.removed:
-                loads.append(Want("rows", (run, limit)))
-            case RetryRun(run=run) if run not in s.runs or s.runs[run].status in FINAL:
-                loads.append(Want("run", run))  # even if it is in memory, its finished steps may be evicted
-            case UpgradeRun(run=run, plan=plan):
-                loads += [Want("plan", plan)] if plan not in s.plans else []
-                loads.append(Want("run", run))
-        return loads
+        return wants(self.state, command)
 
     def apply(self, index: int, command: Command) -> Applied:
         """Apply the committed command at log `index`, which must increase with each call."""
@@ -403,7 +361,18 @@ class Engine:
         return answers.accept(s, run, command)
 
     def _set_schedules(self, command: SetSchedules) -> str | None:
-        return schedules.declare(self.state, command) if command.plan in self.state.plans else NO_PLAN
+        s = self.state
+        if command.plan not in s.plans:
+            return NO_PLAN
+        is_deployed = s.plans[command.plan].plan.name in s.deployments
+        return deployments.OWNS_SCHEDULES if is_deployed else schedules.declare(s, command)
+
+    def _deploy(self, command: DeployFlow) -> str | None:
+        outcome = deployments.deploy(self.state, command) if command.plan in self.state.plans else NO_PLAN
+        if isinstance(outcome, str):
+            return outcome
+        self._result = outcome
+        return None
 
     def _set_clock_offset(self, command: SetClockOffset) -> str | None:
         s = self.state
@@ -668,6 +637,9 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     ForgetResults: _single_section(Engine._forget_results),
     AddLogChunks: _single_section(lambda engine, command: log_chunks.add(engine.state, command)),
     DropPlans: _single_section(lambda engine, command: removal.drop_plans(engine.state, command)),
+    DeployFlow: _single_section(Engine._deploy),
+    ActivateVersion: _single_section(lambda engine, command: deployments.activate(engine.state, command)),
+    RemoveDeployment: _single_section(lambda engine, command: deployments.remove(engine.state, command)),
     SetClusterConfig: _configure,
     SetSchedules: _single_section(Engine._set_schedules),
     RemoveSchedules: _single_section(lambda engine, command: schedules.remove(engine.state, command)),

@@ -20,6 +20,7 @@ import msgspec
 from attrs import frozen
 from msgspec.structs import astuple
 
+from graft.engine.deployed_versions import DeployedVersion, version_from
 from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
 from graft.statuses import ANSWERS
@@ -461,6 +462,30 @@ class Schedule(Record):
         return meta_key(self)
 
 
+class Deployment(Record):
+    """A deployed flow (`graft.engine.deployments`). Invariant: `number` is that of one of `versions`."""
+
+    table = "meta"
+    type_tag = "deployment"
+
+    name: str = ""
+    revision: int = 0  # log index of the latest change
+    number: int = 0  # of the current version
+    activated_at: int = 0  # Unix ms
+    note: str = ""  # user and reason of the activation
+    versions: tuple[DeployedVersion, ...] = ()  # oldest first
+
+    def key(self) -> bytes:
+        return meta_key(self)
+
+    def version(self, number: int) -> DeployedVersion | None:
+        return next((version for version in self.versions if version.number == number), None)
+
+    @property
+    def current(self) -> DeployedVersion:
+        return next(version for version in self.versions if version.number == self.number)
+
+
 class FlowRetention(Record):
     """A flow's retention policy (`graft.plan.retention`)."""
 
@@ -502,7 +527,7 @@ class JobRecord(Record):
         return self.name.partition("-")[0]
 
 
-def meta_key(record: Pool | Flow | Schedule | FlowRetention | JobRecord) -> bytes:
+def meta_key(record: Pool | Flow | Schedule | Deployment | FlowRetention | JobRecord) -> bytes:
     """Return a named record's key in the `meta` table. Names are hashed to fit the key size limit."""
     return f"{record.type_tag}:".encode() + blake2b(record.name.encode(), digest_size=16).digest()
 
@@ -515,14 +540,13 @@ RECORDS: Final[tuple[type[Record], ...]] = (
     Pool,
     Flow,
     Schedule,
+    Deployment,
     FlowRetention,
     JobRecord,
     Meta,
 )
 BY_TABLE: Final[dict[str, type[Record]]] = {record.table: record for record in RECORDS}
-META_RECORDS: Final[dict[str, type[Record]]] = {
-    record.type_tag: record for record in (Pool, Flow, Schedule, FlowRetention, JobRecord)
-}
+META_RECORDS: Final[dict[str, type[Record]]] = {record.type_tag: record for record in RECORDS if record.type_tag}
 """The other record types in the `meta` table, by the tag that starts their encoding."""
 
 _NOT_STORED: Final = len(Record.__struct_fields__)
@@ -582,6 +606,8 @@ def decode_record(table: str, data: bytes) -> Record:
     elif isinstance(record, Schedule):
         past: Any = record.past
         record.past = tuple(ScheduleFiring(**firing) for firing in past)
+    elif isinstance(record, Deployment):
+        record.versions = tuple(map(version_from, record.versions))
     elif isinstance(record, Meta):
         record.config = config_from(record.config)
         record.unconfirmed = tuple((incarnation, member, origin) for incarnation, member, origin in record.unconfirmed)

@@ -26,6 +26,7 @@ from graft.engine.records import (
     DROPPED,
     NONE,
     UNDO,
+    Deployment,
     Flow,
     FlowRetention,
     JobRecord,
@@ -96,6 +97,7 @@ class State:
         self.pools: dict[str, Pool] = {}  # by full name
         self.flows: dict[str, Flow] = {}  # those with live runs
         self.schedules: dict[str, Schedule] = {}
+        self.deployments: dict[str, Deployment] = {}  # by flow
         self.retentions: dict[str, FlowRetention] = {}  # by flow
         self.jobs: dict[str, JobRecord] = {}  # by job key
         self.hash = 0
@@ -176,6 +178,8 @@ class State:
                 return self.flows, record.name
             case Schedule():
                 return self.schedules, record.name
+            case Deployment():
+                return self.deployments, record.name
             case FlowRetention():
                 return self.retentions, record.name
             case JobRecord():

@@ -24,6 +24,7 @@ from graft.engine.commands import (
     SetSchedules,
     UnpauseRun,
 )
+from graft.engine.deployment_commands import ActivateVersion, DeployFlow
 from graft.engine.records import Schedule
 from graft.engine.schedules import is_full
 from graft.engine_driver.engine_time import CLOCK_CHECK_SECONDS, EngineTime
@@ -40,7 +41,15 @@ RETRY_SECONDS: Final = 1.0  # while a proposal is in flight or the schedule's qu
 MAX_FIRINGS_PER_POLL: Final = 20  # schedules fired per poll, which blocks Raft
 MAX_REASON_LENGTH: Final = 500
 MISSED: Final = "missed: no scheduler was running"
-_CHANGES: Final = (FireSchedule, PauseSchedule, RemoveSchedules, SetClockOffset, SetSchedules)
+_CHANGES: Final = (
+    ActivateVersion,
+    DeployFlow,
+    FireSchedule,
+    PauseSchedule,
+    RemoveSchedules,
+    SetClockOffset,
+    SetSchedules,
+)
 
 
 class Scheduler:

@@ -1,7 +1,7 @@
 """Mark-and-sweep garbage collection of stored files.
 
-The roots are results, params, artifact lists, and the bundles of runs and schedules, so there are no reference counts
-to get wrong. Each member collects independently, periodically and after runs are removed.
+The roots are results, params, artifact lists, and the bundles of runs, schedules and deployments, so there are no
+reference counts to get wrong. Each member collects independently, periodically and after runs are removed.
 
 A file is stored before the log entry that references it, so files touched since the start of the cluster's oldest
 running attempt are spared. After a clock jump, collection stops until the attempts that were running have finished.

@@ -16,6 +16,7 @@ import trio
 from attrs import frozen
 
 from graft.engine.commands import AddLogChunks, FireSchedule, PauseRun, RegisterPlan, RetryRun, StartRun, UnpauseRun
+from graft.engine.deployment_commands import DeployFlow
 from graft.engine.records import id_key
 from graft.engine_driver.host import Host
 from graft.errors import MAKE_ROOM, NoRoom
@@ -215,6 +216,7 @@ class SpaceMonitor:
 
 _LIMITS: Final[dict[type, Level]] = {
     RegisterPlan: Level.REFUSING,
+    DeployFlow: Level.REFUSING,
     StartRun: Level.REFUSING,
     FireSchedule: Level.REFUSING,
     RetryRun: Level.REFUSING,

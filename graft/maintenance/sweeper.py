@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from graft.engine.commands import FIELDS_SINCE, DropPlans, ForgetResults, SweepRun
+from graft.engine.operations.removal import pinned_plans
 from graft.engine.scheduler.pools import declared, is_cluster_pool
 from graft.engine_driver.host import Host
 from graft.engine_driver.observer import MemberObserver
@@ -126,10 +127,8 @@ class Sweeper(MemberObserver):
         host = self._host
         candidates, self._candidate_plans = self._candidate_plans, set()
         next_run = host.engine.state.meta.next_run
-        used, flows = set[str](), set[str]()
-        for schedule in host.engine.state.schedules.values():
-            used.add(schedule.plan)
-            flows.add(schedule.flow)
+        used = pinned_plans(host.engine.state)
+        flows = {*host.engine.state.deployments, *(schedule.flow for schedule in host.engine.state.schedules.values())}
         for number, run in enumerate(host.view.heads()):
             if number % CHECKPOINT_INTERVAL == 0:
                 await trio.lowlevel.checkpoint()

@@ -58,6 +58,7 @@ from graft.storage import DiskReader, open_reader
 from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
+    from graft.api.deployments import DeploymentSummary, DeploymentView
     from graft.raft_driver.overlay import Overlay
 
 MAX_INBOX = 1000
@@ -183,6 +184,18 @@ class RunReader:
     def schedules(self, now: int) -> list[ScheduleView]:
         """List schedules by name, with their next time after `now` (wall ms)."""
         return [schedule_view(schedule, now) for schedule in self._view.schedules()]
+
+    def deployments(self) -> list[DeploymentSummary]:
+        """List the deployed flows by name."""
+        from graft.queries.deployment_views import deployment_summary
+
+        return [deployment_summary(self._view, deployment) for deployment in self._view.deployments()]
+
+    def deployment(self, name: str, version: int = 0) -> DeploymentView:
+        """Return a deployed flow with one version, by default the current one. Raises UnknownFlow."""
+        from graft.queries.deployment_views import deployment_view
+
+        return deployment_view(self._view, name, version)
 
     def cached(self, node: str = "", limit: int = MAX_CACHED) -> list[CachedView]:
         """List cached results, newest first, optionally for one flow, group or `FLOW/NODE`."""

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import trio
 
 from graft.api.blob_fetch import Fetch, fetch_all, no_fetch, read_bundle
-from graft.api.bundles import BundledFile, decode_manifest, split_base
+from graft.api.bundles import BundledFile, decode_manifest, encode_manifest, split_base
 from graft.api.channels import items_in_thread
 from graft.blobs import BlobDirectory
 from graft.errors import StorageError, StoreCorrupt, UsageError
@@ -28,6 +28,7 @@ from graft.interfaces import BlobStore
 from graft.service.runs import Runs
 
 if TYPE_CHECKING:
+    from graft.api.bundle_contents import BundleContents, SentBundle
     from graft.transport.proto import graft_pb2 as pb
 
 PIN_SECONDS: Final = 900.0
@@ -121,6 +122,19 @@ class Bundles:
         now = trio.current_time()
         self._durable_until = {hash: until for hash, until in self._durable_until.items() if until > now}
         self._durable_until[bundle] = now + RECHECK_SECONDS
+
+    async def copy_files(self, contents: BundleContents) -> SentBundle:
+        """Store files of this machine as a durable bundle. Raises UsageError or StorageError."""
+        from graft.api.bundle_contents import read_chunks
+
+        manifest = encode_manifest(contents.files)
+        missing = await self.find_missing(manifest)
+        for file in missing:
+            try:
+                await trio.to_thread.run_sync(self._blobs.put, read_chunks(contents.paths[file.sha256]), file.sha256)
+            except StoreCorrupt:
+                raise _changed_error(file) from None
+        return contents.report(await self.commit(manifest), len(missing))
 
     async def copy_values(self, source: BlobDirectory) -> None:
         """Store and pin the blobs of a local directory, and wait until they are durable."""

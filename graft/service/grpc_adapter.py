@@ -17,6 +17,7 @@ import attrs
 import trio
 from google.protobuf.message import Message
 
+from graft.api.deployments import Deploy
 from graft.api.membership import Membership
 from graft.api.operations import OPERATIONS, Cancel, Operation, Resume, Retry
 from graft.api.plans import decode_untrusted_plan
@@ -32,6 +33,7 @@ from graft.ids import short_hash
 from graft.plan import Plan, plan_hash
 from graft.plan.retention import RunRetention
 from graft.plan.schedules import decode_schedule
+from graft.plan.triggers import decode_trigger
 from graft.service.local import LocalService
 from graft.transport.calls import Caller
 from graft.transport.compatibility import check_get_request
@@ -70,6 +72,13 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
         "Uncache": lambda service, request: service.uncache(request.node),
         "Act": lambda service, request: service.submit(_decode_operation(request)),
         "Remove": _remove,
+        "Deployments": lambda service, _: service.deployments(),
+        "Deployment": lambda service, request: service.deployment(request.name, request.version),
+        "DeployFlow": _deploy,
+        "ActivateVersion": lambda service, request: service.activate_version(
+            request.name, request.version, request.reason
+        ),
+        "RemoveDeployment": lambda service, request: service.remove_deployment(request.name),
         "Schedules": lambda service, _: service.schedules(),
         "SetSchedules": _set_schedules,
         "PauseSchedule": _pause_schedule,
@@ -190,7 +199,7 @@ class _StartHandlers:
         return plan
 
 
-def _retention(request: pb.StartRequest | pb.SetSchedulesRequest) -> RunRetention | None:
+def _retention(request: pb.StartRequest | pb.DeployRequest | pb.SetSchedulesRequest) -> RunRetention | None:
     if not request.HasField("retention"):
         return None
     return RunRetention(request.retention.keep, min(request.retention.age_ms, MAX_AGE_MS))
@@ -231,6 +240,12 @@ async def _remove(service: LocalService, request: pb.RemoveRequest) -> Sequence[
     if len(request.run_ids) > MAX_REMOVED:
         raise UsageError(f"cannot remove {len(request.run_ids)} runs: a request may name at most {MAX_REMOVED}")
     return await service.remove(request.run_ids, request.reason)
+
+
+async def _deploy(service: LocalService, request: pb.DeployRequest) -> int:
+    plan, retention = decode_untrusted_plan(request.plan), _retention(request) or RunRetention()
+    rules = tuple(map(decode_schedule, request.schedules)), tuple(map(decode_trigger, request.triggers))
+    return await service.deploy(Deploy(plan, request.base, request.source, *rules, retention), request.reason)
 
 
 async def _set_schedules(service: LocalService, request: pb.SetSchedulesRequest) -> Sequence[str]:

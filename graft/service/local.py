@@ -29,6 +29,7 @@ from graft.engine_driver.state.paths import split_item
 from graft.errors import RunConflict, UsageError
 from graft.plan.spilled import MAX_ENTRY_BYTES, spill
 from graft.security.roles import CALLERS, ROLES
+from graft.service.attribution import format_attribution
 from graft.service.bundles import Bundles, Replicate, no_replication
 from graft.service.reader import StateReader
 from graft.service.runs import Runs
@@ -36,6 +37,8 @@ from graft.worker.logs.archive import archived_lines, blob_hashes, decode_chunks
 from graft.worker.logs.store import LogStore
 
 if TYPE_CHECKING:
+    from graft.api.bundle_contents import BundleContents, SentBundle
+    from graft.api.deployments import Deploy
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity
     from graft.api.operations import Operation
@@ -282,6 +285,25 @@ class LocalService(StateReader):
     async def uncache(self, node: str = "") -> int:
         runs = await self._current_runs()
         return await runs.uncache(node)
+
+    async def send_files(self, contents: BundleContents) -> SentBundle:
+        return await self.bundles.copy_files(contents)
+
+    async def deploy(self, request: Deploy, reason: str = "") -> int:
+        runs, note = await self._current_runs(), format_attribution(self._user, reason)
+        runs.deployment_operations.validate(request)
+        await self._accept_base(request.base)
+        await self._accept_base(request.source)
+        await self._check_plan(request.plan, request.base, "")
+        return await runs.deployment_operations.deploy(request, note)
+
+    async def activate_version(self, name: str, version: int, reason: str = "") -> None:
+        runs = await self._current_runs()
+        await runs.deployment_operations.activate(name, version, format_attribution(self._user, reason))
+
+    async def remove_deployment(self, name: str) -> None:
+        runs = await self._current_runs()
+        await runs.deployment_operations.remove(name)
 
     async def set_schedules(
         self,

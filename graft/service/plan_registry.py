@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from graft.engine.commands import RegisterPlan, SetSchedules, StartRun, UpgradeRun
+from graft.engine.deployment_commands import DeployFlow
 from graft.engine.effects import Applied
 from graft.engine.engine import NO_PLAN
 from graft.engine.graph import plan_graph
@@ -68,7 +69,7 @@ class PlanRegistry:
         await self._host.submitter.request(RegisterPlan(self._encoded(plan)[0], change, **self._host.stamp()))
 
     async def submit_with_plan(
-        self, plan: Plan, command: StartRun | SetSchedules | UpgradeRun, retention: RunRetention | None
+        self, plan: Plan, command: StartRun | DeployFlow | SetSchedules | UpgradeRun, retention: RunRetention | None
     ) -> Applied:
         """Submit a command, registering its plan again if that was garbage-collected in the meantime."""
         applied = await self._host.submitter.request(command)

@@ -14,6 +14,7 @@ from graft.api.spilled_values import load_run, load_step, load_value
 from graft.statuses import FINAL, INTERRUPTED
 
 if TYPE_CHECKING:
+    from graft.api.deployments import DeploymentSummary, DeploymentView
     from graft.api.membership import MemberView
     from graft.api.resources import ResourceView
     from graft.api.results import CachedView
@@ -114,6 +115,12 @@ class StateReader(ABC):
 
     async def schedules(self) -> Sequence[ScheduleView]:
         return self._history.schedules(self._now())
+
+    async def deployments(self) -> Sequence[DeploymentSummary]:
+        return self._history.deployments()
+
+    async def deployment(self, name: str, version: int = 0) -> DeploymentView:
+        return self._history.deployment(name, version)
 
     async def cached(self, node: str = "") -> Sequence[CachedView]:
         return self._history.cached(node)

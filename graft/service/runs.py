@@ -59,6 +59,7 @@ from graft.queries.waits import WaitInspector
 from graft.service.answers import AnswerValidator, WaitAnswer
 from graft.service.approval_guard import check_approvals
 from graft.service.attribution import format_attribution
+from graft.service.deployments import DeploymentOperations
 from graft.service.plan_registry import PlanRegistry
 from graft.service.resolution import DID, validate_resolution
 from graft.service.reused_results import check_reused_results
@@ -91,6 +92,7 @@ class Runs(RunReader):
         self._plans = PlanRegistry(host)
         self._id_suffixes = _id_suffixes()
         self._answers = AnswerValidator(host.values, host.paths)
+        self.deployment_operations = DeploymentOperations(host, self._plans)
         self.schedule_acts = ScheduleOperations(host, self._plans, self.start_run)
 
     @property

@@ -26,6 +26,7 @@ MAX_STATUS_BYTES = 1536  # of `grpc-message`, percent-encoded
 
 # The first matching class wins.
 STATUSES: tuple[tuple[type[GraftError], Status], ...] = (
+    (errors.UnknownFlow, Status.NOT_FOUND),
     (errors.UnknownRun, Status.NOT_FOUND),
     (errors.RunConflict, Status.FAILED_PRECONDITION),
     (errors.UsageError, Status.INVALID_ARGUMENT),

@@ -57,18 +57,25 @@ def sweep(s: State, command: SweepRun, rows: Sequence[tuple[str, bytes, bytes]])
     return True
 
 
+def pinned_plans(s: State) -> set[str]:
+    """Return the hashes of the plans that schedules and deployed versions need."""
+    deployed = {version.plan for deployment in s.deployments.values() for version in deployment.versions}
+    return deployed | {schedule.plan for schedule in s.schedules.values()}
+
+
 def drop_plans(s: State, command: DropPlans) -> str | None:
     if command.next_run != s.meta.next_run:
         return "a run was started since"
-    scheduled = {schedule.plan for schedule in s.schedules.values()}
+    pinned = pinned_plans(s)
     for hash in command.plans:
-        if hash in scheduled:
+        if hash in pinned:
             continue
         s.write("plans", bytes.fromhex(hash), None)
         s.plans.pop(hash, None)
     pools.drop(s, command.unused_pools)
     for flow in command.unused_flows:
-        set_retention(s, flow, (0, 0))
+        if flow not in s.deployments:
+            set_retention(s, flow, (0, 0))
     return None
 
 

@@ -26,6 +26,7 @@ from graft.engine.records import (
     RESULTS,
     REUSED_ITEMS,
     RUN_TABLES,
+    Deployment,
     Meta,
     Run,
     Schedule,
@@ -172,6 +173,15 @@ class StateView:
     def schedule(self, name: str) -> Schedule | None:
         schedule: Schedule | None = self._record("meta", Schedule(name=name).key())
         return schedule
+
+    def deployments(self) -> list[Deployment]:
+        """Return all deployments, sorted by name."""
+        deployments = [self._decoded("meta", data) for _, data in self.scan("meta", b"deployment:", b"deployment;")]
+        return sorted(deployments, key=lambda deployment: str(deployment.name))
+
+    def deployment(self, name: str) -> Deployment | None:
+        deployment: Deployment | None = self._record("meta", Deployment(name=name).key())
+        return deployment
 
     def cached_result(self, key: bytes) -> CachedResult | None:
         data = self.get("meta", key)

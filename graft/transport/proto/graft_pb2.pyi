@@ -24,6 +24,11 @@ from graft.transport.proto.records_pb2 import InboxItem as InboxItem
 from graft.transport.proto.records_pb2 import ArtifactView as ArtifactView
 from graft.transport.proto.records_pb2 import ScheduleView as ScheduleView
 from graft.transport.proto.records_pb2 import MomentView as MomentView
+from graft.transport.proto.records_pb2 import DeploymentSummary as DeploymentSummary
+from graft.transport.proto.records_pb2 import DeploymentView as DeploymentView
+from graft.transport.proto.records_pb2 import VersionView as VersionView
+from graft.transport.proto.records_pb2 import Deploy as Deploy
+from graft.transport.proto.records_pb2 import RunRetention as RunRetention
 from graft.transport.proto.records_pb2 import CachedView as CachedView
 
 DESCRIPTOR: _descriptor.FileDescriptor
@@ -550,6 +555,70 @@ class RemoveReply(_message.Message):
     RUN_IDS_FIELD_NUMBER: _ClassVar[int]
     run_ids: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, run_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class DeploymentsRequest(_message.Message):
+    __slots__ = ("read",)
+    READ_FIELD_NUMBER: _ClassVar[int]
+    read: Read
+    def __init__(self, read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class DeploymentsReply(_message.Message):
+    __slots__ = ("deployments",)
+    DEPLOYMENTS_FIELD_NUMBER: _ClassVar[int]
+    deployments: _containers.RepeatedCompositeFieldContainer[_records_pb2.DeploymentSummary]
+    def __init__(self, deployments: _Optional[_Iterable[_Union[_records_pb2.DeploymentSummary, _Mapping]]] = ...) -> None: ...
+
+class DeploymentRequest(_message.Message):
+    __slots__ = ("name", "version", "read")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    version: int
+    read: Read
+    def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class DeployRequest(_message.Message):
+    __slots__ = ("plan", "base", "source", "schedules", "triggers", "retention", "reason", "environment")
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    BASE_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULES_FIELD_NUMBER: _ClassVar[int]
+    TRIGGERS_FIELD_NUMBER: _ClassVar[int]
+    RETENTION_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    ENVIRONMENT_FIELD_NUMBER: _ClassVar[int]
+    plan: bytes
+    base: str
+    source: str
+    schedules: _containers.RepeatedScalarFieldContainer[bytes]
+    triggers: _containers.RepeatedScalarFieldContainer[bytes]
+    retention: Retention
+    reason: str
+    environment: bytes
+    def __init__(self, plan: _Optional[bytes] = ..., base: _Optional[str] = ..., source: _Optional[str] = ..., schedules: _Optional[_Iterable[bytes]] = ..., triggers: _Optional[_Iterable[bytes]] = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., reason: _Optional[str] = ..., environment: _Optional[bytes] = ...) -> None: ...
+
+class DeployReply(_message.Message):
+    __slots__ = ("version",)
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    def __init__(self, version: _Optional[int] = ...) -> None: ...
+
+class ActivateVersionRequest(_message.Message):
+    __slots__ = ("name", "version", "reason")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    version: int
+    reason: str
+    def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+
+class RemoveDeploymentRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class SchedulesRequest(_message.Message):
     __slots__ = ("read",)

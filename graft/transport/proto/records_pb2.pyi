@@ -455,6 +455,74 @@ class MomentView(_message.Message):
     missed: int
     def __init__(self, at: _Optional[int] = ..., run_id: _Optional[str] = ..., why: _Optional[str] = ..., missed: _Optional[int] = ...) -> None: ...
 
+class DeploymentSummary(_message.Message):
+    __slots__ = ("name", "doc", "version", "activated_at", "note", "schedule_count", "trigger_count")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    DOC_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    ACTIVATED_AT_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    TRIGGER_COUNT_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    doc: str
+    version: int
+    activated_at: int
+    note: str
+    schedule_count: int
+    trigger_count: int
+    def __init__(self, name: _Optional[str] = ..., doc: _Optional[str] = ..., version: _Optional[int] = ..., activated_at: _Optional[int] = ..., note: _Optional[str] = ..., schedule_count: _Optional[int] = ..., trigger_count: _Optional[int] = ...) -> None: ...
+
+class DeploymentView(_message.Message):
+    __slots__ = ("summary", "versions", "number", "content")
+    SUMMARY_FIELD_NUMBER: _ClassVar[int]
+    VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    CONTENT_FIELD_NUMBER: _ClassVar[int]
+    summary: DeploymentSummary
+    versions: _containers.RepeatedCompositeFieldContainer[VersionView]
+    number: int
+    content: Deploy
+    def __init__(self, summary: _Optional[_Union[DeploymentSummary, _Mapping]] = ..., versions: _Optional[_Iterable[_Union[VersionView, _Mapping]]] = ..., number: _Optional[int] = ..., content: _Optional[_Union[Deploy, _Mapping]] = ...) -> None: ...
+
+class VersionView(_message.Message):
+    __slots__ = ("number", "replaced", "deployed_at", "note", "plan_hash")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    REPLACED_FIELD_NUMBER: _ClassVar[int]
+    DEPLOYED_AT_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
+    PLAN_HASH_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    replaced: int
+    deployed_at: int
+    note: str
+    plan_hash: str
+    def __init__(self, number: _Optional[int] = ..., replaced: _Optional[int] = ..., deployed_at: _Optional[int] = ..., note: _Optional[str] = ..., plan_hash: _Optional[str] = ...) -> None: ...
+
+class Deploy(_message.Message):
+    __slots__ = ("plan", "base", "source", "schedules", "triggers", "retention")
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    BASE_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULES_FIELD_NUMBER: _ClassVar[int]
+    TRIGGERS_FIELD_NUMBER: _ClassVar[int]
+    RETENTION_FIELD_NUMBER: _ClassVar[int]
+    plan: bytes
+    base: str
+    source: str
+    schedules: _containers.RepeatedScalarFieldContainer[bytes]
+    triggers: _containers.RepeatedScalarFieldContainer[bytes]
+    retention: RunRetention
+    def __init__(self, plan: _Optional[bytes] = ..., base: _Optional[str] = ..., source: _Optional[str] = ..., schedules: _Optional[_Iterable[bytes]] = ..., triggers: _Optional[_Iterable[bytes]] = ..., retention: _Optional[_Union[RunRetention, _Mapping]] = ...) -> None: ...
+
+class RunRetention(_message.Message):
+    __slots__ = ("keep", "age_ms")
+    KEEP_FIELD_NUMBER: _ClassVar[int]
+    AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    keep: int
+    age_ms: int
+    def __init__(self, keep: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
+
 class CachedView(_message.Message):
     __slots__ = ("node", "run_id", "path", "made_at", "until", "size", "parts")
     class PartsEntry(_message.Message):

@@ -1,0 +1,78 @@
+"""Request and response records for deployments. Timestamps are Unix time in milliseconds."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from graft.plan import Plan
+from graft.plan.retention import KEEP_ALL, RunRetention
+from graft.plan.schedules import DeclaredSchedule
+from graft.plan.triggers import DeclaredTrigger
+
+
+@frozen
+class Deploy:
+    """A version of a flow to deploy. `graft.sdk.deployments.prepare_deploy` builds one from a compiled flow.
+
+    Attributes:
+        plan: The compiled flow. Its name is the name of the deployment.
+        base: The bundle, or the directory on the members, against which relative paths resolve.
+        source: The flow file as `bundle:SHA256/PATH`, for display, or "".
+    """
+
+    plan: Plan
+    base: str
+    source: str = ""
+    schedules: tuple[DeclaredSchedule, ...] = ()
+    triggers: tuple[DeclaredTrigger, ...] = ()
+    retention: RunRetention = KEEP_ALL
+
+
+@frozen
+class VersionView:
+    """A deployed version.
+
+    Attributes:
+        number: Counts from 1 for each flow.
+        replaced: The version that was current when this one was deployed, or 0. A rollback returns to it.
+        note: Who deployed it and why, such as `by ann: fix the query`.
+    """
+
+    number: int
+    replaced: int
+    deployed_at: int
+    note: str
+    plan_hash: str
+
+
+@frozen
+class DeploymentSummary:
+    """A deployed flow.
+
+    Attributes:
+        version: The number of the current version.
+        activated_at: When that version was deployed or rolled back to. `note` has the user and the reason.
+    """
+
+    name: str
+    doc: str
+    version: int
+    activated_at: int
+    note: str
+    schedule_count: int
+    trigger_count: int
+
+
+@frozen
+class DeploymentView:
+    """A deployed flow with the content of one version.
+
+    Attributes:
+        versions: The stored versions, newest first.
+        number: The version that `content` belongs to.
+    """
+
+    summary: DeploymentSummary
+    versions: tuple[VersionView, ...]
+    number: int
+    content: Deploy

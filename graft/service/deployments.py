@@ -1,0 +1,87 @@
+"""Operations on deployments. Each repeats its command if a concurrent change made it stale."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from graft.api.bundles import absolute_base, split_base
+from graft.api.validation import validate_base, validate_schedules
+from graft.engine.commands import SINCE
+from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
+from graft.engine.deployments import STALE
+from graft.engine.effects import Applied
+from graft.engine_driver.host import Host
+from graft.errors import UsageError, too_old
+from graft.plan.quantities import render_size
+from graft.plan.schedules import encode_schedule
+from graft.plan.triggers import encode_trigger
+from graft.service.plan_registry import PlanRegistry
+
+if TYPE_CHECKING:
+    from graft.api.deployments import Deploy
+
+MAX_RULE_BYTES: Final = 64 << 10  # of a version's schedules and triggers, since all versions share one record
+
+
+class DeploymentOperations:
+    """The deployment operations of one member. `note` is a formatted attribution."""
+
+    def __init__(self, host: Host, plans: PlanRegistry) -> None:
+        self._host, self._plans = host, plans
+
+    def validate(self, request: Deploy) -> None:
+        """Raise UsageError for an invalid request, or Rejected if the cluster version is too old."""
+        if self._host.driver.version < SINCE[DeployFlow]:
+            raise too_old(self._host.driver.version, SINCE[DeployFlow])
+        validate_schedules(request.plan, request.schedules)
+        if request.source and split_base(validate_base(request.source)) is None:
+            raise UsageError(f"the source {request.source[:80]!r} is not a file in a bundle")
+        size = sum(len(rule) for rules in _encode_rules(request) for rule in rules)
+        if size > MAX_RULE_BYTES:
+            raise UsageError(
+                f"the schedules and triggers take {render_size(size)}; the limit is {render_size(MAX_RULE_BYTES)}",
+                hint="move large params to files in the flow's directory",
+            )
+
+    async def deploy(self, request: Deploy, note: str) -> int:
+        """Add and activate a version, and return its number."""
+        host, plan = self._host, request.plan
+        content = absolute_base(request.base), request.source, *_encode_rules(request)
+        retention = request.retention.keep, request.retention.age_ms
+        await self._plans.ensure_registered(plan, self._plans.hash_of(plan), None)
+        while True:
+            deployment = host.view.deployment(plan.name)
+            revision = 0 if deployment is None else deployment.revision
+            command = DeployFlow(self._plans.hash_of(plan), revision, *content, retention, note, **host.stamp())
+            applied = await self._plans.submit_with_plan(plan, command, None)
+            if _is_accepted(applied):
+                return int(applied.result)
+
+    async def activate(self, name: str, number: int, note: str) -> None:
+        """Make a stored version the current one. Raises UnknownFlow."""
+        from graft.queries.deployment_views import find_deployment, find_version
+
+        while True:
+            deployment = find_deployment(self._host.view, name)
+            find_version(deployment, number)
+            command = ActivateVersion(name, deployment.revision, number, note, **self._host.stamp())
+            if _is_accepted(await self._host.submitter.request(command)):
+                return
+
+    async def remove(self, name: str) -> None:
+        """Remove a deployment, if it exists."""
+        while (deployment := self._host.view.deployment(name)) is not None:
+            command = RemoveDeployment(name, deployment.revision, **self._host.stamp())
+            if _is_accepted(await self._host.submitter.request(command)):
+                return
+
+
+def _encode_rules(request: Deploy) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
+    return tuple(map(encode_schedule, request.schedules)), tuple(map(encode_trigger, request.triggers))
+
+
+def _is_accepted(applied: Applied) -> bool:
+    """Return False if the command was stale. Raises UsageError for any other rejection."""
+    if applied.refused not in (None, STALE):
+        raise UsageError(f"the deployment was not changed: {applied.refused}")
+    return applied.refused is None
