@@ -1,8 +1,8 @@
 import { formatDuration, formatRelative, formatTime } from "../lib/format";
 import { createStore } from "../lib/store";
 
-const clock = createStore(Date.now() / 1000);
-setInterval(() => clock.set(Date.now() / 1000), 1000);
+const clock = createStore(Date.now());
+setInterval(() => clock.set(Date.now()), 1000);
 
 /** Return the current timestamp, and render again every second. */
 export const useNow = clock.useValue;
@@ -12,7 +12,7 @@ export function Time({ at }: { at?: number | null }) {
   const now = useNow();
   if (!at) return <span className="muted">–</span>;
   return (
-    <time className="numeric" dateTime={new Date(at * 1000).toISOString()} title={formatTime(at)}>
+    <time className="numeric" dateTime={new Date(at).toISOString()} title={formatTime(at)}>
       {formatRelative(at, now)}
     </time>
   );

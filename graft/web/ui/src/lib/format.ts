@@ -1,7 +1,8 @@
-/** Formatters. Timestamps are seconds since the epoch, and durations are seconds. */
+/** Formatters. Timestamps are Unix milliseconds, as in the API. */
 
-export function formatDuration(seconds: number): string {
-  if (seconds < 0.9995) return `${Math.max(0, Math.round(seconds * 1000))}ms`;
+export function formatDuration(ms: number): string {
+  const seconds = ms / 1000;
+  if (seconds < 0.9995) return `${Math.max(0, Math.round(ms))}ms`;
   if (seconds < 9.95) return `${seconds.toFixed(1)}s`;
   const whole = Math.round(seconds);
   if (whole < 60) return `${whole}s`;
@@ -12,14 +13,14 @@ export function formatDuration(seconds: number): string {
 
 export function formatRelative(timestamp: number, now: number): string {
   const distance = Math.abs(now - timestamp);
-  if (distance < 10) return "just now";
+  if (distance < 10_000) return "just now";
   const [amount] = formatDuration(distance).split(" ");
   return timestamp < now ? `${amount} ago` : `in ${amount}`;
 }
 
 const DATE_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
 
-export const formatTime = (timestamp: number) => DATE_TIME.format(timestamp * 1000);
+export const formatTime = (timestamp: number) => DATE_TIME.format(timestamp);
 
 export const formatCount = (count: number) => count.toLocaleString("en");
 
