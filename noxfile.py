@@ -25,6 +25,7 @@ PYTHON = ["graft", "dsl", "tests", "examples", "fuzz", "docs", "noxfile.py"]
 PYTHONS = ["3.11", "3.12", "3.13", "3.14"]
 SMOKE = ["tests/transport/test_loop.py", "tests/house/test_pythons.py"]
 DIST = Path("dist")
+STATIC = Path("graft/web/static")
 CONSTRAINTS = Path("constraints.txt")
 CONSTRAINTS_HEAD = (
     "# The versions in uv.lock, for `pip install -c constraints.txt`. Written by `nox -s generated -- --write`.\n"
@@ -92,6 +93,20 @@ def generated(session: nox.Session) -> None:
         CONSTRAINTS.write_text(constraints)
     elif CONSTRAINTS.read_text() != constraints:
         session.error(f"{CONSTRAINTS} is out of date: nox -s generated -- --write")
+
+
+@nox.session
+def web(session: nox.Session) -> None:
+    """Lint and type-check the web UI, and check that its assets match the source; `-- --write` rebuilds them."""
+    _sync(session)
+    npm = ("npm", "--prefix=graft/web/ui", "--loglevel=error")
+    target = STATIC if "--write" in session.posargs else Path(session.create_tmp()) / "static"
+    session.run_install(*npm, "ci", "--prefer-offline", external=True)
+    session.run(*npm, "run", "lint", external=True)
+    session.run(*npm, "run", "types", external=True)
+    session.run(*npm, "run", "build", "--", f"--outDir={target.resolve()}", external=True)
+    if _read_tree(target) != _read_tree(STATIC):
+        session.error(f"{STATIC} is out of date: nox -s web -- --write")
 
 
 @nox.session
@@ -299,6 +314,10 @@ def _async_files() -> list[str]:
     """Return the files with async code. flake8-async is too slow to run on all files."""
     files = (path for package in ("graft", "dsl", "examples") for path in sorted(Path(package).rglob("*.py")))
     return [str(path) for path in files if re.search(r"\b(async|await|trio)\b", path.read_text())]
+
+
+def _read_tree(root: Path) -> dict[Path, bytes]:
+    return {path.relative_to(root): path.read_bytes() for path in root.rglob("*") if path.is_file()}
 
 
 def _sync(session: nox.Session, *arguments: str, venv: str = "", python: str = "") -> None:

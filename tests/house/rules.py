@@ -20,7 +20,8 @@ MAX_FUNCTION_LINES = 70
 # All rules apply to the packages. Other code is checked only for size and wording.
 PACKAGES = ("graft", "dsl/graft_dsl")
 CODE = (*PACKAGES, "tests", "examples", "fuzz", "docs")
-FOREIGN = ("graft/transport/proto/", "dsl/graft_dsl/templates/", "docs/_build/")  # generated, or for users
+# Generated, installed, or for users.
+FOREIGN = ("graft/transport/proto/", "graft/web/ui/node_modules/", "dsl/graft_dsl/templates/", "docs/_build/")
 MAY_SLEEP = ("tests/bench/", "tests/chaos/", "tests/support/waiting.py")
 WORDS = {".py", ".md", ".toml", ".yaml", ".yml", ".sh", ".tla", ".proto", ".service"}
 
