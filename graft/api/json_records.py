@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from graft.api.results import CachedView
     from graft.api.runs import ArtifactView, EventView, InboxItem, RunSummary, RunView, StepProgress, StepView
     from graft.api.schedules import ScheduleView
+    from graft.api.tokens import TokenView
 
 JSON_NAMES: Final = {"run_id": "run", "time": "at", "map_total": "items", "map_done": "items_ended", "id": "member"}
 TIMESTAMPS: Final = frozenset(
@@ -77,6 +78,11 @@ def schedule_record(schedule: ScheduleView, *, stale: bool = False) -> dict[str,
 
 def inbox_record(item: InboxItem, *, stale: bool = False) -> dict[str, Any]:
     return {"type": "waiting"} | _fields(item, stale=stale)
+
+
+def token_record(token: TokenView) -> dict[str, Any]:
+    times = {"created_at": iso(token.created_at), "expires_at": iso(token.expires_at)}
+    return {"type": "token"} | attrs.asdict(token) | times
 
 
 def cached_record(result: CachedView, *, stale: bool = False) -> dict[str, Any]:

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     )
     from graft.api.schedules import ScheduleView
     from graft.api.starts import Start
+    from graft.api.tokens import IssuedToken, TokenView
     from graft.plan import Plan
     from graft.plan.retention import RunRetention
     from graft.plan.schedules import DeclaredSchedule
@@ -110,6 +111,9 @@ class RunReader(Protocol):
     async def resources(self) -> Sequence[ResourceView]:
         """List the pools and the concurrency keys that are in use."""
 
+    async def tokens(self) -> Sequence[TokenView]:
+        """List the valid API tokens and browser sessions, oldest first."""
+
     async def schedules(self) -> Sequence[ScheduleView]:
         """List the schedules by name."""
 
@@ -149,6 +153,12 @@ class Service(RunReader, Protocol):
 
     async def remove(self, run_ids: Sequence[str], reason: str = "") -> Sequence[str]:
         """Delete finished runs, and return the ids of those that existed."""
+
+    async def create_token(self, name: str, roles: Sequence[str], lifetime_seconds: float) -> IssuedToken:
+        """Create an API token, and return it with its secret."""
+
+    async def revoke_tokens(self, ids: Sequence[str]) -> None:
+        """Revoke tokens or sessions, and the sessions that were opened with them."""
 
     async def uncache(self, node: str = "") -> int:
         """Delete cached results, and return their number."""

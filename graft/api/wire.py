@@ -27,6 +27,7 @@ from graft.api.runs import (
     StepView,
 )
 from graft.api.schedules import MomentView, ScheduleView
+from graft.api.tokens import TokenView
 from graft.plan import ErrorRecord, Plan, decode, encode
 from graft.plan.retention import RunRetention
 from graft.plan.schedules import DeclaredSchedule, decode_schedule, encode_schedule
@@ -37,6 +38,7 @@ RECORDS: Final[tuple[type, ...]] = (
     *(RunSummary, RunView, AddedNodes, StepView, StepResult, StepProgress, Inputs, MapView, EventView, LogLine),
     *(ClusterStatus, MemberView, ChangeResult),
     ResourceView,
+    TokenView,
     InboxItem,
     ArtifactView,
     *(ScheduleView, MomentView),

@@ -81,6 +81,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
     "Set up": {
         "config": "Show or validate a member's settings.",
         "certs": "Generate development certificates.",
+        "token": "Create, list or revoke API tokens.",
         "completion": "Print a shell completion script.",
     },
 }

@@ -43,6 +43,7 @@ from graft.client.logs import LogMerger, log_pump
 from graft.client.operations import submit
 from graft.client.pagination import find_runs, read_events
 from graft.client.starts import Started, generate_run_id, retention_message
+from graft.client.tokens import TokenClient
 from graft.client.value_uploads import upload_values
 from graft.errors import AbsentValue, GraftError, UnknownRun
 from graft.plan import Plan
@@ -59,7 +60,7 @@ T = TypeVar("T")
 
 
 @supports_asyncio
-class Client(DeploymentClient):
+class Client(TokenClient, DeploymentClient):
     """An async connection to a Graft cluster, or to the process that owns a data directory.
 
     Any member accepts any request. If one fails, the client tries the next address, and takes care that no request is

@@ -24,6 +24,7 @@ def contradictions(settings: Settings) -> list[Violation]:
         *_check_bootstrap(settings),
         *_check_webhooks(settings),
         *_check_web(settings),
+        *_check_oidc(settings),
         *independent_violations(settings),
     ]
 
@@ -115,6 +116,16 @@ def _check_web(settings: Settings) -> Iterator[Violation]:
     elif web.listen and not (web.cert_file or web.plaintext or is_loopback(web.listen.rpartition(":")[0])):
         message = f"expected a loopback address, because `web.cert_file` is not set; got {web.listen}"
         yield Violation(("web", "listen"), message, "behind a proxy that terminates TLS, set `web.plaintext`")
+
+
+def _check_oidc(settings: Settings) -> Iterator[Violation]:
+    oidc = settings.web.oidc
+    if bool(oidc.issuer) != bool(oidc.client_id):
+        given, missing = ("issuer", "client_id") if oidc.issuer else ("client_id", "issuer")
+        yield Violation(("web", "oidc", given), f"expected `web.oidc.{missing}` to be set as well")
+    if oidc.issuer and not (oidc.operator_groups or oidc.author_groups or oidc.viewer_groups):
+        message = "expected `operator_groups`, `author_groups` or `viewer_groups` to be set as well"
+        yield Violation(("web", "oidc", "issuer"), message, "a user without a role cannot sign in")
 
 
 def _check_founders(settings: Settings) -> Iterator[Violation]:

@@ -31,6 +31,7 @@ from graft.config.fields import (
     setting,
     subset_of,
 )
+from graft.config.oidc import OidcSettings
 from graft.plan.actions import SLOTS
 from graft.plan.amounts import MAX_CPUS
 from graft.plan.pools import parse_rate
@@ -514,6 +515,16 @@ class WebSettings:
     cert_file: str = setting("", "PEM file of the HTTPS certificate, with the chain. Reloaded when it changes.")
     key_file: str = setting("", "PEM file of the HTTPS certificate's private key.")
     plaintext: bool = setting(False, "Allow plain HTTP on any interface, for use behind a proxy that terminates TLS.")
+    allowed_hosts: tuple[str, ...] = setting(
+        (),
+        "Other names to accept in the `Host` header. IP addresses, `localhost` and the hosts of `listen` and `address` "
+        "are always accepted.",
+        check=every(is_host),
+    )
+    session_lifetime: Seconds = setting(
+        Seconds(43_200), "How long a browser stays signed in.", check=between(60, 604_800, "s")
+    )
+    oidc: OidcSettings = section(OidcSettings, "Single sign-on through OpenID Connect.")
 
 
 @frozen

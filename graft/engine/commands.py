@@ -17,6 +17,7 @@ from msgspec.structs import astuple
 from graft.engine.command_base import Command as Command
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.records import ClusterConfig, config_from, error_from
+from graft.engine.token_commands import AddToken, RevokeTokens
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
@@ -527,6 +528,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     ForgetJobs,
     AddLogChunks,
     *(DeployFlow, ActivateVersion, RemoveDeployment),
+    *(AddToken, RevokeTokens),
 )
 CLUSTER_VERSION: Final = 11
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
@@ -548,6 +550,7 @@ SINCE: Final[dict[type[Command], int]] = {
     ConfirmStopped: 11,
     ReportJobs: 11,
     ForgetJobs: 11,
+    **dict.fromkeys((AddToken, RevokeTokens), 11),
     AddLogChunks: 11,
     **dict.fromkeys((DeployFlow, ActivateVersion, RemoveDeployment), 11),
 }
@@ -645,6 +648,7 @@ def _decisions(value: Any) -> Any:
 _RESTORE: Final[dict[str, Callable[[Any], Any]]] = {
     "error": error_from,
     "config": config_from,
+    **dict.fromkeys(("roles", "token_ids"), tuple),
     "pools": lambda value: tuple(DeclaredPool(**pool) for pool in value),
     "retention": lambda value: None if value is None else tuple(value),
     **dict.fromkeys(("decisions", "decided"), _decisions),

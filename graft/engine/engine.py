@@ -29,6 +29,7 @@ from graft.engine import (
     schedules,
     scopes,
     steps,
+    tokens,
     uncertainty,
     write_back,
 )
@@ -79,6 +80,7 @@ from graft.engine.records import NONE, REUSED_ITEMS, Run, Scope, Step, digest, i
 from graft.engine.scheduler import admission, pools, queue_timeout
 from graft.engine.scheduler.placement import explain_queued
 from graft.engine.state import HASH_KEY, REFILL_TIMER, State
+from graft.engine.token_commands import AddToken, RevokeTokens
 from graft.engine.wants import Want, wants
 from graft.errors import PlanError
 from graft.ids import StepKey
@@ -630,6 +632,8 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     DrainMember: _drain,
     ReportJobs: _report_jobs,
     ForgetJobs: _single_section(lambda engine, command: jobs.forget(engine.state, command)),
+    AddToken: _single_section(lambda engine, command: tokens.add(engine.state, command)),
+    RevokeTokens: _single_section(lambda engine, command: tokens.revoke(engine.state, command)),
     ForgetMember: _forget,
     SetClockOffset: _single_section(Engine._set_clock_offset),
     RemoveRuns: _single_section(Engine._remove),

@@ -527,7 +527,26 @@ class JobRecord(Record):
         return self.name.partition("-")[0]
 
 
-def meta_key(record: Pool | Flow | Schedule | Deployment | FlowRetention | JobRecord) -> bytes:
+class Token(Record):
+    """An API token or a browser session (`graft.api.tokens.TokenView`)."""
+
+    table = "meta"
+    type_tag = "token"
+
+    name: str = ""  # the hash of its secret
+    user: str = ""
+    roles: tuple[str, ...] = ()
+    created_at: int = 0
+    expires_at: int = 0
+    created_by: str = ""
+    is_session: bool = False
+    parent: str = ""  # the token that a session was opened with
+
+    def key(self) -> bytes:
+        return meta_key(self)
+
+
+def meta_key(record: Pool | Flow | Schedule | Deployment | FlowRetention | JobRecord | Token) -> bytes:
     """Return a named record's key in the `meta` table. Names are hashed to fit the key size limit."""
     return f"{record.type_tag}:".encode() + blake2b(record.name.encode(), digest_size=16).digest()
 
@@ -543,6 +562,7 @@ RECORDS: Final[tuple[type[Record], ...]] = (
     Deployment,
     FlowRetention,
     JobRecord,
+    Token,
     Meta,
 )
 BY_TABLE: Final[dict[str, type[Record]]] = {record.table: record for record in RECORDS}
@@ -603,6 +623,8 @@ def decode_record(table: str, data: bytes) -> Record:
         record.resources = tuple((name, amount) for name, amount in record.resources)
         record.node_types, record.past = tuple(record.node_types), tuple(record.past)
         record.executors = tuple(record.executors)
+    elif isinstance(record, Token):
+        record.roles = tuple(record.roles)
     elif isinstance(record, Schedule):
         past: Any = record.past
         record.past = tuple(ScheduleFiring(**firing) for firing in past)

@@ -38,6 +38,7 @@ from graft.engine.records import (
     Schedule,
     Scope,
     Step,
+    Token,
     decode_record,
     digest,
     encode_record,
@@ -94,6 +95,7 @@ class State:
         self.added: dict[int, dict[int, PlanGraph]] = {}  # by run and scope: plans that steps have added
         self.known_ids: dict[bytes, int] = {}  # cached rows of the `keys` table
         self.removed: set[int] = set()  # removed runs with rows to sweep
+        self.tokens: dict[str, Token] = {}  # by hash
         self.pools: dict[str, Pool] = {}  # by full name
         self.flows: dict[str, Flow] = {}  # those with live runs
         self.schedules: dict[str, Schedule] = {}
@@ -172,6 +174,8 @@ class State:
                 return self.runs, record.no
             case Member():
                 return self.members, record.id
+            case Token():
+                return self.tokens, record.name
             case Pool():
                 return self.pools, record.name
             case Flow():

@@ -36,6 +36,7 @@ class AuditRecord:
 Audit = Callable[[AuditRecord], None]
 
 AUDIT_FILE: Final = "audit.log"  # the default file, in the data directory
+SIGNED_IN: Final = "signed_in"  # a browser session was opened
 REMOVED: Final = "removed"  # runs were deleted with their history
 ANSWERED: Final = "answered"  # a webhook delivered a signal
 
@@ -61,7 +62,7 @@ class RepeatFilter:
 
 def log_audit_record(record: AuditRecord) -> None:
     """Write the record to the log only."""
-    if record.reason in (REMOVED, ANSWERED):
+    if record.reason in (SIGNED_IN, REMOVED, ANSWERED):
         log.info("%s", record.text)
     else:
         log.warning("rejected (%s): %s", record.reason, record.text)

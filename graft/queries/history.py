@@ -59,6 +59,7 @@ from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
     from graft.api.deployments import DeploymentSummary, DeploymentView
+    from graft.api.tokens import TokenView
     from graft.raft_driver.overlay import Overlay
 
 MAX_INBOX = 1000
@@ -180,6 +181,11 @@ class RunReader:
             items += inbox_items(self._view, self._values, self._paths, run, self._steps_of(run), self.address_of)
         items = [item for item in items if item.until is None or item.until > now]
         return sorted(items, key=lambda item: (item.since, item.run_id, item.path))[:MAX_INBOX]
+
+    def tokens(self, now: int) -> list[TokenView]:
+        from graft.queries.tokens import token_view
+
+        return [token_view(token) for token in self._view.tokens() if token.expires_at > now]
 
     def schedules(self, now: int) -> list[ScheduleView]:
         """List schedules by name, with their next time after `now` (wall ms)."""

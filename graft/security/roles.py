@@ -7,6 +7,7 @@ from typing import Literal, get_args
 Role = Literal["member", "operator", "author", "viewer"]
 
 ROLES: frozenset[str] = frozenset(get_args(Role))
+USER_ROLES: tuple[str, ...] = ("operator", "author", "viewer")  # those that an API token or a session can have
 
 ROLE_DESCRIPTIONS: dict[str, str] = {
     "member": "a cluster member",

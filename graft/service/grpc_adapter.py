@@ -68,6 +68,11 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
         "Artifacts": lambda service, request: service.artifacts(request.run_id),
         "Resources": lambda service, _: service.resources(),
         "Inbox": lambda service, _: service.inbox(),
+        "Tokens": lambda service, _: service.tokens(),
+        "CreateToken": lambda service, request: service.store_token(
+            request.id, request.name, request.roles, request.lifetime_seconds
+        ),
+        "RevokeTokens": lambda service, request: service.revoke_tokens(request.ids),
         "Cached": lambda service, request: service.cached(request.node),
         "Uncache": lambda service, request: service.uncache(request.node),
         "Act": lambda service, request: service.submit(_decode_operation(request)),

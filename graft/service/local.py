@@ -49,9 +49,11 @@ if TYPE_CHECKING:
         StepResult,
     )
     from graft.api.starts import Start
+    from graft.api.tokens import IssuedToken, TokenView
     from graft.plan import Plan
     from graft.plan.retention import RunRetention
     from graft.plan.schedules import DeclaredSchedule
+    from graft.service.tokens import TokenOperations
 
 MAX_MERGED_LOGS: Final = 256  # open files; with more steps, lines are sorted by time only within a batch
 LOG_BATCH_LINES: Final = 512
@@ -281,6 +283,25 @@ class LocalService(StateReader):
     async def remove(self, run_ids: Sequence[str], reason: str = "") -> Sequence[str]:
         runs = await self._current_runs()
         return await runs.remove(run_ids, reason, by=self._user)
+
+    @property
+    def token_operations(self) -> TokenOperations:
+        """The store against which a transport authenticates its callers."""
+        return self._runs.token_operations
+
+    async def create_token(self, name: str, roles: Sequence[str], lifetime_seconds: float) -> IssuedToken:
+        from graft.api.tokens import IssuedToken, generate_secret, token_id
+
+        secret = generate_secret()
+        return IssuedToken(await self.store_token(token_id(secret), name, roles, lifetime_seconds), secret)
+
+    async def store_token(self, id: str, name: str, roles: Sequence[str], lifetime_seconds: float) -> TokenView:
+        """Like `create_token`, for the hash of a secret that the client generated."""
+        return await self.token_operations.create(id, name, roles, lifetime_seconds, self._user)
+
+    async def revoke_tokens(self, ids: Sequence[str]) -> None:
+        runs = await self._current_runs()
+        await runs.token_operations.revoke(ids)
 
     async def uncache(self, node: str = "") -> int:
         runs = await self._current_runs()

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
         StepResult,
     )
     from graft.api.schedules import ScheduleView
+    from graft.api.tokens import TokenView
     from graft.queries.history import RunReader
 
 R = TypeVar("R", "RunSummary", "RunView")
@@ -112,6 +113,9 @@ class StateReader(ABC):
 
     async def resources(self) -> Sequence[ResourceView]:
         return self._history.resources()
+
+    async def tokens(self) -> Sequence[TokenView]:
+        return self._history.tokens(self._now())
 
     async def schedules(self) -> Sequence[ScheduleView]:
         return self._history.schedules(self._now())

@@ -6,7 +6,7 @@ import itertools
 import secrets
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import trio
@@ -67,6 +67,9 @@ from graft.service.schedules import ScheduleOperations
 from graft.service.upgrades import plan_upgrade
 from graft.statuses import FINAL, INTERRUPTED, PERSON, STORE_FULL
 
+if TYPE_CHECKING:
+    from graft.service.tokens import TokenOperations
+
 POLL_SECONDS: Final = 0.25  # how often `wait` checks whether the run needs user input
 BURST_EVENTS: Final = 1000  # events per read that count as a burst
 BURST_DELAY_FACTOR: Final = 5
@@ -109,6 +112,12 @@ class Runs(RunReader):
     def may_spill(self) -> bool:
         """True if large values can go to the blob store."""
         return self._host.orchestrator.limits.may_spill
+
+    @property
+    def token_operations(self) -> TokenOperations:
+        from graft.service.tokens import TokenOperations  # lazy: `graft run` does not need it
+
+        return TokenOperations(self._host, self.wall_time)
 
     def number_of(self, run_id: str) -> int:
         """Return the run's sequence number, or 0 if it does not exist."""

@@ -112,6 +112,20 @@ def test_the_suite_covers_every_method_and_operation():
     assert [call for call in calls if call not in source] == []
 
 
+@every_reader
+async def test_tokens(harness):
+    service = harness.service
+    old, new = [await service.create_token("ci", ["author"], 3600) for _ in range(2)]
+    assert (new.token.user, new.token.roles, new.token.created_by) == ("token:ci", ("author",), user_name())
+    for name, roles, seconds in (("a b", ["author"], 1), ("a", ["member"], 1), ("a", [], 1), ("a", ["author"], 1e9)):
+        with pytest.raises(UsageError):
+            await service.create_token(name, roles, seconds)
+    await service.revoke_tokens([old.token.id, "missing"])
+    async with harness.reader() as reader:
+        assert list(await reader.tokens()) == [new.token]
+    assert not any(new.secret.encode() in file.read_bytes() for file in harness.data.rglob("*") if file.is_file())
+
+
 async def test_sending_values(harness, tmp_path):
     blob = BlobDirectory(tmp_path / "values").put([b"payload"])
     await harness.service.send_values(tmp_path / "values")

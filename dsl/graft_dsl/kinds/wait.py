@@ -24,7 +24,7 @@ ROLES = ("operator", "author")
 """The roles that may control runs."""
 
 _RESERVED_FIELDS = ("approved", "by", "at")
-_NAME = re.compile(r"[^\s:]+")
+_NAME = re.compile(r"(token:)?[^\s:]+")  # the holder of an API token is `token:NAME`
 
 
 def check(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any:

@@ -32,6 +32,7 @@ from graft.engine.records import (
     Schedule,
     Scope,
     Step,
+    Token,
     answer_key,
     decode_record,
     events_key,
@@ -164,6 +165,15 @@ class StateView:
     def meta(self) -> Meta:
         meta: Meta | None = self._record("meta", b"engine")
         return Meta() if meta is None else meta
+
+    def tokens(self) -> list[Token]:
+        """Return all API tokens and sessions, oldest first."""
+        tokens = [self._decoded("meta", data) for _, data in self.scan("meta", b"token:", b"token;")]
+        return sorted(tokens, key=lambda token: (token.created_at, token.name))
+
+    def token(self, id: str) -> Token | None:
+        token: Token | None = self._record("meta", Token(name=id).key())
+        return token
 
     def schedules(self) -> list[Schedule]:
         """Return all schedules, sorted by name."""

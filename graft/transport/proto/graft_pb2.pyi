@@ -20,6 +20,7 @@ from graft.transport.proto.records_pb2 import ClusterStatus as ClusterStatus
 from graft.transport.proto.records_pb2 import MemberView as MemberView
 from graft.transport.proto.records_pb2 import ChangeResult as ChangeResult
 from graft.transport.proto.records_pb2 import ResourceView as ResourceView
+from graft.transport.proto.records_pb2 import TokenView as TokenView
 from graft.transport.proto.records_pb2 import InboxItem as InboxItem
 from graft.transport.proto.records_pb2 import ArtifactView as ArtifactView
 from graft.transport.proto.records_pb2 import ScheduleView as ScheduleView
@@ -619,6 +620,40 @@ class RemoveDeploymentRequest(_message.Message):
     NAME_FIELD_NUMBER: _ClassVar[int]
     name: str
     def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class TokensRequest(_message.Message):
+    __slots__ = ("read",)
+    READ_FIELD_NUMBER: _ClassVar[int]
+    read: Read
+    def __init__(self, read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class TokensReply(_message.Message):
+    __slots__ = ("tokens",)
+    TOKENS_FIELD_NUMBER: _ClassVar[int]
+    tokens: _containers.RepeatedCompositeFieldContainer[_records_pb2.TokenView]
+    def __init__(self, tokens: _Optional[_Iterable[_Union[_records_pb2.TokenView, _Mapping]]] = ...) -> None: ...
+
+class CreateTokenRequest(_message.Message):
+    __slots__ = ("id", "name", "roles", "lifetime_seconds")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ROLES_FIELD_NUMBER: _ClassVar[int]
+    LIFETIME_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    name: str
+    roles: _containers.RepeatedScalarFieldContainer[str]
+    lifetime_seconds: float
+    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., lifetime_seconds: _Optional[float] = ...) -> None: ...
+
+class RevokeTokensRequest(_message.Message):
+    __slots__ = ("ids",)
+    IDS_FIELD_NUMBER: _ClassVar[int]
+    ids: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, ids: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class RevokeTokensReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class SchedulesRequest(_message.Message):
     __slots__ = ("read",)

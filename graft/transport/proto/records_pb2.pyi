@@ -372,6 +372,24 @@ class ResourceView(_message.Message):
     holders: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, kind: _Optional[str] = ..., name: _Optional[str] = ..., limit: _Optional[int] = ..., used: _Optional[int] = ..., waiting: _Optional[int] = ..., rate: _Optional[str] = ..., holders: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class TokenView(_message.Message):
+    __slots__ = ("id", "user", "roles", "created_at", "expires_at", "created_by", "is_session")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    ROLES_FIELD_NUMBER: _ClassVar[int]
+    CREATED_AT_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
+    CREATED_BY_FIELD_NUMBER: _ClassVar[int]
+    IS_SESSION_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    user: str
+    roles: _containers.RepeatedScalarFieldContainer[str]
+    created_at: int
+    expires_at: int
+    created_by: str
+    is_session: bool
+    def __init__(self, id: _Optional[str] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., created_at: _Optional[int] = ..., expires_at: _Optional[int] = ..., created_by: _Optional[str] = ..., is_session: _Optional[bool] = ...) -> None: ...
+
 class InboxItem(_message.Message):
     __slots__ = ("run_id", "name", "path", "kind", "ask", "since", "until", "fields", "by", "address")
     class FieldsEntry(_message.Message):

@@ -1,0 +1,132 @@
+"""`graft token`: manage the credentials of the HTTP API and the web UI."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from graft import exit_codes, formatting
+from graft.api.json_records import token_record
+from graft.api.tokens import DEFAULT_LIFETIME_SECONDS, SECRET_PREFIX, USER_PREFIX, TokenView, token_id
+from graft.cli.options.location import location_options
+from graft.cli.read_session import read
+from graft.cli.render.table import print_table
+from graft.cli.render.terminal import note, out, out_json
+from graft.config.units import format_duration
+from graft.errors import UsageError
+from graft.plan.quantities import duration_ms
+from graft.sdk.interrupts import Interrupts
+from graft.sdk.location import Location
+from graft.security.roles import USER_ROLES
+
+if TYPE_CHECKING:
+    from graft.api.protocol import Service
+    from graft.cli.render.styles import Span
+
+HEAD: Final = ("ID", "USER", "ROLES", "CREATED BY", "EXPIRES")
+SHORT_ID_LENGTH: Final = 12
+
+
+@click.group("token")
+def command() -> None:
+    """Create, list or revoke API tokens.
+
+    A token authenticates to the HTTP API and the web UI. On a cluster, these commands require the operator role.
+    """
+
+
+@command.command("create")
+@click.argument("name")
+@click.option("--role", type=click.Choice(USER_ROLES), default="viewer", show_default=True, help="The role to grant.")
+@click.option(
+    "--expires",
+    metavar="DURATION",
+    default=format_duration(DEFAULT_LIFETIME_SECONDS),
+    show_default=True,
+    help="How long the token is valid.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@location_options
+def create(name: str, role: str, expires: str, as_json: bool, location: Location) -> int:
+    """Create a token and print its secret, which is not stored. Its holder acts as the user token:NAME."""
+    from graft.cli.session import run_with_service
+
+    try:
+        lifetime_seconds = duration_ms(expires) / 1000
+    except ValueError as error:
+        raise UsageError(f"--expires: {expires} is {error}", hint="for example, 90d or 12h") from None
+
+    async def body(service: Service) -> int:
+        issued = await service.create_token(name, [role], lifetime_seconds)
+        if as_json:
+            out_json(token_record(issued.token) | {"secret": issued.secret})
+        else:
+            out(issued.secret)
+            expiry = formatting.timestamp(issued.token.expires_at)
+            note(f"created {issued.token.user} ({role}), valid until {expiry}; the secret is shown only once")
+        return exit_codes.SUCCEEDED
+
+    with Interrupts() as interrupts:
+        return run_with_service(location, interrupts, body, create=True)
+
+
+@command.command("ls")
+@click.option("--sessions", is_flag=True, help="List browser sessions instead.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON Lines.")
+@location_options
+def show(sessions: bool, as_json: bool, location: Location) -> None:
+    """List the valid tokens, oldest first."""
+    tokens = [token for token in read(location, lambda source: source.tokens()) if token.is_session == sessions]
+    if as_json:
+        for token in tokens:
+            out_json(token_record(token))
+    elif tokens:
+        print_table(HEAD, [_row(token) for token in tokens], shrink_column=3)
+    else:
+        note("there are no sessions" if sessions else "there are no tokens; `graft token create NAME` creates one")
+
+
+def _row(token: TokenView) -> list[Span]:
+    return [
+        (token.id[:SHORT_ID_LENGTH], "dim"),
+        (token.user, ""),
+        (", ".join(token.roles), ""),
+        (token.created_by or "-", "dim"),
+        (formatting.timestamp(token.expires_at), ""),
+    ]
+
+
+@command.command("revoke")
+@click.argument("selector", metavar="TOKEN")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@location_options
+def revoke(selector: str, as_json: bool, location: Location) -> int:
+    """Revoke a token and its browser sessions.
+
+    TOKEN is an id, a secret, or a name. A name selects all tokens and sessions of that name, so it can sign a user out.
+    """
+    from graft.cli.session import run_with_service
+
+    async def body(service: Service) -> int:
+        tokens = _select(await service.tokens(), selector)
+        await service.revoke_tokens([token.id for token in tokens])
+        if as_json:
+            out_json({"revoked": [token.id for token in tokens]})
+        else:
+            for token in tokens:
+                note(f"revoked {'session ' if token.is_session else ''}{token.id[:SHORT_ID_LENGTH]} ({token.user})")
+        return exit_codes.SUCCEEDED
+
+    with Interrupts() as interrupts:
+        return run_with_service(location, interrupts, body)
+
+
+def _select(tokens: Sequence[TokenView], selector: str) -> list[TokenView]:
+    keys = {selector, USER_PREFIX + selector, token_id(selector)}
+    selected = [token for token in tokens if keys & {token.user, token.id, token.id[:SHORT_ID_LENGTH]}]
+    if not selected:
+        shown = "this secret" if selector.startswith(SECRET_PREFIX) else repr(selector[:80])
+        raise UsageError(f"no valid token or session matches {shown}", hint="`graft token ls` lists the tokens")
+    return selected

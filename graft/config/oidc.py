@@ -1,0 +1,39 @@
+"""The settings for signing in through an OpenID Connect provider."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from attrs import frozen
+
+from graft.config.fields import SecretText, every, matches, setting
+
+is_provider_url = matches(
+    r"((https://[^\s/?#@]+|http://(localhost|127\.0\.0\.1|\[::1\])(:\d+)?)(/[^\s#]*)?)?",
+    "an https URL such as https://login.example.org (http only on loopback)",
+)
+
+
+@frozen
+class OidcSettings:
+    """Settings for single sign-on to the web UI."""
+
+    issuer: str = setting("", "The provider's issuer URL. Single sign-on is disabled if empty.", check=is_provider_url)
+    client_id: str = setting("", "The client id that is registered with the provider.")
+    client_secret: SecretText = setting(SecretText(), "The client secret. Leave it empty for a public client.")  # noqa: RUF009 - returns an attrs field
+    ca_file: str = setting("", "PEM file of the CA that signs the provider's certificate. Defaults to the system's.")
+    scopes: tuple[str, ...] = setting(
+        ("email", "groups"), "The scopes to request besides `openid`.", check=every(matches(r"[!-~]+", "a scope name"))
+    )
+    user_claim: str = setting(
+        "email", "The claim that names the user. If it is missing, or is an unverified `email`, `sub` is used."
+    )
+    groups_claim: str = setting("groups", "The claim that lists the user's groups. Dots select a nested claim.")
+    operator_groups: tuple[str, ...] = setting((), "The groups that have the `operator` role.")
+    author_groups: tuple[str, ...] = setting((), "The groups that have the `author` role.")
+    viewer_groups: tuple[str, ...] = setting((), "The groups that have the `viewer` role. `*` matches every user.")
+
+    def roles_for(self, groups: Collection[str]) -> frozenset[str]:
+        """Return the roles of a user who is in `groups`."""
+        grants = {"operator": self.operator_groups, "author": self.author_groups, "viewer": self.viewer_groups}
+        return frozenset(role for role, granted in grants.items() if not {"*", *groups}.isdisjoint(granted))

@@ -1,0 +1,83 @@
+"""Operations on API tokens and browser sessions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Sequence
+from typing import Final
+
+from graft.api.tokens import (
+    ID_LENGTH,
+    MAX_LIFETIME_SECONDS,
+    USER_PREFIX,
+    IssuedToken,
+    TokenView,
+    generate_secret,
+    token_id,
+)
+from graft.engine.token_commands import AddToken, RevokeTokens
+from graft.engine_driver.host import Host
+from graft.errors import UsageError
+from graft.queries.tokens import token_view
+from graft.security.roles import USER_ROLES
+
+NAME: Final = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
+
+
+class TokenOperations:
+    """The token operations of one member. `now` returns Unix time in milliseconds."""
+
+    def __init__(self, host: Host, now: Callable[[], int]) -> None:
+        self._host, self._now = host, now
+
+    def find(self, id: str) -> TokenView | None:
+        """Return the token or session with this hash, unless it has expired or was revoked."""
+        token = self._host.view.token(id)
+        return token_view(token) if token is not None and token.expires_at > self._now() else None
+
+    async def create(self, id: str, name: str, roles: Collection[str], lifetime_seconds: float, by: str) -> TokenView:
+        """Store an API token under the hash of its secret."""
+        if not re.fullmatch(f"[0-9a-f]{{{ID_LENGTH}}}", id):
+            raise UsageError(f"a token id must have {ID_LENGTH} hexadecimal digits")
+        if not re.fullmatch(NAME, name):
+            raise UsageError(f"invalid token name {name[:80]!r}", hint="use up to 64 letters, digits, `.`, `_` and `-`")
+        if not 1 <= lifetime_seconds <= MAX_LIFETIME_SECONDS:
+            raise UsageError(f"a token's lifetime must be between 1s and {MAX_LIFETIME_SECONDS // 86_400}d")
+        now, stamp = self._now(), self._host.stamp()
+        expires_at = now + round(lifetime_seconds * 1000)
+        return await self._add(AddToken(id, USER_PREFIX + name, _validate_roles(roles), now, expires_at, by, **stamp))
+
+    async def open_session(
+        self, user: str, roles: Collection[str], lifetime_seconds: float, parent: TokenView | None = None
+    ) -> IssuedToken:
+        """Store a session for an authenticated user. It does not outlive the `parent` token that opened it."""
+        secret, now = generate_secret(), self._now()
+        expires_at = now + round(lifetime_seconds * 1000)
+        command = AddToken(
+            token_id(secret),
+            user,
+            _validate_roles(roles),
+            now,
+            min(expires_at, parent.expires_at) if parent else expires_at,
+            is_session=True,
+            parent=parent.id if parent else "",
+            **self._host.stamp(),
+        )
+        return IssuedToken(await self._add(command), secret)
+
+    async def revoke(self, ids: Sequence[str]) -> None:
+        if existing := sorted(id for id in set(ids) if self._host.view.token(id) is not None):
+            await self._host.submitter.request(RevokeTokens(tuple(existing), **self._host.stamp()))
+
+    async def _add(self, command: AddToken) -> TokenView:
+        applied = await self._host.submitter.request(command)
+        token = self._host.view.token(command.id)
+        if token is None:
+            raise UsageError(applied.refused or "the token was revoked", hint="`graft token ls` lists the tokens")
+        return token_view(token)
+
+
+def _validate_roles(roles: Collection[str]) -> tuple[str, ...]:
+    if not roles or not set(roles) <= set(USER_ROLES):
+        raise UsageError(f"a token's roles must be one or more of {', '.join(USER_ROLES)}")
+    return tuple(sorted(set(roles)))

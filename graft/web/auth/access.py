@@ -1,0 +1,58 @@
+"""The interface between the gate and the credentials that a server accepts."""
+
+from __future__ import annotations
+
+import hmac
+from typing import Protocol
+
+from attrs import field, frozen
+from starlette.requests import Request
+from starlette.responses import Response
+
+from graft.api.tokens import SECRET_PREFIX, TokenView
+from graft.web.auth.site import Site
+from graft.web.backend import Caller
+
+
+@frozen
+class Identity:
+    """An authenticated caller. `session` is the secret in their cookie, if that is what identified them."""
+
+    caller: Caller
+    session: str = field(default="", repr=False)
+
+    @property
+    def csrf_token(self) -> str:
+        """The value that writes must send in `X-CSRF-Token`. Every member derives the same one."""
+        return self.session and hmac.digest(self.session.encode(), b"csrf", "sha256").hex()
+
+
+class Access(Protocol):
+    """The authentication policy of a server."""
+
+    site: Site
+
+    def root_path(self, path: str) -> str | None:
+        """Return the prefix under which the application serves `path`, or None if it does not."""
+
+    async def identify(self, request: Request) -> Identity | None:
+        """Return the caller, or None without valid credentials."""
+
+    async def sign_out(self, request: Request, response: Response) -> None:
+        """End the request's session, which `identify` has accepted."""
+
+
+def token_identity(token: TokenView, session: str = "") -> Identity:
+    return Identity(Caller(token.user, frozenset(token.roles)), session)
+
+
+def bearer_token(request: Request) -> str:
+    """Return the API token in the `Authorization` header, or "". Other values may belong to a webhook or a proxy."""
+    scheme, _, secret = request.headers.get("authorization", "").partition(" ")
+    secret = secret.strip()
+    return secret if scheme.lower() == "bearer" and secret.startswith(SECRET_PREFIX) else ""
+
+
+def matches_secret(given: str, secret: str) -> bool:
+    """Compare in constant time. Nothing matches an empty secret."""
+    return bool(secret) and hmac.compare_digest(given.encode(errors="replace"), secret.encode())

@@ -1,0 +1,74 @@
+"""Access to a cluster member: API tokens, and browser sessions that begin with a token or with OIDC.
+
+Sessions are replicated like tokens. Signed cookies were rejected, because they need a shared key and cannot be revoked.
+
+A read checks its credentials against the state that this member has applied. That costs no quorum round, and keeps the
+cluster page available during an outage. A write, or an unknown secret, first brings the member up to date.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from graft.api.tokens import TokenView, token_id
+from graft.web.auth.access import Identity, bearer_token, token_identity
+from graft.web.auth.oidc import OidcProvider
+from graft.web.auth.site import SAFE_METHODS, Site
+
+if TYPE_CHECKING:
+    from graft.config.settings import WebSettings
+    from graft.service.local import LocalService
+
+COOKIE: Final = "session"
+
+
+class MemberAccess:
+    """The `Access` of a member. Every caller needs credentials, even on loopback."""
+
+    def __init__(self, service: LocalService, settings: WebSettings) -> None:
+        self._service, self._session_seconds = service, settings.session_lifetime
+        hint = "set `web.address`, or add the name to `web.allowed_hosts`"
+        self.site = Site((settings.listen, *settings.allowed_hosts), hint, settings.address)
+        self.provider = OidcProvider(settings.oidc) if settings.oidc.issuer else None
+
+    def root_path(self, path: str) -> str:
+        return ""
+
+    async def identify(self, request: Request) -> Identity | None:
+        secret = bearer_token(request)
+        session = "" if secret else self.site.cookie(request, COOKIE)
+        token = await self.find_token(request, secret or session, is_session=bool(session))
+        return None if token is None else token_identity(token, session)
+
+    async def find_token(self, request: Request, secret: str, *, is_session: bool = False) -> TokenView | None:
+        """Return the valid API token or session with this secret, or None."""
+        if not secret:
+            return None
+        tokens, id = self._service.token_operations, token_id(secret)
+        token = tokens.find(id)
+        if token is None or request.method not in SAFE_METHODS:
+            await self._service.read_barrier(lease=False)
+            token = tokens.find(id)
+        return token if token is not None and token.is_session == is_session else None
+
+    async def sign_in(
+        self, request: Request, response: Response, user: str, roles: Collection[str], parent: TokenView | None = None
+    ) -> Identity:
+        """Replace the browser's session with one for an authenticated user."""
+        issued = await self._service.token_operations.open_session(user, roles, self._session_seconds, parent)
+        await self._end_session(request)
+        seconds = (issued.token.expires_at - issued.token.created_at) // 1000
+        self.site.set_cookie(request, response, COOKIE, issued.secret, seconds)
+        return token_identity(issued.token, issued.secret)
+
+    async def sign_out(self, request: Request, response: Response) -> None:
+        await self._end_session(request)
+        self.site.delete_cookie(request, response, COOKIE)
+
+    async def _end_session(self, request: Request) -> None:
+        if session := await self.find_token(request, self.site.cookie(request, COOKIE), is_session=True):
+            await self._service.token_operations.revoke([session.id])

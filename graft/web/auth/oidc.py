@@ -1,0 +1,225 @@
+"""An OpenID Connect client: the authorization code flow with PKCE (RFC 7636).
+
+A login has one secret, the PKCE verifier, which stays in a cookie. `state` and `nonce` are derived from it, so a login
+is bound to its browser and any member can complete it. The provider's keys are fetched for each login, which makes key
+rotation a non-event.
+"""
+
+from __future__ import annotations
+
+import json
+import ssl
+from base64 import urlsafe_b64encode
+from collections.abc import Mapping
+from hashlib import sha256
+from importlib.util import find_spec
+from secrets import token_urlsafe
+from typing import Any, Final
+from urllib.parse import quote, urlencode
+
+import httpx2
+import msgspec
+import trio
+from attrs import field, frozen
+
+from graft.api.tokens import USER_PREFIX
+from graft.config.oidc import OidcSettings, is_provider_url
+from graft.errors import Denied, UsageError
+from graft.web.backend import Caller
+
+TIMEOUT_SECONDS: Final = 10.0  # per request to the provider
+METADATA_SECONDS: Final = 300.0  # how long the discovery document is cached
+CLOCK_SKEW_SECONDS: Final = 60
+MAX_RESPONSE_BYTES: Final = 1 << 20
+MAX_USER_LENGTH: Final = 255
+ALGORITHMS: Final = [f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)]
+
+
+def _digest(text: str) -> str:
+    return urlsafe_b64encode(sha256(text.encode()).digest()).rstrip(b"=").decode()
+
+
+def _provider_error(message: str) -> Denied:
+    return Denied(f"OIDC login failed: {message}", reason="provider")
+
+
+@frozen
+class Login:
+    """A login in progress."""
+
+    redirect_uri: str
+    verifier: str = field(factory=lambda: token_urlsafe(32), repr=False)
+
+    @property
+    def state(self) -> str:
+        return _digest(f"state:{self.verifier}")
+
+    @property
+    def nonce(self) -> str:
+        return _digest(f"nonce:{self.verifier}")
+
+
+@frozen
+class _Metadata:
+    issuer: str
+    authorization_endpoint: str
+    token_endpoint: str
+    jwks_uri: str
+    userinfo_endpoint: str = ""
+    token_endpoint_auth_methods_supported: tuple[str, ...] = ("client_secret_basic",)
+
+
+class OidcProvider:
+    """The configured provider. Its methods raise Denied, with the reason `provider` or `no_role`."""
+
+    def __init__(self, settings: OidcSettings, transport: httpx2.AsyncBaseTransport | None = None) -> None:
+        if find_spec("joserfc") is None:
+            raise UsageError("`web.oidc` requires the joserfc package", hint="install Graft with the `oidc` extra")
+        try:
+            self._tls = ssl.create_default_context(cafile=settings.ca_file or None)
+        except OSError as error:
+            raise UsageError(f"web.oidc.ca_file: cannot load {settings.ca_file}: {error.strerror}") from None
+        self._settings, self._transport = settings, transport
+        self._cached: tuple[float, _Metadata] | None = None  # with its expiry
+
+    async def authorization_url(self, login: Login) -> str:
+        """Return the provider's page on which the user signs in."""
+        endpoint = (await self._metadata()).authorization_endpoint
+        query = {
+            "response_type": "code",
+            "client_id": self._settings.client_id,
+            "redirect_uri": login.redirect_uri,
+            "scope": " ".join(dict.fromkeys(("openid", *self._settings.scopes))),
+            "state": login.state,
+            "nonce": login.nonce,
+            "code_challenge": _digest(login.verifier),
+            "code_challenge_method": "S256",
+        }
+        return f"{endpoint}{'&' if '?' in endpoint else '?'}{urlencode(query)}"
+
+    async def authenticate(self, login: Login, code: str) -> Caller:
+        """Redeem an authorization code, and return the user with their roles."""
+        settings, metadata = self._settings, await self._metadata()
+        tokens = await self._redeem(metadata, login, code)
+        claims = self._verify(metadata, login, tokens.get("id_token"), await self._request("GET", metadata.jwks_uri))
+        is_complete = all(_claim(claims, name) is not None for name in (settings.user_claim, settings.groups_claim))
+        if metadata.userinfo_endpoint and not is_complete:
+            headers = {"Authorization": f"Bearer {tokens.get('access_token')}"}
+            userinfo = await self._request("GET", metadata.userinfo_endpoint, headers=headers)
+            if userinfo.get("sub") != claims["sub"]:
+                raise _provider_error("the userinfo response describes another user")
+            claims = {**userinfo, **claims}
+        return _caller(settings, claims)
+
+    async def _metadata(self) -> _Metadata:
+        if self._cached is None or self._cached[0] < trio.current_time():
+            issuer = self._settings.issuer.rstrip("/")
+            document = await self._request("GET", f"{issuer}/.well-known/openid-configuration")
+            self._cached = trio.current_time() + METADATA_SECONDS, _parse_metadata(document, issuer)
+        return self._cached[1]
+
+    async def _redeem(self, metadata: _Metadata, login: Login, code: str) -> dict[str, Any]:
+        client_id, secret = self._settings.client_id, self._settings.client_secret.reveal()
+        form = {
+            "grant_type": "authorization_code",
+            "code": code,
+            "redirect_uri": login.redirect_uri,
+            "code_verifier": login.verifier,
+        }
+        if secret and "client_secret_basic" in metadata.token_endpoint_auth_methods_supported:
+            credentials = quote(client_id, safe=""), quote(secret, safe="")
+            return await self._request("POST", metadata.token_endpoint, data=form, auth=credentials)
+        form |= {"client_id": client_id} | ({"client_secret": secret} if secret else {})
+        return await self._request("POST", metadata.token_endpoint, data=form)
+
+    def _verify(self, metadata: _Metadata, login: Login, id_token: Any, keys: Any) -> dict[str, Any]:
+        """Return the claims of an ID token, if the provider issued it for this client and this login."""
+        from joserfc import jwk, jws, jwt
+        from joserfc.errors import JoseError
+
+        expected = jwt.JWTClaimsRegistry(
+            leeway=CLOCK_SKEW_SECONDS,
+            iss={"essential": True, "value": metadata.issuer},
+            aud={"essential": True, "value": self._settings.client_id},
+            azp={"value": self._settings.client_id},
+            nonce={"essential": True, "value": login.nonce},
+            sub={"essential": True},
+            exp={"essential": True},
+        )
+        registry = jws.JWSRegistry(algorithms=ALGORITHMS, strict_check_header=False)  # providers add their own headers
+        try:
+            claims = jwt.decode(id_token, jwk.KeySet.import_key_set(keys), registry=registry).claims
+            expected.validate(claims)
+        except (JoseError, KeyError, TypeError, ValueError) as error:
+            raise _provider_error(f"invalid ID token: {error}") from None
+        return claims
+
+    async def _request(self, method: str, url: str, **options: Any) -> dict[str, Any]:
+        """Return the JSON object that the provider responds with."""
+        try:
+            with trio.fail_after(TIMEOUT_SECONDS):
+                status, body = await self._download(method, url, options)
+        except (httpx2.HTTPError, httpx2.InvalidURL, trio.TooSlowError) as error:
+            raise _provider_error(f"cannot reach {url}: {str(error) or 'no response'}") from None
+        try:
+            document = json.loads(body)
+        except ValueError:
+            document = None
+        if not isinstance(document, dict):
+            raise _provider_error(f"{url} returned status {status} without a JSON object")
+        if status != 200:
+            raise _provider_error(f"{url} returned status {status}: {str(document.get('error'))[:100]!r}")
+        return document
+
+    async def _download(self, method: str, url: str, options: dict[str, Any]) -> tuple[int, bytearray]:
+        body = bytearray()
+        async with (
+            httpx2.AsyncClient(verify=self._tls, transport=self._transport, timeout=TIMEOUT_SECONDS) as client,
+            client.stream(method, url, **options) as response,
+        ):
+            async for chunk in response.aiter_bytes():
+                body += chunk
+                if len(body) > MAX_RESPONSE_BYTES:
+                    raise _provider_error(f"the response from {url} exceeds {MAX_RESPONSE_BYTES} bytes")
+        return response.status_code, body
+
+
+def _parse_metadata(document: dict[str, Any], issuer: str) -> _Metadata:
+    try:
+        metadata = msgspec.convert(document, _Metadata)
+    except msgspec.ValidationError as error:
+        raise _provider_error(f"invalid discovery document: {error}") from None
+    if metadata.issuer.rstrip("/") != issuer:
+        raise _provider_error(f"the provider's issuer is {metadata.issuer!r}, but `web.oidc.issuer` is {issuer!r}")
+    for url in (
+        metadata.authorization_endpoint,
+        metadata.token_endpoint,
+        metadata.jwks_uri,
+        metadata.userinfo_endpoint,
+    ):
+        if expected := is_provider_url(url):
+            raise _provider_error(f"the provider has the endpoint {url!r}; expected {expected}")
+    return metadata
+
+
+def _claim(claims: Mapping[str, Any], name: str) -> Any:
+    """Return a claim or None. A dotted name selects a nested claim, unless a claim has exactly that name."""
+    if name in claims:
+        return claims[name]
+    outer, _, inner = name.partition(".")
+    return _claim(claims[outer], inner) if isinstance(claims.get(outer), dict) else None
+
+
+def _caller(settings: OidcSettings, claims: Mapping[str, Any]) -> Caller:
+    user = _claim(claims, settings.user_claim)
+    if not user or (settings.user_claim == "email" and claims.get("email_verified") not in (True, "true")):
+        user = claims["sub"]  # an unverified address could impersonate an approver
+    if not isinstance(user, str) or not user.isprintable() or len(user) > MAX_USER_LENGTH:
+        raise _provider_error(f"the claim `{settings.user_claim}` is not a valid user name")
+    if user.startswith(USER_PREFIX):
+        raise _provider_error(f"the user name {user!r} is reserved for an API token")
+    value = _claim(claims, settings.groups_claim)
+    groups = [group for group in (value if isinstance(value, list) else [value]) if isinstance(group, str)]
+    if not (roles := settings.roles_for(groups)):
+        raise Denied(f"{user} has no role; `{settings.groups_claim}` is {str(groups)[:300]}", reason="no_role")
+    return Caller(user, roles)
