@@ -190,8 +190,8 @@ def possibly_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> tuple[dic
     return ran | dict.fromkeys(half, "cancelled"), list(dict.fromkeys([*half.values(), *paths]))
 
 
-def describe_retry(view: RunView, path: str | None) -> list[str]:
-    """Describe what a retry will do. Raises RunConflict if there is nothing to retry."""
+def check_retry(view: RunView, path: str | None) -> None:
+    """Raise RunConflict if there is nothing to retry."""
     if view.status not in FINAL:
         if uncertain := next((step.path for step in walk_steps(view.steps) if step.status == "uncertain"), None):
             hint = f"resolve it with `graft resolve {quote(f'{view.run_id}/{uncertain}')} --did`, or `--did-not`"
@@ -202,11 +202,18 @@ def describe_retry(view: RunView, path: str | None) -> list[str]:
             raise RunConflict(f"{path} of run {view.run_id} is not waiting for a retry", hint=hint)
         if not parked:
             raise RunConflict(f"run {view.run_id} has not finished", hint=f"`graft resume {view.run_id}` continues it")
-        return [f"retry {view.run_id} ({view.name}): resets the attempts of {join_names(parked)}", *_file_changed(view)]
     if path is None and view.status == "succeeded":
         failed = [f"--from {quote(error.node)}" for error in tolerated_errors(view)][:MAX_SUGGESTIONS]
         what = f"{', '.join(failed)} (tolerated failures)" if failed else "--from NODE"
         raise RunConflict(f"run {view.run_id} succeeded", hint=f"name a step to rerun from: {what}")
+
+
+def describe_retry(view: RunView, path: str | None) -> list[str]:
+    """Describe what a retry will do. Raises RunConflict if there is nothing to retry."""
+    check_retry(view, path)
+    if view.status not in FINAL:
+        parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
+        return [f"retry {view.run_id} ({view.name}): resets the attempts of {join_names(parked)}", *_file_changed(view)]
     scopes = list(reopened_scopes(view, path))
     root, undone = scopes[0], undone_steps(view.steps)
     lines = [

@@ -54,6 +54,7 @@ class MemberView:
         heard_seconds: The time since the leader last heard from it, or None if no leader reported that.
         resources: Its machine resources, in the units of `graft.plan.amounts`.
         taken: The part of `resources` that running steps hold.
+        executors: The names of its configured executors.
     """
 
     id: str
@@ -73,6 +74,7 @@ class MemberView:
     heard_seconds: float | None = None
     resources: Mapping[str, int] = Factory(dict)
     taken: Mapping[str, int] = Factory(dict)
+    executors: tuple[str, ...] = ()
 
 
 @frozen

@@ -23,9 +23,10 @@ if TYPE_CHECKING:
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity, MemberView
     from graft.api.operations import Operation
+    from graft.api.receipts import Receipt
     from graft.api.resources import ResourceView
     from graft.api.results import CachedView
-    from graft.api.run_query import RunQuery
+    from graft.api.run_query import RunPage, RunQuery
     from graft.api.runs import (
         ArtifactView,
         EventView,
@@ -63,6 +64,9 @@ class RunReader(Protocol):
 
     def find(self, query: RunQuery, limit: int | None = None) -> AsyncGenerator[RunSummary, None]:
         """Yield the runs that match `query`, newest first."""
+
+    async def find_page(self, query: RunQuery, limit: int, below: int | None = None) -> RunPage:
+        """Return up to `limit` matching runs from the cursor `below` on. A slow search returns a partial page."""
 
     async def live(self) -> Sequence[RunSummary]:
         """List the unfinished runs, including hooks, newest first."""
@@ -160,6 +164,9 @@ class Service(RunReader, Protocol):
     async def revoke_tokens(self, ids: Sequence[str]) -> None:
         """Revoke tokens or sessions, and the sessions that were opened with them."""
 
+    async def save_receipt(self, key: str, receipt: Receipt, *, release: bool = False) -> Receipt:
+        """Claim, complete or release one of the caller's idempotency keys, and return the receipt that holds it."""
+
     async def uncache(self, node: str = "") -> int:
         """Delete cached results, and return their number."""
 
@@ -190,6 +197,9 @@ class Service(RunReader, Protocol):
 
     async def pause_schedule(self, name: str, reason: str = "", *, undo: bool = False) -> None:
         """Pause or unpause a schedule."""
+
+    async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
+        """Queue a run for each of the scheduled `times` that has none, and return their ids."""
 
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
         """Start a schedule's run now, and return its id."""

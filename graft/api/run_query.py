@@ -44,6 +44,14 @@ class RunQuery:
         return self.where is not None or bool(self.search)
 
 
+@frozen
+class RunPage:
+    """A page of matching runs. `below` is the cursor of the next page, or None at the end."""
+
+    runs: list[RunSummary]
+    below: int | None
+
+
 class RunDetails(msgspec.Struct, frozen=True):
     """The searchable data that is not in the summary.
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from attrs import frozen
 
+MAX_BACKFILL_BATCH = 1000  # scheduled times per request
+
 
 @frozen
 class MomentView:
@@ -30,6 +32,7 @@ class ScheduleView:
         paused: Who paused it and why, or "" if it is active.
         next_at: The next scheduled time, or None while it is paused.
         past: The most recent scheduled times, oldest first.
+        due_at: The oldest scheduled time that has not been handled. It is in the past if the schedule is late.
     """
 
     name: str
@@ -43,3 +46,4 @@ class ScheduleView:
     paused: str
     next_at: int | None
     past: tuple[MomentView, ...]
+    due_at: int | None = None

@@ -10,6 +10,7 @@ from graft.api.codec import Codec, Shape
 from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView, VersionView
 from graft.api.logs import LogLine
 from graft.api.membership import ChangeResult, ClusterStatus, MemberView
+from graft.api.receipts import Receipt
 from graft.api.resources import ResourceView
 from graft.api.results import CachedView
 from graft.api.runs import (
@@ -39,6 +40,7 @@ RECORDS: Final[tuple[type, ...]] = (
     *(ClusterStatus, MemberView, ChangeResult),
     ResourceView,
     TokenView,
+    Receipt,
     InboxItem,
     ArtifactView,
     *(ScheduleView, MomentView),

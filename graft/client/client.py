@@ -16,9 +16,10 @@ from graft.api.channels import put
 from graft.api.log_replays import ReplayFilter
 from graft.api.logs import LogLine
 from graft.api.protocol import OnMemberLost, ignore_lost
+from graft.api.receipts import Receipt
 from graft.api.resources import ResourceView
 from graft.api.results import CachedView
-from graft.api.run_query import RunQuery
+from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import (
     END_CURSOR,
     ArtifactView,
@@ -33,7 +34,7 @@ from graft.api.runs import (
 from graft.api.schedules import ScheduleView
 from graft.api.spilled_values import load_run, load_step
 from graft.api.starts import Start
-from graft.api.wire import unpack
+from graft.api.wire import pack, unpack
 from graft.client.asyncio_support import supports_asyncio
 from graft.client.bundles import SentBundle, send_bundle
 from graft.client.deployments import DeploymentClient
@@ -41,10 +42,13 @@ from graft.client.files import read_file
 from graft.client.link import Link
 from graft.client.logs import LogMerger, log_pump
 from graft.client.operations import submit
-from graft.client.pagination import find_runs, read_events
+from graft.client.pagination import find_page, find_runs, read_events
 from graft.client.starts import Started, generate_run_id, retention_message
 from graft.client.tokens import TokenClient
 from graft.client.value_uploads import upload_values
+from graft.client.versions import call_since
+from graft.engine.commands import BACKFILL_SINCE, SINCE
+from graft.engine.receipt_commands import SaveReceipt
 from graft.errors import AbsentValue, GraftError, UnknownRun
 from graft.plan import Plan
 from graft.plan.retention import RunRetention
@@ -262,6 +266,12 @@ class Client(TokenClient, DeploymentClient):
     ) -> AsyncGenerator[RunSummary, None]:
         """Yield up to `limit` runs that match `query`, newest first, fetching one page at a time."""
         return find_runs(partial(self._call, "Workflows", "List"), query, limit, self._call.consistency(stale))
+
+    async def find_page(self, query: RunQuery, limit: int, below: int | None = None) -> RunPage:
+        """Return up to `limit` matching runs from the cursor `below` on. A slow search returns a partial page."""
+        return await find_page(
+            partial(self._call, "Workflows", "List"), query, limit, below, self._call.consistency(False)
+        )
 
     async def resources(self, *, stale: bool = False) -> Sequence[ResourceView]:
         """List the pools and the concurrency keys that are in use."""
@@ -515,6 +525,12 @@ class Client(TokenClient, DeploymentClient):
         request = pb.RemoveRequest(run_ids=run_ids, reason=reason)
         return tuple((await self._call("Workflows", "Remove", request)).run_ids)
 
+    async def save_receipt(self, key: str, receipt: Receipt, *, release: bool = False) -> Receipt:
+        """Claim, complete or release one of the caller's idempotency keys, and return the receipt that holds it."""
+        request = pb.ReceiptRequest(key=key, receipt=pack(receipt), release=release)
+        call = partial(self._call, "Workflows", "SaveReceipt", request)
+        return unpack(Receipt, await call_since(self._call, SINCE[SaveReceipt], call))
+
     async def uncache(self, node: str = "") -> int:
         """Delete the cached results that `cached(node)` selects, and return their number."""
         return int((await self._call("Workflows", "Uncache", pb.UncacheRequest(node=node))).count)
@@ -558,6 +574,15 @@ class Client(TokenClient, DeploymentClient):
     async def pause_schedule(self, name: str, reason: str = "", *, undo: bool = False) -> None:
         """Pause a schedule, or unpause it with `undo`. Runs missed while paused are not backfilled."""
         await self._call("Workflows", "PauseSchedule", pb.PauseScheduleRequest(schedule=name, reason=reason, undo=undo))
+
+    async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
+        """Queue a run for each of the scheduled `times` (Unix ms) that has none, and return their ids.
+
+        They run oldest first, `parallel` at a time, even after this client has closed.
+        """
+        request = pb.BackfillRequest(schedule=name, times=times, parallel=parallel, environment=self._call.environment)
+        call = partial(self._call, "Workflows", "BackfillSchedule", request)
+        return tuple((await call_since(self._call, BACKFILL_SINCE, call)).run_ids)
 
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
         """Start a schedule's run now, regardless of its overlap policy, and return the run id."""

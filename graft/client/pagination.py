@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from graft.api.run_query import RunQuery
+from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import EventView, RunSummary
 from graft.api.wire import unpack
 from graft.errors import UsageError
@@ -19,11 +19,8 @@ NO_LIMIT: Final = 1 << 62
 END: Final = 1  # the cursor after the last page, since runs are numbered from 1
 
 
-async def find_runs(
-    fetch: Callable[[pb.ListRequest], Awaitable[pb.ListReply]], query: RunQuery, limit: int | None, read: pb.Read
-) -> AsyncGenerator[RunSummary, None]:
-    """Yield matching runs, newest first. Older members return no cursor, so the last run's id is sent too."""
-    request = pb.ListRequest(
+def _list_request(query: RunQuery, read: pb.Read) -> pb.ListRequest:
+    return pb.ListRequest(
         prefix=query.prefix,
         name=query.name,
         hooks=query.hooks,
@@ -32,6 +29,28 @@ async def find_runs(
         live=query.live,
         read=read,
     )
+
+
+async def find_page(
+    fetch: Callable[[pb.ListRequest], Awaitable[pb.ListReply]],
+    query: RunQuery,
+    limit: int,
+    below: int | None,
+    read: pb.Read,
+) -> RunPage:
+    request = _list_request(query, read)
+    request.limit, request.below = limit, below or 0
+    reply = await fetch(request)
+    if not reply.below:
+        raise UsageError("the connected member does not support cursors", hint="it runs an older version of Graft")
+    return RunPage([unpack(RunSummary, run) for run in reply.runs], None if reply.below == END else reply.below)
+
+
+async def find_runs(
+    fetch: Callable[[pb.ListRequest], Awaitable[pb.ListReply]], query: RunQuery, limit: int | None, read: pb.Read
+) -> AsyncGenerator[RunSummary, None]:
+    """Yield matching runs, newest first. Older members return no cursor, so the last run's id is sent too."""
+    request = _list_request(query, read)
     remaining = NO_LIMIT if limit is None else limit
     while remaining > 0 and request.below != END:
         request.limit = min(PAGE, remaining)

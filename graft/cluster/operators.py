@@ -75,6 +75,7 @@ class ClusterOperators:
                     heard_seconds=heard,
                     resources=dict(record.resources),
                     taken=host.engine.state.ledger.machines.used(server.id),
+                    executors=record.executors,
                 )
             )
         return tuple(views)

@@ -26,6 +26,7 @@ def with_environments(handlers: Mapping[str, Any], environments: RunEnvironments
         wrapped["StartMany"] = wrappers.start_many
         wrapped["SetSchedules"] = wrappers.set_schedules
         wrapped["TriggerSchedule"] = wrappers.trigger_schedule
+        wrapped["BackfillSchedule"] = wrappers.backfill_schedule
     return wrapped
 
 
@@ -79,6 +80,11 @@ class _Wrappers:
         if self._environments.runs_schedules:
             return await self._handlers["TriggerSchedule"](request, caller)
         return await self.start("TriggerSchedule", request, caller)
+
+    async def backfill_schedule(self, request: pb.BackfillRequest, caller: Caller) -> Any:
+        if (environment := self._environment(request.environment, caller)) is not None:
+            self._environments.bind_backfill_nowait(request.schedule, request.times, environment)
+        return await self._handlers["BackfillSchedule"](request, caller)
 
     async def set_schedules(self, request: pb.SetSchedulesRequest, caller: Caller) -> Any:
         environment = self._environment(request.environment, caller) if request.environment else None

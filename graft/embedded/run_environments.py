@@ -35,6 +35,7 @@ from graft.engine_driver.observer import MemberObserver
 from graft.errors import GraftError, StorageError
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
+from graft.plan.schedules import scheduled_run_id
 from graft.statuses import FINAL, INTERRUPTED
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
@@ -200,6 +201,13 @@ class RunEnvironments(MemberObserver):
         """Bind a run from a stream of starts, without the cost of syncing a fingerprint to disk."""
         if run_id not in self._requests and self._host.view.run_no(run_id) is None:
             self._bindings[run_id] = _Binding(caller)
+
+    def bind_backfill_nowait(self, schedule: str, times: Iterable[int], caller: CallerEnvironment) -> None:
+        """Bind the new runs of a backfill, unless a running scheduler determines the schedule's environment."""
+        now = self._host.environment.clock.wall()
+        for at in () if self.runs_schedules else times:
+            if 0 <= at <= now:
+                self.bind_new_nowait(scheduled_run_id(schedule, at), caller)
 
     def bind_schedules(self, names: Iterable[str], caller: CallerEnvironment) -> None:
         """Give the runs of these schedules the environment of `graft schedule add --detach`."""

@@ -16,6 +16,7 @@ from msgspec.structs import astuple
 
 from graft.engine.command_base import Command as Command
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
+from graft.engine.receipt_commands import SaveReceipt
 from graft.engine.records import ClusterConfig, config_from, error_from
 from graft.engine.token_commands import AddToken, RevokeTokens
 from graft.errors import PlanError
@@ -83,6 +84,7 @@ class StartRun(Command):
     no_cache: bool = False  # ignore cached results
     decided: tuple[Decision, ...] = ()
     leader: str = ""
+    backfill: int = 0  # if set, it queues until fewer than this many backfill runs of its schedule are active
 
 
 class RegisterMember(Command):
@@ -524,6 +526,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     UpgradeRun,
     SucceedAttempts,
     ConfirmStopped,
+    SaveReceipt,
     ReportJobs,
     ForgetJobs,
     AddLogChunks,
@@ -548,6 +551,7 @@ SINCE: Final[dict[type[Command], int]] = {
     UpgradeRun: 5,
     SucceedAttempts: 9,
     ConfirmStopped: 11,
+    SaveReceipt: 11,
     ReportJobs: 11,
     ForgetJobs: 11,
     **dict.fromkeys((AddToken, RevokeTokens), 11),
@@ -562,6 +566,7 @@ RETENTION_SINCE: Final = 4
 RESOURCES_SINCE: Final = 5
 DECIDED_SINCE: Final = 6
 LEADER_SINCE: Final = 10
+BACKFILL_SINCE: Final = 11
 FIELDS_SINCE: Final = 3
 _NEW_FIELDS: Final = {
     "given_items": FIELDS_SINCE,
@@ -578,6 +583,7 @@ _NEW_FIELDS: Final = {
     "resources": RESOURCES_SINCE,
     "decided": DECIDED_SINCE,
     "leader": LEADER_SINCE,
+    "backfill": BACKFILL_SINCE,
     "undo_inputs": 11,
     "origin": SINCE[ConfirmStopped],
     "executors": SINCE[ReportJobs],

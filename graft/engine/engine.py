@@ -26,6 +26,7 @@ from graft.engine import (
     loops,
     members,
     orphans,
+    receipts,
     schedules,
     scopes,
     steps,
@@ -76,6 +77,7 @@ from graft.engine.deployment_commands import ActivateVersion, DeployFlow, Remove
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.operations import answers, pause, removal, reopen, upgrade
+from graft.engine.receipt_commands import SaveReceipt
 from graft.engine.records import NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
 from graft.engine.scheduler import admission, pools, queue_timeout
 from graft.engine.scheduler.placement import explain_queued
@@ -186,13 +188,15 @@ class Engine:
             return NO_PLAN
         if self._is_full():
             return TOO_MANY_RUNS
+        if command.backfill:
+            overlap = Concurrency(limit=command.backfill, when_full="queue", max_queue=None)
         if rejection := admission.check_admission(s, graph.plan.name, command, overlap):
             return rejection
         # The pools may have been dropped with the last run that used them.
         pools.declare(s, [pool for pool in pools.declared(graph).items() if pool[0] not in s.pools])
         run = admission.add(s, command.run_id, graph, command.base)
         run.request = request_digest(command)
-        run.schedule, run.scheduled_time = command.schedule, command.moment
+        run.schedule, run.scheduled_time, run.backfill = command.schedule, command.moment, command.backfill
         run.no_cache, run.home = command.no_cache, command.leader
         for ordinal, results in command.given_items:
             s.write_value(run.no, 0, ordinal, REUSED_ITEMS, results)
@@ -638,6 +642,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     SetClockOffset: _single_section(Engine._set_clock_offset),
     RemoveRuns: _single_section(Engine._remove),
     SweepRun: _single_section(Engine._sweep),
+    SaveReceipt: _single_section(lambda engine, command: receipts.save(engine.state, command)),
     ForgetResults: _single_section(Engine._forget_results),
     AddLogChunks: _single_section(lambda engine, command: log_chunks.add(engine.state, command)),
     DropPlans: _single_section(lambda engine, command: removal.drop_plans(engine.state, command)),

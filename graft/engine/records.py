@@ -79,9 +79,9 @@ def close_pause(idle: tuple[tuple[int, int], ...], clock: int) -> tuple[tuple[in
     return (*idle[:-1], (start, max(clock, start)))
 
 
-def schedule_key(schedule: str) -> str:
-    """Return a schedule's concurrency key. It cannot collide, since flow names have no spaces."""
-    return f"schedule {schedule}"
+def schedule_key(schedule: str, backfill: int = 0) -> str:
+    """Return the concurrency key of a schedule or its backfills. It cannot collide, since flow names have no spaces."""
+    return f"backfill {schedule}" if backfill else f"schedule {schedule}"
 
 
 def id_key(run_id: str) -> bytes:
@@ -185,6 +185,7 @@ class Run(Record):
     added: int = 0  # number of dynamically added nodes
     previous_plans: tuple[str, ...] = ()  # hashes of its previous plans, oldest first
     home: str = ""  # among members that are equally idle, this one gets its first step
+    backfill: int = 0  # see `StartRun`
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -196,13 +197,13 @@ class Run(Record):
     @property
     def waits_for(self) -> str:
         """The key that a queued run waits for: first its schedule's, then its flow's."""
-        return schedule_key(self.schedule) if self.schedule_lock == "waits" else self.concurrency_key
+        return schedule_key(self.schedule, self.backfill) if self.schedule_lock == "waits" else self.concurrency_key
 
     @property
     def keys(self) -> tuple[str, ...]:
         """The concurrency keys that the run needs, in acquisition order."""
         return (
-            *([schedule_key(self.schedule)] if self.schedule_lock else ()),
+            *([schedule_key(self.schedule, self.backfill)] if self.schedule_lock else ()),
             *([self.concurrency_key] if self.concurrency_key else ()),
         )
 
@@ -500,6 +501,23 @@ class FlowRetention(Record):
         return meta_key(self)
 
 
+class StoredReceipt(Record):
+    """The receipt for an idempotency key, whose hash is its name (`graft.engine.receipts`)."""
+
+    table = "meta"
+    type_tag = "idempotency"
+
+    name: str = ""
+    fingerprint: str = ""
+    request_id: str = ""
+    response: bytes = b""
+    saved_at: int = 0  # Unix ms
+    index: int = 0  # of the log entry that saved it
+
+    def key(self) -> bytes:
+        return f"{self.type_tag}:{self.name}".encode()
+
+
 class JobRecord(Record):
     """A job on an external executor, from the start of its attempt until its removal (`graft.engine.jobs`)."""
 
@@ -556,6 +574,7 @@ RECORDS: Final[tuple[type[Record], ...]] = (
     Scope,
     Step,
     Member,
+    StoredReceipt,
     Pool,
     Flow,
     Schedule,

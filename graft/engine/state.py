@@ -38,6 +38,7 @@ from graft.engine.records import (
     Schedule,
     Scope,
     Step,
+    StoredReceipt,
     Token,
     decode_record,
     digest,
@@ -96,6 +97,7 @@ class State:
         self.known_ids: dict[bytes, int] = {}  # cached rows of the `keys` table
         self.removed: set[int] = set()  # removed runs with rows to sweep
         self.tokens: dict[str, Token] = {}  # by hash
+        self.receipts: dict[str, StoredReceipt] = {}
         self.pools: dict[str, Pool] = {}  # by full name
         self.flows: dict[str, Flow] = {}  # those with live runs
         self.schedules: dict[str, Schedule] = {}
@@ -180,6 +182,8 @@ class State:
                 return self.pools, record.name
             case Flow():
                 return self.flows, record.name
+            case StoredReceipt():
+                return self.receipts, record.name
             case Schedule():
                 return self.schedules, record.name
             case Deployment():

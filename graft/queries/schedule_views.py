@@ -24,4 +24,5 @@ def schedule_view(schedule: Schedule, now: int) -> ScheduleView:
         paused=schedule.paused,
         next_at=next_at,
         past=tuple(MomentView(firing.moment, firing.run_id, firing.why, firing.missed) for firing in schedule.past),
+        due_at=None if schedule.paused else next(scheduled_times(declared, schedule.last_time), None),
     )

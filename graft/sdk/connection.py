@@ -14,7 +14,7 @@ import os
 import secrets
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -89,6 +89,10 @@ class _OwnerService(LocalService):
             self._environments.request(operation_name(operation), operation.run_id, caller),
         ):
             await super().submit(operation)
+
+    async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
+        self._environments.bind_backfill_nowait(name, times, self._caller)
+        return await super().backfill_schedule(name, times, parallel)
 
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
         run_id = run_id or new_run_id(name.partition(":")[0], self._now(), secrets.randbits(20))

@@ -27,23 +27,31 @@ MAX_BACKFILL_RUNS = 10_000
 TIME_HINT = "a date such as 2026-03-01, or a time such as 2026-03-01T06:00"
 
 
-def backfill_times(schedule: DeclaredSchedule, begin: str, end: str | None) -> list[int]:
-    """Return the past scheduled times in a range. Dates match `schedule.date`, which matters around DST changes."""
+def backfill_times(
+    schedule: DeclaredSchedule,
+    begin: str,
+    end: str | None,
+    *,
+    names: tuple[str, str] = ("--from", "--to"),
+    limit: int = MAX_BACKFILL_RUNS,
+) -> list[int]:
+    """Return the past scheduled times in a range. Dates match `schedule.date`, which matters around DST changes.
+
+    Errors refer to the bounds by their `names`.
+    """
     from graft.calendars import scheduled_date, scheduled_times
     from graft.plan.types import parse_timestamp
 
     now = now_ms()
-    first = parse_bound(begin, schedule.tz, "--from")
-    last = now if end is None else parse_bound(end, schedule.tz, "--to", whole=True)
+    first = parse_bound(begin, schedule.tz, names[0])
+    last = now if end is None else parse_bound(end, schedule.tz, names[1], whole=True)
     if first > last:
-        raise UsageError(f"--from is later than {'now' if end is None else '--to'}")
+        raise UsageError(f"{names[0]} is later than {'now' if end is None else names[1]}")
     first_day, last_day = parse_timestamp("date", begin) or date.min, parse_timestamp("date", end or "") or date.max
     past = takewhile(lambda time: time <= min(last, now), scheduled_times(schedule, first - 1))
-    times = list(
-        islice((at for at in past if first_day <= scheduled_date(schedule, at) <= last_day), MAX_BACKFILL_RUNS + 1)
-    )
-    if len(times) > MAX_BACKFILL_RUNS:
-        raise UsageError(f"more than {MAX_BACKFILL_RUNS} scheduled times", hint="choose a shorter range")
+    times = list(islice((at for at in past if first_day <= scheduled_date(schedule, at) <= last_day), limit + 1))
+    if len(times) > limit:
+        raise UsageError(f"more than {limit} scheduled times", hint="choose a shorter range")
     return times
 
 

@@ -14,19 +14,19 @@ from itertools import islice
 from typing import Any, Final
 
 import attrs
-import trio
 from google.protobuf.message import Message
 
 from graft.api.deployments import Deploy
 from graft.api.membership import Membership
 from graft.api.operations import OPERATIONS, Cancel, Operation, Resume, Retry
 from graft.api.plans import decode_untrusted_plan
+from graft.api.receipts import Receipt
 from graft.api.run_query import RunQuery
 from graft.api.runs import RunView, StepResult
 from graft.api.spilled_values import limit_to_response, load_run, load_step
 from graft.api.starts import Start
 from graft.api.validation import decode_params, read_json
-from graft.api.wire import pack
+from graft.api.wire import pack, unpack
 from graft.blobs import PIECE
 from graft.errors import GraftError, Rejected, UsageError
 from graft.ids import short_hash
@@ -43,7 +43,6 @@ from graft.transport.statuses import encode_error
 
 PLAN_CACHE_SIZE: Final = 256
 MAX_PAGE_SIZE: Final = 10_000  # runs or events
-SEARCH_PAGE_SECONDS: Final = 2.0  # a slow search returns a partial page after this long
 MAX_REMOVED: Final = 1000  # runs per request
 CHUNK_BYTES: Final = 64 << 10  # small, because a few hundred chunks may be buffered for a client
 MAX_AGE_MS: Final = 1 << 53  # a longer retention period is effectively unlimited
@@ -77,6 +76,12 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
         "Uncache": lambda service, request: service.uncache(request.node),
         "Act": lambda service, request: service.submit(_decode_operation(request)),
         "Remove": _remove,
+        "SaveReceipt": lambda service, request: service.save_receipt(
+            request.key, unpack(Receipt, request.receipt), release=request.release
+        ),
+        "BackfillSchedule": lambda service, request: service.backfill_schedule(
+            request.schedule, request.times, request.parallel
+        ),
         "Deployments": lambda service, _: service.deployments(),
         "Deployment": lambda service, request: service.deployment(request.name, request.version),
         "DeployFlow": _deploy,
@@ -283,16 +288,8 @@ async def _list_page(service: LocalService, request: pb.ListRequest) -> pb.ListR
     where = read_json(request.where, "the expression") if request.where else None
     query = RunQuery(request.prefix, request.name, request.hooks, where, request.search, request.live)
     below = request.below or (service.cursor_of(request.before) if request.before else None)
-    limit, deadline = min(request.limit or MAX_PAGE_SIZE, MAX_PAGE_SIZE), trio.current_time() + SEARCH_PAGE_SECONDS
-    reply = pb.ListReply(below=1)
-    async with aclosing(service.scan(query, below)) as candidates:
-        async for cursor, run in candidates:
-            if run is not None:
-                reply.runs.append(pack(run))
-            if len(reply.runs) == limit or (query.is_search and trio.current_time() > deadline):
-                reply.below = cursor
-                break
-    return reply
+    page = await service.find_page(query, min(request.limit or MAX_PAGE_SIZE, MAX_PAGE_SIZE), below)
+    return pb.ListReply(runs=map(pack, page.runs), below=page.below or 1)
 
 
 async def _event_page(service: LocalService, request: pb.EventsRequest) -> pb.EventsReply:

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity
     from graft.api.operations import Operation
+    from graft.api.receipts import Receipt
     from graft.api.runs import (
         EventView,
         InboxItem,
@@ -303,6 +304,9 @@ class LocalService(StateReader):
         runs = await self._current_runs()
         await runs.token_operations.revoke(ids)
 
+    async def save_receipt(self, key: str, receipt: Receipt, *, release: bool = False) -> Receipt:
+        return await self._runs.receipts.save(key, receipt, release=release, by=self._user)
+
     async def uncache(self, node: str = "") -> int:
         runs = await self._current_runs()
         return await runs.uncache(node)
@@ -348,6 +352,10 @@ class LocalService(StateReader):
     async def pause_schedule(self, name: str, reason: str = "", *, undo: bool = False) -> None:
         runs = await self._current_runs()
         await runs.schedule_acts.pause(name, reason, undo=undo, by=self._user)
+
+    async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
+        runs = await self._current_runs()
+        return await runs.schedule_acts.backfill(name, times, parallel)
 
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
         runs = await self._current_runs()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import evolve
 
+from graft.api.run_query import RunPage, RunQuery
 from graft.api.spilled_values import load_run, load_step, load_value
 from graft.statuses import FINAL, INTERRUPTED
 
@@ -18,7 +20,6 @@ if TYPE_CHECKING:
     from graft.api.membership import MemberView
     from graft.api.resources import ResourceView
     from graft.api.results import CachedView
-    from graft.api.run_query import RunQuery
     from graft.api.runs import (
         ArtifactView,
         EventView,
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
     from graft.api.schedules import ScheduleView
     from graft.api.tokens import TokenView
     from graft.queries.history import RunReader
+
+SEARCH_PAGE_SECONDS = 2.0  # a slow search returns a partial page after this long
 
 R = TypeVar("R", "RunSummary", "RunView")
 
@@ -61,6 +64,16 @@ class StateReader(ABC):
                 if (run := candidate[1]) is not None:
                     yield run  # noqa: ASYNC119 - closed by its caller
                     remaining -= 1
+
+    async def find_page(self, query: RunQuery, limit: int, below: int | None = None) -> RunPage:
+        runs, deadline = [], time.monotonic() + SEARCH_PAGE_SECONDS
+        async with aclosing(self.scan(query, below)) as candidates:
+            async for cursor, run in candidates:
+                if run is not None:
+                    runs.append(run)
+                if len(runs) >= limit or (query.is_search and time.monotonic() > deadline):
+                    return RunPage(runs, cursor if cursor > 1 else None)
+        return RunPage(runs, None)
 
     def scan(self, query: RunQuery, below: int | None = None) -> AsyncGenerator[tuple[int, RunSummary | None], None]:
         """Yield the number of each examined run, with its summary if it matches. Numbers are cursors for `below`."""

@@ -61,6 +61,7 @@ from graft.service.approval_guard import check_approvals
 from graft.service.attribution import format_attribution
 from graft.service.deployments import DeploymentOperations
 from graft.service.plan_registry import PlanRegistry
+from graft.service.receipts import Receipts
 from graft.service.resolution import DID, validate_resolution
 from graft.service.reused_results import check_reused_results
 from graft.service.schedules import ScheduleOperations
@@ -93,6 +94,7 @@ class Runs(RunReader):
         self._host = host
         self.log_directory, self.blobs = host.environment.log_directory, host.environment.blobs
         self._plans = PlanRegistry(host)
+        self.receipts = Receipts(host)
         self._id_suffixes = _id_suffixes()
         self._answers = AnswerValidator(host.values, host.paths)
         self.deployment_operations = DeploymentOperations(host, self._plans)
@@ -138,14 +140,17 @@ class Runs(RunReader):
     def _steps_of(self, run: Run) -> Iterable[Step]:
         return self._host.engine.state.steps_of_run(run.no)
 
-    async def start_run(self, start: Start, hash: str | None = None) -> str:
+    async def start_run(self, start: Start, hash: str | None = None, backfill: int = 0) -> str:
         """Start a run, and return its id once the start is durable. `hash` is the plan's hash, if known.
 
         Repeating a start returns the existing run. Raises RunConflict if the id belongs to a different one.
+        A nonzero `backfill` queues the run until fewer than that many backfill runs of its schedule are active.
         """
         hash = self._plans.hash_of(start.plan) if hash is None else hash
         await self._plans.ensure_registered(start.plan, hash, start.retention)
         command = self._start_command(start, hash)
+        if backfill:
+            command = replace(command, backfill=backfill, decided=())
         applied = await self._plans.submit_with_plan(start.plan, command, start.retention)
         if applied.refused == EXISTS:
             self._check_is_duplicate(command, start.params)

@@ -5,16 +5,20 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
+import trio
+
 from graft.api.bundles import absolute_base
+from graft.api.schedules import MAX_BACKFILL_BATCH
 from graft.api.starts import Start
 from graft.api.validation import scheduled_params
+from graft.calendars import scheduled_times
 from graft.engine.commands import PauseSchedule, RemoveSchedules, SetSchedules
 from graft.engine.records import Schedule
 from graft.engine_driver.host import Host
 from graft.errors import UsageError
 from graft.plan import Plan, plan_hash
 from graft.plan.retention import RunRetention
-from graft.plan.schedules import DeclaredSchedule, decode_schedule, encode_schedule
+from graft.plan.schedules import DeclaredSchedule, decode_schedule, encode_schedule, scheduled_run_id
 from graft.service.attribution import format_attribution
 from graft.service.plan_registry import PlanRegistry
 
@@ -22,7 +26,7 @@ from graft.service.plan_registry import PlanRegistry
 class ScheduleOperations:
     """The schedule operations of one member. `start` is `Runs.start_run`."""
 
-    def __init__(self, host: Host, plans: PlanRegistry, start: Callable[[Start, str], Awaitable[str]]) -> None:
+    def __init__(self, host: Host, plans: PlanRegistry, start: Callable[[Start, str, int], Awaitable[str]]) -> None:
         self._host, self._plans, self._start = host, plans, start
 
     async def declare(
@@ -63,7 +67,23 @@ class ScheduleOperations:
         scheduled_at = self._host.environment.clock.wall() if existing is None else existing.scheduled_time
         params = scheduled_params(decode_schedule(schedule.rule), plan.plan, scheduled_at)
         start = Start(plan.plan, params, schedule.base, run_id, schedule=name, moment=scheduled_at)
-        return await self._start(start, plan.hash)
+        return await self._start(start, plan.hash, 0)
+
+    async def backfill(self, name: str, times: Sequence[int], parallel: int) -> list[str]:
+        """Queue a run for each of `times` that has none, oldest first, and return their ids."""
+        if len(times) > MAX_BACKFILL_BATCH or not 1 <= parallel <= MAX_BACKFILL_BATCH:
+            raise UsageError(f"a backfill takes up to {MAX_BACKFILL_BATCH} times, and `parallel` from 1 to that number")
+        schedule, view, now = self._schedule(name), self._host.view, self._host.environment.clock.wall()
+        graph, rule, starts = view.plan(schedule.plan), decode_schedule(schedule.rule), []
+        assert graph is not None, "the plan of a schedule is never dropped"
+        for at in sorted(set(times)):  # validate all of them before the first start
+            if not 0 <= at <= now or next(scheduled_times(rule, at - 1), None) != at:
+                raise UsageError(f"{at} is not a past scheduled time of {name}")
+            if view.run_no(run_id := scheduled_run_id(name, at)) is None:
+                params = scheduled_params(rule, graph.plan, at)
+                starts.append(Start(graph.plan, params, schedule.base, run_id, schedule=name, moment=at))
+            await trio.lowlevel.checkpoint()
+        return [await self._start(start, graph.hash, parallel) for start in starts]
 
     def _schedule(self, name: str) -> Schedule:
         schedule = self._host.view.schedule(name)

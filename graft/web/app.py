@@ -16,9 +16,10 @@ from starlette.routing import Route as Endpoint
 from starlette.routing import Router
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from graft.errors import GraftError
+from graft.errors import GraftError, UsageError
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
 from graft.transport.methods import allowed_roles, may_call
+from graft.web import idempotency
 from graft.web.backend import ANONYMOUS, Backend, Caller
 from graft.web.decoding import decode_body, decode_parameters, read_body
 from graft.web.problems import HttpError, not_found, problem_response
@@ -130,7 +131,10 @@ class _Dispatcher:
 async def _invoke(route: Route, call: Call, services: AsyncExitStack) -> Response:
     """Call the route's handler with the arguments that it declares."""
     request, hints = call.request, route.hints
-    arguments = decode_parameters(route, request)
+    arguments, data = decode_parameters(route, request), b""
+    has_key = idempotency.HEADER in request.headers and route.method != "GET" and route.rule != PUBLIC
+    if has_key and not route.accepts_idempotency_key:
+        raise UsageError(f"this route does not support an {idempotency.HEADER}")
     if "body" in hints:
         data = await read_body(request, route.max_body_bytes)
         arguments["body"] = decode_body(data, request.headers.get("content-type", ""), hints["body"])
@@ -140,10 +144,16 @@ async def _invoke(route: Route, call: Call, services: AsyncExitStack) -> Respons
         arguments["reader"] = await services.enter_async_context(call.backend.reading(call.caller))
     if "service" in hints:
         arguments["service"] = await services.enter_async_context(call.backend.writing(call.caller))
-    result = await route.handler(**arguments)
-    if isinstance(result, Response):
-        return result
-    return Response(status_code=204) if result is None else json_response(result, route.status)
+
+    async def respond(request_id: str) -> Response:
+        result = await route.handler(**arguments, **({"request_id": request_id} if "request_id" in hints else {}))
+        if isinstance(result, Response):
+            return result
+        return Response(status_code=204) if result is None else json_response(result, route.status)
+
+    if has_key:
+        return await idempotency.respond_once(route, call, arguments["service"], data, respond)
+    return await respond("")
 
 
 def _client_error(route: Route, error: Exception) -> GraftError:

@@ -13,12 +13,19 @@ import msgspec
 from starlette.responses import Response
 
 from graft.transport.methods import allowed_roles
+from graft.web import idempotency
 from graft.web.problems import PROBLEM_JSON, Problem
 from graft.web.routing import JSON, PREFIX, PUBLIC, Parameter, Route, all_routes
 
 Schema = dict[str, Any]
 REFERENCE: Final = "#/components/schemas/{name}"
 DESCRIPTION: Final = "Timestamps are Unix time in milliseconds. Errors are problem details (RFC 9457)."
+IDEMPOTENCY_KEY: Final = {
+    "name": idempotency.HEADER,
+    "in": "header",
+    "description": "A unique value, such as a UUID. Repeating the request with it returns the first response.",
+    "schema": {"type": "string", "pattern": idempotency.KEY_PATTERN},
+}
 
 
 def build_document() -> Schema:
@@ -46,7 +53,7 @@ class _Builder:
     def operation(self, route: Route) -> Schema:
         summary, _, description = (inspect.getdoc(route.handler) or "").partition("\n\n")
         problem = {"description": "An error", "content": {PROBLEM_JSON: {"schema": self._schema(Problem)}}}
-        operation = {
+        operation: Schema = {
             "operationId": route.name,
             "tags": [route.path.split("/")[1]],
             "summary": summary,
@@ -56,6 +63,8 @@ class _Builder:
             "parameters": [self._parameter(parameter) for parameter in route.parameters],
             "responses": self._success(route) | {"default": problem},
         }
+        if route.accepts_idempotency_key:
+            operation["parameters"].append(IDEMPOTENCY_KEY)
         if record := route.hints.get("body"):
             schema = {} if record is bytes else self._schema(record, is_request=True)
             is_required = attrs.has(record) and any(field.default is attrs.NOTHING for field in attrs.fields(record))

@@ -19,6 +19,7 @@ MAX_DETAIL_CHARS: Final = 4096
 # (class, status, code). The first matching class wins.
 STATUSES: Final[tuple[tuple[type[GraftError], int, str], ...]] = (
     (errors.UnknownRun, 404, "unknown_run"),
+    (errors.UnknownFlow, 404, "unknown_flow"),
     (errors.RunConflict, 409, "conflict"),
     (errors.InvalidParams, 400, "invalid_params"),
     (errors.UsageError, 400, "invalid_request"),

@@ -8,6 +8,7 @@ parameters that it declares:
 ``reader``            a `RunReader` for the caller, open until the response has been sent
 ``service``           a `Service` for the caller, likewise
 ``body``              the JSON body, decoded as the annotated attrs class; or the raw body, if annotated `bytes`
+``request_id``        an id that all repeats of an `Idempotency-Key` share, or ""; the handler must deduplicate by it
 any other name        a path parameter if the path has ``{name}``, and otherwise a query parameter
 ====================  ==========================================================================================
 
@@ -40,7 +41,7 @@ PUBLIC: Final = "public"
 """The `rule` of a route that requires no role."""
 MAX_BODY_BYTES: Final = 1 << 20
 JSON: Final = "application/json"
-INJECTED: Final = frozenset({"call", "reader", "service", "body"})
+INJECTED: Final = frozenset({"call", "reader", "service", "body", "request_id"})
 
 
 @frozen
@@ -112,6 +113,10 @@ class Route:
     @property
     def name(self) -> str:
         return self.handler.__name__
+
+    @property
+    def accepts_idempotency_key(self) -> bool:
+        return self.replayable and self.method != "GET" and self.rule != PUBLIC and "service" in self.hints
 
     @cached_property
     def hints(self) -> dict[str, Any]:

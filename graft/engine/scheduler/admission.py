@@ -46,7 +46,7 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
             scopes.create_root(s, run, command.params)
             _enqueue(s, run, overlap)
             return
-        s.keys.hold(schedule_key(run.schedule), run_owner(run.no))
+        s.keys.hold(schedule_key(run.schedule, run.backfill), run_owner(run.no))
     if policy is None or concurrency.check_key(s, run.concurrency_key, policy) == GO:
         s.record_event(run.no, 0, NONE, "running", "", 1)
         if policy is not None:
@@ -70,7 +70,7 @@ def _enqueue(s: State, run: Run, policy: Concurrency) -> None:
 
 
 def _schedule_is_free(s: State, command: StartRun, overlap: Concurrency) -> bool:
-    return concurrency.check_key(s, schedule_key(command.schedule), overlap) == GO
+    return concurrency.check_key(s, schedule_key(command.schedule, command.backfill), overlap) == GO
 
 
 def _key(flow: str, key: str) -> str:

@@ -58,10 +58,10 @@ def replaced_by(s: State, run: int) -> str:
 
 
 def limit_of(s: State, key: str, owner: Owner) -> int:
-    """Return a key's limit according to the owner's plan. A schedule's key has a limit of 1."""
+    """Return a key's limit according to the owner's plan. A schedule's key has a limit of 1, except in a backfill."""
     run, scope, ordinal = owner
-    if key == schedule_key(s.runs[run].schedule):
-        return 1
+    if key == schedule_key(s.runs[run].schedule, s.runs[run].backfill):
+        return s.runs[run].backfill or 1
     policy = s.plans[s.runs[run].plan].plan.root.concurrency
     if ordinal != NONE:
         policy = s.node_of(s.steps[run, scope, ordinal]).concurrency

@@ -21,6 +21,7 @@ from graft.transport.proto.records_pb2 import MemberView as MemberView
 from graft.transport.proto.records_pb2 import ChangeResult as ChangeResult
 from graft.transport.proto.records_pb2 import ResourceView as ResourceView
 from graft.transport.proto.records_pb2 import TokenView as TokenView
+from graft.transport.proto.records_pb2 import Receipt as Receipt
 from graft.transport.proto.records_pb2 import InboxItem as InboxItem
 from graft.transport.proto.records_pb2 import ArtifactView as ArtifactView
 from graft.transport.proto.records_pb2 import ScheduleView as ScheduleView
@@ -712,6 +713,34 @@ class ScheduleReply(_message.Message):
     SCHEDULES_FIELD_NUMBER: _ClassVar[int]
     schedules: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, schedules: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class BackfillRequest(_message.Message):
+    __slots__ = ("schedule", "times", "parallel", "environment")
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    TIMES_FIELD_NUMBER: _ClassVar[int]
+    PARALLEL_FIELD_NUMBER: _ClassVar[int]
+    ENVIRONMENT_FIELD_NUMBER: _ClassVar[int]
+    schedule: str
+    times: _containers.RepeatedScalarFieldContainer[int]
+    parallel: int
+    environment: bytes
+    def __init__(self, schedule: _Optional[str] = ..., times: _Optional[_Iterable[int]] = ..., parallel: _Optional[int] = ..., environment: _Optional[bytes] = ...) -> None: ...
+
+class BackfillReply(_message.Message):
+    __slots__ = ("run_ids",)
+    RUN_IDS_FIELD_NUMBER: _ClassVar[int]
+    run_ids: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, run_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ReceiptRequest(_message.Message):
+    __slots__ = ("key", "receipt", "release")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    receipt: _records_pb2.Receipt
+    release: bool
+    def __init__(self, key: _Optional[str] = ..., receipt: _Optional[_Union[_records_pb2.Receipt, _Mapping]] = ..., release: _Optional[bool] = ...) -> None: ...
 
 class CachedRequest(_message.Message):
     __slots__ = ("node", "read")

@@ -274,7 +274,7 @@ class ClusterStatus(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., member: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., first_index: _Optional[int] = ..., last_index: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., state_hash: _Optional[int] = ..., cluster_version: _Optional[int] = ..., store_used_bytes: _Optional[int] = ..., store_quota_bytes: _Optional[int] = ..., has_quorum: _Optional[bool] = ..., graft_version: _Optional[str] = ..., live_runs: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., metrics: _Optional[_Mapping[str, float]] = ...) -> None: ...
 
 class MemberView(_message.Message):
-    __slots__ = ("id", "incarnation", "role", "address", "live", "draining", "labels", "node_types", "zone", "slots", "used", "match", "version", "unknown", "heard_seconds", "resources", "taken")
+    __slots__ = ("id", "incarnation", "role", "address", "live", "draining", "labels", "node_types", "zone", "slots", "used", "match", "version", "unknown", "heard_seconds", "resources", "taken", "executors")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -327,6 +327,7 @@ class MemberView(_message.Message):
     HEARD_SECONDS_FIELD_NUMBER: _ClassVar[int]
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
     TAKEN_FIELD_NUMBER: _ClassVar[int]
+    EXECUTORS_FIELD_NUMBER: _ClassVar[int]
     id: str
     incarnation: int
     role: str
@@ -344,7 +345,8 @@ class MemberView(_message.Message):
     heard_seconds: float
     resources: _containers.ScalarMap[str, int]
     taken: _containers.ScalarMap[str, int]
-    def __init__(self, id: _Optional[str] = ..., incarnation: _Optional[int] = ..., role: _Optional[str] = ..., address: _Optional[str] = ..., live: _Optional[bool] = ..., draining: _Optional[bool] = ..., labels: _Optional[_Mapping[str, str]] = ..., node_types: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., slots: _Optional[_Mapping[str, int]] = ..., used: _Optional[_Mapping[str, int]] = ..., match: _Optional[int] = ..., version: _Optional[int] = ..., unknown: _Optional[bool] = ..., heard_seconds: _Optional[float] = ..., resources: _Optional[_Mapping[str, int]] = ..., taken: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    executors: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, id: _Optional[str] = ..., incarnation: _Optional[int] = ..., role: _Optional[str] = ..., address: _Optional[str] = ..., live: _Optional[bool] = ..., draining: _Optional[bool] = ..., labels: _Optional[_Mapping[str, str]] = ..., node_types: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., slots: _Optional[_Mapping[str, int]] = ..., used: _Optional[_Mapping[str, int]] = ..., match: _Optional[int] = ..., version: _Optional[int] = ..., unknown: _Optional[bool] = ..., heard_seconds: _Optional[float] = ..., resources: _Optional[_Mapping[str, int]] = ..., taken: _Optional[_Mapping[str, int]] = ..., executors: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ChangeResult(_message.Message):
     __slots__ = ("index", "text")
@@ -389,6 +391,16 @@ class TokenView(_message.Message):
     created_by: str
     is_session: bool
     def __init__(self, id: _Optional[str] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., created_at: _Optional[int] = ..., expires_at: _Optional[int] = ..., created_by: _Optional[str] = ..., is_session: _Optional[bool] = ...) -> None: ...
+
+class Receipt(_message.Message):
+    __slots__ = ("fingerprint", "request_id", "response")
+    FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    RESPONSE_FIELD_NUMBER: _ClassVar[int]
+    fingerprint: str
+    request_id: str
+    response: bytes
+    def __init__(self, fingerprint: _Optional[str] = ..., request_id: _Optional[str] = ..., response: _Optional[bytes] = ...) -> None: ...
 
 class InboxItem(_message.Message):
     __slots__ = ("run_id", "name", "path", "kind", "ask", "since", "until", "fields", "by", "address")
@@ -436,7 +448,7 @@ class ArtifactView(_message.Message):
     def __init__(self, path: _Optional[str] = ..., name: _Optional[str] = ..., size: _Optional[int] = ..., sha256: _Optional[str] = ..., mode: _Optional[int] = ...) -> None: ...
 
 class ScheduleView(_message.Message):
-    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past")
+    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at")
     NAME_FIELD_NUMBER: _ClassVar[int]
     FLOW_FIELD_NUMBER: _ClassVar[int]
     CRON_FIELD_NUMBER: _ClassVar[int]
@@ -448,6 +460,7 @@ class ScheduleView(_message.Message):
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     NEXT_AT_FIELD_NUMBER: _ClassVar[int]
     PAST_FIELD_NUMBER: _ClassVar[int]
+    DUE_AT_FIELD_NUMBER: _ClassVar[int]
     name: str
     flow: str
     cron: str
@@ -459,7 +472,8 @@ class ScheduleView(_message.Message):
     paused: str
     next_at: int
     past: _containers.RepeatedCompositeFieldContainer[MomentView]
-    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ...) -> None: ...
+    due_at: int
+    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ..., due_at: _Optional[int] = ...) -> None: ...
 
 class MomentView(_message.Message):
     __slots__ = ("at", "run_id", "why", "missed")

@@ -1,0 +1,36 @@
+"""Storage of the receipts for idempotency keys."""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Final
+
+from graft.api.receipts import MAX_RESPONSE_BYTES, Receipt
+from graft.engine.receipt_commands import SaveReceipt
+from graft.engine_driver.host import Host
+from graft.errors import Rejected, UsageError
+
+MAX_ID_CHARS: Final = 64
+
+
+class Receipts:
+    """The receipt operations of one member."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+
+    async def save(self, key: str, receipt: Receipt, *, release: bool, by: str) -> Receipt:
+        """Implement `Service.save_receipt`. Each caller has separate keys, which are stored as hashes."""
+        if (
+            len(receipt.response) > MAX_RESPONSE_BYTES
+            or max(len(receipt.fingerprint), len(receipt.request_id)) > MAX_ID_CHARS
+        ):
+            raise UsageError("the receipt is too large")
+        host, name = self._host, blake2b(f"{len(by)}:{by}{key}".encode(), digest_size=16).hexdigest()
+        command = SaveReceipt(name, receipt.fingerprint, receipt.request_id, receipt.response, release, **host.stamp())
+        await host.submitter.request(command)
+        if release:
+            return receipt
+        if (stored := host.engine.state.receipts.get(name)) is None:
+            raise Rejected("a concurrent request with this idempotency key failed", reason="lost", hint="try again")
+        return Receipt(stored.fingerprint, stored.request_id, stored.response)

@@ -1,0 +1,196 @@
+"""Routes that change runs. Each responds once the change is durable, without waiting for the steps to react."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Any, Final, Literal
+
+import msgspec
+import trio
+from attrs import frozen
+from msgspec import Meta
+
+from graft.analysis.retry_plan import RetryPreview, preview_retry
+from graft.api import operations
+from graft.api.protocol import RunReader, Service
+from graft.errors import GraftError
+from graft.statuses import FINAL, PERSON
+from graft.web.problems import Problem, to_problem
+from graft.web.records import ReasonRequest
+from graft.web.routing import Route
+
+ACT: Final = "Workflows/Act"
+MAX_BULK_RUNS: Final = 200
+BULK_CONCURRENCY: Final = 16
+
+StepPath = Annotated[str, Meta(min_length=1, description="The path of a step, such as `deploy/upload[2]`.")]
+
+
+@frozen
+class TargetRequest:
+    """A request that applies to the step at `path`, or to the whole run without one."""
+
+    path: StepPath | None = None
+    reason: str = ""
+
+
+@frozen
+class ResolveRequest:
+    """The outcome of an uncertain step. `result` is its result, if it did take effect."""
+
+    path: StepPath
+    answer: Literal["did", "did_not"]
+    result: Any = None
+    reason: str = ""
+
+
+@frozen
+class ApproveRequest:
+    """An approval. `data` has a value for each field of the approval's form."""
+
+    path: StepPath
+    data: Any = None
+    reason: str = ""
+
+
+@frozen
+class RejectRequest:
+    """The rejection of an approval."""
+
+    path: StepPath
+    reason: str = ""
+
+
+@frozen
+class SignalRequest:
+    """A signal and its payload."""
+
+    name: Annotated[str, Meta(min_length=1)]
+    data: Any = None
+
+
+@frozen
+class BulkRequest:
+    """A request that applies to several runs independently."""
+
+    run_ids: Annotated[list[Annotated[str, Meta(max_length=400)]], Meta(min_length=1, max_length=MAX_BULK_RUNS)]
+    reason: str = ""
+
+
+@frozen
+class BulkFailure:
+    """A run for which a bulk operation failed."""
+
+    run_id: str
+    error: Problem
+
+
+@frozen
+class BulkResult:
+    """The outcome of a bulk operation for each run, in the order of the request."""
+
+    succeeded: list[str]
+    failed: list[BulkFailure]
+
+
+async def cancel_run(service: Service, run_id: str, body: TargetRequest) -> None:
+    """Cancel a run or one of its steps."""
+    await service.submit(operations.Cancel(run_id, body.path, body.reason))
+
+
+async def pause_run(service: Service, run_id: str, body: ReasonRequest) -> None:
+    """Stop starting new steps in a run."""
+    await service.submit(operations.Pause(run_id, body.reason))
+
+
+async def unpause_run(service: Service, run_id: str, body: ReasonRequest) -> None:
+    """Continue a run that a user paused."""
+    await service.submit(operations.Unpause(run_id, body.reason))
+
+
+async def resume_run(service: Service, run_id: str) -> None:
+    """Continue an interrupted or paused run."""
+    await service.submit(operations.Resume(run_id))
+
+
+async def get_retry_preview(reader: RunReader, run_id: str, path: StepPath | None = None) -> RetryPreview:
+    """Show which steps a retry, or a rerun from `path`, would run again."""
+    return await preview_retry(reader, run_id, path)
+
+
+async def retry_run(service: Service, run_id: str, body: TargetRequest) -> None:
+    """Retry the unsuccessful steps of a run. With `path`, also rerun that step and those that depend on it."""
+    run = await service.summary(run_id)
+    if run.status not in FINAL and run.paused not in ("", PERSON):
+        await preview_retry(service, run_id, body.path)  # resume it only if there is something to retry
+        await service.submit(operations.Resume(run_id))
+    await service.submit(operations.Retry(run_id, body.path, body.reason))
+
+
+async def resolve_step(service: Service, run_id: str, body: ResolveRequest) -> None:
+    """Record whether an uncertain step took effect."""
+    result = "" if body.result is None else msgspec.json.encode(body.result).decode()
+    await service.submit(operations.Resolve(run_id, body.path, body.answer, result, body.reason))
+
+
+async def approve_step(service: Service, run_id: str, body: ApproveRequest, request_id: str) -> None:
+    """Grant an approval."""
+    await service.submit(operations.Approve(run_id, body.path, body.data, body.reason, request_id))
+
+
+async def reject_step(service: Service, run_id: str, body: RejectRequest, request_id: str) -> None:
+    """Deny an approval."""
+    await service.submit(operations.Reject(run_id, body.path, body.reason, request_id))
+
+
+async def signal_run(service: Service, run_id: str, body: SignalRequest, request_id: str) -> None:
+    """Send a signal to the first step that waits for it, now or later."""
+    await service.submit(operations.Signal(run_id, body.name, body.data, request_id))
+
+
+async def cancel_runs(service: Service, body: BulkRequest) -> BulkResult:
+    """Cancel several runs."""
+    return await _for_each_run(cancel_run, service, body)
+
+
+async def retry_runs(service: Service, body: BulkRequest) -> BulkResult:
+    """Retry several runs."""
+    return await _for_each_run(retry_run, service, body)
+
+
+async def _for_each_run(
+    operation: Callable[[Service, str, TargetRequest], Awaitable[None]], service: Service, body: BulkRequest
+) -> BulkResult:
+    run_ids = list(dict.fromkeys(body.run_ids))
+    remaining, problems = iter(run_ids), dict[str, Problem]()
+
+    async def work() -> None:
+        for run_id in remaining:
+            try:
+                await operation(service, run_id, TargetRequest(reason=body.reason))
+            except GraftError as error:
+                problems[run_id] = to_problem(error)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(BULK_CONCURRENCY):
+            nursery.start_soon(work)
+    return BulkResult(
+        [run_id for run_id in run_ids if run_id not in problems],
+        [BulkFailure(run_id, problems[run_id]) for run_id in run_ids if run_id in problems],
+    )
+
+
+ROUTES = (
+    Route("POST", "/runs/{run_id}/cancel", cancel_run, ACT),
+    Route("POST", "/runs/{run_id}/pause", pause_run, ACT),
+    Route("POST", "/runs/{run_id}/unpause", unpause_run, ACT),
+    Route("POST", "/runs/{run_id}/resume", resume_run, ACT),
+    Route("GET", "/runs/{run_id}/retry-preview", get_retry_preview, "Workflows/Get"),
+    Route("POST", "/runs/{run_id}/retry", retry_run, ACT),
+    Route("POST", "/runs/{run_id}/resolve", resolve_step, ACT),
+    Route("POST", "/runs/{run_id}/approve", approve_step, ACT),
+    Route("POST", "/runs/{run_id}/reject", reject_step, ACT),
+    Route("POST", "/runs/{run_id}/signal", signal_run, ACT),
+    Route("POST", "/bulk/cancel", cancel_runs, ACT),
+    Route("POST", "/bulk/retry", retry_runs, ACT),
+)
