@@ -55,6 +55,11 @@ def diff_plans(old: Plan, new: Plan) -> Iterator[PlanChange]:
             yield PlanChange(path, "removed", node.kind)
 
 
+def diff_records(old: Any, new: Any) -> dict[str, tuple[str | None, str | None]]:
+    """Return the (old, new) values that differ between two declarations, such as schedules."""
+    return _differences(dict(_flatten_fields(old, "", brief=True)), dict(_flatten_fields(new, "", brief=True)))
+
+
 def plan_lines(plan: Plan) -> Iterator[str]:
     """Yield the non-default settings of the flow and of each node, one per line."""
     yield from _format_fields(_flatten_flow(plan, brief=True), "")

@@ -87,10 +87,11 @@ def single_file(path: Path) -> BundleContents:
     return BundleContents(files, {file.sha256: path for file in files}, "", (), (), ())
 
 
-def collect_files(base: Path, plan: Plan) -> BundleContents:
+def collect_files(base: Path, plan: Plan, flow_file: Path | None = None) -> BundleContents:
     """Collect and hash the files of the flow in `base`, which is its directory or its file. Raises UsageError."""
-    flow_file = base if base.suffix in (".py", ".toml") and base.is_file() else None
-    base = (base.parent if flow_file else base).resolve()
+    if base.suffix in (".py", ".toml") and base.is_file():
+        base, flow_file = base.parent, base
+    base = base.resolve()
     if not base.is_dir():
         raise UsageError(f"{base} is not a directory")
     roots = flow_roots(base, plan)

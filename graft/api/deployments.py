@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from attrs import frozen
 
+from graft.errors import RunConflict
 from graft.plan import Plan
 from graft.plan.retention import KEEP_ALL, RunRetention
 from graft.plan.schedules import DeclaredSchedule
 from graft.plan.triggers import DeclaredTrigger
 
+MAX_VERSION_NUMBER: Final = 2**31 - 1
+
 
 @frozen
 class Deploy:
-    """A version of a flow to deploy. `graft.sdk.deployments.prepare_deploy` builds one from a compiled flow.
+    """A version of a flow to deploy. `graft.api.deployed_bundles.package_flow` builds one from a compiled flow.
 
     Attributes:
         plan: The compiled flow. Its name is the name of the deployment.
@@ -76,3 +81,17 @@ class DeploymentView:
     versions: tuple[VersionView, ...]
     number: int
     content: Deploy
+
+    @property
+    def predecessor(self) -> int:
+        """The version that `number` replaced, or 0 if it is not stored."""
+        replaced = {version.number: version.replaced for version in self.versions}
+        return replaced[self.number] if replaced[self.number] in replaced else 0
+
+    def rollback_target(self) -> int:
+        """Return `predecessor`, or raise RunConflict if there is none."""
+        if not self.predecessor:
+            name = self.summary.name
+            message = f"version {self.number} of {name} has no stored predecessor to roll back to"
+            raise RunConflict(message, hint=f"`graft flows show {name}` lists the versions")
+        return self.predecessor

@@ -33,6 +33,8 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "cancel": "Cancel a run.",
         "pause": "Stop starting new steps in a run.",
         "unpause": "Continue a paused run.",
+        "deploy": "Deploy a flow, so that it can be started by name.",
+        "flows": "List, roll back or remove deployed flows.",
     },
     "Inspect runs": {
         "top": "Monitor activity in the terminal.",

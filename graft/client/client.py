@@ -13,6 +13,7 @@ import trio
 
 from graft.api import operations
 from graft.api.channels import put
+from graft.api.deployed_starts import deployed_start
 from graft.api.log_replays import ReplayFilter
 from graft.api.logs import LogLine
 from graft.api.protocol import OnMemberLost, ignore_lost
@@ -143,6 +144,14 @@ class Client(TokenClient, DeploymentClient):
         return await self.start_run(
             Start(plan, params or {}, base, run_id, given or {}, excluded, schedule, moment, no_cache, retention)
         )
+
+    async def start_flow(self, name: str, params: Mapping[str, Any] | None = None, *, run_id: str | None = None) -> str:
+        """Start the current version of a deployed flow. Otherwise like `start`.
+
+        Raises:
+            UnknownFlow: If no flow with this name is deployed.
+        """
+        return await self.start_run(await deployed_start(self, name, params or {}, run_id))
 
     async def start_run(self, start: Start) -> str:
         """Start the run that a `Start` record describes. Otherwise like `start`."""

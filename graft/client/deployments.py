@@ -6,7 +6,10 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+import trio
+
 from graft.api.bundle_contents import BundleContents, SentBundle
+from graft.api.deployed_bundles import CompiledFlow, package_flow
 from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView
 from graft.api.wire import unpack
 from graft.client.asyncio_support import supports_asyncio
@@ -45,6 +48,17 @@ class DeploymentClient(ClusterClient):
         """
         request = pb.DeploymentRequest(name=name, version=version, read=self._call.consistency(stale))
         return unpack(DeploymentView, await self._call_deployments("Deployment", request))
+
+    async def deploy_flow(self, flow: CompiledFlow, reason: str = "", *, bundle: bool = True) -> int:
+        """Upload and deploy a flow, as `graft deploy` does, and return the number of its version.
+
+        Args:
+            flow: The result of `graft_dsl.compile_file`.
+            bundle: If False, runs use the flow's directory on the members instead of an uploaded copy.
+        """
+        request, contents = await trio.to_thread.run_sync(partial(package_flow, flow, bundle=bundle))
+        await self.send_files(contents)
+        return await self.deploy(request, reason)
 
     async def deploy(self, request: Deploy, reason: str = "") -> int:
         """Make `request` the current version of its flow, and return the version's number.

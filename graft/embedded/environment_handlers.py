@@ -10,6 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from graft.embedded.run_environments import RunEnvironments
+from graft.plan import decode
 from graft.platform.processes import initial_variables
 from graft.system import user_name
 from graft.transport.calls import Caller
@@ -25,6 +26,7 @@ def with_environments(handlers: Mapping[str, Any], environments: RunEnvironments
     if environments.own is not None:  # under `graft serve` these always use the configured environment
         wrapped["StartMany"] = wrappers.start_many
         wrapped["SetSchedules"] = wrappers.set_schedules
+        wrapped["DeployFlow"] = wrappers.deploy
         wrapped["TriggerSchedule"] = wrappers.trigger_schedule
         wrapped["BackfillSchedule"] = wrappers.backfill_schedule
     return wrapped
@@ -91,4 +93,11 @@ class _Wrappers:
         reply = await self._handlers["SetSchedules"](request, caller)
         if environment is not None:
             self._environments.bind_schedules(reply.schedules, environment)
+        return reply
+
+    async def deploy(self, request: pb.DeployRequest, caller: Caller) -> Any:
+        environment = self._environment(request.environment, caller) if request.environment else None
+        reply = await self._handlers["DeployFlow"](request, caller)
+        if environment is not None:
+            self._environments.bind_flow(decode(request.plan).name, environment)
         return reply

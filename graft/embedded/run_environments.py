@@ -76,6 +76,7 @@ class RunEnvironments(MemberObserver):
         self._fingerprints = FingerprintFiles(data)
         self._bindings: dict[str, _Binding] = {}
         self._schedules: dict[str, CallerEnvironment] = {}
+        self._flows: dict[str, CallerEnvironment] = {}
         self._orphans: set[str] = set()
         self._requests: dict[str, trio.Event] = {}  # in progress, by run
         self.server_environment: CallerEnvironment | None = None  # None: that of a default `graft serve`
@@ -213,6 +214,11 @@ class RunEnvironments(MemberObserver):
         """Give the runs of these schedules the environment of `graft schedule add --detach`."""
         self._schedules |= dict.fromkeys(names, caller)
 
+    def bind_flow(self, name: str, caller: CallerEnvironment) -> None:
+        """Give the scheduled and triggered runs of a flow the environment of `graft deploy --detach`."""
+        self._flows[name] = caller
+        self._schedules = {key: bound for key, bound in self._schedules.items() if key.partition(":")[0] != name}
+
     # Releasing
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -268,7 +274,9 @@ class RunEnvironments(MemberObserver):
 
             variables = {os.fsdecode(name): os.fsdecode(value) for name, value in self.own.variables.items()}
             self.server_environment = replace(self.own, variables=host_environment(variables, (), {}, None))
-        return self._schedules.get(self._schedule_of(run_id), self.server_environment)
+        run = self._host.view.run_by_id(run_id)
+        bound = None if run is None else self._schedules.get(run.schedule) or self._flows.get(run.name)
+        return bound or self.server_environment
 
     def _reject_orphan(self, assignment: Assignment, settle: Settle) -> None:
         run = self._host.engine.state.runs.get(assignment.key[0])

@@ -13,8 +13,8 @@ from graft.plan.quantities import render_size
 from graft.sdk.data_directory import is_served
 
 if TYPE_CHECKING:
+    from graft.api.bundle_contents import BundleContents, SentBundle
     from graft.api.protocol import Service
-    from graft.client.bundles import SentBundle
     from graft.sdk.location import Location
     from graft_dsl import Compiled
 
@@ -35,10 +35,7 @@ async def prepare_base(
     """
     from graft.api.bundles import absolute_base, reads_files
 
-    if external_executors(compiled.plan) and not (location.is_remote or is_served(location.data)):
-        from graft.executors.definitions import check_executors
-
-        check_executors(compiled.plan, project=compiled.base)
+    check_project_executors(compiled, location)
     file = compiled.path
     if no_bundle or not location.is_remote or not reads_files(compiled.plan):
         base = absolute_base(compiled.base)
@@ -61,6 +58,14 @@ async def prepare_base(
     return Path(bundle.base)
 
 
+def check_project_executors(compiled: Compiled, location: Location) -> None:
+    """Raise InvalidConfig if the flow runs locally, and its project cannot provide its executors."""
+    if external_executors(compiled.plan) and not (location.is_remote or is_served(location.data)):
+        from graft.executors.definitions import check_executors
+
+        check_executors(compiled.plan, project=compiled.base)
+
+
 async def _records_flow_file(service: Service) -> bool:
     if not service.is_remote:
         return True
@@ -76,6 +81,11 @@ def describe_upload(bundle: SentBundle) -> list[str]:
     lines = [
         f"sent {total}" if bundle.sent == bundle.count else f"sent {bundle.sent} of {total}; the cluster had the rest"
     ]
+    return lines + describe_skipped(bundle)
+
+
+def describe_skipped(bundle: BundleContents | SentBundle) -> list[str]:
+    lines = []
     if bundle.secrets:
         lines.append(
             f"  skipped possible secrets: {_abbreviate(bundle.secrets)} (add `!NAME` to .graftignore to send one)"

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from graft.api.deployments import Deploy
 from graft.api.operations import Operation
 from graft.api.starts import Start
 from graft.client import Client
@@ -66,6 +67,10 @@ class SocketClient(Client):
         async with self._checks.around(operation) as caller:
             with self._sending(caller.encode()):
                 await super().submit(operation)
+
+    async def deploy(self, request: Deploy, reason: str = "") -> int:
+        with self._sending(self._environment if self._for_schedules else b""):
+            return await super().deploy(request, reason)
 
     async def set_schedules(
         self,

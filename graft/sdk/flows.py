@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -51,6 +52,13 @@ def locate_flow(target: str) -> tuple[Path, Path]:
 def is_flow_file(word: str) -> bool:
     """Return whether an argument is a flow file rather than the name of a flow or schedule."""
     return word.partition(":")[0].endswith((".toml", ".py"))
+
+
+def is_deployed_name(target: str) -> bool:
+    """Return whether FLOW can only be the name of a deployed flow. An existing path wins over a name."""
+    from graft_dsl.grammar.names import FLOW_NAME
+
+    return bool(FLOW_NAME.fullmatch(target)) and not is_flow_file(target) and not os.path.lexists(target)
 
 
 def compile_flow(

@@ -16,6 +16,7 @@ from graft.errors import GraftError, UnknownRun, UsageError
 from graft.statuses import FINAL
 
 if TYPE_CHECKING:
+    from graft.api.deployments import Deploy
     from graft.api.protocol import Service
     from graft.api.runs import RunSummary
     from graft.api.schedules import ScheduleView
@@ -84,7 +85,7 @@ def parse_bound(text: str, zone: str, option: str, *, whole: bool = False) -> in
 class Backfill:
     """A backfill of one schedule."""
 
-    def __init__(self, engine: Service, compiled: Compiled, schedule: DeclaredSchedule) -> None:
+    def __init__(self, engine: Service, compiled: Compiled | Deploy, schedule: DeclaredSchedule) -> None:
         self._engine, self._compiled, self._schedule = engine, compiled, schedule
         self._errors: list[GraftError] = []
         self._failed = 0

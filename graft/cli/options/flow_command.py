@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import pairwise
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -20,7 +21,7 @@ from graft.cli.options.params import Flags, build_flags, flag_name
 from graft.environments import ENV_FILE_VARIABLE
 from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.safe_text import plain_text
-from graft.sdk.flows import ALLOW_OUTSIDE, compile_flow
+from graft.sdk.flows import ALLOW_OUTSIDE, compile_flow, is_deployed_name
 from graft.sdk.interrupts import Interrupts
 from graft.worker.logs.records import capture_logging
 
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from graft_dsl import Compiled
 
 COMPILED, FLAGS, PROBLEM, INTERRUPTS = (f"graft.cli.{name}" for name in ("compiled", "flags", "problem", "interrupts"))
+DEPLOYED = "graft.cli.deployed"  # a `Start` without params, if FLOW is the name of a deployed flow
 NO_FLAGS = Flags((), ())
 LATER_OPTIONS = frozenset({ENV_FILE, "--pdb", "--executor"})
 """Options that existing flows may use as parameters. The parameter keeps the flag; the option has a variable."""
@@ -63,6 +65,8 @@ class RunCommand(click.Command):
             return
         allow_outside = ALLOW_OUTSIDE in _options_in(args, self.params)
         compile_target = partial(compile_flow, target, resolve_python=resolve_python, allow_outside=allow_outside)
+        if is_deployed_name(target):
+            compile_target = partial(_load_deployed, ctx, args, target)
         compiled = _compile_with_env_files(ctx, args, compile_target)
         own = frozenset(opt for param in super().get_params(ctx) for opt in (*param.opts, *param.secondary_opts))
         ctx.meta[COMPILED] = compiled
@@ -102,6 +106,14 @@ class RunCommand(click.Command):
             formatter.write_dl(rows)
         else:
             formatter.write_text("(none)")
+
+
+def _load_deployed(ctx: click.Context, args: list[str], name: str) -> Compiled:
+    from graft.cli.options.deployed_flow import find_deployed
+    from graft_dsl import Compiled
+
+    ctx.meta[DEPLOYED] = start = find_deployed(ctx, args, name)
+    return Compiled(start.plan, Path(start.base), declared=None)
 
 
 def _without_flag(param: click.Parameter) -> click.Parameter:

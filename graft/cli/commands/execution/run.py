@@ -14,7 +14,7 @@ from attrs import evolve
 from graft import exit_codes, formatting
 from graft.api.protocol import MAX_SUGGESTION_RUNS
 from graft.cli.options.common import SingleUseOption, outside_option
-from graft.cli.options.flow_command import COMPILED, FLAGS, INTERRUPTS, RunCommand
+from graft.cli.options.flow_command import COMPILED, DEPLOYED, FLAGS, INTERRUPTS, RunCommand
 from graft.cli.options.location import location_options
 from graft.cli.options.params import Flags, flag_name, pop_flow_params, read_params_file, shadowed_params
 from graft.cli.options.runs import StepName, bundle_option
@@ -86,9 +86,9 @@ if TYPE_CHECKING:
 def command(ctx: click.Context, /, **options: Any) -> int:
     """Run a flow durably and wait for it to finish.
 
-    FLOW is a .toml file, a directory with a flow.toml, or a Python flow (file.py, file.py:flow or module:flow). Its
-    parameters become options, listed by `graft run FLOW --help`. The flow's outputs go to standard output and
-    everything else to standard error.
+    FLOW is a .toml file, a directory with a flow.toml, a Python flow (file.py, file.py:flow or module:flow), or else
+    the name of a deployed flow. Its parameters become options, listed by `graft run FLOW --help`. The flow's outputs go
+    to standard output and everything else to standard error.
 
     Ctrl-C cancels gracefully (exit code 4), and a second Ctrl-C exits immediately (exit code 130). Use `graft resume`
     to continue a run that was stopped or killed.
@@ -103,6 +103,9 @@ def command(ctx: click.Context, /, **options: Any) -> int:
     compiled: Compiled = ctx.meta[COMPILED]
     compiled = evolve(compiled, plan=choose_executor(compiled.plan, options["executor"]))
     flags: Flags = ctx.meta[FLAGS]
+    options["deployed"] = ctx.meta.get(DEPLOYED)
+    if options["deployed"] and (options["ephemeral"] or options["no_bundle"]):
+        raise UsageError("--ephemeral and --no-bundle need a flow file, not the name of a deployed flow")
     if options["ephemeral"] and (options["from_node"] or options["only"]):
         raise UsageError("--from and --only need an earlier run, so they cannot be used with --ephemeral")
     location: Location = options["location"]
@@ -168,6 +171,10 @@ def _select(compiled: Compiled, params: dict[str, Any], options: dict[str, Any])
     arguments = {name: options[name] for name in ("from_node", "only", "accept_changed")}
     base, location = compiled.base, options["location"]
     arguments["sees_files"] = not location.is_remote
+    if options["deployed"]:
+        from graft.cli.options.deployed_flow import select_deployed
+
+        return read(location, lambda source: select_deployed(source, compiled, params, **arguments))
     return read(location, lambda source: select(source, compiled.plan, params, base=base, **arguments))
 
 
@@ -216,7 +223,11 @@ def _start(
             plan = await with_run_executor(engine, run_id, plan)
         finished = None if options["run_id"] is None else await find_finished_run(engine, run_id)
         base = compiled.base
-        if finished is None:
+        if options["deployed"]:
+            from graft.cli.options.deployed_flow import check_still_current
+
+            await check_still_current(engine, options["deployed"], run_id)
+        elif finished is None:
             base = await prepare_base(
                 engine, evolve(compiled, plan=plan), location, note, no_bundle=options["no_bundle"]
             )
@@ -229,7 +240,7 @@ def _start(
             given=selection.given if selection else {},
             excluded=frozenset(selection.excluded if selection else ()),
             no_cache=options["no_cache"] or selection is not None,  # a selected node must actually run
-            retention=compiled.retention,
+            retention=None if options["deployed"] else compiled.retention,
         )
         await engine.start_run(request)
         if finished is not None:

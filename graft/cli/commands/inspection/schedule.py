@@ -5,14 +5,17 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from itertools import islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from graft import exit_codes, formatting
+from graft.api.deployments import Deploy
 from graft.api.json_records import schedule_record
 from graft.api.timestamps import iso
 from graft.cli.options.common import outside_option, reason_option
+from graft.cli.options.deployed_flow import read_deployed
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import bundle_option
 from graft.cli.options.stale import stale_option
@@ -26,7 +29,7 @@ from graft.errors import UsageError
 from graft.plan.quantities import render_duration
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import has_owner, has_scheduler, owner_command
-from graft.sdk.flows import compile_flow, is_flow_file
+from graft.sdk.flows import compile_flow, is_deployed_name, is_flow_file
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
 from graft.sdk.schedules import Backfill, backfill_times, choose_schedule, find_schedule, to_declaration
@@ -78,26 +81,26 @@ def add(flow: str, detach: bool, allow_outside: bool, no_bundle: bool, location:
         names = {schedule.name for schedule in compiled.schedules}
         for schedule in await engine.schedules():
             if schedule.name in names:
-                note(f"{schedule.name}: {format_timing(schedule)}, {_next_text(schedule)}")
+                note(describe_schedule(schedule))
         return exit_codes.SUCCEEDED
 
     with Interrupts() as interrupts:
         run = partial(run_detached, for_schedules=True) if detach else partial(run_with_service, create=True)
         code = run(location, interrupts, body)
-    note(_environment_text(location, detach))
+    note(environment_text(location, detach))
     warn_if_no_scheduler(location, f"start one with `graft schedule add {flow} --detach` or `graft serve`")
     return code
 
 
-def _environment_text(location: Location, detach: bool) -> str:
+def environment_text(location: Location, detach: bool, runs: str = "scheduled runs") -> str:
     """Describe the environment that scheduled runs get."""
     from graft.worker.hosts.environment import CONFIGURED_ENVIRONMENT
 
     if location.is_remote or "--detach" not in owner_command(location.data):
-        return f"scheduled runs do not use this shell's variables, but {CONFIGURED_ENVIRONMENT}"
+        return f"{runs} do not use this shell's variables, but {CONFIGURED_ENVIRONMENT}"
     if detach:
-        return "scheduled runs use this command's environment, until the background process exits"
-    return "scheduled runs use the environment of the background process; with --detach they use this command's"
+        return f"{runs} use this command's environment, until the background process exits"
+    return f"{runs} use the environment of the background process; with --detach they use this command's"
 
 
 @command.command("ls")
@@ -224,7 +227,11 @@ def warn_if_no_scheduler(location: Location, hint: str) -> None:
         note(f"{NO_SCHEDULER.format(data=location.data)}; {hint}")
 
 
-def format_timing(schedule: ScheduleView) -> str:
+def describe_schedule(schedule: ScheduleView) -> str:
+    return f"{schedule.name}: {format_timing(schedule)}, {_next_text(schedule)}"
+
+
+def format_timing(schedule: ScheduleView | DeclaredSchedule) -> str:
     if schedule.every_ms:
         return f"every {render_duration(schedule.every_ms)}"
     return f"{schedule.cron} {schedule.tz}"
@@ -301,11 +308,16 @@ def backfill(
     """Run FLOW for each scheduled time in a range, oldest first, and wait for the runs to finish.
 
     Each scheduled time has at most one run, so repeating the command continues an interrupted backfill. Times are in
-    the schedule's time zone. The schedule does not have to be added first. Exits with 1 if any run does not succeed.
+    the schedule's time zone. The schedule does not have to be added first, and FLOW may be the name of a deployed flow.
+    Exits with 1 if any run does not succeed.
     """
     from graft.cli.session import run_with_service
 
-    compiled = compile_flow(flow, allow_outside=allow_outside)
+    compiled = (
+        read_deployed(location, flow, lambda reader: reader.deployment(flow)).content
+        if is_deployed_name(flow)
+        else compile_flow(flow, allow_outside=allow_outside)
+    )
     schedule = choose_schedule(compiled.schedules, name, flow)
     times = backfill_times(schedule, begin, end)
 
@@ -316,7 +328,10 @@ def backfill(
                 run_id, existing = await backfill.find(time)
                 out(f"{run_id}  {existing.condition if existing else 'to run'}")
             return exit_codes.SUCCEEDED
-        base = await prepare_base(engine, compiled, location, note, no_bundle=no_bundle)
+        if isinstance(compiled, Deploy):
+            base = Path(compiled.base)
+        else:
+            base = await prepare_base(engine, compiled, location, note, no_bundle=no_bundle)
         failed = await backfill.run(times, parallel, base, _print_finished)
         note(f"{len(times)} scheduled run{'s' * (len(times) != 1)}" + (f", {failed} did not succeed" if failed else ""))
         return exit_codes.FAILED if failed else exit_codes.SUCCEEDED

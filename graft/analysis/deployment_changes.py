@@ -1,0 +1,93 @@
+"""Comparison of two versions of a deployed flow."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, Literal
+
+from attrs import frozen
+
+from graft.analysis.deployed_files import read_manifest
+from graft.analysis.plan_diff import diff_plans, diff_records
+from graft.api.bundles import BundledFile, split_base
+from graft.api.deployments import Deploy
+from graft.api.protocol import RunReader
+from graft.environments.declarations import BUNDLED
+from graft.environments.flow_base import base_directory
+
+Subject = Literal["flow", "node", "schedule", "trigger", "retention", "file"]
+
+HIDDEN: Final = "***"
+
+
+@frozen
+class ChangedField:
+    """A setting with its old and new value, each of which is null if it is not set."""
+
+    key: str
+    old: str | None
+    new: str | None
+
+
+@frozen
+class VersionChange:
+    """A difference between two versions. `name` is empty for the flow itself and for its retention policy."""
+
+    subject: Subject
+    name: str
+    change: Literal["added", "removed", "changed"]
+    fields: tuple[ChangedField, ...] = ()
+
+
+async def version_changes(
+    reader: RunReader, old: Deploy, new: Deploy, new_files: Mapping[str, BundledFile] | None = None
+) -> list[VersionChange]:
+    """List the differences between two versions. Pass `new_files` if those of `new` are not stored."""
+    secrets = {param.name for version in (old, new) for param in version.plan.root.params if param.secret}
+    changes = [
+        VersionChange("node" if change.path else "flow", change.path, change.change, _fields(change.facts, secrets))
+        for change in diff_plans(old.plan, new.plan)
+    ]
+    if _origin(old) != _origin(new):
+        changes.append(VersionChange("flow", "", "changed", (ChangedField("files", _origin(old), _origin(new)),)))
+    if new_files is None:
+        new_files = await read_manifest(reader, new.source or new.base)
+    before, after = _parts(old, await read_manifest(reader, old.source or old.base)), _parts(new, new_files)
+    for subject in before:
+        changes += _compare(subject, before[subject], after[subject], secrets)
+    return changes
+
+
+def _origin(version: Deploy) -> str:
+    return "bundled" if split_base(version.base) else base_directory(version.base)
+
+
+def _parts(version: Deploy, files: Mapping[str, BundledFile]) -> dict[Subject, Mapping[str, Any]]:
+    return {
+        "schedule": {schedule.name: schedule for schedule in version.schedules},
+        "trigger": {trigger.name: trigger for trigger in version.triggers},
+        "retention": {"": version.retention},
+        "file": {
+            path: file for path, file in files.items() if f"{BUNDLED}/header." not in path
+        },  # the flow file's copy
+    }
+
+
+def _compare(
+    subject: Subject, old: Mapping[str, Any], new: Mapping[str, Any], secrets: set[str]
+) -> Iterator[VersionChange]:
+    for name in sorted({*old, *new}):
+        if name not in old or name not in new:
+            yield VersionChange(subject, name, "added" if name in new else "removed")
+        elif old[name] != new[name]:
+            facts = {} if subject == "file" else diff_records(old[name], new[name])
+            yield VersionChange(subject, name, "changed", _fields(facts, secrets))
+
+
+def _fields(facts: Mapping[str, tuple[str | None, str | None]], secrets: set[str]) -> tuple[ChangedField, ...]:
+    """Convert changed settings, hiding the values of secret params."""
+    hidden = {f"params.{name}{suffix}" for name in secrets for suffix in ("", ".default")}
+    return tuple(
+        ChangedField(key, old and HIDDEN, new and HIDDEN) if key in hidden else ChangedField(key, old, new)
+        for key, (old, new) in facts.items()
+    )

@@ -1,0 +1,59 @@
+"""Packaging a compiled flow as a deployed version.
+
+Its files are bundled even for a local data directory, so that editing them does not change a deployed version.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from pathlib import Path, PurePosixPath
+from typing import Protocol
+
+from graft.api.bundle_contents import BundleContents, collect_files, single_file
+from graft.api.bundles import absolute_base, bundle_base, encode_manifest, reads_files
+from graft.api.deployments import Deploy
+from graft.environments.flow_base import with_flow_file
+from graft.plan import Plan
+from graft.plan.retention import RunRetention
+from graft.plan.schedules import DeclaredSchedule
+from graft.plan.triggers import DeclaredTrigger
+
+
+class CompiledFlow(Protocol):
+    """The part of `graft_dsl.Compiled` that is deployed."""
+
+    @property
+    def plan(self) -> Plan: ...
+    @property
+    def base(self) -> Path: ...
+    @property
+    def path(self) -> Path | None: ...
+    @property
+    def schedules(self) -> tuple[DeclaredSchedule, ...]: ...
+    @property
+    def triggers(self) -> tuple[DeclaredTrigger, ...]: ...
+    @property
+    def retention(self) -> RunRetention: ...
+
+
+def package_flow(flow: CompiledFlow, *, bundle: bool = True) -> tuple[Deploy, BundleContents]:
+    """Return the request that deploys a flow, and the files to send before it. This blocks. Raises UsageError.
+
+    Without `bundle`, runs use the flow's directory, and only the flow file is stored, for display.
+    """
+    directory = flow.base.resolve()
+    file = flow.path.parent.resolve() / flow.path.name if flow.path and flow.path.is_file() else None
+    name = file.name if file else ""
+    if bundle and reads_files(flow.plan):
+        contents = collect_files(directory, flow.plan, file)
+        if file and file.is_relative_to(directory):
+            name = str(PurePosixPath(contents.subdirectory, file.relative_to(directory)))
+    else:
+        contents = single_file(file) if file else BundleContents((), {}, "", (), (), ())
+    digest = sha256(encode_manifest(contents.files)).hexdigest()
+    source = bundle_base(digest, name) if any(entry.path == name for entry in contents.files) else ""
+    if bundle:
+        base = bundle_base(digest, contents.subdirectory)
+    else:
+        base = with_flow_file(absolute_base(directory), file) if file else absolute_base(directory)
+    return Deploy(flow.plan, base, source, flow.schedules, flow.triggers, flow.retention), contents

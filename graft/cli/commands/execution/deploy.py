@@ -1,0 +1,148 @@
+"""`graft deploy`: register a version of a flow."""
+
+from __future__ import annotations
+
+import os
+import sys
+from functools import partial
+from shlex import quote
+from typing import Any
+
+import click
+from attrs import asdict, define, evolve
+
+from graft import exit_codes
+from graft.analysis.deployment_changes import VersionChange, version_changes
+from graft.api.bundle_contents import BundleContents
+from graft.api.deployed_bundles import package_flow
+from graft.api.deployments import Deploy
+from graft.api.protocol import RunReader, Service
+from graft.cli.commands.inspection.schedule import describe_schedule, environment_text, warn_if_no_scheduler
+from graft.cli.options.common import outside_option, reason_option
+from graft.cli.options.location import location_options
+from graft.cli.read_session import read
+from graft.cli.render.deployments import version_change_lines
+from graft.cli.render.styles import print_lines
+from graft.cli.render.terminal import Paint, note, out, out_json, warn
+from graft.errors import UnknownFlow
+from graft.sdk.bundles import check_project_executors, describe_skipped
+from graft.sdk.deployments import deploy_warnings
+from graft.sdk.executors import choose_executor
+from graft.sdk.flows import compile_flow
+from graft.sdk.interrupts import Interrupts
+from graft.sdk.location import Location
+
+
+@define
+class _Comparison:
+    """The effect of a deploy. `previous` is the version that it replaces, if any."""
+
+    previous: int | None
+    is_new: bool
+    changes: list[VersionChange]
+
+
+@click.command("deploy")
+@click.argument("flow", metavar="FLOW")
+@reason_option
+@click.option("--dry-run", is_flag=True, help="Show what would change, without deploying.")
+@click.option(
+    "--detach", is_flag=True, help="Start a background process for schedules and triggers if none is running."
+)
+@click.option("--executor", metavar="NAME", help="Where to run all functions and commands, as in `graft run`.")
+@click.option("--no-bundle", is_flag=True, help="Run in the flow's directory instead of a stored copy of it.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@outside_option
+@location_options
+def command(
+    flow: str, reason: str, dry_run: bool, detach: bool, as_json: bool, location: Location, **options: Any
+) -> int:
+    """Deploy FLOW with its files, schedules and triggers, and show what changed.
+
+    Afterwards `graft run NAME`, the web UI and the HTTP API can start it by name. Active runs keep their version.
+    Deploying an unchanged flow adds no version.
+    """
+    from graft.cli.session import run_detached, run_with_service
+
+    request, contents = _package(flow, location, **options)
+    compare = partial(_compare, request, contents)
+    if dry_run:
+        exists = location.is_remote or os.path.isdir(location.data)
+        _report(request, read(location, compare) if exists else _Comparison(None, True, []), None, as_json)
+        return exit_codes.SUCCEEDED
+    comparison: _Comparison | None = None
+
+    async def body(service: Service) -> int:
+        nonlocal comparison
+        comparison = comparison or await compare(service)  # a repeated call may find this version deployed
+        await service.send_files(contents)
+        version = await service.deploy(request, reason)
+        schedules = [schedule for schedule in await service.schedules() if schedule.flow == request.plan.name]
+        _report(request, comparison, version, as_json)
+        for schedule in schedules:
+            note(f"schedule {describe_schedule(schedule)}")
+        return exit_codes.SUCCEEDED
+
+    with Interrupts() as interrupts:
+        run = partial(run_detached, for_schedules=True) if detach else partial(run_with_service, create=True)
+        code = run(location, interrupts, body)
+    _print_next_steps(flow, request, location, detach)
+    return code
+
+
+def _package(
+    flow: str, location: Location, *, executor: str | None, no_bundle: bool, allow_outside: bool
+) -> tuple[Deploy, BundleContents]:
+    """Compile and package a flow, and print its warnings."""
+    from graft_dsl import render
+
+    compiled = compile_flow(flow, allow_outside=allow_outside)
+    compiled = evolve(compiled, plan=choose_executor(compiled.plan, executor))
+    check_project_executors(compiled, location)
+    request, contents = package_flow(compiled, bundle=not no_bundle)
+    if compiled.warnings:
+        paint = Paint.of(sys.stderr)
+        note(paint.adopt(render(compiled.warnings, color=paint.on)))
+    for text in (*deploy_warnings(compiled, bundle=not no_bundle), *describe_skipped(contents)):
+        warn(text.strip())
+    return request, contents
+
+
+async def _compare(request: Deploy, contents: BundleContents, reader: RunReader) -> _Comparison:
+    try:
+        current = await reader.deployment(request.plan.name)
+    except UnknownFlow:  # it may still have schedules from `graft schedule add`
+        active = {schedule.name for schedule in await reader.schedules() if schedule.flow == request.plan.name}
+        removed = sorted(active - {schedule.name for schedule in request.schedules})
+        return _Comparison(None, True, [VersionChange("schedule", name, "removed") for name in removed])
+    changes = await version_changes(reader, current.content, request, {file.path: file for file in contents.files})
+    return _Comparison(current.number, current.content != request, changes)
+
+
+def _report(request: Deploy, comparison: _Comparison, version: int | None, as_json: bool) -> None:
+    """Print the result. `version` is None for a dry run."""
+    name = request.plan.name
+    if version is not None:
+        comparison.is_new = version != comparison.previous
+    if as_json:
+        out_json({"type": "deployed", "name": name, "version": version, **asdict(comparison)})
+    elif not comparison.is_new:
+        out(f"{name} is unchanged at version {comparison.previous}")
+    else:
+        headline = f"would deploy {name}" if version is None else f"deployed {name} version {version}"
+        out(headline + (f", replacing version {comparison.previous}" if comparison.previous else ""))
+        print_lines(version_change_lines(comparison.changes))
+
+
+def _print_next_steps(flow: str, request: Deploy, location: Location, detach: bool) -> None:
+    for trigger in request.triggers:
+        note(f"trigger {trigger.name}: {trigger.describe()}")
+    if request.schedules or request.triggers:
+        note(environment_text(location, detach, "scheduled and triggered runs"))
+        hint = f"start one with `graft deploy {quote(flow)} --detach{location.flags}` or `graft serve`"
+        warn_if_no_scheduler(location, hint)
+    name = request.plan.name
+    if os.path.lexists(name):
+        note(f"in this directory, `graft run {name}` refers to the path ./{name} and not to the deployed flow")
+    else:
+        note(f"start it with `graft run {name}{location.flags}`")

@@ -1,0 +1,155 @@
+"""`graft flows`: list, show, roll back and remove deployed flows."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+import click
+from attrs import asdict
+
+from graft import exit_codes
+from graft.analysis.deployed_files import read_source
+from graft.analysis.deployment_changes import version_changes
+from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentView
+from graft.api.json_records import schedule_record
+from graft.api.protocol import RunReader, Service
+from graft.cli.commands.inspection.schedule import describe_schedule, format_timing, json_option, warn_if_no_scheduler
+from graft.cli.options.common import reason_option
+from graft.cli.options.location import location_options
+from graft.cli.options.stale import stale_option
+from graft.cli.read_session import read, read_or_stale
+from graft.cli.render.deployments import (
+    HEAD,
+    deployment_lines,
+    deployment_record,
+    flow_record,
+    flow_row,
+    version_change_lines,
+)
+from graft.cli.render.styles import print_lines
+from graft.cli.render.table import print_table
+from graft.cli.render.terminal import note, out, out_json
+from graft.errors import UsageError
+from graft.sdk.interrupts import Interrupts
+from graft.sdk.location import Location
+
+VERSION = click.IntRange(1, MAX_VERSION_NUMBER)
+
+name_argument = click.argument("name", metavar="NAME")
+
+
+class _ListByDefault(click.Group):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        is_bare = not args or (args[0].startswith("-") and args[0] not in ctx.help_option_names)
+        return super().parse_args(ctx, ["ls", *args] if is_bare and not ctx.resilient_parsing else args)
+
+
+@click.group("flows", cls=_ListByDefault)
+def command() -> None:
+    """Manage deployed flows. Without a command, list them."""
+
+
+@command.command("ls")
+@stale_option
+@json_option
+@location_options
+def ls(stale: bool, as_json: bool, location: Location) -> None:
+    """List deployed flows with their current versions."""
+    flows = read_or_stale(location, lambda reader: reader.deployments(), stale=stale, quiet=as_json)
+    if as_json:
+        for flow in flows:
+            out_json(flow_record(flow) | ({"stale": True} if stale else {}))
+    elif not flows:
+        note("no deployed flows; add one with `graft deploy FLOW`")
+    else:
+        print_table(HEAD, list(map(flow_row, flows)), shrink_column=len(HEAD) - 1)
+        if any(flow.schedule_count or flow.trigger_count for flow in flows):
+            warn_if_no_scheduler(location, "start one with `graft deploy FLOW --detach` or `graft serve`")
+
+
+@command.command("show")
+@name_argument
+@click.option("--version", type=VERSION, metavar="N", help="Show this version instead of the current one.")
+@click.option("--source", is_flag=True, help="Print the flow file as it was deployed.")
+@json_option
+@location_options
+def show(name: str, version: int | None, source: bool, as_json: bool, location: Location) -> None:
+    """Show a flow's params, schedules, triggers and versions."""
+
+    async def body(reader: RunReader) -> None:
+        await (_print_source if source else _print_flow)(reader, await reader.deployment(name, version or 0), as_json)
+
+    read(location, body)
+
+
+async def _print_source(reader: RunReader, deployment: DeploymentView, as_json: bool) -> None:
+    source = await read_source(reader, deployment)
+    if as_json:
+        out_json({"type": "source", **asdict(source)})
+    elif source.text is None:
+        raise UsageError(f"{source.path} is too large to print, or is not UTF-8")
+    else:
+        out(source.text.removesuffix("\n"))
+
+
+async def _print_flow(reader: RunReader, deployment: DeploymentView, as_json: bool) -> None:
+    active = [schedule for schedule in await reader.schedules() if schedule.flow == deployment.summary.name]
+    if as_json:
+        out_json(deployment_record(deployment) | {"active_schedules": list(map(schedule_record, active))})
+    elif deployment.number == deployment.summary.version:
+        print_lines(deployment_lines(deployment, list(map(describe_schedule, active))))
+    else:
+        declared = [f"{schedule.name}: {format_timing(schedule)}" for schedule in deployment.content.schedules]
+        print_lines(deployment_lines(deployment, declared))
+
+
+@command.command("rollback")
+@name_argument
+@click.option("--to", "version", type=VERSION, metavar="N", help="Activate this version, which may be a newer one.")
+@reason_option
+@location_options
+def rollback(name: str, version: int | None, reason: str, location: Location) -> int:
+    """Return to the version that the current one replaced.
+
+    Its files, schedules and triggers are restored too. Active runs keep their version.
+    """
+
+    async def activate(service: Service, current: DeploymentView) -> None:
+        target = await service.deployment(name, version or current.rollback_target())
+        await service.activate_version(name, target.number, reason)
+        if target.number == current.number:
+            out(f"{name} is already at version {current.number}")
+        else:
+            out(f"{name} is now at version {target.number}, replacing version {current.number}")
+            print_lines(version_change_lines(await version_changes(service, current.content, target.content)))
+
+    return _change(location, name, activate)
+
+
+@command.command("rm")
+@name_argument
+@location_options
+def rm(name: str, location: Location) -> int:
+    """Remove a flow's versions, schedules and triggers. Its runs are not affected."""
+
+    async def remove(service: Service, _: DeploymentView) -> None:
+        await service.remove_deployment(name)
+        note(f"removed {name}")
+
+    return _change(location, name, remove)
+
+
+def _change(location: Location, name: str, change: Callable[[Service, DeploymentView], Awaitable[None]]) -> int:
+    """Call `change` with the deployment as it was at first, even if a lost connection makes the call repeat."""
+    from graft.cli.session import run_with_service
+
+    before: DeploymentView | None = None
+
+    async def body(service: Service) -> int:
+        nonlocal before
+        before = before or await service.deployment(name)
+        await change(service, before)
+        return exit_codes.SUCCEEDED
+
+    with Interrupts() as interrupts:
+        return run_with_service(location, interrupts, body)

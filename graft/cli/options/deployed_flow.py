@@ -1,0 +1,79 @@
+"""A FLOW argument that names a deployed flow. It is looked up during argument parsing, for its params."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from graft.api.deployed_starts import deployed_start
+from graft.cli.options.location import NAMES, parse_location
+from graft.cli.read_session import read
+from graft.errors import TOO_OLD, Rejected, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.sdk.flows import find_flow
+from graft.sdk.location import Location
+
+if TYPE_CHECKING:
+    from graft.analysis.selection import Selection
+    from graft.api.protocol import RunReader
+    from graft.api.starts import Start
+    from graft_dsl import Compiled
+
+T = TypeVar("T")
+
+
+def find_deployed(ctx: click.Context, args: list[str], name: str) -> Start:
+    """Look up a flow at the location that `args` select. Raises UsageError."""
+    options = [param for param in ctx.command.params if param.name in (*NAMES, "run_id")]
+    parser = click.Command(ctx.command.name, params=options, add_help_option=False)
+    with parser.make_context(None, list(args), ignore_unknown_options=True, allow_extra_args=True) as early:
+        location, run_id = parse_location(early, early.params), early.params["run_id"]
+    if ctx.resilient_parsing and location.is_remote:
+        raise UsageError("shell completion does not contact a cluster")
+    return read_deployed(location, name, lambda reader: deployed_start(reader, name, {}, run_id))
+
+
+def read_deployed(location: Location, name: str, body: Callable[[RunReader], Coroutine[Any, Any, T]]) -> T:
+    """Run `body`, which looks up `name`. Where nothing is deployed, report `name` as a mistyped file instead."""
+
+    async def look_up(reader: RunReader) -> T:
+        try:
+            return await body(reader)
+        except UnknownFlow as error:
+            if not await reader.deployments():
+                find_flow(name)
+            raise UnknownFlow(f"there is no file or deployed flow {name}", hint=error.hint) from None
+        except Rejected as error:
+            if error.reason == TOO_OLD:
+                find_flow(name)
+            raise
+
+    if not location.is_remote and not os.path.isdir(location.data):
+        find_flow(name)
+    return read(location, look_up)
+
+
+async def check_still_current(reader: RunReader, start: Start, run_id: str) -> None:
+    """Raise RunConflict if the run is new, and another version was activated since `start` was looked up."""
+    with suppress(UnknownRun):
+        await reader.summary(run_id)
+        return
+    current = (await reader.deployment(start.plan.name)).content
+    if (current.plan, current.base) != (start.plan, start.base):
+        raise RunConflict(f"{start.plan.name} was redeployed while this command was starting", hint="run it again")
+
+
+async def select_deployed(reader: RunReader, flow: Compiled, params: dict[str, Any], **options: Any) -> Selection:
+    """Select the nodes for --from or --only, comparing the earlier run with the deployed files."""
+    from graft.analysis.selection import select
+    from graft.sdk.deployments import flow_directory
+
+    with TemporaryDirectory(prefix="graft-") as scratch:
+        base = await flow_directory(reader, str(flow.base), Path(scratch))
+        options["sees_files"] &= not base.is_relative_to(scratch)
+        return await select(reader, flow.plan, params, base=base, **options)

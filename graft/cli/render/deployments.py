@@ -1,0 +1,76 @@
+"""Text and JSON output for deployed flows."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from attrs import asdict
+
+from graft import formatting
+from graft.analysis.deployment_changes import VersionChange
+from graft.analysis.plan_diff import PlanChange
+from graft.api.deployments import DeploymentSummary, DeploymentView
+from graft.api.params import ParamView, param_view
+from graft.api.timestamps import iso
+from graft.cli.render.plans import change_lines
+from graft.cli.render.styles import Span
+
+MAX_LISTED_FILES: Final = 20
+HEAD: Final = ("NAME", "VERSION", "SCHEDULES", "TRIGGERS", "SINCE", "NOTE")
+
+
+def flow_row(flow: DeploymentSummary) -> list[Span]:
+    counts = [(str(count or "-"), "") for count in (flow.version, flow.schedule_count, flow.trigger_count)]
+    return [(flow.name, ""), *counts, (formatting.timestamp(flow.activated_at), ""), (flow.note, "dim")]
+
+
+def flow_record(flow: DeploymentSummary) -> dict[str, Any]:
+    return {"type": "flow", **asdict(flow), "activated_at": iso(flow.activated_at)}
+
+
+def deployment_record(deployment: DeploymentView) -> dict[str, Any]:
+    return flow_record(deployment.summary) | {
+        "shown_version": deployment.number,
+        "base": deployment.content.base,
+        "params": [asdict(param_view(param)) for param in deployment.content.plan.root.params],
+        "versions": [asdict(version) | {"deployed_at": iso(version.deployed_at)} for version in deployment.versions],
+    }
+
+
+def deployment_lines(deployment: DeploymentView, schedules: Sequence[str]) -> Iterator[list[Span]]:
+    """Yield the output of `graft flows show`, given a description of each schedule."""
+    flow, plan = deployment.summary, deployment.content.plan
+    state = f"current since {formatting.timestamp(flow.activated_at)} {flow.note}"
+    state = state if deployment.number == flow.version else f"the current version is {flow.version}"
+    yield [(flow.name, "bold"), (f"  version {deployment.number}", ""), (f"  {state}", "dim")]
+    yield from ([(f"  {line}", "")] for line in plan.doc.splitlines())
+    sections = {
+        "Params": [_describe_param(param_view(param)) for param in plan.root.params],
+        "Schedules": schedules,
+        "Triggers": [f"{trigger.name}: {trigger.describe()}" for trigger in deployment.content.triggers],
+        "Versions": [
+            f"{'*' if version.number == flow.version else ' '} {version.number:<3} "
+            f"{formatting.timestamp(version.deployed_at)}  {version.note}"
+            for version in deployment.versions
+        ],
+    }
+    for title, lines in sections.items():
+        if lines:
+            yield from ([], [(title, "bold")], *([(f"  {line}", "")] for line in lines))
+
+
+def _describe_param(param: ParamView) -> str:
+    default = "" if param.required or param.secret else f" = {json.dumps(param.default, ensure_ascii=False)}"
+    return f"{param.name}: {param.type}{' (secret)' * param.secret}{default}  {param.doc}".rstrip()
+
+
+def version_change_lines(changes: Sequence[VersionChange]) -> Iterator[Sequence[Span]]:
+    """Yield the changes in the format of `graft diff`."""
+    files = [change for change in changes if change.subject == "file"]
+    for change in (*(change for change in changes if change.subject != "file"), *files[:MAX_LISTED_FILES]):
+        facts = {field.key: (field.old, field.new) for field in change.fields}
+        yield from change_lines(PlanChange(f"{change.subject} {change.name}".rstrip(), change.change, facts=facts))
+    if len(files) > MAX_LISTED_FILES:
+        yield [(f"  and {len(files) - MAX_LISTED_FILES} more files", "dim")]

@@ -1,0 +1,143 @@
+"""Flows and their deployed versions."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from attrs import Factory, asdict, frozen
+from msgspec import Meta
+
+from graft.analysis.deployed_files import FlowSource, read_source
+from graft.analysis.deployment_changes import VersionChange, version_changes
+from graft.analysis.flow_list import KnownFlow, known_flow, known_flows
+from graft.api.deployed_starts import deployed_start
+from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentSummary, VersionView
+from graft.api.params import ParamView, param_view
+from graft.api.protocol import RunReader, Service
+from graft.api.schedules import ScheduleView
+from graft.web.records import Cursor, Limit, RunRow, StartedRun, run_row
+from graft.web.routing import Route
+
+Version = Annotated[int, Meta(ge=0, le=MAX_VERSION_NUMBER)]
+
+
+@frozen
+class FlowRow:
+    """A flow.
+
+    Attributes:
+        deployment: Null if the flow only has runs or schedules, and so cannot be started by name.
+        next_at: The next scheduled time.
+        recent_runs: Newest first.
+    """
+
+    name: str
+    deployment: DeploymentSummary | None
+    schedules: tuple[ScheduleView, ...]
+    next_at: int | None
+    recent_runs: tuple[RunRow, ...]
+
+
+@frozen
+class FlowPage:
+    """Flows, sorted by name."""
+
+    items: tuple[FlowRow, ...]
+    next_cursor: str | None
+
+
+@frozen
+class FlowDetail(FlowRow):
+    """A flow with the params of its current version, and its stored versions, newest first."""
+
+    params: tuple[ParamView, ...]
+    versions: tuple[VersionView, ...]
+
+
+@frozen
+class VersionChanges:
+    """The differences from version `against` to `version`. `against` is null if there is nothing to compare with."""
+
+    version: int
+    against: int | None
+    items: tuple[VersionChange, ...]
+
+
+@frozen
+class StartFlowRequest:
+    """Params, of which missing ones get their defaults. Repeating a start with the same `run_id` returns that run."""
+
+    params: dict[str, Any] = Factory(dict)
+    run_id: str | None = None
+
+
+@frozen
+class RollbackRequest:
+    """The version to activate. With 0, it is the one that the current version replaced."""
+
+    version: Version = 0
+    reason: str = ""
+
+
+def _flow_row(flow: KnownFlow) -> FlowRow:
+    return FlowRow(flow.name, flow.deployment, tuple(flow.schedules), flow.next_at, tuple(map(run_row, flow.runs)))
+
+
+async def list_flows(reader: RunReader, limit: Limit = 200, cursor: Cursor = "") -> FlowPage:
+    """List the flows that are deployed, have schedules, or have one of the 1,000 newest runs."""
+    flows = await known_flows(reader, cursor, limit + 1)
+    return FlowPage(tuple(map(_flow_row, flows[:limit])), flows[limit - 1].name if len(flows) > limit else None)
+
+
+async def get_flow(reader: RunReader, name: str) -> FlowDetail:
+    """Return a flow with its params and versions."""
+    flow = await known_flow(reader, name)
+    deployment = await reader.deployment(name) if flow.deployment else None
+    return FlowDetail(
+        **asdict(_flow_row(flow), recurse=False),
+        params=tuple(map(param_view, deployment.content.plan.root.params)) if deployment else (),
+        versions=deployment.versions if deployment else (),
+    )
+
+
+async def get_flow_source(reader: RunReader, name: str, version: Version = 0, path: str = "") -> FlowSource:
+    """Return a deployed file, by default the flow file of the current version."""
+    return await read_source(reader, await reader.deployment(name, version), path)
+
+
+async def get_flow_changes(reader: RunReader, name: str, version: Version = 0, against: Version = 0) -> VersionChanges:
+    """Compare a version (by default the current one) with another (by default the one that it replaced)."""
+    new = await reader.deployment(name, version)
+    if not (against := against or new.predecessor):
+        return VersionChanges(new.number, None, ())
+    old = await reader.deployment(name, against)
+    return VersionChanges(new.number, against, tuple(await version_changes(reader, old.content, new.content)))
+
+
+async def start_flow(service: Service, name: str, body: StartFlowRequest) -> StartedRun:
+    """Start a run of a deployed flow."""
+    return StartedRun(await service.start_run(await deployed_start(service, name, body.params, body.run_id)))
+
+
+async def roll_back_flow(service: Service, name: str, body: RollbackRequest) -> DeploymentSummary:
+    """Make a stored version the current one, with its schedules and triggers. Active runs keep their version."""
+    version = body.version or (await service.deployment(name)).rollback_target()
+    await service.activate_version(name, version, body.reason)
+    return (await service.deployment(name)).summary
+
+
+async def remove_flow(service: Service, name: str) -> None:
+    """Remove a flow's versions, schedules and triggers. Its runs are not affected."""
+    await service.deployment(name)  # raises UnknownFlow
+    await service.remove_deployment(name)
+
+
+ROUTES = (
+    Route("GET", "/flows", list_flows, "Workflows/Deployments"),
+    Route("GET", "/flows/{name}", get_flow, "Workflows/Deployment"),
+    Route("GET", "/flows/{name}/source", get_flow_source, "Workflows/File"),
+    Route("GET", "/flows/{name}/changes", get_flow_changes, "Workflows/Deployment"),
+    Route("POST", "/flows/{name}/runs", start_flow, "Workflows/Start", status=201),
+    Route("POST", "/flows/{name}/rollback", roll_back_flow, "Workflows/ActivateVersion"),
+    Route("DELETE", "/flows/{name}", remove_flow, "Workflows/RemoveDeployment"),
+)
