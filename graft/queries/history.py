@@ -357,17 +357,23 @@ def open_history(data: Path, timeout_seconds: float = 0.0) -> Iterator[RunReader
     store = open_reader(data)
     try:
         _await_state(store, timeout_seconds)
-        replay = replay_unapplied(store)
-        engine, view = (Engine(), StateView(store)) if replay is None else (replay[0], StateView(store, replay[1]))
-        values = Values(engine, view)
-        paths = values.paths
-        history = RunReader(
-            view, values, paths, WaitInspector(engine, paths) if replay else StoredWaitInspector(store, view, paths)
-        )
-        with closing(StoredIndex(data, view, store, is_replayed=replay is not None)) as history.candidates:
+        with history_of(data, store, replay_unapplied(store)) as history:
             yield history
     finally:
         store.close()
+
+
+@contextmanager
+def history_of(data: Path, store: DiskReader, replay: tuple[Engine, Overlay] | None) -> Iterator[RunReader]:
+    """Read an open store together with the result of `replay_unapplied`."""
+    engine, view = (Engine(), StateView(store)) if replay is None else (replay[0], StateView(store, replay[1]))
+    values = Values(engine, view)
+    paths = values.paths
+    history = RunReader(
+        view, values, paths, WaitInspector(engine, paths) if replay else StoredWaitInspector(store, view, paths)
+    )
+    with closing(StoredIndex(data, view, store, is_replayed=replay is not None)) as history.candidates:
+        yield history
 
 
 def _await_state(store: DiskReader, timeout_seconds: float) -> None:

@@ -22,6 +22,7 @@ from graft.client import Client
 from graft.environments.declarations import AUTOMATIC, SWITCH, is_switched_off
 from graft.environments.store import DIRECTORY_VARIABLE
 from graft.errors import GraftError, UsageError
+from graft.sdk.location import Location
 from graft.security.certs import generate_dev_certificates
 from graft.security.encryption import KEY_FILE, make_key_file
 from graft.security.tls import ClientSecurity, TlsFiles
@@ -67,19 +68,23 @@ def run_dev(
     members: int,
     restart_seconds: float,
     *,
-    show: Callable[[list[MemberProcess], Path], Awaitable[None]],
+    show: Callable[[list[MemberProcess], Path, Location], Awaitable[None]],
     notify: Callable[[str], None],
 ) -> None:
     """Run the cluster until SIGINT or SIGTERM.
 
-    `show` runs as a task with the members and the path of the environment script. `notify` reports member exits.
+    `show` runs as a task with the members, the path of the environment script and the cluster's location.
+    `notify` reports member exits.
     """
 
     async def main(files: TlsFiles, environment: Path) -> None:
         processes = [MemberProcess(name, address) for name, address in zip(plan.names, plan.addresses, strict=True)]
+        location = Location(
+            servers=plan.addresses, tls_ca=str(files.authority), tls_cert=str(files.certificate), tls_key=str(files.key)
+        )
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(show, processes, environment)
+                nursery.start_soon(show, processes, environment, location)
                 for process in processes:
                     nursery.start_soon(_poll_status, process, files)
                     nursery.start_soon(_supervise, process, directory, plan, restart_seconds, notify)

@@ -31,7 +31,7 @@ class ServerClient(Client):
 
 
 class SocketClient(Client):
-    """A client of the data directory's owner. It fails at once if nothing is listening.
+    """A client of the data directory's owner. By default, it fails at once if nothing is listening.
 
     Its runs use the caller's environment, and with `for_schedules` so do the runs of its schedules.
     """
@@ -44,8 +44,9 @@ class SocketClient(Client):
         notify: Callable[[str], None],
         *,
         for_schedules: bool,
+        patience_seconds: float = 0.0,
     ) -> None:
-        super().__init__(f"unix:{path}", patience_seconds=0.0)
+        super().__init__(f"unix:{path}", patience_seconds=patience_seconds)
         self._environment, self._for_schedules = caller.encode(), for_schedules
         self._checks = EnvironmentChecks(self, location, caller, notify)
 

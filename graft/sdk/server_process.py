@@ -17,17 +17,18 @@ from graft.errors import GraftError, StorageError, UsageError
 from graft.observability.audit import AUDIT_FILE, file_audit_sink
 from graft.observability.logs import set_up_logging
 from graft.server.cluster import Factory
+from graft.server.web import OpenWeb
 from graft.system import tune_memory
 
 log = logging.getLogger("graft.serve")
 
 
-def serve(loaded: Loaded, *, stop_at_eof: bool = False) -> int:
+def serve(loaded: Loaded, *, stop_at_eof: bool = False, web: OpenWeb | None = None) -> int:
     """Run a member until a signal, or EOF on standard input if `stop_at_eof`, and return the exit code."""
     set_up_logging(loaded.settings)
     tune_memory()
     try:
-        return trio.run(_serve, loaded, stop_at_eof)
+        return trio.run(_serve, loaded, stop_at_eof, web)
     except (BaseExceptionGroup, OSError) as error:
         cause = convert_bind_error(root_cause(error) if isinstance(error, BaseExceptionGroup) else error)
         if loaded.settings.observability.log_format != "json" or not isinstance(cause, GraftError):
@@ -48,10 +49,10 @@ def convert_bind_error(error: BaseException) -> BaseException:
     return kind(str(error.strerror or error), hint="choose another address with `--listen HOST:PORT`")
 
 
-async def _serve(loaded: Loaded, stop_at_eof: bool) -> int:
+async def _serve(loaded: Loaded, stop_at_eof: bool, web: OpenWeb | None) -> int:
     stopping = trio.Event()
     code = exit_codes.SUCCEEDED
-    state = _ServerState(loaded)
+    state = _ServerState(loaded, web)
     receiver = trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     with trio.CancelScope() as everything, receiver as signals:
         async with trio.open_nursery() as nursery:
@@ -77,9 +78,11 @@ def log_forced_stop(running: int) -> None:
 class _ServerState:
     """State shared with the signal handlers."""
 
-    def __init__(self, loaded: Loaded) -> None:
+    def __init__(self, loaded: Loaded, web: OpenWeb | None = None) -> None:
         self.loaded = loaded
-        self.factory = Factory(loaded.settings, tell=log.log, audit=file_audit_sink(audit_file(loaded.settings)))
+        self.factory = Factory(
+            loaded.settings, tell=log.log, audit=file_audit_sink(audit_file(loaded.settings)), web=web
+        )
         self.running = 0  # steps running at the time of a forced stop
         self.reloading = trio.Lock()
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import heapq
 import time
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -18,6 +19,7 @@ from graft.worker.processes.open_files import raise_file_limit
 if TYPE_CHECKING:
     from graft.api.logs import LogLine
     from graft.api.runs import EventView, StepProgress
+    from graft.client import Client
     from graft.queries.history import RunReader
 
 POLL_SECONDS: Final = 0.2
@@ -37,7 +39,11 @@ class StoredRuns(StateReader):
 
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
         """Query the owner, because heartbeats are not stored. Must not be called from an event loop."""
-        return _query_progress(Path(self._data), run_id) if self._is_active(run_id) else ()
+        if not self._is_active(run_id):
+            return ()
+        import trio
+
+        return trio.run(query_progress, Path(self._data), run_id)
 
     async def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
         from graft.blobs import BlobDirectory
@@ -54,7 +60,7 @@ class StoredRuns(StateReader):
                 yield event
             if not is_active:
                 return
-            self._sleep()
+            await self._sleep()
 
     async def logs(
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
@@ -86,29 +92,31 @@ class StoredRuns(StateReader):
             if not batch:
                 if not is_active:
                     return
-                self._sleep()
+                await self._sleep()
 
     def _is_active(self, run_id: str) -> bool:
         return not self.is_finished(run_id) and has_owner(self._data)
 
-    def _sleep(self) -> None:
+    async def _sleep(self) -> None:
         self._on_idle()
-        time.sleep(POLL_SECONDS)
+        time.sleep(POLL_SECONDS)  # noqa: ASYNC251 - there is no event loop
 
 
-def _query_progress(data: Path, run_id: str) -> Sequence[StepProgress]:
-    """Return the heartbeats that the owner has, or none if it does not respond."""
-    import trio
-
+@asynccontextmanager
+async def open_owner(data: Path) -> AsyncIterator[Client]:
+    """Open a client for quick queries to the directory's owner. It does not retry."""
     from graft.client import Client
     from graft.embedded.socket import short_path
 
-    async def query() -> Sequence[StepProgress]:
-        with short_path(data) as path:
-            async with Client(f"unix:{path}", patience_seconds=0.0, call_seconds=OWNER_TIMEOUT_SECONDS) as client:
-                return await client.progress(run_id)
+    with short_path(data) as path:
+        async with Client(f"unix:{path}", patience_seconds=0.0, call_seconds=OWNER_TIMEOUT_SECONDS) as client:
+            yield client
 
+
+async def query_progress(data: Path, run_id: str) -> Sequence[StepProgress]:
+    """Return the heartbeats that the owner has, or none if it does not respond."""
     try:
-        return trio.run(query)
+        async with open_owner(data) as owner:
+            return await owner.progress(run_id)
     except GraftError:
         return ()

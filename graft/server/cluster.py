@@ -30,6 +30,7 @@ from graft.server.background import LogSink
 from graft.server.configuration import member_capacity
 from graft.server.lifecycle import MemberProcess
 from graft.server.process import open_member_process
+from graft.server.web import OpenWeb
 
 log = logging.getLogger("graft.cluster")
 
@@ -93,6 +94,7 @@ class Factory:
         settings: The member's settings.
         tell: Receives operator messages as `(level, message)`, like `Logger.log`.
         audit: Receives audit records.
+        web: Serves `web.listen`. Pass `graft.web.member.open_member_web` if that is set.
     """
 
     def __init__(
@@ -101,8 +103,9 @@ class Factory:
         *,
         tell: LogSink = log.log,
         audit: Audit = log_audit_record,
+        web: OpenWeb | None = None,
     ) -> None:
-        self._settings, self._log, self._audit = settings, tell, audit
+        self._settings, self._log, self._audit, self._web = settings, tell, audit, web
         self._address = ""  # the advertised address, once listening
         self._discovery: RunningDiscovery | None = None
         self.cluster: Cluster | None = None  # set while open
@@ -126,7 +129,12 @@ class Factory:
                 nursery.start_soon(self._discover)
 
             async with open_member_process(
-                self._settings, peers=self._peers, log=self._log, audit=self._audit, on_listening=on_listening
+                self._settings,
+                peers=self._peers,
+                log=self._log,
+                audit=self._audit,
+                on_listening=on_listening,
+                web=self._web,
             ) as serving:
                 self.cluster = Cluster(serving)
                 try:

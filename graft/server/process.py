@@ -7,8 +7,9 @@ runs the member. See `MemberProcess.stop` for shutdown.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
+from importlib import import_module
 from logging import INFO, WARNING
 from pathlib import Path
 from typing import Final
@@ -35,7 +36,6 @@ from graft.maintenance.backup import Backups
 from graft.maintenance.blob_collector import FileCollector
 from graft.maintenance.workspaces import WorkspaceWorker
 from graft.observability.audit import REMOVED, Audit, AuditRecord
-from graft.observability.http_server import open_endpoints, open_http
 from graft.platform.clocks import boottime
 from graft.queries.history import FILES, LOGS
 from graft.raft_driver import Founding
@@ -57,13 +57,12 @@ from graft.server.configuration import (
     tls_files,
     transport_limits,
 )
-from graft.server.endpoints import MemberEndpoints
 from graft.server.executor_check import ExecutorCheck
 from graft.server.identity import ensure_identity, save_identity
 from graft.server.join_handler import JoinHandler
 from graft.server.lifecycle import MemberProcess
 from graft.server.prober import Peers, Prober, Profile
-from graft.server.webhooks import MAX_BODY_BYTES, Webhooks
+from graft.server.web import OpenWeb, WebHost, check_web
 from graft.service.grpc_adapter import cluster_handlers, workflow_handlers
 from graft.service.local import LocalService
 from graft.storage import SnapshotDirectory, open_store
@@ -90,6 +89,7 @@ class _Components:
     security: ClientSecurity | None
     audit: Audit
     objects: ObjectBlobs | None
+    web: OpenWeb | None
 
 
 @asynccontextmanager
@@ -100,6 +100,7 @@ async def open_member_process(
     log: LogSink,
     audit: Audit,
     on_listening: Callable[[str], None] = lambda address: None,
+    web: OpenWeb | None = None,
 ) -> AsyncIterator[MemberProcess]:
     """Run a member for the duration of the block. Entering waits until it has founded or joined a cluster.
 
@@ -109,6 +110,9 @@ async def open_member_process(
     directory = Path(settings.storage.directory)
     resolve_user(settings.resources.worker_user or None, None)  # validate the user before contacting peers
     objects = open_objects(settings.storage.files) if settings.storage.files else None
+    check_web(settings, web)
+    if settings.webhooks.listen:
+        import_module("graft.server.webhooks")  # slow, so not while the member has to send heartbeats
     check_disk(directory)
     store = open_store(directory, quota_bytes=int(settings.storage.quota), map_bytes=int(settings.storage.map_size))
     try:
@@ -146,27 +150,20 @@ async def open_member_process(
             serving.address = serving.address or server.addresses[0]
             log(INFO, f"{identity.member} listens on {', '.join(server.addresses)}")
             on_listening(serving.address)
-            parts = _Components(serving, store, directory, hub, client, audit, objects)
-            async with _open_pages(parts), _open_member(parts, peers):
+            parts = _Components(serving, store, directory, hub, client, audit, objects, web)
+            async with _open_endpoints(parts), _open_member(parts, peers):
                 yield serving
     finally:
         store.close()
 
 
-@asynccontextmanager
-async def _open_pages(parts: _Components) -> AsyncIterator[None]:
+def _open_endpoints(parts: _Components) -> AbstractAsyncContextManager[None]:
     """Serve the HTTP endpoints, if enabled. They start before joining so that `/readyz` can report progress."""
-    serving = parts.serving
-    listen = serving.settings.observability.http_listen
-    if not listen:
-        yield
-        return
-    pages = MemberEndpoints(serving, parts.store, parts.hub).by_path()
-    host, _, port = listen.rpartition(":")
-    async with open_endpoints(host, int(port), pages) as addresses:
-        serving.http_addresses = addresses
-        serving.log(INFO, f"{serving.identity.member} serves HTTP on {', '.join(addresses)}: {', '.join(pages)}")
-        yield
+    if not parts.serving.settings.observability.http_listen:
+        return nullcontext()
+    from graft.server.endpoints import open_endpoints
+
+    return open_endpoints(parts.serving, parts.store, parts.hub)
 
 
 @asynccontextmanager
@@ -207,7 +204,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         jobs = await stack.enter_async_context(open_jobs(member.host, job_settings))
         environments = RunEnvironments(member.host, worker, hosts, jobs, parts.directory)
         await nursery.start(environments.run)
-        _install_handlers(parts, member, prober, files, collector, environments)
+        web_host = _install_handlers(parts, member, prober, files, collector, environments)
         async with trio.open_nursery() as starting:
             starting.start_soon(log_waiting, member, prober.foreign_members, tell)
             carrying = ReplicatingWorker(environments, files, nursery)
@@ -227,7 +224,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         tell(INFO, f"{member.id} joined the cluster {serving.identity.cluster}")
         try:
             nursery.start_soon(log_changes, member, tell)
-            async with _open_webhooks(parts, member):
+            async with _open_http(parts, member, web_host):
                 yield
         finally:
             serving.health.set(False)
@@ -238,19 +235,18 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def _open_webhooks(parts: _Components, member: ClusterMember) -> AsyncIterator[None]:
-    """Serve webhooks, if enabled."""
-    settings = parts.serving.settings.webhooks
-    if not settings.listen:
-        yield
-        return
-    webhooks = Webhooks(member.runs, member.host.values.sealer, settings.address, parts.audit)
-    async with open_http(
-        settings.listen, webhooks.handle, "webhooks.listen", max_body_bytes=MAX_BODY_BYTES
-    ) as addresses:
-        webhooks.address = settings.address or f"http://{addresses[0]}"
-        member.runs.address_of = webhooks.url_for
-        parts.serving.log(INFO, f"{member.id} accepts webhooks on {', '.join(addresses)}")
+async def _open_http(parts: _Components, member: ClusterMember, host: WebHost) -> AsyncIterator[None]:
+    """Serve webhooks and the web UI, if enabled."""
+    settings, log = parts.serving.settings, parts.serving.log
+    async with AsyncExitStack() as stack:
+        if settings.webhooks.listen:
+            from graft.server.webhooks import open_webhooks
+
+            addresses = await stack.enter_async_context(open_webhooks(settings.webhooks, member, parts.audit))
+            log(INFO, f"{member.id} accepts webhooks on {', '.join(addresses)}")
+        if settings.web.listen and parts.web is not None:
+            url = await stack.enter_async_context(parts.web(host))
+            log(INFO, f"{member.id} serves the web UI and the HTTP API on {url}")
         yield
 
 
@@ -340,7 +336,8 @@ def _install_handlers(
     files: FileExchange,
     collector: FileCollector,
     environments: RunEnvironments,
-) -> None:
+) -> WebHost:
+    """Install the gRPC handlers, and return the same services for the web front end."""
     serving = parts.serving
 
     async def invite(address: str, role: str) -> str:
@@ -362,3 +359,4 @@ def _install_handlers(
         "Cluster": {**cluster_handlers(operators), **probing},
         "Workflows": with_environments(workflow_handlers(service), environments),
     }
+    return WebHost(serving.settings, service, operators, environments, serving.address, parts.security, parts.audit)

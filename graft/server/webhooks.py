@@ -9,18 +9,25 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import quote, unquote
 
 import msgspec
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
 
-from graft.cluster.member import ClusterRuns
+from graft.cluster.member import ClusterMember, ClusterRuns
+from graft.config.settings import WebhookSettings
 from graft.errors import ExpressionError, GraftError, Rejected, RunConflict, UnknownRun, UsageError
 from graft.observability.audit import ANSWERED, Audit, AuditRecord, RepeatFilter
-from graft.observability.http_server import HttpRequest, HttpResponse
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.security.encryption import ENCRYPTED_KEY, SecretCipher
+from graft.transport.http.limits import HttpLimits
+from graft.transport.http.requests import text_response
+from graft.transport.http.server import open_http
 
 log = logging.getLogger("graft.server")
 
@@ -32,7 +39,20 @@ STATUSES: Final[tuple[tuple[type[GraftError], HTTPStatus], ...]] = (
     (UsageError, HTTPStatus.BAD_REQUEST),
     (Rejected, HTTPStatus.SERVICE_UNAVAILABLE),  # retryable
 )
-NOT_FOUND: Final = HttpResponse("not found\n", HTTPStatus.NOT_FOUND)
+NOT_FOUND: Final = text_response("not found\n", HTTPStatus.NOT_FOUND)
+
+
+@asynccontextmanager
+async def open_webhooks(
+    settings: WebhookSettings, member: ClusterMember, audit: Audit
+) -> AsyncIterator[tuple[str, ...]]:
+    """Serve webhooks, and yield the bound addresses."""
+    async with open_http(settings.listen, "webhooks.listen") as listener:
+        address = settings.address or f"http://{listener.addresses[0]}"
+        webhooks = Webhooks(member.runs, member.host.values.sealer, address, audit)
+        member.runs.address_of = webhooks.url_for
+        listener.serve(webhooks, HttpLimits(body_bytes=MAX_BODY_BYTES))
+        yield listener.addresses
 
 
 class Webhooks:
@@ -55,28 +75,35 @@ class Webhooks:
         except (ExpressionError, ValueError):
             return False
 
-    async def handle(self, request: HttpRequest) -> HttpResponse:
-        parts = request.target.partition("?")[0].split("/")
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        body = (await receive())["body"]  # the server has buffered it
+        response = await self._respond(scope["method"], scope["raw_path"].decode(), scope["client"][0], body)
+        await response(scope, receive, send)
+
+    async def _respond(self, method: str, target: str, address: str, body: bytes) -> Response:
+        if len(body) > MAX_BODY_BYTES:
+            return text_response(f"the body exceeds {MAX_BODY_BYTES} bytes\n", HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
+        parts = target.split("/")
         if len(parts) != 5 or parts[:2] != ["", ROOT]:
             return NOT_FOUND
         run_id, path, token = unquote(parts[2]), unquote(parts[3]), parts[4]
         if not self._is_valid_token(run_id, path, token):
-            if not self._repeats.is_repeat(request.address, time.monotonic()):
+            if not self._repeats.is_repeat(address, time.monotonic()):
                 text = "webhook request with an invalid token"
-                self._audit(AuditRecord("token", text, request.address, method="webhook"))
+                self._audit(AuditRecord("token", text, address, method="webhook"))
             return NOT_FOUND
-        if request.method != "POST":
-            return HttpResponse("method not allowed; use POST\n", HTTPStatus.METHOD_NOT_ALLOWED, allow="POST")
+        if method != "POST":
+            return text_response("method not allowed; use POST\n", HTTPStatus.METHOD_NOT_ALLOWED, allow="POST")
         try:
             await self._runs.fresh()
-            await self._runs.answer_signal(run_id, path, _parse_body(request.body), by="a webhook")
+            await self._runs.answer_signal(run_id, path, _parse_body(body), by="a webhook")
         except GraftError as error:
             status = next((code for kind, code in STATUSES if isinstance(error, kind)), None)
             if status is None:
                 log.error("the webhook for %s/%s failed: %s", run_id, path, error.message)
-            return HttpResponse(f"{error.message}\n", status or HTTPStatus.INTERNAL_SERVER_ERROR)
-        self._audit(AuditRecord(ANSWERED, f"a webhook answered {run_id}/{path}", request.address, method="webhook"))
-        return HttpResponse("ok\n")
+            return text_response(f"{error.message}\n", status or HTTPStatus.INTERNAL_SERVER_ERROR)
+        self._audit(AuditRecord(ANSWERED, f"a webhook answered {run_id}/{path}", address, method="webhook"))
+        return text_response("ok\n")
 
 
 _TO_URL_SAFE, _FROM_URL_SAFE = str.maketrans("+/", "-_"), str.maketrans("-_", "+/")

@@ -85,6 +85,12 @@ async def _accept_any_plan(plan: Plan, base: Path | str, run_id: str) -> None:
     """Do nothing, because a local command has already checked its plan."""
 
 
+def visible_inbox(items: Iterable[InboxItem], roles: frozenset[str]) -> Sequence[InboxItem]:
+    """Hide webhook addresses, which are credentials, from callers who may not send signals."""
+    may_signal = not roles.isdisjoint(CALLERS["AUTHORS"])
+    return [item for item in items if may_signal or not item.address]
+
+
 class LocalService(StateReader):
     """The `Service` of one member. The defaults suit a standalone member.
 
@@ -149,9 +155,7 @@ class LocalService(StateReader):
         return self._runs.progress(run_id)
 
     async def inbox(self) -> Sequence[InboxItem]:
-        # A webhook address is a credential, so it is hidden from callers who may not send signals.
-        may_signal = not self._roles.isdisjoint(CALLERS["AUTHORS"])
-        return [item for item in await super().inbox() if may_signal or not item.address]
+        return visible_inbox(await super().inbox(), self._roles)
 
     def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
         return self._runs.watch(run_id, after, gather_seconds=self._watch_batch_seconds, brief=brief)

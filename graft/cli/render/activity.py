@@ -1,4 +1,4 @@
-"""Tables of runs, members, resources and the inbox, shared by their commands, `graft top` and `graft ui`."""
+"""Tables of runs, members, resources and the inbox, shared by their commands and `graft top`."""
 
 from __future__ import annotations
 
@@ -41,12 +41,11 @@ INBOX_KINDS = {
 
 @frozen
 class Section:
-    """A titled table. `targets` holds each row's RUN or RUN/STEP, and `shrink_column` is truncated to fit."""
+    """A titled table. `shrink_column` is truncated to fit."""
 
     title: str
     head: Sequence[str]
     rows: Sequence[Sequence[Span]]
-    targets: Sequence[str] = ()
     shrink_column: int = 0
 
 
@@ -62,7 +61,6 @@ async def sections(source: RunReader, now: int, *, unicode: bool) -> list[Sectio
             "Needs attention",
             ("STEP", "KIND", "FOR", "QUESTION"),
             [_waiting(entry, now) for entry in waits[:MAX_ROWS]],
-            [f"{entry.run_id}/{entry.path}" for entry in waits[:MAX_ROWS]],
             shrink_column=3,
         ),
         run_section("Active runs", live, now, unicode=unicode),
@@ -82,7 +80,7 @@ def run_section(title: str, runs: Sequence[RunSummary], now: int, *, unicode: bo
     waiting = any(run.status not in FINAL for run in runs)
     head = RUN_COLUMNS + ("WAITS FOR",) * waiting
     rows = [run_row(run, now, waiting=waiting, unicode=unicode) for run in runs]
-    return Section(title, head, rows, [run.run_id for run in runs], shrink_column=5 if waiting else 1)
+    return Section(title, head, rows, shrink_column=5 if waiting else 1)
 
 
 def _waiting(item: InboxItem, now: int) -> list[Span]:

@@ -23,12 +23,13 @@ from graft.sdk.dev_cluster import (
 )
 
 
-async def show_cluster(processes: list[MemberProcess], environment: Path) -> None:
+async def show_cluster(processes: list[MemberProcess], environment: Path, sign_in_url: str) -> None:
     """Show a live table on a terminal, or else print a line for each change."""
     directory = environment.parent
     out(f"in another terminal:  . {shlex.quote(str(environment))}")
     kill = f'kill -9 "$(cat {shlex.quote(str(directory / LEADER))})"'
     out(f"then, for example:     graft run flow.toml    graft member ls    {kill}")
+    out(f"web UI (one-time link): {sign_in_url}")
     printed: dict[str, str] = {}
     live = Live(console=Console(markup=False, emoji=False), auto_refresh=False) if is_terminal(sys.stdout) else None
     around: AbstractContextManager[object] = nullcontext() if live is None else live

@@ -20,12 +20,12 @@ body { margin: 0 auto; padding: 1em; font: 15px/1.5 system-ui, sans-serif; color
 """The light and dark palettes, named after the terminal styles."""
 
 
-def new_page(title: str, style: str, policy: str = POLICY) -> tuple[Element, Element]:
+def new_page(title: str, style: str) -> tuple[Element, Element]:
     """Return a new page and its body element."""
     page = Element("html", lang="en")
     head, body = SubElement(page, "head"), SubElement(page, "body")
     add(head, "meta", {"charset": "utf-8"})
-    add(head, "meta", {"http-equiv": "Content-Security-Policy", "content": policy})
+    add(head, "meta", {"http-equiv": "Content-Security-Policy", "content": POLICY})
     add(head, "meta", {"name": "viewport", "content": "width=device-width"})
     add(head, "meta", {"name": "referrer", "content": "no-referrer"})
     add(head, "title", text=title)

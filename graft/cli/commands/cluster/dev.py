@@ -21,7 +21,7 @@ MAX_MEMBERS = 9
     "--restart", default="10s", show_default=True, metavar="TIME", help="Delay before restarting a dead member."
 )
 def command(members: int, data: str, restart: str) -> None:
-    """Run a local development cluster and show its status.
+    """Run a local development cluster, show its status and serve the web UI.
 
     Each member is a separate process with its own certificate, listening on loopback. In another terminal, run `.
     DIR/env` and then try `graft run flow.toml`, `graft member ls` or `kill -9 PID`. Dead members are restarted after a
@@ -40,7 +40,13 @@ def command(members: int, data: str, restart: str) -> None:
     except ValueError as error:
         raise UsageError(f"--restart {restart!r}: {error}", hint="expected a duration such as 10s") from None
     from graft.cli.render.dev_cluster import show_cluster
-    from graft.sdk.dev_cluster import run_dev
+    from graft.sdk.dev_cluster import MemberProcess, run_dev
+    from graft.sdk.location import Location
+    from graft.web.local import open_backend, open_local_web
 
-    run_dev(Path(data), members, delay, show=show_cluster, notify=note)
+    async def show(processes: list[MemberProcess], environment: Path, location: Location) -> None:
+        async with open_backend(location, note) as backend, open_local_web(backend) as links:
+            await show_cluster(processes, environment, links.owner)
+
+    run_dev(Path(data), members, delay, show=show, notify=note)
     note("stopped; restart it with the same command")

@@ -77,7 +77,11 @@ def command(
     _check_complete(loaded)
     from graft.sdk.server_process import serve
 
-    return serve(loaded, stop_at_eof=stop_at_eof)
+    if not loaded.settings.web.listen:
+        return serve(loaded, stop_at_eof=stop_at_eof)
+    from graft.web.member import open_member_web
+
+    return serve(loaded, stop_at_eof=stop_at_eof, web=open_member_web)
 
 
 def _flags(

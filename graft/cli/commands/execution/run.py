@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import nullcontext
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
@@ -80,7 +79,7 @@ if TYPE_CHECKING:
 @location_options
 @click.option("--ephemeral", is_flag=True, help="Keep state in memory and delete the logs on exit.")
 @click.option("--detach", is_flag=True, help="Start the run in the background and print its id.")
-@click.option("--ui", is_flag=True, help="Also serve a web dashboard while this command runs.")
+@click.option("--ui", is_flag=True, help="Also serve the web UI, read-only, while this command runs.")
 @click.option("--pdb", is_flag=True, envvar=POST_MORTEM, help="Open the debugger when a Python step raises.")
 @click.pass_context
 def command(ctx: click.Context, /, **options: Any) -> int:
@@ -325,10 +324,11 @@ async def _warn_unschedulable(engine: Service, plan: Plan) -> None:
 async def _with_dashboard(
     engine: Service, run_id: str, plan: Plan, options: dict[str, Any], interrupts: Interrupts
 ) -> int:
-    from graft.cli.dashboard import ANY_PORT, open_dashboard
+    from graft.web.backends.connected import ConnectedBackend
+    from graft.web.local import open_local_web
 
-    async with open_dashboard(lambda: nullcontext(engine), options["location"].flags, ANY_PORT) as address:
-        note(f"{address}run/{run_id}")
+    async with open_local_web(ConnectedBackend(engine, options["location"])) as links:
+        note(f"{links.shared}run/{run_id}")
         return await _follow_run(engine, run_id, plan, options, interrupts)
 
 

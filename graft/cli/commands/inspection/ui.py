@@ -1,12 +1,11 @@
-"""`graft ui`: monitor activity in a browser."""
+"""`graft ui`: serve the web UI and the HTTP API."""
 
 from __future__ import annotations
 
 import click
 
-from graft.cli.dashboard import ANY_PORT, open_dashboard
 from graft.cli.options.location import location_options
-from graft.cli.read_session import open_sources, run_until_interrupted
+from graft.cli.read_session import run_until_interrupted
 from graft.cli.render.terminal import flush, note, out
 from graft.sdk.location import Location
 
@@ -15,31 +14,37 @@ from graft.sdk.location import Location
 @click.option(
     "--listen",
     metavar="HOST:PORT",
-    default=ANY_PORT,
     help="Address to listen on (default: a free port on 127.0.0.1).",
 )
-@click.option("--open", "in_browser", is_flag=True, help="Open the dashboard in your browser.")
+@click.option(
+    "--allow-host", "hosts", multiple=True, metavar="NAME", help="Accept this host name in URLs. May be repeated."
+)
+@click.option("--open", "in_browser", is_flag=True, help="Open the UI in your browser, signed in.")
 @location_options
-def command(listen: str, in_browser: bool, location: Location) -> None:
-    """Serve a live dashboard of runs with their graphs, timelines, errors, logs and outputs, until Ctrl-C.
+def command(listen: str | None, hosts: tuple[str, ...], in_browser: bool, location: Location) -> None:
+    """Serve the web UI and the HTTP API until Ctrl-C.
 
-    The dashboard is read-only. Its URL contains a secret: anyone who has it can read the runs.
+    The link on standard output is read-only: anyone who has it can read the runs. A second link, on standard error,
+    works once and signs you in to start and operate runs.
+
+    In a data directory, those runs get this command's environment and execute in the background, as with `graft run
+    --detach`. With --server, actions use your certificate's name and roles.
     """
 
     async def main() -> None:
         import trio
 
-        async with (
-            open_sources(location) as sources,
-            open_dashboard(sources, location.flags, listen) as address,
-        ):
-            out(address)
+        from graft.web.local import open_backend, open_local_web
+
+        async with open_backend(location, note) as backend, open_local_web(backend, listen, hosts) as links:
+            out(links.shared)
             flush()
-            note("serving the dashboard; press Ctrl-C to stop")
+            note(f"that link is read-only; to start and operate runs, sign in once with {links.owner}")
+            note("serving the web UI; press Ctrl-C to stop")
             if in_browser:
                 import webbrowser
 
-                await trio.to_thread.run_sync(webbrowser.open, address)
+                await trio.to_thread.run_sync(webbrowser.open, links.owner, abandon_on_cancel=True)
             await trio.sleep_forever()
 
     run_until_interrupted(main)

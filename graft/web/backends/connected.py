@@ -1,0 +1,56 @@
+"""The backend of `graft ui --server`, `graft dev` and `graft run --ui`, which have a service open already."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+from attrs import frozen
+
+from graft.api.membership import ClusterStatus, MemberView
+from graft.api.operations import Operation, Resume, Retry
+from graft.api.protocol import Service
+from graft.api.runs import InboxItem
+from graft.client import Client
+from graft.sdk.environment_checks import check_move_to_server
+from graft.sdk.location import Location
+from graft.service.local import visible_inbox
+from graft.web.backend import Caller
+from graft.web.backends.overrides import with_overrides
+
+
+async def check_environment(service: Service, location: Location, operation: Operation) -> None:
+    """Raise RunConflict if an operation would move a local run to the server's environment as a side effect."""
+    if not isinstance(operation, Resume | Retry):
+        await check_move_to_server(service, location, operation)
+
+
+@frozen
+class ConnectedBackend:
+    """A backend that acts with this process's credentials."""
+
+    service: Service
+    location: Location
+
+    @property
+    def cluster(self) -> Client | None:
+        return self.service if self.location.is_remote and isinstance(self.service, Client) else None
+
+    @asynccontextmanager
+    async def writing(self, caller: Caller) -> AsyncIterator[Service]:
+        async def inbox() -> Sequence[InboxItem]:
+            return visible_inbox(await self.service.inbox(), caller.roles)
+
+        async def submit(operation: Operation) -> None:
+            await check_environment(self.service, self.location, operation)
+            await self.service.submit(operation)
+
+        yield with_overrides(self.service, inbox=inbox, submit=submit)
+
+    reading = writing
+
+    async def status(self) -> ClusterStatus | None:
+        return None if self.cluster is None else await self.cluster.status()
+
+    async def members(self) -> Sequence[MemberView]:
+        return () if self.cluster is None else await self.cluster.members(stale=True)

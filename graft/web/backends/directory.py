@@ -1,0 +1,57 @@
+"""The backend of `graft ui` for a data directory.
+
+It never owns the directory. Reads come from disk, and writes go to the owner as those of `graft run --detach` do, with
+this process's environment. Runs therefore outlive `graft ui`, and other commands never wait for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
+
+import trio
+
+from graft.api.membership import MemberView
+from graft.api.operations import Operation, Pause, Resume
+from graft.api.protocol import RunReader, Service
+from graft.errors import RunConflict
+from graft.sdk.connection import Notify
+from graft.sdk.detached_client import open_detached
+from graft.sdk.location import Location
+from graft.sdk.shared_reads import SharedReads
+from graft.web.backend import Caller
+from graft.web.backends.overrides import with_overrides
+
+
+class DirectoryBackend:
+    def __init__(self, location: Location, notify: Notify) -> None:
+        self._location, self._notify = location, notify
+        self._reads = SharedReads(location.data)
+
+    def reading(self, caller: Caller) -> AbstractAsyncContextManager[RunReader]:
+        return self._reads.open()
+
+    @asynccontextmanager
+    async def writing(self, caller: Caller) -> AsyncIterator[Service]:
+        async with open_detached(self._location, self._notify) as client:
+            with self._reads.writing():
+                yield with_overrides(client, submit=partial(_submit, client, trio.Lock()))
+
+    async def status(self) -> None:
+        return None
+
+    async def members(self) -> Sequence[MemberView]:
+        return ()
+
+
+async def _submit(service: Service, lock: trio.Lock, operation: Operation) -> None:
+    """Submit an operation, and resume its run if that is interrupted, as the commands do."""
+    async with lock:  # a client sends one environment at a time
+        await service.submit(operation)
+        if not isinstance(operation, Pause) and (await service.summary(operation.run_id)).is_interrupted:
+            try:
+                await service.submit(Resume(operation.run_id))
+            except RunConflict:
+                if (await service.summary(operation.run_id)).is_interrupted:  # or else another request resumed it
+                    raise

@@ -1,0 +1,50 @@
+"""The web front end of `graft ui`, `graft dev` and `graft run --ui`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+from attrs import frozen
+
+from graft.sdk.connection import Notify
+from graft.sdk.data_directory import require_data_directory
+from graft.sdk.location import Location
+from graft.web.auth.local import LocalAccess
+from graft.web.backend import Backend
+from graft.web.backends.connected import ConnectedBackend
+from graft.web.backends.directory import DirectoryBackend
+from graft.web.serving import open_web
+
+ANY_PORT: Final = "127.0.0.1:0"
+
+
+@frozen
+class Links:
+    """The read-only URL, and the one-time URL that signs the owner in."""
+
+    shared: str
+    owner: str
+
+
+@asynccontextmanager
+async def open_backend(location: Location, notify: Notify) -> AsyncIterator[Backend]:
+    """Open the backend for a location. Raises UsageError if its data directory does not exist."""
+    if location.is_remote:
+        async with location.client() as client:
+            yield ConnectedBackend(client, location)
+    else:
+        require_data_directory(location.data)
+        yield DirectoryBackend(location, notify)
+
+
+@asynccontextmanager
+async def open_local_web(
+    backend: Backend, listen: str | None = None, hosts: Sequence[str] = ()
+) -> AsyncIterator[Links]:
+    """Serve on `listen`, or on a free loopback port. `hosts` are further names by which browsers reach it."""
+    listen = ANY_PORT if listen is None else listen
+    access = LocalAccess(hosts=(listen, *hosts))
+    async with open_web(backend, access, listen, "--listen") as url:
+        yield Links(url + access.shared_path, url + access.owner_path)

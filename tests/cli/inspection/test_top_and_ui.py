@@ -1,0 +1,79 @@
+"""The browser and terminal dashboards: `graft ui` and `graft top`."""
+
+from __future__ import annotations
+
+import os
+import pty
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+import trio
+
+from graft.cli.commands.inspection.top import lines
+from graft.cli.read_session import stored_runs
+from graft.cli.render.activity import sections
+from tests.support.commands import Graft
+
+FLOW = """
+name = "shop"
+[nodes.pick]
+for_each = "${ ['a', 'b'] }"
+run = "true"
+[nodes.pack]
+run = "echo '<b>packed</b>'; exit 3"
+needs = ["pick"]
+on_failure = "continue"
+[nodes.ask]
+wait = "approval"
+ask = "<script>alert(1)</script>?"
+needs = ["pick"]
+"""
+
+
+@pytest.fixture
+def data(graft: Graft, tmp_path: Path) -> str:
+    (tmp_path / "flow.toml").write_text(FLOW)
+    assert graft("run", "flow.toml", "--id", "first", "--no-wait").code == 3
+
+    return str(tmp_path / ".graft")
+
+
+def test_top_shows_urgent_items_first(data: str) -> None:
+    async def look() -> list[str]:
+        with stored_runs(data) as source:
+            return list(lines(await sections(source, 0, unicode=True)))
+
+    shown = trio.run(look)
+    assert shown[0] == "Needs attention"
+    assert shown[2].startswith("first/ask")
+    assert "Active runs" in shown
+
+
+def test_top_needs_a_terminal(graft: Graft, data: str) -> None:
+    ended = graft("top")
+    assert (ended.code, ended.err.startswith("error: this command needs a terminal")) == (2, True)
+
+
+def test_invalid_listen_address_is_rejected(graft: Graft, data: str) -> None:
+    ended = graft("ui", "--listen", "nowhere")
+    assert (ended.code, ended.err.splitlines()[0]) == (2, "error: --listen nowhere: expected HOST:PORT")
+
+
+@pytest.mark.parametrize("command", ["ui", "top"])
+def test_ctrl_c_exits_cleanly(command: str, data: str, tmp_path: Path) -> None:
+    ours, theirs = pty.openpty()
+    with open(ours, "rb", buffering=0) as screen:
+        child = subprocess.Popen([sys.executable, "-m", "graft", command], cwd=tmp_path, stdout=theirs, stderr=theirs)
+        os.close(theirs)
+        shown = b""
+        while b"first" not in shown:
+            shown += screen.read(4096)
+            if command == "ui" and b"Ctrl-C" in shown:
+                with urlopen(shown.split()[0].decode() + "api/v1/runs") as page:
+                    shown += page.read()
+        child.send_signal(signal.SIGINT)
+        assert child.wait(60) == 0
