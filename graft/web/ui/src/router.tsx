@@ -1,11 +1,16 @@
 import { SearchX } from "lucide-react";
 import { lazy } from "react";
 import { BrowserRouter, Link, Route, Routes } from "react-router";
+import { ClusterPage } from "./cluster/ClusterPage";
 import { Card, Empty, Page } from "./components";
+import { FlowPage } from "./flows/FlowPage";
+import { FlowsPage } from "./flows/FlowsPage";
 import { InboxPage } from "./inbox/InboxPage";
 import { Layout } from "./layout/Layout";
 import { SignInPage } from "./layout/SignInPage";
 import { PREFIX } from "./lib/urls";
+import { OverviewPage } from "./overview/OverviewPage";
+import { RunsPage } from "./runs/RunsPage";
 
 // The graph libraries are a third of the bundle, and only this page needs them.
 const RunPage = lazy(async () => ({ default: (await import("./run/RunPage")).RunPage }));
@@ -34,6 +39,11 @@ export function Router() {
       <Routes>
         <Route path="sign-in" element={<SignInPage />} />
         <Route element={<Layout />}>
+          <Route index element={<OverviewPage />} />
+          <Route path="flows" element={<FlowsPage />} />
+          <Route path="flows/:name/:tab?" element={<FlowPage />} />
+          <Route path="runs" element={<RunsPage />} />
+          <Route path="cluster" element={<ClusterPage />} />
           <Route path="run/:id/*" element={<RunPage />} />
           <Route path="inbox" element={<InboxPage />} />
           <Route path="*" element={<NotFoundPage />} />

@@ -33,10 +33,11 @@ export const api = createClient<paths>({ baseUrl: PREFIX, fetch: send });
 export async function unwrap<T>(call: Promise<{ data?: T; error?: unknown; response: Response }>): Promise<T> {
   const { data, error, response } = await call;
   if (response.ok) return data as T;
-  const problem = error as { detail?: string; title?: string } | undefined;
+  const problem = error as Partial<Schemas["Problem"]> | undefined;
   throw new ApiError(
     response.status,
-    problem?.detail || problem?.title || `The server responded with status ${response.status}.`,
+    [problem?.detail, problem?.hint].filter(Boolean).join("\n") ||
+      `The server responded with status ${response.status}.`,
   );
 }
 

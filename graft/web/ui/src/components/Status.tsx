@@ -1,5 +1,7 @@
 import {
+  AlarmClock,
   Ban,
+  CalendarClock,
   CircleCheck,
   CircleDashed,
   CircleHelp,
@@ -33,6 +35,9 @@ const LOOKS: Record<string, [Tone, LucideIcon]> = {
   paused: ["warning", CirclePause],
   backing_off: ["warning", RotateCw],
   uncertain: ["warning", CircleHelp],
+  interrupted: ["warning", TriangleAlert],
+  late: ["warning", AlarmClock],
+  scheduled: ["neutral", CalendarClock],
   cancelled: ["neutral", Ban],
   skipped: ["neutral", SkipForward],
 };

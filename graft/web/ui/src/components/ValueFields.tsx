@@ -1,20 +1,10 @@
 /** Form fields generated from param declarations. The server converts and validates what they submit. */
 
+import type { Schemas } from "../api/client";
 import { asText, parseJson } from "../lib/json";
 import { Field } from "./Field";
 
-export interface ValueSpec {
-  name: string;
-  /** The type as written in a flow, such as `int`, `string?` or `list[string]`. */
-  type: string;
-  required: boolean;
-  default?: unknown;
-  doc?: string;
-  min?: number | null;
-  max?: number | null;
-  values?: readonly unknown[];
-  secret?: boolean;
-}
+export type ValueSpec = Schemas["ParamView"];
 
 /** The types that the server parses from text, with a sample of each. All others are entered as JSON. */
 const TEXT_TYPES: Record<string, string> = {
@@ -27,27 +17,26 @@ const TEXT_TYPES: Record<string, string> = {
   bytes: "10MiB",
 };
 
-const baseType = (spec: ValueSpec) => spec.type.replace(/\?$/, "");
 const inputName = (spec: ValueSpec) => `value.${spec.name}`;
 const choicesOf = (spec: ValueSpec) =>
-  spec.values?.length ? spec.values : baseType(spec) === "bool" ? [true, false] : undefined;
-const isText = (spec: ValueSpec) => !choicesOf(spec) && baseType(spec) in TEXT_TYPES;
+  spec.choices.length ? spec.choices : spec.kind === "bool" ? [true, false] : undefined;
+const isText = (spec: ValueSpec) => !choicesOf(spec) && spec.kind in TEXT_TYPES;
 
 function initialText(spec: ValueSpec): string {
-  if (spec.secret || spec.default == null) return "";
+  if (spec.default === null) return "";
   return isText(spec) ? asText(spec.default) : JSON.stringify(spec.default);
 }
 
 function control(spec: ValueSpec) {
-  const type = baseType(spec);
+  const type = spec.kind;
   const initial = initialText(spec);
-  const clearable = type === "string" || type !== spec.type;
+  const clearable = type === "string" || spec.nullable;
   const common = { name: inputName(spec), defaultValue: initial, required: spec.required || (!!initial && !clearable) };
   const choices = choicesOf(spec);
   if (choices)
     return (
       <select {...common}>
-        {(!initial || type !== spec.type) && <option value="">{spec.required ? "Choose…" : "None"}</option>}
+        {(!initial || spec.nullable) && <option value="">{spec.required ? "Choose…" : "None"}</option>}
         {choices.map((choice) => (
           <option key={JSON.stringify(choice)} value={JSON.stringify(choice)}>
             {asText(choice)}
@@ -75,7 +64,7 @@ export function ValueFields({ specs }: { specs: readonly ValueSpec[] }) {
 }
 
 function readValue(spec: ValueSpec, text: string): unknown {
-  if (!text && spec.type.endsWith("?")) return null;
+  if (!text && spec.nullable) return null;
   try {
     return isText(spec) ? text : parseJson(text);
   } catch {

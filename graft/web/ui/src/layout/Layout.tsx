@@ -8,6 +8,7 @@ import { useSession } from "../api/session";
 import { Async, Button, Loading, toast, Toasts } from "../components";
 import { PREFIX } from "../lib/urls";
 import { ErrorBoundary } from "./ErrorBoundary";
+import { Jump } from "./Jump";
 import "./layout.css";
 import logo from "./logo.svg";
 import { SECTIONS } from "./sections";
@@ -69,6 +70,7 @@ function Frame() {
           <img src={logo} alt="" width={24} height={24} />
           Graft
         </Link>
+        <Jump />
         <nav aria-label="Main">
           {SECTIONS.map(({ label, to, icon: Icon, paths }) => (
             <Link key={to} to={to} aria-current={paths.test(pathname) ? "page" : undefined}>

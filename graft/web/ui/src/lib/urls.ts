@@ -7,6 +7,3 @@ export const runUrl = (id: string) => `/run/${encodeURIComponent(id)}`;
 
 export const stepUrl = (id: string, path: string) =>
   `${runUrl(id)}/step/${path.split("/").map(encodeURIComponent).join("/")}`;
-
-export const runsUrl = (...filters: string[]) =>
-  `/runs?${new URLSearchParams(filters.map((filter) => ["where", filter]))}`;

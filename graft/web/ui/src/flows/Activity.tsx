@@ -1,0 +1,84 @@
+import { useQuery } from "@tanstack/react-query";
+import { Link } from "react-router";
+import { api, type Schemas, unwrap } from "../api/client";
+import { LIVE } from "../api/queries";
+import { Async, Card, Stats, Time, toneOf } from "../components";
+import { formatDuration, formatTime, plural } from "../lib/format";
+import { isFinal } from "../lib/statuses";
+import { runUrl } from "../lib/urls";
+import { describeRun, Grid } from "./Grid";
+
+function DurationChart({ runs }: { runs: Schemas["RunDuration"][] }) {
+  const longest = Math.max(1, ...runs.map((run) => run.took_ms));
+  const points = runs.map((run, index) => ({
+    run,
+    x: (100 * index) / (runs.length - 1),
+    y: 100 - (100 * run.took_ms) / longest,
+  }));
+  const successes = points.filter(({ run }) => run.status === "succeeded");
+  return (
+    <figure className="chart muted small">
+      <div className="chart-axis numeric">
+        <span>{formatDuration(longest)}</span>
+        <span>{formatDuration(longest / 2)}</span>
+        <span>0</span>
+      </div>
+      <div className="chart-plot">
+        <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden>
+          <path d="M0 0H100M0 50H100M0 100H100" />
+          <polyline points={successes.map(({ x, y }) => `${x},${y}`).join(" ")} />
+        </svg>
+        {points.map(({ run, x, y }) => (
+          <Link
+            key={run.run_id}
+            to={runUrl(run.run_id)}
+            tabIndex={-1}
+            title={describeRun(run)}
+            style={{ left: `${x}%`, top: `${y}%` }}
+          >
+            <span className="dot" data-tone={toneOf(run.status)} />
+          </Link>
+        ))}
+      </div>
+      <figcaption className="row">
+        <span className="grow">{formatTime(runs[0]!.started_at)}</span>
+        <span className="wide-only">{formatTime(runs.at(-1)!.started_at)}</span>
+      </figcaption>
+    </figure>
+  );
+}
+
+/** A flow's headline figures, grid and duration trend. */
+export function Activity({ name }: { name: string }) {
+  const query = useQuery({
+    ...LIVE,
+    queryKey: ["trends", name],
+    queryFn: () => unwrap(api.GET("/api/v1/flows/{name}/trends", { params: { path: { name } } })),
+  });
+  const finished = query.data?.runs.filter((run) => isFinal(run.status)).reverse() ?? [];
+  return (
+    <>
+      <Async query={query}>
+        {({ runs, success_rate, median_ms, p95_ms }) => (
+          <Stats
+            items={[
+              { label: "Last run", value: <Time at={runs[0]?.started_at} /> },
+              { label: "Success rate", value: success_rate === null ? null : `${Math.round(success_rate * 100)}%` },
+              { label: "Median duration", value: median_ms && formatDuration(median_ms) },
+              { label: "95th percentile", value: p95_ms && formatDuration(p95_ms) },
+            ]}
+          />
+        )}
+      </Async>
+      <Grid name={name} />
+      {finished.length > 1 && (
+        <Card
+          title="Duration trend"
+          actions={<span className="muted small">Last {plural(finished.length, "finished run")}</span>}
+        >
+          <DurationChart runs={finished} />
+        </Card>
+      )}
+    </>
+  );
+}

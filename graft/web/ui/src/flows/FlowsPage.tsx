@@ -1,0 +1,134 @@
+import { Play, SearchX, Workflow } from "lucide-react";
+import { Link } from "react-router";
+import type { Schemas } from "../api/client";
+import {
+  Async,
+  Badge,
+  Card,
+  type Column,
+  DialogButton,
+  Empty,
+  Page,
+  SearchBox,
+  StatusIcon,
+  Table,
+  Time,
+  toneOf,
+} from "../components";
+import { useQueryParam } from "../lib/search";
+import { flowUrl, runUrl } from "../lib/urls";
+import { describeRun } from "./Grid";
+import { useFlows } from "./queries";
+import { StartDialog } from "./StartDialog";
+import { VersionBadge } from "./Versions";
+
+const COLUMNS: Column<Schemas["FlowRow"]>[] = [
+  {
+    title: "Flow",
+    className: "fill",
+    cell: (flow) => (
+      <>
+        <Link className="name truncate" to={flowUrl(flow.name)}>
+          {flow.name}
+        </Link>
+        <div className="muted small truncate">{flow.deployment?.doc}</div>
+      </>
+    ),
+  },
+  { title: "Version", className: "wide-only", cell: (flow) => <VersionBadge deployment={flow.deployment} /> },
+  {
+    title: "Recent runs",
+    className: "wide-only",
+    cell: (flow) => (
+      <div className="history row">
+        {flow.recent_runs.toReversed().map((run) => (
+          <Link
+            key={run.run_id}
+            to={runUrl(run.run_id)}
+            tabIndex={-1}
+            title={describeRun(run)}
+            data-tone={toneOf(run.status)}
+          />
+        ))}
+      </div>
+    ),
+  },
+  {
+    title: "Last run",
+    cell: ({ recent_runs: [run] }) =>
+      run ? (
+        <Link className="row" to={runUrl(run.run_id)}>
+          <StatusIcon status={run.status} />
+          <Time at={run.started_at} />
+        </Link>
+      ) : (
+        <span className="muted">Never</span>
+      ),
+  },
+  {
+    title: "Next run",
+    className: "wide-only",
+    cell: (flow) =>
+      !flow.next_at && flow.schedules.some((schedule) => schedule.paused) ? (
+        <Badge tone="warning">Paused</Badge>
+      ) : (
+        <Time at={flow.next_at} />
+      ),
+  },
+  {
+    title: "Actions",
+    header: <span className="sr-only">Actions</span>,
+    className: "end",
+    cell: ({ name, deployment }) =>
+      deployment && (
+        <DialogButton
+          small
+          icon={Play}
+          aria-label={`Start ${name}`}
+          dialog={(onClose) => <StartDialog name={name} onClose={onClose} />}
+        >
+          Start
+        </DialogButton>
+      ),
+  },
+];
+
+export function FlowsPage() {
+  const [search, setSearch] = useQueryParam("search", { replace: true });
+  const matches = (flow: Schemas["FlowRow"]) =>
+    `${flow.name} ${flow.deployment?.doc ?? ""}`.toLowerCase().includes(search.toLowerCase());
+  const empty = search ? (
+    <Empty icon={SearchX} title="No matching flows" />
+  ) : (
+    <Empty icon={Workflow} title="No flows yet">
+      Deploy one with <code>graft deploy flow.toml</code>.
+    </Empty>
+  );
+  return (
+    <Page
+      title="Flows"
+      actions={
+        <SearchBox
+          aria-label="Search flows"
+          placeholder="Search flows"
+          value={search}
+          onChange={(event) => setSearch(event.target.value)}
+        />
+      }
+    >
+      <Card flush>
+        <Async query={useFlows()}>
+          {(flows) => (
+            <Table
+              label="Flows"
+              rows={flows.filter(matches)}
+              rowKey={(flow) => flow.name}
+              columns={COLUMNS}
+              empty={empty}
+            />
+          )}
+        </Async>
+      </Card>
+    </Page>
+  );
+}

@@ -1,0 +1,148 @@
+import { useQuery } from "@tanstack/react-query";
+import { Undo2 } from "lucide-react";
+import { Link } from "react-router";
+import { api, type Schemas, unwrap } from "../api/client";
+import { ActionDialog, Async, Badge, Card, DialogButton, Field, Table, Time } from "../components";
+import { humanize } from "../lib/format";
+import { useQueryParam } from "../lib/search";
+import { flowUrl } from "../lib/urls";
+import type { Flow } from "./queries";
+
+const CHANGE_TONES = { added: "success", removed: "danger", changed: "active" } as const;
+
+export function VersionBadge({ deployment }: Pick<Flow, "deployment">) {
+  return <Badge>{deployment ? `v${deployment.version}` : "Not deployed"}</Badge>;
+}
+
+function Change({ change }: { change: Schemas["VersionChange"] }) {
+  return (
+    <div className="field">
+      <div className="row">
+        <Badge tone={CHANGE_TONES[change.change]}>{humanize(change.change)}</Badge>
+        {change.subject} <strong>{change.name}</strong>
+      </div>
+      {change.fields?.map(({ name, before, after }) => (
+        <div key={name} className="diff mono">
+          {before && (
+            <del data-tone="danger">
+              - {name}: {before}
+            </del>
+          )}
+          {after && (
+            <ins data-tone="success">
+              + {name}: {after}
+            </ins>
+          )}
+        </div>
+      ))}
+    </div>
+  );
+}
+
+interface Comparison {
+  name: string;
+  version: number;
+  against?: number;
+}
+
+function Changes({ name, version, against }: Comparison) {
+  const query = useQuery({
+    queryKey: ["changes", name, version, against],
+    queryFn: () =>
+      unwrap(api.GET("/api/v1/flows/{name}/changes", { params: { path: { name }, query: { version, against } } })),
+  });
+  return (
+    <Async query={query}>
+      {({ items, against }) =>
+        items.length ? (
+          items.map((change, index) => <Change key={index} change={change} />)
+        ) : (
+          <p className="muted">
+            {against ? `No differences from v${against}.` : "There is no earlier version to compare with."}
+          </p>
+        )
+      }
+    </Async>
+  );
+}
+
+function RollbackButton({ name, version, against = 0 }: Comparison) {
+  const verb = version < against ? "Roll back" : "Roll forward";
+  const rollBack = (form: FormData) =>
+    unwrap(
+      api.POST("/api/v1/flows/{name}/rollback", {
+        params: { path: { name } },
+        body: { version, reason: String(form.get("reason")) },
+      }),
+    );
+  return (
+    <DialogButton
+      small
+      icon={Undo2}
+      dialog={(onClose) => (
+        <ActionDialog
+          title={`${verb} to v${version}?`}
+          confirm={verb}
+          action={rollBack}
+          success={`v${version} is now current`}
+          onClose={onClose}
+        >
+          <p>New runs, schedules and triggers will use v{version}. Active runs keep their version.</p>
+          <Changes name={name} version={version} against={against} />
+          <Field label="Reason" note="optional">
+            <input name="reason" />
+          </Field>
+        </ActionDialog>
+      )}
+    >
+      {verb}
+    </DialogButton>
+  );
+}
+
+export function Versions({ flow: { name, versions }, current }: { flow: Flow; current: number }) {
+  const shown = Number(useQueryParam("version")[0]) || current;
+  return (
+    <>
+      <Card title={`Changes in v${shown}`}>
+        <Changes name={name} version={shown} />
+      </Card>
+      <Card flush>
+        <Table
+          label="Versions"
+          rows={versions}
+          rowKey={(version) => version.number}
+          columns={[
+            {
+              title: "Version",
+              cell: ({ number }) => (
+                <div className="row">
+                  <strong>v{number}</strong>
+                  {number === current && <Badge tone="success">Current</Badge>}
+                </div>
+              ),
+            },
+            { title: "Deployed", cell: (version) => <Time at={version.deployed_at} /> },
+            { title: "Note", className: "muted", cell: (version) => version.note },
+            {
+              title: "Actions",
+              header: <span className="sr-only">Actions</span>,
+              className: "end",
+              cell: ({ number }) => (
+                <div className="row">
+                  {number !== current && <RollbackButton name={name} version={number} against={current} />}
+                  <Link className="button small" to={`?version=${number}`} onClick={() => scrollTo(0, 0)}>
+                    Changes
+                  </Link>
+                  <Link className="button small" to={`${flowUrl(name)}/source?version=${number}`}>
+                    Source
+                  </Link>
+                </div>
+              ),
+            },
+          ]}
+        />
+      </Card>
+    </>
+  );
+}

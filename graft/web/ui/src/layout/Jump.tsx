@@ -1,0 +1,106 @@
+import { Search, Workflow } from "lucide-react";
+import { type KeyboardEvent as ReactKeyboardEvent, useEffect, useState } from "react";
+import { useNavigate } from "react-router";
+import { Button, Dialog, StatusIcon } from "../components";
+import { useFlows } from "../flows/queries";
+import { useDebounced } from "../lib/search";
+import { flowUrl, runUrl } from "../lib/urls";
+import { useRuns } from "../runs/queries";
+
+const MAX_MATCHES = 5; // of each kind
+
+function useDestinations(text: string) {
+  const flows = useFlows({ live: false }).data ?? [];
+  const runs = useRuns({ prefix: useDebounced(text), limit: MAX_MATCHES }).data?.items ?? [];
+  return [
+    ...flows
+      .filter(({ name }) => name.toLowerCase().includes(text.toLowerCase()))
+      .slice(0, MAX_MATCHES)
+      .map(({ name }) => ({ to: flowUrl(name), icon: <Workflow />, label: name, note: "Flow" })),
+    ...runs
+      .filter((run) => run.run_id.startsWith(text))
+      .map((run) => ({
+        to: runUrl(run.run_id),
+        icon: <StatusIcon status={run.status} />,
+        label: run.run_id,
+        note: run.name,
+      })),
+    { to: `/runs?${new URLSearchParams({ search: text })}`, icon: <Search />, label: "Search all runs", note: text },
+  ];
+}
+
+function JumpDialog({ onClose }: { onClose: () => void }) {
+  const navigate = useNavigate();
+  const [text, setText] = useState("");
+  const [position, setPosition] = useState(0);
+  const destinations = useDestinations(text.trim());
+  const active = Math.min(position, destinations.length - 1);
+  function open(index: number) {
+    onClose();
+    void navigate(destinations[index]!.to);
+  }
+  function onKeyDown(event: ReactKeyboardEvent) {
+    if (event.key === "Enter") open(active);
+    else if (event.key === "ArrowDown") setPosition(active + 1);
+    else if (event.key === "ArrowUp") setPosition(Math.max(0, active - 1));
+    else return;
+    event.preventDefault();
+  }
+  return (
+    <Dialog title="Jump to" onClose={onClose}>
+      <input
+        role="combobox"
+        aria-label="Flow name or run id"
+        placeholder="Flow name or run id"
+        aria-expanded
+        aria-controls="jump"
+        aria-activedescendant={`jump-${active}`}
+        value={text}
+        onKeyDown={onKeyDown}
+        onChange={(event) => {
+          setText(event.target.value);
+          setPosition(0);
+        }}
+      />
+      <div id="jump" className="jump-results" role="listbox" aria-label="Matches">
+        {destinations.map(({ to, icon, label, note }, index) => (
+          <div
+            key={to}
+            id={`jump-${index}`}
+            className="row"
+            role="option"
+            aria-selected={index === active}
+            onClick={() => open(index)}
+          >
+            {icon}
+            <span className="grow truncate">{label}</span>
+            <span className="muted small truncate">{note}</span>
+          </div>
+        ))}
+      </div>
+    </Dialog>
+  );
+}
+
+/** The quick switcher for flows and runs. */
+export function Jump() {
+  const [open, setOpen] = useState(false);
+  useEffect(() => {
+    function listener(event: KeyboardEvent) {
+      if (event.key !== "k" || !(event.ctrlKey || event.metaKey)) return;
+      event.preventDefault();
+      setOpen(true);
+    }
+    document.addEventListener("keydown", listener);
+    return () => document.removeEventListener("keydown", listener);
+  }, []);
+  return (
+    <>
+      <Button className="jump wide-only" icon={Search} onClick={() => setOpen(true)}>
+        <span className="grow">Jump to…</span>
+        <kbd>{navigator.userAgent.includes("Mac") ? "⌘K" : "Ctrl K"}</kbd>
+      </Button>
+      {open && <JumpDialog onClose={() => setOpen(false)} />}
+    </>
+  );
+}
