@@ -28,7 +28,7 @@ TABLES: tuple[str, ...] = (
     "values",  # run, scope, ordinal, slot (u64 u32 u32 u8) -> JSON: results, params, items of a map; dropped scopes
     # Cached results are also in `values`, under run 0.
     "events",  # run, sequence (u64 u64) -> a batch of events
-    "keys",  # blake2b-16 of a run id -> run (u64); and the keys of answers and questions in `values`
+    "keys",  # blake2b-16 of a run id -> run (u64); the keys of answers and questions in `values`; trigger receipts
     "members",  # member id (utf-8, at most 255 bytes) -> record
     "live",  # run (u64) -> empty: the unfinished runs, which are loaded at start-up
     "meta",  # name (ascii) -> the engine's own counters and configuration; pools, flows and cached results

@@ -26,6 +26,7 @@ from graft.plan.retention import RunRetention
 from graft.plan.schedules import DeclaredSchedule
 from graft.plan.signature import SignatureResolver
 from graft.plan.sim_settings import Simulation
+from graft.plan.triggers import DeclaredTrigger
 from graft_dsl.checks.caught_failures import report_caught_failures
 from graft_dsl.checks.dependencies import link_flow
 from graft_dsl.checks.ineffective_rules import report_ineffective_rules
@@ -49,6 +50,7 @@ from graft_dsl.reader.includes import IncludedFile, Includes
 from graft_dsl.reader.schedules import build_schedules
 from graft_dsl.reader.sim_override import SIM, OverriddenSource, SimOverride
 from graft_dsl.reader.simulation import build_simulation, check_simulation
+from graft_dsl.reader.triggers import build_triggers
 from graft_dsl.suggest import quoted
 from graft_dsl.toml.document import parse_document
 from graft_dsl.toml.locations import TomlSource
@@ -112,6 +114,11 @@ class Compiled:
     @property
     def schedules(self) -> tuple[DeclaredSchedule, ...]:
         return build_schedules(self.declared)
+
+    @property
+    def triggers(self) -> tuple[DeclaredTrigger, ...]:
+        """The `[[triggers]]`, with absolute file patterns."""
+        return build_triggers(self.declared)
 
     @property
     def retention(self) -> RunRetention:

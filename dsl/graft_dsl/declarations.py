@@ -147,8 +147,8 @@ class SecretDecl(msgspec.Struct, eq=False):
     ref: str
 
 
-class ScheduleDecl(msgspec.Struct, eq=False):
-    """A schedule's raw table (`written`) and its converted entries (`keys`)."""
+class StartRuleDecl(msgspec.Struct, eq=False):
+    """A schedule's or trigger's raw table (`written`) and its converted entries (`keys`)."""
 
     at: At
     keys: dict[str, Any]
@@ -176,7 +176,8 @@ class FlowDecl:
     hooks: dict[str, NodeDecl] = field(factory=dict)  # by event
     outside: BlockDecl = field(factory=lambda: BlockDecl("on", ("on",)))  # the empty scope of hooks
     sim: dict[str, Any] = field(factory=dict)
-    schedules: list[ScheduleDecl] = field(factory=list)
+    schedules: list[StartRuleDecl] = field(factory=list)
+    triggers: list[StartRuleDecl] = field(factory=list)
     retention: dict[str, int] = field(factory=dict)
     outputs: Expr | None = None
     output_leaves: list[Expr] = field(factory=list)

@@ -6,6 +6,7 @@ from typing import Final
 
 from attrs import frozen
 
+from graft.api.triggers import TriggerView
 from graft.errors import RunConflict
 from graft.plan import Plan
 from graft.plan.retention import KEEP_ALL, RunRetention
@@ -75,12 +76,14 @@ class DeploymentView:
     Attributes:
         versions: The stored versions, newest first.
         number: The version that `content` belongs to.
+        triggers: The status of the current version's triggers.
     """
 
     summary: DeploymentSummary
     versions: tuple[VersionView, ...]
     number: int
     content: Deploy
+    triggers: tuple[TriggerView, ...] = ()
 
     @property
     def predecessor(self) -> int:

@@ -18,6 +18,7 @@ from graft.plan.limits import limit_problems
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.schedules import DeclaredSchedule, check_names
 from graft.plan.spilled import decode_stored, is_spilled
+from graft.plan.triggers import DeclaredTrigger
 from graft.plan.types import convert, render_type
 
 MAX_BASE: Final = 4095  # bytes (PATH_MAX on Linux, without the terminator)
@@ -110,7 +111,7 @@ def _convert(param: Param, raw: Any) -> tuple[Any, list[str]]:
     return value, ["the value is outside its limits"] if problems and param.secret else problems
 
 
-# Schedules
+# Schedules and triggers
 
 
 def validate_schedules(plan: Plan, schedules: Iterable[DeclaredSchedule]) -> tuple[DeclaredSchedule, ...]:
@@ -126,6 +127,17 @@ def validate_schedules(plan: Plan, schedules: Iterable[DeclaredSchedule]) -> tup
     except (ArithmeticError, LookupError, TypeError, ValueError) as error:
         raise UsageError(f"invalid schedule: {error}") from None
     return declared
+
+
+def validate_triggers(triggers: Iterable[DeclaredTrigger]) -> None:
+    """Raise UsageError if a trigger has a malformed expression."""
+    for trigger in triggers:
+        try:
+            for tree in (trigger.params, trigger.when, trigger.delivery_id):
+                if tree is not None:
+                    compile_tree(tree)
+        except (PlanError, ExpressionError, LookupError, TypeError, ValueError) as error:
+            raise UsageError(f"invalid trigger {trigger.name[:80]}: {error}") from None
 
 
 def scheduled_params(schedule: DeclaredSchedule, plan: Plan, scheduled_at: int) -> dict[str, Any]:

@@ -29,6 +29,7 @@ from graft.api.runs import (
 )
 from graft.api.schedules import MomentView, ScheduleView
 from graft.api.tokens import TokenView
+from graft.api.triggers import FiringView, TriggerView
 from graft.plan import ErrorRecord, Plan, decode, encode
 from graft.plan.retention import RunRetention
 from graft.plan.schedules import DeclaredSchedule, decode_schedule, encode_schedule
@@ -45,6 +46,7 @@ RECORDS: Final[tuple[type, ...]] = (
     ArtifactView,
     *(ScheduleView, MomentView),
     *(DeploymentSummary, DeploymentView, VersionView, Deploy, RunRetention),
+    *(TriggerView, FiringView),
     CachedView,
 )
 

@@ -36,6 +36,7 @@ from graft.plan import DeclaredPool
 from graft.raft.messages import Message
 from graft.service.runs import Runs
 from graft.service.starvation import StarvationLog
+from graft.service.triggers.watcher import TriggerWatcher
 from graft.transport.rpc import PeerRpc
 from graft.transport.rpc_messages import RpcMessage, RpcReply, RpcRequest
 
@@ -163,6 +164,7 @@ class ClusterMember:
             self.sweeper.lead,
             self.sweeper.expire_results_periodically,
             self.pruner.lead,
+            TriggerWatcher(host).lead,
         )
         self._duties = LeaderTasks(host, clocks.synchronize, duties)
         self.runs = ClusterRuns(host)

@@ -18,6 +18,7 @@ from graft.embedded.python_environments import PythonEnvironments
 from graft.embedded.run_environments import RunEnvironments
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.records import Run
+from graft.engine.triggers import names_of
 from graft.engine_driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer, machine_capacity
 from graft.engine_driver.host import AttemptRunner, Host
 from graft.engine_driver.leader_tasks import run_forever
@@ -37,6 +38,7 @@ from graft.queries.history import FILES, LOGS
 from graft.raft_driver import Founding, RaftDriver, sole_member
 from graft.security.encryption import KEY_FILE, SecretCipher
 from graft.service.runs import Runs
+from graft.service.triggers.watcher import POLLED_KINDS, TriggerWatcher
 from graft.statuses import FINAL, PERSON
 from graft.storage import LOCK, MemoryStore, keep_alive, last_alive, open_store
 from graft.storage.disk import check_disk
@@ -70,8 +72,9 @@ class Embedded(Runs):
         return removed
 
     def has_schedules(self) -> bool:
-        """Return whether any schedule is active."""
-        return any(not schedule.paused for schedule in self.host.engine.state.schedules.values())
+        """Return whether any schedule is active, or any trigger needs polling."""
+        state = self.host.engine.state
+        return any(not schedule.paused for schedule in state.schedules.values()) or bool(names_of(state, *POLLED_KINDS))
 
     def active_runs(self) -> list[str]:
         """Return the ids of the runs, excluding hooks, that are progressing or were paused in this process."""
@@ -200,6 +203,7 @@ async def _open_engine(
                         nursery.start_soon(task)
                     for duty in (space.lead, sweeper.lead, sweeper.expire_results_periodically, Pruner(host).lead):
                         nursery.start_soon(run_forever, duty)
+                    nursery.start_soon(TriggerWatcher(host).lead)
                     engine = Embedded(host, space, sweeper, collector)
                     engine.candidates, engine.environments = indexer, environments
                     try:

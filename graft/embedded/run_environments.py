@@ -9,7 +9,7 @@ run                                     its attempts execute in
 bound by the command of this process    this process's worker
 bound by another command                a worker host with that command's environment
 orphaned                                nothing: the run is interrupted
-scheduled or remote                     the server's environment
+scheduled, triggered or remote          the server's environment
 ======================================  ==========================================================
 """
 
@@ -98,7 +98,8 @@ class RunEnvironments(MemberObserver):
     def _has_server_environment(self, run_id: str) -> bool:
         if self._fingerprints.read(run_id) is not None:
             return False
-        return self.own is None or bool(self._schedule_of(run_id))
+        run = self._host.view.run_by_id(run_id)
+        return self.own is None or (run is not None and bool(run.schedule or run.trigger))
 
     def _schedule_of(self, run_id: str) -> str:
         run = self._host.view.run_by_id(run_id)

@@ -19,6 +19,7 @@ from graft.engine.deployment_commands import ActivateVersion, DeployFlow, Remove
 from graft.engine.receipt_commands import SaveReceipt
 from graft.engine.records import ClusterConfig, config_from, error_from
 from graft.engine.token_commands import AddToken, RevokeTokens
+from graft.engine.trigger_commands import TRIGGER_COMMANDS
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
@@ -532,6 +533,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     AddLogChunks,
     *(DeployFlow, ActivateVersion, RemoveDeployment),
     *(AddToken, RevokeTokens),
+    *TRIGGER_COMMANDS,
 )
 CLUSTER_VERSION: Final = 11
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
@@ -556,6 +558,7 @@ SINCE: Final[dict[type[Command], int]] = {
     ForgetJobs: 11,
     **dict.fromkeys((AddToken, RevokeTokens), 11),
     AddLogChunks: 11,
+    **dict.fromkeys(TRIGGER_COMMANDS, 11),
     **dict.fromkeys((DeployFlow, ActivateVersion, RemoveDeployment), 11),
 }
 """The cluster version that introduced each command, if later than 1."""
@@ -660,7 +663,7 @@ _RESTORE: Final[dict[str, Callable[[Any], Any]]] = {
     **dict.fromkeys(("decisions", "decided"), _decisions),
     **dict.fromkeys(("given", "given_items", "slots", "resources", "labels"), _pairs),
     "reports": lambda value: tuple(map(JobReport._make, value)),
-    **dict.fromkeys(("executors", "jobs", "triggers"), tuple),
+    **dict.fromkeys(("executors", "jobs", "triggers", "receipts"), tuple),
     **dict.fromkeys(("runs", "cache_key", "results", "again", "inside", "chunks"), _pairs),
     "successes": lambda value: tuple(map(Success._make, value)),
     **dict.fromkeys(("excluded", "node_types", "plans", "schedules", "unused_flows", "unused_pools"), tuple),

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine import schedules
+from graft.engine import schedules, triggers
 from graft.engine.commands import RemoveSchedules, SetSchedules
 from graft.engine.deployed_versions import DeployedVersion
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
@@ -80,6 +80,7 @@ def _activate(s: State, deployment: Deployment, version: DeployedVersion, note: 
     if deployment.number != version.number:
         deployment.number, deployment.activated_at, deployment.note = version.number, s.meta.clock, note
     schedules.declare(s, SetSchedules(version.plan, version.base, version.schedules))
+    triggers.declare(s, deployment.name, version.triggers)
     pools.declare(s, pools.declared(s.plans[version.plan]).items())
     set_retention(s, deployment.name, version.retention)
 
@@ -90,5 +91,6 @@ def remove(s: State, command: RemoveDeployment) -> str | None:
         return STALE
     names = sorted(name for name, schedule in s.schedules.items() if schedule.flow == command.flow)
     schedules.remove(s, RemoveSchedules(tuple(names)))
+    triggers.declare(s, command.flow, ())
     s.delete(deployment)
     return None

@@ -31,6 +31,7 @@ from graft.engine import (
     scopes,
     steps,
     tokens,
+    triggers,
     uncertainty,
     write_back,
 )
@@ -83,6 +84,7 @@ from graft.engine.scheduler import admission, pools, queue_timeout
 from graft.engine.scheduler.placement import explain_queued
 from graft.engine.state import HASH_KEY, REFILL_TIMER, State
 from graft.engine.token_commands import AddToken, RevokeTokens
+from graft.engine.trigger_commands import FireTrigger, ReportTrigger, UpdateReceipts
 from graft.engine.wants import Want, wants
 from graft.errors import PlanError
 from graft.ids import StepKey
@@ -653,6 +655,9 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     SetSchedules: _single_section(Engine._set_schedules),
     RemoveSchedules: _single_section(lambda engine, command: schedules.remove(engine.state, command)),
     PauseSchedule: _single_section(lambda engine, command: schedules.pause(engine.state, command)),
+    FireTrigger: _single_section(lambda engine, command: triggers.fire(engine.state, command, engine._start)),
+    ReportTrigger: _single_section(lambda engine, command: triggers.report(engine.state, command)),
+    UpdateReceipts: _single_section(lambda engine, command: triggers.update_receipts(engine.state, command)),
     FireSchedule: _single_section(lambda engine, command: schedules.fire(engine.state, command, engine._start)),
 }
 

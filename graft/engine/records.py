@@ -13,19 +13,22 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from hashlib import blake2b
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 import attrs
 import msgspec
 from attrs import frozen
-from msgspec.structs import astuple
 
 from graft.engine.deployed_versions import DeployedVersion, version_from
+from graft.engine.record_base import NOT_STORED, meta_key
+from graft.engine.record_base import VERSION as VERSION
+from graft.engine.record_base import Record as Record
+from graft.engine.record_base import encode_record as encode_record
+from graft.engine.trigger_records import Completion, Trigger, TriggerFiring
 from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
 from graft.statuses import ANSWERS
 
-VERSION: Final = 1
 NONE: Final = 0xFFFFFFFF  # the ordinal that means "the scope itself"
 
 # Slots of the `values` table.
@@ -112,30 +115,6 @@ class ClusterConfig:
     min_version: int = 0  # older members get no new steps
 
 
-class Record(msgspec.Struct, eq=False, kw_only=True, gc=False):
-    """The base of all records. Its fields follow those of the subclass and are not stored.
-
-    `epoch` identifies the section that last edited the record. `hash` is its term in the state hash, or 0 until it is
-    stored. Records refer to each other by number, so they have no cycles and need no GC tracking.
-    """
-
-    table: ClassVar[str]
-    type_tag: ClassVar[str] = ""  # type tag of records that share the `meta` table
-    first_fields: ClassVar[int | None] = None  # field count of the first version, if fields were added
-    added_defaults: ClassVar[tuple[Any, ...]] = ()  # defaults of the added fields, in reverse
-
-    epoch: int = 0
-    hash: int = 0
-    deleted: bool = False
-
-    def key(self) -> bytes:
-        raise NotImplementedError
-
-    def stored(self) -> bytes | None:
-        """Return the encoded record, or None if it was deleted."""
-        return None if self.deleted else encode_record(self)
-
-
 @frozen
 class BufferedAnswer:
     """An answer that arrived before its wait. `to` is a signal name or a step's `SCOPE/ORDINAL`."""
@@ -185,6 +164,8 @@ class Run(Record):
     added: int = 0  # number of dynamically added nodes
     previous_plans: tuple[str, ...] = ()  # hashes of its previous plans, oldest first
     home: str = ""  # among members that are equally idle, this one gets its first step
+    trigger: str = ""  # the trigger that started it
+    upstream: tuple[str, ...] = ()  # the flows whose completions led to it, earliest first
     backfill: int = 0  # see `StartRun`
 
     def plan_at(self, number: int) -> str:
@@ -564,11 +545,6 @@ class Token(Record):
         return meta_key(self)
 
 
-def meta_key(record: Pool | Flow | Schedule | Deployment | FlowRetention | JobRecord | Token) -> bytes:
-    """Return a named record's key in the `meta` table. Names are hashed to fit the key size limit."""
-    return f"{record.type_tag}:".encode() + blake2b(record.name.encode(), digest_size=16).digest()
-
-
 RECORDS: Final[tuple[type[Record], ...]] = (
     Run,
     Scope,
@@ -582,36 +558,19 @@ RECORDS: Final[tuple[type[Record], ...]] = (
     FlowRetention,
     JobRecord,
     Token,
+    Trigger,
+    Completion,
     Meta,
 )
 BY_TABLE: Final[dict[str, type[Record]]] = {record.table: record for record in RECORDS}
 META_RECORDS: Final[dict[str, type[Record]]] = {record.type_tag: record for record in RECORDS if record.type_tag}
 """The other record types in the `meta` table, by the tag that starts their encoding."""
 
-_NOT_STORED: Final = len(Record.__struct_fields__)
 for _record in RECORDS:
     if _record.first_fields is not None:
-        _record.added_defaults = _record.__struct_defaults__[_record.first_fields : -_NOT_STORED][::-1]
+        _record.added_defaults = _record.__struct_defaults__[_record.first_fields : -NOT_STORED][::-1]
 
-_pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder().decode
-
-
-def encode_record(record: Record) -> bytes:
-    """Encode a record. Trailing added fields are omitted at their defaults, so old logs keep their state hash."""
-    values = astuple(record)
-    if record.type_tag:
-        return _pack((VERSION, record.type_tag, *values[:-_NOT_STORED]))
-    end = len(values) - _NOT_STORED
-    later = record.added_defaults
-    # Usually all added fields but the oldest have their defaults, so these are compared in one go.
-    if later and values[end - 1 : end - len(later) : -1] == later[:-1]:
-        end, later = end - len(later) + 1, later[-1:]
-    for default in later:
-        if values[end - 1] != default:
-            break
-        end -= 1
-    return _pack((VERSION, *values[:end]))
 
 
 def decode_record(table: str, data: bytes) -> Record:
@@ -625,14 +584,14 @@ def decode_record(table: str, data: bytes) -> Record:
     cls = BY_TABLE[table]
     if cls is Meta and values and values[0] in META_RECORDS:
         cls = META_RECORDS[values.pop(0)]
-    record: Any = cls(*values[: len(cls.__struct_fields__) - _NOT_STORED])
+    record: Any = cls(*values[: len(cls.__struct_fields__) - NOT_STORED])
     if isinstance(record, (Run, Step)):
         record.error = error_from(record.error)
         if isinstance(record, Run):
             record.pauses = tuple((since, until) for since, until in record.pauses)
             answers: Any = record.buffered_answers
             record.buffered_answers = tuple(BufferedAnswer(**answer) for answer in answers)
-            record.previous_plans = tuple(record.previous_plans)
+            record.previous_plans, record.upstream = tuple(record.previous_plans), tuple(record.upstream)
     elif isinstance(record, Scope):
         record.errors = tuple(error for fields in record.errors if (error := error_from(fields)) is not None)
         record.todo = None if record.todo is None else tuple(record.todo)
@@ -642,6 +601,10 @@ def decode_record(table: str, data: bytes) -> Record:
         record.resources = tuple((name, amount) for name, amount in record.resources)
         record.node_types, record.past = tuple(record.node_types), tuple(record.past)
         record.executors = tuple(record.executors)
+    elif isinstance(record, Trigger):
+        record.past = tuple(map(TriggerFiring._make, record.past))
+    elif isinstance(record, Completion):
+        record.chain = tuple(record.chain)
     elif isinstance(record, Token):
         record.roles = tuple(record.roles)
     elif isinstance(record, Schedule):

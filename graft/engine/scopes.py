@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from graft.engine import errors, expansion, failures, items, loops, steps, uncertainty, undo
+from graft.engine import errors, expansion, failures, items, loops, steps, triggers, uncertainty, undo
 from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
 from graft.engine.graph import AFTER, CATCH
@@ -512,6 +512,7 @@ def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> Non
     s.write("live", run_key(run.no), None)
     s.known_ids[id_key(run.id)] = run.no
     s.effects.append(RunEnded(run.no, run.id, run.status))
+    triggers.run_finished(s, run)
     if run.status in HOOKS:
         s.call_hook(HOOKS[run.status], run)
 

@@ -54,6 +54,7 @@ from graft.engine.scheduler.fair_queue import FairQueue, Rank
 from graft.engine.scheduler.placement import Placement
 from graft.engine.scheduler.pool_ledger import PoolLedger, wait_ms
 from graft.engine.scheduler.slot_ledger import SlotLedger
+from graft.engine.trigger_records import Completion, Trigger
 from graft.ids import ScopeKey, StepKey
 from graft.plan import Node, Retry
 from graft.plan.actions import GroupAction
@@ -102,6 +103,8 @@ class State:
         self.flows: dict[str, Flow] = {}  # those with live runs
         self.schedules: dict[str, Schedule] = {}
         self.deployments: dict[str, Deployment] = {}  # by flow
+        self.triggers: dict[str, Trigger] = {}
+        self.completions: dict[str, Completion] = {}
         self.retentions: dict[str, FlowRetention] = {}  # by flow
         self.jobs: dict[str, JobRecord] = {}  # by job key
         self.hash = 0
@@ -188,6 +191,10 @@ class State:
                 return self.schedules, record.name
             case Deployment():
                 return self.deployments, record.name
+            case Trigger():
+                return self.triggers, record.name
+            case Completion():
+                return self.completions, record.name
             case FlowRetention():
                 return self.retentions, record.name
             case JobRecord():

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from graft.engine import cache
+from graft.engine import cache, triggers
 from graft.engine.commands import (
     AddLogChunks,
     AnswerWait,
@@ -27,6 +27,7 @@ from graft.engine.deployment_commands import ActivateVersion, DeployFlow
 from graft.engine.operations import answers
 from graft.engine.records import id_key
 from graft.engine.state import State
+from graft.engine.trigger_commands import FireTrigger
 from graft.statuses import FINAL
 
 
@@ -53,6 +54,9 @@ def wants(s: State, command: Command) -> list[Want]:
                 loads.append(Want("id", id_key(command.run_id)))
             if command.plan not in s.plans:
                 loads.append(Want("plan", command.plan))
+        case FireTrigger(plan=plan):
+            loads += [Want("id", key) for key in triggers.keys_of(command) if key not in s.known_ids]
+            loads += [Want("plan", plan)] if plan not in s.plans else []
         case SetSchedules(plan=plan) | DeployFlow(plan=plan) if plan not in s.plans:
             loads.append(Want("plan", plan))
         case ActivateVersion(flow=flow, number=number) if flow in s.deployments:

@@ -104,11 +104,12 @@ class Scheduler:
         return orders
 
     def _resume_interrupted(self) -> list[Order]:
-        """Resume interrupted scheduled runs, since no user is attached to do so."""
+        """Resume interrupted scheduled and triggered runs, since no user is attached to do so."""
         if not self._is_new_term:
             return []
         self._is_new_term = False
-        interrupted = [run for run in self._engine.state.live_runs() if run.schedule_lock and run.paused == INTERRUPTED]
+        unattended = [run for run in self._engine.state.live_runs() if run.schedule_lock or run.trigger]
+        interrupted = [run for run in unattended if run.paused == INTERRUPTED]
         return [SubmitCommand(UnpauseRun(run.no, run.paused_at, **self._time.stamp())) for run in interrupted]
 
     def _poll_within(self, seconds: float) -> None:

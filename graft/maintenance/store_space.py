@@ -18,6 +18,7 @@ from attrs import frozen
 from graft.engine.commands import AddLogChunks, FireSchedule, PauseRun, RegisterPlan, RetryRun, StartRun, UnpauseRun
 from graft.engine.deployment_commands import DeployFlow
 from graft.engine.records import id_key
+from graft.engine.trigger_commands import FireTrigger
 from graft.engine_driver.host import Host
 from graft.errors import MAKE_ROOM, NoRoom
 from graft.interfaces import Usage
@@ -219,6 +220,7 @@ _LIMITS: Final[dict[type, Level]] = {
     DeployFlow: Level.REFUSING,
     StartRun: Level.REFUSING,
     FireSchedule: Level.REFUSING,
+    FireTrigger: Level.REFUSING,
     RetryRun: Level.REFUSING,
     AddLogChunks: Level.REFUSING,
     UnpauseRun: Level.PAUSING,

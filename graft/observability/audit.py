@@ -39,6 +39,7 @@ AUDIT_FILE: Final = "audit.log"  # the default file, in the data directory
 SIGNED_IN: Final = "signed_in"  # a browser session was opened
 REMOVED: Final = "removed"  # runs were deleted with their history
 ANSWERED: Final = "answered"  # a webhook delivered a signal
+TRIGGERED: Final = "triggered"  # a webhook started a run
 
 REPEAT_SECONDS: Final = 60.0
 MAX_TRACKED_KEYS: Final = 1024
@@ -62,7 +63,7 @@ class RepeatFilter:
 
 def log_audit_record(record: AuditRecord) -> None:
     """Write the record to the log only."""
-    if record.reason in (SIGNED_IN, REMOVED, ANSWERED):
+    if record.reason in (SIGNED_IN, REMOVED, ANSWERED, TRIGGERED):
         log.info("%s", record.text)
     else:
         log.warning("rejected (%s): %s", record.reason, record.text)

@@ -11,6 +11,7 @@ from attrs import evolve, frozen
 
 from graft.errors import PlanError
 from graft.plan.codec import frozen as without_lists
+from graft.plan.records import DeclaredSecret
 from graft.plan.schedules import LOCAL_NAME
 from graft.plan.trees import Tree
 
@@ -29,11 +30,12 @@ class DeclaredTrigger:
         source: A webhook's authentication (`token` or `hmac`), an absolute file pattern, or the upstream flow's name.
         params: An expression for the table of params.
         when: A condition that an event must meet.
-        secret: The name of the flow's secret that authenticates a webhook.
+        secret: The secret that authenticates a webhook. The path of a file is absolute.
         header: The header that carries a webhook's token or signature, if it is not the default one.
         delivery_id: An expression for a webhook's delivery id.
         settle_ms: How long a file must stay unchanged to count as complete.
         statuses: The final statuses of the upstream run that count as an event.
+        marker: The suffix of the marker file that must accompany a file.
     """
 
     name: str
@@ -41,11 +43,12 @@ class DeclaredTrigger:
     source: str
     params: Tree = ("dict",)
     when: Tree | None = None
-    secret: str = ""
+    secret: DeclaredSecret | None = None
     header: str = ""
     delivery_id: Tree | None = None
     settle_ms: int = 0
     statuses: tuple[str, ...] = ()
+    marker: str = ""
 
     def describe(self) -> str:
         """Return a one-line description of the event."""

@@ -13,6 +13,7 @@ from graft.plan import Plan
 from graft.plan.retention import RunRetention
 from graft.plan.schedules import decode_schedule
 from graft.plan.triggers import decode_trigger
+from graft.queries.trigger_views import trigger_views
 
 
 def deployment_summary(view: StateView, deployment: Deployment) -> DeploymentSummary:
@@ -44,7 +45,8 @@ def deployment_view(view: StateView, name: str, number: int = 0) -> DeploymentVi
         VersionView(stored.number, stored.replaced, stored.deployed_at, stored.note, stored.plan)
         for stored in reversed(deployment.versions)
     )
-    return DeploymentView(deployment_summary(view, deployment), versions, version.number, content)
+    triggers = trigger_views(view, name, deployment.current.triggers)
+    return DeploymentView(deployment_summary(view, deployment), versions, version.number, content, triggers)
 
 
 def find_deployment(view: StateView, name: str) -> Deployment:

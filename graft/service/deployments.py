@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from graft.api.bundles import absolute_base, split_base
-from graft.api.validation import validate_base, validate_schedules
+from graft.api.validation import validate_base, validate_schedules, validate_triggers
 from graft.engine.commands import SINCE
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.deployments import STALE
@@ -34,6 +34,7 @@ class DeploymentOperations:
         if self._host.driver.version < SINCE[DeployFlow]:
             raise too_old(self._host.driver.version, SINCE[DeployFlow])
         validate_schedules(request.plan, request.schedules)
+        validate_triggers(request.triggers)
         if request.source and split_base(validate_base(request.source)) is None:
             raise UsageError(f"the source {request.source[:80]!r} is not a file in a bundle")
         size = sum(len(rule) for rules in _encode_rules(request) for rule in rules)

@@ -55,6 +55,8 @@ if TYPE_CHECKING:
     from graft.plan.retention import RunRetention
     from graft.plan.schedules import DeclaredSchedule
     from graft.service.tokens import TokenOperations
+    from graft.service.triggers.firing import Firing
+    from graft.service.triggers.webhooks import Delivery
 
 MAX_MERGED_LOGS: Final = 256  # open files; with more steps, lines are sorted by time only within a batch
 LOG_BATCH_LINES: Final = 512
@@ -237,6 +239,10 @@ class LocalService(StateReader):
         if self._runs.may_spill and is_oversized(start):
             start = await trio.to_thread.run_sync(spill_start, start, self.bundles.store_value)
         return await self._runs.start_run(start, plan_hash)
+
+    async def deliver_webhook(self, delivery: Delivery) -> Firing:
+        """See `graft.service.triggers.webhooks.deliver`. Await `read_barrier` first."""
+        return await self._runs.deliver_webhook(delivery)
 
     async def send_values(self, directory: Path) -> None:
         await self.bundles.copy_values(BlobDirectory(directory))

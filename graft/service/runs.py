@@ -39,6 +39,7 @@ from graft.engine.records import NONE, Run, Step, answer_key, digest
 from graft.engine.scheduler.admission import EXISTS
 from graft.engine.state import State
 from graft.engine.steps import RESTART
+from graft.engine.triggers import pinned_runs
 from graft.engine_driver.environment import Offer
 from graft.engine_driver.host import Host
 from graft.engine_driver.state.cached_results import DELETE_BATCH_SIZE, results_of
@@ -70,6 +71,8 @@ from graft.statuses import FINAL, INTERRUPTED, PERSON, STORE_FULL
 
 if TYPE_CHECKING:
     from graft.service.tokens import TokenOperations
+    from graft.service.triggers.firing import Firing
+    from graft.service.triggers.webhooks import Delivery
 
 POLL_SECONDS: Final = 0.25  # how often `wait` checks whether the run needs user input
 BURST_EVENTS: Final = 1000  # events per read that count as a burst
@@ -264,6 +267,12 @@ class Runs(RunReader):
         return waits and not any(step.member and not step.needs_user for step in steps)
 
     # Operations
+
+    async def deliver_webhook(self, delivery: Delivery) -> Firing:
+        """Authenticate a delivery to a webhook trigger, and start its run unless it is a duplicate."""
+        from graft.service.triggers.webhooks import deliver
+
+        return await deliver(self._host, delivery)
 
     async def cancel(self, run_id: str, path: str | None = None, reason: str = "", *, by: str = "") -> None:
         """Request cancellation of a run or a step. Raises RunConflict if it has finished or is an active undo."""
@@ -472,7 +481,13 @@ class Runs(RunReader):
         description = format_attribution(by, reason)
         runs = [run for run in map(self._view.run_by_id, run_ids) if run is not None]
         batches = removal_batches(self._view, runs)
+        pinned = pinned_runs(self._host.engine.state)
         for run in chain(runs, *batches):
+            if run.no in pinned:
+                raise RunConflict(
+                    f"run {run.id} cannot be removed until the trigger {pinned[run.no]} has handled it",
+                    hint=f"see `graft flows show {pinned[run.no].rpartition(':')[0]}`",
+                )
             if run.status not in FINAL:
                 raise RunConflict(
                     f"run {run.id} has not finished: {run.status}",

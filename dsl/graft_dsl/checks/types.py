@@ -32,6 +32,7 @@ from graft_dsl.grammar.node_kind import CheckContext
 from graft_dsl.kinds import KINDS
 from graft_dsl.kinds.commands import LINES, is_check
 from graft_dsl.reader.schedules import check_schedules
+from graft_dsl.reader.triggers import check_triggers
 from graft_dsl.suggest import quoted, with_article
 
 
@@ -42,6 +43,7 @@ def check_flow(flow: FlowDecl, signatures: Signatures) -> None:
     checker.check_defaults()
     check_flow_concurrency(flow, typing)
     check_schedules(flow)
+    check_triggers(flow)
     checker.check_block(flow.root)
     flow.result = checker.check_outputs()
     for hook in flow.hooks.values():

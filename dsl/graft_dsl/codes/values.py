@@ -448,4 +448,19 @@ CODES: tuple[Code, ...] = (
         """,
         fix=("cron = '0 25 * * *'", "cron = '0 23 * * *'"),
     ),
+    code(
+        "GR521",
+        "invalid trigger",
+        """
+        A trigger needs exactly one of `webhook` (with the name of a secret), `file` (a glob pattern) and `flow` (the
+        name of another flow). It cannot set secret params.
+        """,
+        """
+        [nodes.hello]
+        run = 'true'
+        [[triggers]]
+        file = 'incoming/'
+        """,
+        fix=("file = 'incoming/'", "file = 'incoming/*.csv'"),
+    ),
 )

@@ -18,6 +18,7 @@ from graft_dsl.diagnostics import DiagnosticReport
 from graft_dsl.editor.key_tables import shape_at
 from graft_dsl.expressions import parse_expression
 from graft_dsl.grammar.shapes import Fields
+from graft_dsl.grammar.triggers import event_type
 from graft_dsl.reader.schedules import SCHEDULE_TYPE
 from graft_dsl.toml.locations import Path
 
@@ -101,6 +102,9 @@ def scope_at(flow: FlowDecl, path: Path) -> EditorScope:
     """Return the scope of the value at `path`."""
     if path[:1] == ("schedules",):
         return EditorScope(flow, flow.outside, None, "schedules", {"schedule": SCHEDULE_TYPE})
+    if path[:1] == ("triggers",):
+        table = next((trigger.written for trigger in flow.triggers if trigger.at == path[:2]), {})
+        return EditorScope(flow, flow.outside, None, "triggers", {"trigger": event_type(table)})
     block, node, rest = flow.root, None, path
     while len(rest) > 1 and rest[0] in ("nodes", "finally"):
         node = (block.nodes if rest[0] == "nodes" else block.finals).get(str(rest[1]))

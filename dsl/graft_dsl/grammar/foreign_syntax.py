@@ -89,7 +89,7 @@ ADVICE: dict[str, str] = {
     "while": """loop with `repeat = { until = "CONDITION", every = "30s", max = 100 }`""",
     "schedule": _SCHEDULE,
     "cron": _SCHEDULE,
-    "triggers": _SCHEDULE,
+    "triggers": "add a top-level [[triggers]] table with `webhook`, `file` or `flow`",
     "else": "add a second node with the opposite `when`",
     "switch": "add a node with `when` for each case",
     **dict.fromkeys(

@@ -36,6 +36,7 @@ from graft_dsl.grammar.shapes import (
     Text,
     TypeText,
 )
+from graft_dsl.grammar.triggers import TRIGGER
 from graft_dsl.kinds import KINDS
 
 TASKS = tuple(kind for kind in KINDS if kind in TASK_KINDS)
@@ -234,6 +235,7 @@ TOP_LEVEL_KEYS: dict[str, KeySpec] = {
     "state": KeySpec(TableOf(STATE_FIELD, "name of a field"), "state shared by the steps of a run"),
     "concurrency": KeySpec(CONCURRENCY, "a limit on concurrent runs of the flow"),
     "schedules": KeySpec(ListOf(SCHEDULE), "recurring runs, registered with `graft schedule add`"),
+    "triggers": KeySpec(ListOf(TRIGGER), "events that start the flow, registered with `graft deploy`"),
     "retention": KeySpec(RETENTION, "which finished runs to keep"),
     "defaults": KeySpec(Anything(), f"modifiers for every `{' '.join(TASKS)}` node; `[defaults.KIND]` for one kind"),
     "nodes": KeySpec(Nodes(), "the nodes"),

@@ -23,6 +23,7 @@ from graft_dsl.grammar.keys import (
 )
 from graft_dsl.grammar.modifiers import CONCURRENCY, LAYERS
 from graft_dsl.grammar.shapes import Fields, OneOf, Shape, describe_shape
+from graft_dsl.grammar.triggers import TRIGGER
 from graft_dsl.kinds import KINDS
 
 
@@ -47,6 +48,7 @@ def _lines() -> Iterator[str]:
     yield from ("## `[params.NAME]`", "", *_fields(PARAM), "## `[secrets.NAME]`", "", *_fields(SECRET))
     yield from ("## `[resources.NAME]`", "", *_fields(POOL), "## `[concurrency]`", "", *_fields(CONCURRENCY))
     yield from ("## `[[schedules]]`", "", *_fields(SCHEDULE))
+    yield from ("## `[[triggers]]`", "", *_fields(TRIGGER))
     yield from ("## `[state.NAME]`", "", *_fields(STATE_FIELD))
     yield from ("## `[on.EVENT]`", "", *_fields(HOOKS))
     yield from _simulation()

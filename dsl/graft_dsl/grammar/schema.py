@@ -54,6 +54,7 @@ from graft_dsl.grammar.shapes import (
     Tolerance,
     TypeText,
 )
+from graft_dsl.grammar.triggers import KIND_KEYS, TRIGGER
 from graft_dsl.kinds import KINDS
 from graft_dsl.reader.matrix import CHOICES
 
@@ -182,6 +183,8 @@ def _fields_schema(shape: Fields) -> Schema:
         table["oneOf"] = [{"required": [key]} for key in shape.keys]
     if shape is SCHEDULE:
         table["oneOf"] = [{"required": [key]} for key in ("cron", "every")]
+    if shape is TRIGGER:
+        table["oneOf"] = [{"required": [key]} for key in KIND_KEYS]
     if shape is PARAM:
         table["anyOf"] = [{"required": [key]} for key in ("type", "default", "values")]
     if shape.shorthand is None:

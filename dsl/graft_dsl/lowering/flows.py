@@ -33,6 +33,7 @@ from graft_dsl.checks.expression_types import RUN
 from graft_dsl.checks.signatures import Signatures
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
 from graft_dsl.expressions import Parsed, Problem
+from graft_dsl.grammar.triggers import ANY_EVENT_TYPE
 from graft_dsl.kinds.python import is_target
 from graft_dsl.lowering.inference import ExpressionLowering
 from graft_dsl.reader.schedules import SCHEDULE_TYPE
@@ -107,7 +108,7 @@ class _Analysis:
             self.result = self.expression(flow.root, None, flow.outputs)
         for hook in flow.hooks.values():
             self.node(flow.outside, hook)
-        others = [flow.default_leaves, flow.concurrency, [schedule.keys for schedule in flow.schedules]]
+        others = [flow.default_leaves, flow.concurrency, [rule.keys for rule in (*flow.schedules, *flow.triggers)]]
         for expr in _expressions(others):
             self.expression(flow.outside, None, expr)
 
@@ -185,7 +186,7 @@ class _Analysis:
         if name.endswith(".out"):
             return self.node_variable(block, node, name.removesuffix(".out"))
         if node is None:
-            return from_stored(SCHEDULE_TYPE) if name == "schedule" else ANY
+            return from_stored({"schedule": SCHEDULE_TYPE, "trigger": ANY_EVENT_TYPE}.get(name, "any"))
         if name == "index" and (layer := index_source(block, node, key)) is not None:
             items = self.items(layer[0])
             return key_type(items) if layer[1] == "map" and items.names & MAPPINGS else INT

@@ -22,6 +22,7 @@ from graft_dsl.grammar.keys import (
     HOOKS,
     MODIFIERS,
     PARAM,
+    SCHEDULE,
     SECRET,
     TASKS,
     TOP_LEVEL_KEYS,
@@ -41,13 +42,14 @@ from graft_dsl.grammar.names import (
 )
 from graft_dsl.grammar.shapes import AttachedNode, Form, MachineResources, Matrix, Nodes, Shape, TableOf
 from graft_dsl.grammar.translations import TRANSLATIONS
+from graft_dsl.grammar.triggers import TRIGGER
 from graft_dsl.kinds import KINDS
 from graft_dsl.reader.includes import apply_template
 from graft_dsl.reader.matrix import key_of, read_matrix
 from graft_dsl.reader.params import read_param
-from graft_dsl.reader.schedules import read_schedules
 from graft_dsl.reader.shared_state import read_state
 from graft_dsl.reader.simulation import read_simulation
+from graft_dsl.reader.start_rules import read_rules
 from graft_dsl.reader.values import INVALID, ValueReader, describe_value
 from graft_dsl.suggest import format_names, quoted
 from graft_dsl.toml.locations import DocumentSource
@@ -92,7 +94,8 @@ class _FlowReader:
         read_state(self.values, self.flow, document.get("state", {}))
         if "concurrency" in document:
             read_concurrency(self.values, self.flow, document["concurrency"])
-        read_schedules(self.values, self.flow, document.get("schedules", []))
+        self.flow.schedules = read_rules(self.values, "schedule", SCHEDULE, document.get("schedules", []))
+        self.flow.triggers = read_rules(self.values, "trigger", TRIGGER, document.get("triggers", []))
         self.read_defaults(document.get("defaults", {}))
         self.read_nodes(document.get("nodes", {}), ("nodes",), self.flow.root, final=False)
         self.read_nodes(document.get("finally", {}), ("finally",), self.flow.root, final=True)

@@ -16,6 +16,7 @@ from graft.api.params import ParamView, param_view
 from graft.api.timestamps import iso
 from graft.cli.render.plans import change_lines
 from graft.cli.render.styles import Span
+from graft.cli.render.triggers import trigger_lines, trigger_record
 
 MAX_LISTED_FILES: Final = 20
 HEAD: Final = ("NAME", "VERSION", "SCHEDULES", "TRIGGERS", "SINCE", "NOTE")
@@ -35,6 +36,7 @@ def deployment_record(deployment: DeploymentView) -> dict[str, Any]:
         "shown_version": deployment.number,
         "base": deployment.content.base,
         "params": [asdict(param_view(param)) for param in deployment.content.plan.root.params],
+        "triggers": list(map(trigger_record, deployment.triggers)),
         "versions": [asdict(version) | {"deployed_at": iso(version.deployed_at)} for version in deployment.versions],
     }
 
@@ -49,7 +51,7 @@ def deployment_lines(deployment: DeploymentView, schedules: Sequence[str]) -> It
     sections = {
         "Params": [_describe_param(param_view(param)) for param in plan.root.params],
         "Schedules": schedules,
-        "Triggers": [f"{trigger.name}: {trigger.describe()}" for trigger in deployment.content.triggers],
+        "Triggers": trigger_lines(deployment),
         "Versions": [
             f"{'*' if version.number == flow.version else ' '} {version.number:<3} "
             f"{formatting.timestamp(version.deployed_at)}  {version.note}"

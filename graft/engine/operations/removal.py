@@ -13,17 +13,19 @@ from graft.engine.effects import RunRemoved
 from graft.engine.records import ANSWER, QUESTION, REMOVED, FlowRetention, Run, id_key, run_key
 from graft.engine.scheduler import pools
 from graft.engine.state import State
+from graft.engine.triggers import pinned_runs
 from graft.statuses import FINAL
 
 
 def remove(s: State, command: RemoveRuns) -> list[int]:
-    """Remove runs and return their numbers. Skip runs with live hooks, which read their params and outputs."""
+    """Remove runs and return their numbers. Skip runs whose params and outputs a hook or trigger still needs."""
     removed: list[int] = []
+    pinned = pinned_runs(s)
     for no, generation in command.runs:
         run = s.runs.get(no)
         if run is None or run.status not in FINAL:
             continue
-        if run.generation == generation and no not in s.hooks:
+        if run.generation == generation and no not in s.hooks and no not in pinned:
             _remove(s, run)
             removed.append(no)
         else:

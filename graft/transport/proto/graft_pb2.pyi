@@ -31,6 +31,8 @@ from graft.transport.proto.records_pb2 import DeploymentView as DeploymentView
 from graft.transport.proto.records_pb2 import VersionView as VersionView
 from graft.transport.proto.records_pb2 import Deploy as Deploy
 from graft.transport.proto.records_pb2 import RunRetention as RunRetention
+from graft.transport.proto.records_pb2 import TriggerView as TriggerView
+from graft.transport.proto.records_pb2 import FiringView as FiringView
 from graft.transport.proto.records_pb2 import CachedView as CachedView
 
 DESCRIPTOR: _descriptor.FileDescriptor

@@ -506,16 +506,18 @@ class DeploymentSummary(_message.Message):
     def __init__(self, name: _Optional[str] = ..., doc: _Optional[str] = ..., version: _Optional[int] = ..., activated_at: _Optional[int] = ..., note: _Optional[str] = ..., schedule_count: _Optional[int] = ..., trigger_count: _Optional[int] = ...) -> None: ...
 
 class DeploymentView(_message.Message):
-    __slots__ = ("summary", "versions", "number", "content")
+    __slots__ = ("summary", "versions", "number", "content", "triggers")
     SUMMARY_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     CONTENT_FIELD_NUMBER: _ClassVar[int]
+    TRIGGERS_FIELD_NUMBER: _ClassVar[int]
     summary: DeploymentSummary
     versions: _containers.RepeatedCompositeFieldContainer[VersionView]
     number: int
     content: Deploy
-    def __init__(self, summary: _Optional[_Union[DeploymentSummary, _Mapping]] = ..., versions: _Optional[_Iterable[_Union[VersionView, _Mapping]]] = ..., number: _Optional[int] = ..., content: _Optional[_Union[Deploy, _Mapping]] = ...) -> None: ...
+    triggers: _containers.RepeatedCompositeFieldContainer[TriggerView]
+    def __init__(self, summary: _Optional[_Union[DeploymentSummary, _Mapping]] = ..., versions: _Optional[_Iterable[_Union[VersionView, _Mapping]]] = ..., number: _Optional[int] = ..., content: _Optional[_Union[Deploy, _Mapping]] = ..., triggers: _Optional[_Iterable[_Union[TriggerView, _Mapping]]] = ...) -> None: ...
 
 class VersionView(_message.Message):
     __slots__ = ("number", "replaced", "deployed_at", "note", "plan_hash")
@@ -554,6 +556,38 @@ class RunRetention(_message.Message):
     keep: int
     age_ms: int
     def __init__(self, keep: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
+
+class TriggerView(_message.Message):
+    __slots__ = ("name", "kind", "description", "url_path", "problem", "pending", "firings")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    URL_PATH_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    PENDING_FIELD_NUMBER: _ClassVar[int]
+    FIRINGS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    kind: str
+    description: str
+    url_path: str
+    problem: str
+    pending: int
+    firings: _containers.RepeatedCompositeFieldContainer[FiringView]
+    def __init__(self, name: _Optional[str] = ..., kind: _Optional[str] = ..., description: _Optional[str] = ..., url_path: _Optional[str] = ..., problem: _Optional[str] = ..., pending: _Optional[int] = ..., firings: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ...) -> None: ...
+
+class FiringView(_message.Message):
+    __slots__ = ("at", "event", "outcome", "run_id", "reason")
+    AT_FIELD_NUMBER: _ClassVar[int]
+    EVENT_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    at: int
+    event: str
+    outcome: str
+    run_id: str
+    reason: str
+    def __init__(self, at: _Optional[int] = ..., event: _Optional[str] = ..., outcome: _Optional[str] = ..., run_id: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class CachedView(_message.Message):
     __slots__ = ("node", "run_id", "path", "made_at", "until", "size", "parts")

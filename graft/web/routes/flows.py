@@ -15,6 +15,7 @@ from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentSummary, Version
 from graft.api.params import ParamView, param_view
 from graft.api.protocol import RunReader, Service
 from graft.api.schedules import ScheduleView
+from graft.api.triggers import TriggerView
 from graft.web.records import Cursor, Limit, RunRow, StartedRun, run_row
 from graft.web.routing import Route
 
@@ -48,10 +49,11 @@ class FlowPage:
 
 @frozen
 class FlowDetail(FlowRow):
-    """A flow with the params of its current version, and its stored versions, newest first."""
+    """A flow with the params and triggers of its current version, and its stored versions, newest first."""
 
     params: tuple[ParamView, ...]
     versions: tuple[VersionView, ...]
+    triggers: tuple[TriggerView, ...]
 
 
 @frozen
@@ -96,6 +98,7 @@ async def get_flow(reader: RunReader, name: str) -> FlowDetail:
     return FlowDetail(
         **asdict(_flow_row(flow), recurse=False),
         params=tuple(map(param_view, deployment.content.plan.root.params)) if deployment else (),
+        triggers=deployment.triggers if deployment else (),
         versions=deployment.versions if deployment else (),
     )
 

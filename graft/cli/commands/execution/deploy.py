@@ -137,7 +137,9 @@ def _report(request: Deploy, comparison: _Comparison, version: int | None, as_js
 def _print_next_steps(flow: str, request: Deploy, location: Location, detach: bool) -> None:
     for trigger in request.triggers:
         note(f"trigger {trigger.name}: {trigger.describe()}")
-    if request.schedules or request.triggers:
+    if any(trigger.kind == "webhook" for trigger in request.triggers):
+        note(f"webhooks need `graft serve` with `web.listen`; `graft flows show {request.plan.name}` has their paths")
+    if request.schedules or any(trigger.kind != "webhook" for trigger in request.triggers):
         note(environment_text(location, detach, "scheduled and triggered runs"))
         hint = f"start one with `graft deploy {quote(flow)} --detach{location.flags}` or `graft serve`"
         warn_if_no_scheduler(location, hint)

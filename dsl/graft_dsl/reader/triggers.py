@@ -1,0 +1,132 @@
+"""Checking and building of `[[triggers]]`. Like schedules, they are not part of the plan."""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+from typing import Any, Final
+
+from graft.plan import DeclaredSecret
+from graft.plan.schedules import LOCAL_NAME
+from graft.plan.triggers import MAX_TRIGGERS, DeclaredTrigger, TriggerKind
+from graft_dsl.checks.expression_types import ExpressionTyper
+from graft_dsl.declarations import FlowDecl, StartRuleDecl
+from graft_dsl.diagnostics import At
+from graft_dsl.grammar.triggers import KIND_KEYS, event_type, kinds_in
+from graft_dsl.reader.start_rules import NAME_FORM, check_params, params_tree
+from graft_dsl.suggest import quoted
+
+DEFAULT_SETTLE_MS: Final = 10_000
+
+_INVALID_TEXT: Final = (
+    ("header", r"[^A-Za-z0-9_-]", "a header name, without a colon or a value"),
+    ("marker", r"[/\\*?\0]", 'a suffix for the name of the file, such as ".done"'),
+    ("file", r"/$", 'a pattern for files, such as "incoming/*"'),
+    ("file", r"^~|://|\\|\0|\{.*,.*\}", "a local path with `/` separators, and the wildcards `*`, `?`, `[…]` or `**`"),
+    ("file", r"[^/]\*\*|\*\*[^/]", '`**` as a whole path component, as in "incoming/**/*.csv"'),
+    ("flow", r"[/\s]|\.(toml|py)$", "the `name` of a flow, not its file"),
+)
+"""Values that could never produce an event: the key, a pattern that finds the mistake, and what is expected."""
+
+
+def check_triggers(flow: FlowDecl) -> None:
+    if len(flow.triggers) > MAX_TRIGGERS:
+        flow.report.error("GR521", f"a flow can have at most {MAX_TRIGGERS} triggers", flow.triggers[-1].at, part="key")
+    seen: dict[str, At] = {}
+    for trigger in flow.triggers:
+        kinds = kinds_in(trigger.written)
+        if len(kinds) != 1:
+            message = "a trigger needs exactly one of `webhook`, `file` and `flow`"
+            flow.report.error("GR521", message, trigger.at, part="key")
+            continue
+        _check_name(flow, trigger, trigger.keys.get("name", kinds[0]), seen)
+        _check_keys(flow, trigger, kinds[0])
+        if kinds[0] == "webhook":
+            _check_secret(flow, trigger)
+        _check_expressions(flow, trigger)
+
+
+def _check_name(flow: FlowDecl, trigger: StartRuleDecl, name: str, seen: dict[str, At]) -> None:
+    if not LOCAL_NAME.fullmatch(name):
+        flow.report.error("GR017", f"invalid trigger name {quoted(name)}", (*trigger.at, "name"), expected=NAME_FORM)
+    elif name in seen:
+        flow.report.error(
+            "GR018",
+            f"duplicate trigger name {quoted(name)}",
+            trigger.at,
+            part="key",
+            suggestion="give each trigger its own `name`",
+            notes=[("the other one is here", seen[name], "key", None)],
+        )
+    seen.setdefault(name, trigger.at)
+
+
+def _check_keys(flow: FlowDecl, trigger: StartRuleDecl, kind: TriggerKind) -> None:
+    report, keys, at = flow.report, trigger.keys, trigger.at
+    for owner, owned in KIND_KEYS.items():
+        for key in owned:
+            if key in trigger.written and owner != kind:
+                report.error("GR023", f"`{key}` requires `{owner}`", (*at, key), part="key")
+    for key, mistake, expected in _INVALID_TEXT:
+        if re.search(mistake, keys.get(key, "")):
+            report.error("GR521", f"invalid `{key}` {quoted(keys[key])}", (*at, key), expected=expected)
+    if keys.get("flow") == flow.name:
+        report.error("GR521", "a flow cannot trigger itself", (*at, "flow"), suggestion="use `repeat` or a schedule")
+
+
+def _check_secret(flow: FlowDecl, trigger: StartRuleDecl) -> None:
+    suggestion = 'set secret = "HOOK", and declare HOOK = { env = "HOOK_SECRET" } in `[secrets]`'
+    if "secret" not in trigger.written:
+        flow.report.error("GR521", "a webhook needs a `secret`", trigger.at, part="key", suggestion=suggestion)
+    elif "secret" in trigger.keys and trigger.keys["secret"] not in flow.secrets:
+        message = "`secret` must name one of the flow's secrets"
+        flow.report.error("GR521", message, (*trigger.at, "secret"), suggestion=suggestion)
+
+
+def _check_expressions(flow: FlowDecl, trigger: StartRuleDecl) -> None:
+    typing = ExpressionTyper(flow, only={"trigger": event_type(trigger.written)})
+    check_params(flow, typing, trigger, "trigger", "GR521")
+    if "when" in trigger.keys:
+        typing.type_of(None, None, trigger.keys["when"], "bool", "`when`")
+    if (delivery_id := trigger.keys.get("delivery_id")) is None:
+        return
+    typing.expect_strings(None, None, [delivery_id], "`delivery_id`")
+    if delivery_id.constant:
+        message = "with a constant `delivery_id`, only the first delivery would start a run"
+        flow.report.error("GR521", message, delivery_id.at, suggestion='delivery_id = "${ trigger.body.id }"')
+
+
+def build_triggers(flow: FlowDecl) -> tuple[DeclaredTrigger, ...]:
+    return tuple(_trigger(flow, trigger.keys) for trigger in flow.triggers)
+
+
+def _secret(flow: FlowDecl, name: str) -> DeclaredSecret:
+    """Return a secret's source. A file is located by its absolute path, since bundles omit it."""
+    secret = flow.secrets[name]
+    if secret.source == "env":
+        return DeclaredSecret(name, "env", secret.ref)
+    return DeclaredSecret(name, "file", os.path.join(os.path.realpath(flow.base), secret.ref))
+
+
+def _trigger(flow: FlowDecl, keys: dict[str, Any]) -> DeclaredTrigger:
+    [kind] = kinds_in(keys)
+    source = keys[kind]
+    if kind == "file":
+        source = os.path.normpath(os.path.join(glob.escape(os.path.realpath(flow.base)), source))
+    statuses = set(keys.get("status", ("succeeded",) if kind == "flow" else ()))
+    if "failed" in statuses:
+        statuses.add("timed_out")  # as for the `failure` hook
+    return DeclaredTrigger(
+        name=keys.get("name", kind),
+        kind=kind,
+        source=source,
+        params=params_tree(keys),
+        when=keys["when"].tree if "when" in keys else None,
+        secret=_secret(flow, keys["secret"]) if "secret" in keys else None,
+        header=keys.get("header", "").lower(),
+        delivery_id=keys["delivery_id"].tree if "delivery_id" in keys else None,
+        settle_ms=keys.get("settle", DEFAULT_SETTLE_MS if kind == "file" and "marker" not in keys else 0),
+        statuses=tuple(sorted(statuses)),
+        marker=keys.get("marker", ""),
+    )

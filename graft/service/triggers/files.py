@@ -1,0 +1,130 @@
+"""File arrival, detected by scanning. Change notifications would miss network file systems and any downtime."""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import stat
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import trio
+
+from graft.engine.triggers import receipt_key, receipt_prefix
+from graft.errors import UsageError
+from graft.service.triggers.firing import ActiveTrigger, Event
+from graft.service.triggers.receipts import EXPIRY_INTERVAL_SECONDS, expire_receipts
+
+MAX_FILES: Final = 100_000
+PARTIAL_SUFFIXES: Final = (".tmp", ".temp", ".part", ".partial", ".filepart", ".crdownload", "~")
+HIDDEN_PREFIXES: Final = (".", "~$")
+
+_ESCAPED = re.compile(r"\[([*?[])\]")  # by `glob.escape`
+_WILDCARD = re.compile(r"[*?[]")
+
+
+class FileVersion(NamedTuple):
+    """The identity of an arrival. It omits the inode, which may differ between members."""
+
+    modified_ns: int
+    path: str
+    size: int
+
+    @property
+    def id(self) -> str:
+        return f"{self.modified_ns} {self.size} {self.path}"
+
+
+class FileSource:
+    """The events of one file trigger. Stability is measured on this member's clock, never by a file's timestamp."""
+
+    def __init__(self, trigger: ActiveTrigger) -> None:
+        self._trigger = trigger
+        self._first_seen: dict[FileVersion, float] = {}
+        self._handled: set[str] = set()  # event ids
+        self._next_expiry = -math.inf
+
+    def acknowledge(self, event: Event) -> None:
+        self._handled.add(event.id)
+
+    async def events(self) -> AsyncGenerator[Event, None]:
+        """Yield the complete, unhandled files, oldest first. Raises UsageError if any cannot be read."""
+        trigger, marker = self._trigger, self._trigger.declared.marker
+        settled, misnamed = await trio.to_thread.run_sync(self._scan, abandon_on_cancel=True)
+        await self._expire_receipts()
+        for file in settled:
+            await trio.lowlevel.checkpoint()
+            if trigger.duplicate_of(file.id):
+                self._handled.add(file.id)
+            # Behind a backlog, the scan may be out of date.
+            elif file == await trio.to_thread.run_sync(_version_of, file.path, marker, abandon_on_cancel=True):
+                yield _event(file)
+        if misnamed:
+            raise UsageError(f"the name of {min(misnamed)!a} is not UTF-8; rename the file")
+
+    def _scan(self) -> tuple[list[FileVersion], set[str]]:
+        """Return the unhandled files that have settled, and the paths that cannot be passed to a run."""
+        declared, host = self._trigger.declared, self._trigger.host
+        started_at = host.environment.clock.monotonic()
+        try:
+            files = list(find_files(declared.source, declared.marker))
+        except (OSError, ValueError) as error:
+            reason = getattr(error, "strerror", error)
+            raise UsageError(f"member {host.member} cannot scan {declared.source}: {reason}") from None
+        finished_at = host.environment.clock.monotonic()
+        misnamed = {file.path for file in files if file.path.encode(errors="replace").decode() != file.path}
+        seen = {file: self._first_seen.get(file, finished_at) for file in files if file.path not in misnamed}
+        self._first_seen, self._handled = seen, self._handled & {file.id for file in seen}
+        cutoff = started_at - declared.settle_ms / 1000 if declared.settle_ms else math.inf
+        return sorted(file for file in seen if seen[file] <= cutoff and file.id not in self._handled), misnamed
+
+    async def _expire_receipts(self) -> None:
+        if trio.current_time() < self._next_expiry:
+            return
+        name = self._trigger.name
+        present = await trio.to_thread.run_sync(lambda: {receipt_key(name, file.id) for file in self._first_seen})
+        await expire_receipts(self._trigger.host, receipt_prefix(name), renew=present)
+        self._next_expiry = trio.current_time() + EXPIRY_INTERVAL_SECONDS
+
+
+def _event(file: FileVersion) -> Event:
+    data: dict[str, object] = {"path": file.path, "name": os.path.basename(file.path), "size": file.size}
+    with suppress(OverflowError, ValueError, OSError):  # a file can have any timestamp
+        data["modified_at"] = datetime.fromtimestamp(file.modified_ns / 1e9, UTC).isoformat(timespec="milliseconds")
+    return Event(file.id, file.path, data)
+
+
+def find_files(pattern: str, marker: str) -> Iterator[FileVersion]:
+    """Yield the matching files, except hidden, partial and unmarked ones. Raises OSError or ValueError."""
+    root, rest = _split_pattern(pattern)
+    os.scandir(root).close()  # `glob` would hide a missing or unreadable directory
+    skips_hidden = not any(part.startswith(HIDDEN_PREFIXES) for part in rest)
+    suffixes = tuple(suffix for suffix in (*PARTIAL_SUFFIXES, marker.lower()) if not pattern.lower().endswith(suffix))
+    for count, path in enumerate(root.glob("/".join(rest))):
+        if count >= MAX_FILES:
+            raise ValueError(f"more than {MAX_FILES:,} files match; move the processed ones elsewhere")
+        is_hidden = skips_hidden and any(part.startswith(HIDDEN_PREFIXES) for part in path.parts[len(root.parts) :])
+        if not is_hidden and not path.name.lower().endswith(suffixes) and (file := _version_of(str(path), marker)):
+            yield file
+
+
+def _split_pattern(pattern: str) -> tuple[Path, tuple[str, ...]]:
+    """Split a pattern into its deepest literal directory and the remaining components."""
+    parts = Path(f"{pattern}/*" if pattern.endswith("**") else pattern).parts
+    depth = next((i for i, part in enumerate(parts) if _WILDCARD.search(_ESCAPED.sub("", part))), len(parts) - 1)
+    return Path(*(_ESCAPED.sub(r"\1", part) for part in parts[:depth])), parts[depth:]
+
+
+def _version_of(path: str, marker: str) -> FileVersion | None:
+    """Inspect a regular file. A marker that is older than the file belongs to an earlier version."""
+    try:
+        status = os.stat(path)
+        if marker and os.stat(path + marker).st_mtime_ns < status.st_mtime_ns:
+            return None
+    except OSError:  # it was moved meanwhile, is a broken link, or has no marker yet
+        return None
+    return FileVersion(status.st_mtime_ns, path, status.st_size) if stat.S_ISREG(status.st_mode) else None

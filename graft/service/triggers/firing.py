@@ -1,0 +1,160 @@
+"""Evaluation of an event against a trigger, and its submission to the engine."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+from attrs import frozen
+
+from graft.api.validation import validate_values
+from graft.engine.commands import StartRun
+from graft.engine.deployed_versions import DeployedVersion
+from graft.engine.scheduler.admission import check_admission
+from graft.engine.trigger_commands import FireTrigger, ReportTrigger
+from graft.engine.triggers import DUPLICATE, FAILED, IGNORED, MAX_TEXT_LENGTH, STARTED, read_receipt, receipt_key
+from graft.engine_driver.host import Host
+from graft.engine_driver.state.evaluation import concurrency_key
+from graft.engine_driver.state.reasons import plain_reason
+from graft.errors import ExpressionError, GraftError, InvalidParams, RunConflict
+from graft.expressions import Tree, compile_tree
+from graft.plan import Plan
+from graft.plan.quantities import render_size
+from graft.plan.spilled import INLINE_BYTES
+from graft.plan.tags import exported
+from graft.plan.triggers import DeclaredTrigger, decode_trigger
+from graft.worker.spilled_inputs import InputLoader
+
+MAX_PARAMS_BYTES: Final = 4 << 20
+
+
+@frozen
+class Event:
+    """An occurrence that may start a run. `data` is the value of `trigger`, in stored form (`graft.plan.tags`)."""
+
+    id: str
+    label: str
+    data: dict[str, Any]
+    verdict: Firing | None = None  # why no run can start, if its source knows. `when` takes precedence if there is data
+
+
+@frozen
+class Firing:
+    """The durable outcome of an event: `started`, `duplicate`, `ignored` or `failed`."""
+
+    outcome: str
+    run_id: str = ""
+    reason: str = ""
+
+
+class ActiveTrigger:
+    """A trigger as one version of its flow declares it. `name` is `FLOW:NAME`, and must exist."""
+
+    def __init__(self, host: Host, name: str) -> None:
+        record = host.engine.state.triggers[name]
+        self.host, self.name, self.flow = host, name, record.flow
+        self.declared: DeclaredTrigger = decode_trigger(record.rule)
+        self.version: DeployedVersion = host.engine.state.deployments[record.flow].current
+        graph = host.view.plan(self.version.plan)
+        assert graph is not None, "the plan of a deployment is never dropped"
+        self.plan: Plan = graph.plan
+
+    @property
+    def is_current(self) -> bool:
+        deployment = self.host.engine.state.deployments.get(self.flow)
+        return deployment is not None and (deployment.number, deployment.current) == (self.version.number, self.version)
+
+    @property
+    def problem(self) -> str:
+        record = self.host.engine.state.triggers.get(self.name)
+        return "" if record is None else record.problem
+
+    async def report(self, problem: str) -> None:
+        """Show a problem to users, or clear it with "". Raises Rejected."""
+        problem = problem[:MAX_TEXT_LENGTH]
+        if problem != self.problem and self.is_current:
+            await self.host.submitter.request(ReportTrigger(self.name, problem, **self.host.stamp()))
+
+    def duplicate_of(self, event_id: str) -> Firing | None:
+        """Return the response to an event that was already handled, or None."""
+        view, run_id = self.host.view, self._run_id(event_id)
+        receipt = view.get("keys", receipt_key(self.name, event_id))
+        if receipt is None:  # a run may outlive its receipt
+            return Firing(DUPLICATE, run_id) if self.declared.kind != "flow" and view.run_no(run_id) else None
+        _, has_run = read_receipt(receipt)
+        return Firing(DUPLICATE, run_id if has_run else "")
+
+    async def fire(self, event: Event) -> Firing:
+        """Handle an event, and return once the outcome is durable.
+
+        Raises:
+            RunConflict: If the run cannot start yet. The event is not consumed.
+            Rejected: If the cluster is unavailable. Repeating the call is safe.
+        """
+        if duplicate := self.duplicate_of(event.id):
+            return duplicate
+        command = self._command(event)
+        rejection = self._predict_rejection(command) or (await self.host.submitter.request(command)).refused
+        if rejection == DUPLICATE:
+            return self.duplicate_of(event.id) or Firing(DUPLICATE)
+        if rejection is not None:
+            raise RunConflict(f"the run cannot start yet: {plain_reason(rejection)}")
+        return Firing(command.outcome, command.run_id, command.reason)
+
+    def _predict_rejection(self, command: FireTrigger) -> str | None:
+        """Check the flow's concurrency limit locally, so that waiting events do not fill the log."""
+        state = self.host.engine.state
+        if command.outcome != STARTED or command.plan not in state.plans:
+            return None
+        return check_admission(state, self.flow, StartRun("", command.plan, b"", key=command.key), None)
+
+    def _run_id(self, event_id: str) -> str:
+        return f"{self.flow[:100]}-{self.declared.name}-{receipt_key(self.name, event_id).hex()[-16:]}"
+
+    def _command(self, event: Event) -> FireTrigger:
+        version, stamp = self.version, dict[str, Any](self.host.stamp())
+        command = partial(FireTrigger, self.name, version.number, version.plan, event.id, event.label, **stamp)
+        try:
+            if event.data and not self._is_wanted(event):
+                return command(IGNORED, "`when` is false")
+            if event.verdict is not None:
+                return command(event.verdict.outcome, event.verdict.reason[:MAX_TEXT_LENGTH])
+            run_id = self._run_id(event.id)
+            params, key = self._start_values(event, run_id)
+        except GraftError as error:
+            return command(FAILED, " ".join(error.message.split())[:MAX_TEXT_LENGTH])
+        return command(STARTED, "", run_id, params, key)
+
+    def _is_wanted(self, event: Event) -> bool:
+        verdict = self.declared.when is None or evaluate(self.declared.when, event.data, "when")
+        if not isinstance(verdict, bool):
+            raise ExpressionError("`when` must be true or false")
+        return verdict
+
+    def _start_values(self, event: Event, run_id: str) -> tuple[bytes, str]:
+        """Return the run's stored params and its concurrency key."""
+        values, root = evaluate(self.declared.params, event.data, "params"), self.plan.root
+        params = validate_values(root.params, values if isinstance(values, dict) else {}, "invalid params:", "param")
+        stored = msgspec.json.encode(self.host.values.encrypt_params(run_id, root, params))
+        if len(stored) > MAX_PARAMS_BYTES:
+            raise InvalidParams(f"the params exceed {render_size(MAX_PARAMS_BYTES)}")
+        return stored, concurrency_key(self.plan, run_id, params, self.host.environment.clock.wall())
+
+
+def evaluate(tree: Tree, data: dict[str, Any], key: str) -> Any:
+    """Evaluate the expression under a trigger's `key` to plain JSON. Raises ExpressionError."""
+
+    def lookup(name: str) -> Any:
+        if name != "trigger":
+            raise ExpressionError(f"a trigger cannot read `{name[:80]}`")
+        return data
+
+    try:
+        return exported(InputLoader(_reject_large_value).evaluate(compile_tree(tree), lookup))
+    except ExpressionError as error:
+        raise ExpressionError(f"`{key}`: {error.message}") from None
+
+
+def _reject_large_value(sha256: str, size: int) -> bytes:
+    raise ExpressionError(f"a trigger cannot read values over {render_size(INLINE_BYTES)}; pass a path or the run id")

@@ -1,0 +1,38 @@
+"""Webhook deliveries. The trigger's own secret authenticates them, so they need no role."""
+
+from __future__ import annotations
+
+import trio
+
+from graft.engine.triggers import STARTED
+from graft.errors import Denied
+from graft.observability.audit import TRIGGERED, AuditRecord, RepeatFilter
+from graft.service.triggers.firing import Firing
+from graft.service.triggers.webhooks import Delivery
+from graft.web.backend import ANONYMOUS
+from graft.web.problems import HttpError, not_found
+from graft.web.routing import PUBLIC, Call, Route
+
+
+async def deliver_webhook(call: Call, name: str, trigger: str, body: bytes) -> Firing:
+    """Deliver an event to a webhook trigger, with the trigger's token or signature.
+
+    The response is sent once the outcome is durable. Repeating a delivery id starts no second run.
+    """
+    delivery = Delivery(name, trigger, body, dict(call.request.headers), dict(call.request.query_params))
+    async with call.backend.reading(ANONYMOUS) as service:
+        deliver = getattr(service, "deliver_webhook", None)  # only a member's own service has it
+        if deliver is None:
+            raise not_found("`graft ui` does not receive webhooks", hint="use `graft serve` with `web.listen`")
+        try:
+            firing: Firing = await deliver(delivery)
+        except Denied as error:
+            if not call.shared(RepeatFilter).is_repeat(("webhook", call.address), trio.current_time()):
+                call.audit(AuditRecord(error.reason, error.message, call.address, method="webhook"))
+            raise HttpError(401, "invalid_webhook", error.message) from None
+    if firing.outcome == STARTED:
+        call.audit(AuditRecord(TRIGGERED, f"a webhook started {firing.run_id}", call.address, method="webhook"))
+    return firing
+
+
+ROUTES = (Route("POST", "/flows/{name}/triggers/{trigger}", deliver_webhook, PUBLIC),)

@@ -1,0 +1,114 @@
+"""The declaration of triggers in TOML and Python."""
+
+import pytest
+
+from graft.errors import InvalidFlow
+from graft.plan import plan_hash
+from graft.plan.triggers import decode_trigger, encode_trigger
+from graft_dsl import compile_file
+from tests.support.python_flows import compile_python
+
+FLOW = """
+graft = 1
+name = "load"
+secrets.HOOK = { env = "HOOK" }
+params.text = { default = "" }
+params.key = { type = "string", secret = true, default = "none" }
+nodes.echo.value = "${ params.text + params.key }"
+"""
+TRIGGERS = """
+[[triggers]]
+webhook = "hmac"
+secret = "HOOK"
+header = "X-Signature"
+delivery_id = "${ trigger.body.id }"
+when = "trigger.headers['x-event'] == 'push'"
+params = { text = "${ trigger.body.ref }" }
+
+[[triggers]]
+file = "incoming/*.csv"
+params = { text = "${ trigger.path }" }
+
+[[triggers]]
+name = "alert"
+flow = "extract"
+status = ["failed"]
+"""
+PYTHON = """
+from graft import expression, flow, sh
+
+@flow(
+    secrets={"HOOK": {"env": "HOOK"}},
+    triggers=[
+        {
+            "webhook": "hmac",
+            "secret": "HOOK",
+            "header": "X-Signature",
+            "delivery_id": expression("trigger.body.id"),
+            "when": expression("trigger.headers['x-event'] == 'push'"),
+            "params": {"text": expression("trigger.body.ref")},
+        },
+        {"file": "incoming/*.csv", "params": {"text": expression("trigger.path")}},
+        {"name": "alert", "flow": "extract", "status": ["failed"]},
+    ],
+)
+def load(text: str = ""):
+    return sh("cat", stdin=text)
+"""
+
+
+def compiled(path, text):
+    path.write_text(text)
+    return compile_python(str(path)) if path.suffix == ".py" else compile_file(path)
+
+
+def test_defaults_and_encoding(tmp_path):
+    webhook, file, flow = triggers = compiled(tmp_path / "flow.toml", FLOW + TRIGGERS).triggers
+    assert (webhook.name, webhook.header) == ("webhook", "x-signature")
+    assert (file.source, file.settle_ms) == (f"{tmp_path}/incoming/*.csv", 10_000)
+    assert flow.describe() == "flow extract failed or timed_out"
+    assert tuple(decode_trigger(encode_trigger(trigger)) for trigger in triggers) == triggers
+
+
+def test_python_declares_the_same_triggers(tmp_path):
+    expected = compiled(tmp_path / "flow.toml", FLOW + TRIGGERS).triggers
+    assert compiled(tmp_path / "triggered_flow.py", PYTHON).triggers == expected
+
+
+def test_triggers_do_not_change_the_plan_hash(tmp_path):
+    path = tmp_path / "flow.toml"
+    assert plan_hash(compiled(path, FLOW + TRIGGERS).plan) == plan_hash(compiled(path, FLOW).plan)
+
+
+@pytest.mark.parametrize(
+    ("keys", "message"),
+    [
+        ("name = 'a'", "exactly one of"),
+        ("file = 'a', flow = 'b'", "exactly one of"),
+        ("file = 'a' }, { file = 'b'", "duplicate trigger name"),
+        ("file = 'a', name = 'a b'", "invalid trigger name"),
+        ("file = 'in/'", "invalid `file`"),
+        ("file = '~/in/*'", "invalid `file`"),
+        ("file = 's3://bucket/*'", "invalid `file`"),
+        ("file = '*.{csv,tsv}'", "invalid `file`"),
+        ("file = 'in/**.csv'", "invalid `file`"),
+        ("file = 'a', marker = '*.done'", "invalid `marker`"),
+        ("file = 'a', status = ['failed']", "`status` requires `flow`"),
+        ("file = 'a', params.text = '${ trigger.body }'", "body"),
+        ("file = 'a', params.text = '${ params.text }'", "params"),
+        ("file = 'a', params.txt = 'a'", "no param `txt`"),
+        ("file = 'a', params.key = 'a'", "cannot set the secret param"),
+        ("file = 'a', when = 'trigger.size'", "`when`"),
+        ("flow = 'load'", "cannot trigger itself"),
+        ("flow = 'extract.toml'", "invalid `flow`"),
+        ("webhook = 'token'", "needs a `secret`"),
+        ("webhook = 'token', secret = 'hunter2'", "must name one of"),
+        ("webhook = 'token', secret = 'HOOK', header = 'X-Key: 1'", "invalid `header`"),
+        ("webhook = 'token', secret = 'HOOK', delivery_id = 'trigger.body.id'", "constant `delivery_id`"),
+    ],
+)
+def test_diagnostics(tmp_path, keys, message):
+    with pytest.raises(InvalidFlow) as raised:
+        compiled(tmp_path / "flow.toml", f"{FLOW}triggers = [{{ {keys} }}]\n")
+    [error] = [found for found in raised.value.diagnostics if found.severity == "error"]
+    assert message in error.message

@@ -1,0 +1,184 @@
+"""Webhook triggers, through the HTTP API."""
+
+import base64
+import hmac
+
+import pytest
+import trio
+
+from graft.service.triggers.watcher import TriggerWatcher
+from tests.support.triggers import ECHO, ONE_AT_A_TIME, open_triggers
+from tests.support.web_api import as_user
+
+SECRET = "It's a Secret to Everybody"
+SECRETS = "secrets.HOOK = { env = 'TEST_HOOK' }\n"
+FLOW = SECRETS + ECHO
+TOKEN = "webhook = 'token'\nsecret = 'HOOK'\nparams.text = '${ trigger.body.text }'\n"
+
+
+@pytest.fixture(autouse=True)
+def secret(monkeypatch):
+    monkeypatch.setenv("TEST_HOOK", SECRET)
+
+
+async def post(triggers, id="1", body=b'{"text": "hi"}', headers=(), path="f/triggers/webhook"):
+    defaults = {"authorization": f"Bearer {SECRET}", "idempotency-key": id, **as_user("")}
+    return await triggers.api.post(f"/flows/{path}", content=body, headers=defaults | dict(headers))
+
+
+async def outcome(triggers, *args, **options):
+    response = await post(triggers, *args, **options)
+    assert response.status_code == 200, response.text
+    return response.json()["outcome"]
+
+
+async def test_concurrent_duplicates_start_one_run(triggers):
+    await triggers.deploy(TOKEN, FLOW)
+    responses = []
+
+    async def send():
+        responses.append((await post(triggers)).json())
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(8):
+            nursery.start_soon(send)
+    assert sorted(response["outcome"] for response in responses) == ["duplicate"] * 7 + ["started"]
+    assert [*{response["run_id"] for response in responses}] == await triggers.run_ids()
+    assert await triggers.texts() == ["hi"]
+    assert [record.reason for record in triggers.api.audit].count("triggered") == 1
+
+
+async def test_receipt_outlives_the_run_the_deployment_and_the_process(tmp_path, monkeypatch):
+    async with open_triggers(tmp_path) as triggers:
+        await triggers.deploy(TOKEN, FLOW)
+        assert await outcome(triggers) == "started"
+        await triggers.remove_runs()
+        await triggers.service.remove_deployment("f")
+        assert (await post(triggers)).status_code == 401
+    async with open_triggers(tmp_path) as triggers:
+        await triggers.deploy(TOKEN, "version = '2'\n" + FLOW)
+        for days, expected in [(30, "duplicate"), (2, "started")]:
+            triggers.skip_days(monkeypatch, days)
+            await TriggerWatcher(triggers.host).expire_receipts()
+            assert await outcome(triggers) == expected
+
+
+async def test_run_that_outlives_its_receipt_still_counts(triggers, monkeypatch):
+    await triggers.deploy(TOKEN, FLOW)
+    first = (await post(triggers)).json()
+    triggers.skip_days(monkeypatch, 40)
+    await TriggerWatcher(triggers.host).expire_receipts()
+    assert (await post(triggers)).json() == first | {"outcome": "duplicate"}
+
+
+async def test_wrong_token_looks_like_an_unknown_webhook(triggers):
+    await triggers.deploy(TOKEN, FLOW)
+    await triggers.deploy("file = '*.csv'", name="files")
+    responses = [await post(triggers, headers={"authorization": token}) for token in ("", "Bearer", "Bearer no")]
+    responses += [await post(triggers, path=path) for path in ("g/triggers/webhook", "files/triggers/file")]
+    assert {(response.status_code, response.text) for response in responses} == {(401, responses[0].text)}
+    assert (await triggers.status()).firings == ()
+    assert [record.reason for record in triggers.api.audit] == ["token"]
+
+
+async def test_signature_covers_the_body(triggers):
+    (triggers.api.base / "hook.key").write_text(SECRET + "\r\n")
+    rule = "webhook = 'hmac'\nsecret = 'HOOK'\nparams.text = '${ trigger.body }'"
+    await triggers.deploy(rule, "secrets.HOOK = { file = 'hook.key' }\n" + ECHO)
+    digest = hmac.digest(SECRET.encode(), b"Hello", "sha256")
+    for signature in (f"sha256={digest.hex()}", digest.hex().upper(), base64.b64encode(digest).decode()):
+        headers = {"x-hub-signature-256": signature, "x-github-delivery": signature}
+        assert (await post(triggers, "", b"Hello!", headers)).status_code == 401
+        assert await outcome(triggers, "", b"Hello", headers) == "started"
+    assert await triggers.texts() == ["Hello"] * 3
+
+
+async def test_unusable_secret_is_reported_only_to_the_owner(triggers, monkeypatch):
+    await triggers.deploy(TOKEN, FLOW)
+    monkeypatch.setenv("TEST_HOOK", "short")
+    response = await post(triggers, headers={"authorization": "short"})
+    assert (response.status_code, "TEST_HOOK" in response.text) == (503, False)
+    assert "TEST_HOOK must hold a secret of at least 16" in (await triggers.status()).problem
+    monkeypatch.setenv("TEST_HOOK", SECRET)
+    assert await outcome(triggers) == "started"
+    assert (await triggers.status()).problem == ""
+
+
+async def test_expressions_see_data_but_no_credentials(triggers):
+    await triggers.deploy(
+        "webhook = 'token'\nsecret = 'HOOK'\nheader = 'X-Key'\nparams.text = '${ json(trigger) }'", FLOW
+    )
+    body = b'{"$graft:typed":{"codec":"pickle","value":"${ 1 }"}}'
+    await outcome(triggers, body=body, headers={"x-key": SECRET, "cookie": SECRET}, path="f/triggers/webhook?a=b")
+    [text] = await triggers.texts()
+    assert SECRET not in text
+    assert body.decode() in text
+    assert '"query":{"a":"b"}' in text
+
+
+async def test_body_formats(triggers):
+    await triggers.deploy(TOKEN, FLOW)
+    form, document = "application/x-www-form-urlencoded", '{"text": "é +"}'.encode()
+    bodies = [(form, b"text=%C3%A9+%2B"), (form, document), ("application/ld+json; v=1", b"\xef\xbb\xbf" + document)]
+    for number, (media_type, body) in enumerate(bodies):
+        await outcome(triggers, str(number), body, {"content-type": media_type})
+    assert await triggers.texts() == ["é +"] * 3
+
+
+async def test_invalid_delivery_is_recorded_and_can_be_sent_again(triggers):
+    await triggers.deploy(TOKEN, FLOW)
+    for id, body, message in [
+        ("", b"{}", "has no id"),
+        ("x" * 257, b"{}", "1 to 256 characters"),
+        ("1", b"{", "invalid JSON"),
+        ("1", b"\xff", "not UTF-8"),
+        ("1", b"[" * 5000, "nested deeper"),
+        ("1", b"{}", "`params`"),
+        ("1", b'{"text": [1]}', "invalid params"),
+    ]:
+        response = await post(triggers, id, body)
+        assert (response.status_code, message in response.json()["detail"]) == (400, True), response.text
+        assert message in (await triggers.status()).firings[0].reason
+    assert (await post(triggers, body=b" " * (1 << 20) + b"1")).status_code == 413
+    assert await outcome(triggers) == "started"
+
+
+async def test_condition_and_custom_id(triggers):
+    await triggers.deploy(TOKEN + "when = 'trigger.body.go'\ndelivery_id = '${ trigger.body.id }'", FLOW)
+    assert await outcome(triggers, body=b'{"id": 1, "go": false}') == "ignored"
+    assert (await post(triggers, body=b'{"id": 1, "go": false}')).json()["run_id"] == ""
+    assert await outcome(triggers, body=b'{"id": 2, "go": true, "text": "a"}') == "started"
+    for body in (b'{"id": null, "go": true, "text": "b"}', b'{"id": 3, "go": "false", "text": "c"}'):
+        assert (await post(triggers, body=body)).status_code == 400
+    assert await triggers.texts() == ["a"]
+
+
+async def test_ignored_delivery_needs_no_id(triggers):
+    rule = "when = \"'id' in trigger.body\"\ndelivery_id = '${ trigger.body.id }'"
+    await triggers.deploy(TOKEN + rule, FLOW)
+    assert [await outcome(triggers, body=b'{"ping": 1}') for _ in range(2)] == ["ignored"] * 2
+
+
+async def test_delivery_is_not_acknowledged_at_the_concurrency_limit(triggers):
+    await triggers.deploy(TOKEN, SECRETS + ONE_AT_A_TIME)
+    first = (await post(triggers)).json()["run_id"]
+    assert (await post(triggers, "2")).status_code == 429
+    assert await outcome(triggers) == "duplicate"
+    await triggers.engine.cancel(first)
+    await triggers.engine.wait_end(first)
+    assert await outcome(triggers, "2") == "started"
+
+
+async def test_delivery_during_a_rollback_uses_one_version(triggers, monkeypatch):
+    await triggers.deploy(TOKEN, FLOW)
+    await triggers.deploy(TOKEN.replace("${", "new ${"), FLOW)
+    request = triggers.host.submitter.request
+
+    async def roll_back_first(command):
+        monkeypatch.setattr(triggers.host.submitter, "request", request)
+        await triggers.service.activate_version("f", 1)
+        return await request(command)
+
+    monkeypatch.setattr(triggers.host.submitter, "request", roll_back_first)
+    assert await outcome(triggers) == "started"
+    assert await triggers.texts() == ["hi"]
