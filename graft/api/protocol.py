@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     from graft.api.bundle_contents import BundleContents, SentBundle
     from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView
+    from graft.api.inspection import Inspection, LogQuery, LogSlice, R
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity, MemberView
     from graft.api.operations import Operation
@@ -102,6 +103,12 @@ class RunReader(Protocol):
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
     ) -> AsyncGenerator[LogLine, None]:
         """Yield the log lines of a run or a step."""
+
+    async def inspect(self, query: Inspection[R]) -> R:
+        """Return a bounded part of a run: its outline, or a page of items or events. Large values are summarized."""
+
+    async def log_slices(self, query: LogQuery) -> Sequence[LogSlice]:
+        """Return a page of log lines or search results from each member."""
 
     async def artifacts(self, run_id: str) -> Sequence[ArtifactView]:
         """List the files that the steps of a run stored."""

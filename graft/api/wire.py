@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
+from graft.api import inspection
 from graft.api.codec import Codec, Shape
 from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView, VersionView
 from graft.api.logs import LogLine
@@ -42,6 +43,7 @@ RECORDS: Final[tuple[type, ...]] = (
     ResourceView,
     TokenView,
     Receipt,
+    *inspection.RECORDS,
     InboxItem,
     ArtifactView,
     *(ScheduleView, MomentView),

@@ -14,6 +14,7 @@ import trio
 from graft.api import operations
 from graft.api.channels import put
 from graft.api.deployed_starts import deployed_start
+from graft.api.inspection import Inspection, LogQuery, LogSlice
 from graft.api.log_replays import ReplayFilter
 from graft.api.logs import LogLine
 from graft.api.protocol import OnMemberLost, ignore_lost
@@ -40,6 +41,7 @@ from graft.client.asyncio_support import supports_asyncio
 from graft.client.bundles import SentBundle, send_bundle
 from graft.client.deployments import DeploymentClient
 from graft.client.files import read_file
+from graft.client.inspection import gather_log_slices
 from graft.client.link import Link
 from graft.client.logs import LogMerger, log_pump
 from graft.client.operations import submit
@@ -384,6 +386,19 @@ class Client(TokenClient, DeploymentClient):
             async for line in lines:
                 if replays.is_new(line):
                     yield line  # noqa: ASYNC119 - closed by its caller
+
+    async def inspect(self, query: Inspection[T], *, stale: bool = False) -> T:
+        """Return a bounded part of a run, for a query from `graft.api.inspection`."""
+        request = pb.InspectRequest(read=self._call.consistency(stale), **{query.name: pack(query)})
+        return unpack(query.result, getattr(await self._call("Workflows", "Inspect", request), query.name))
+
+    async def log_slices(self, query: LogQuery, *, stale: bool = False) -> Sequence[LogSlice]:
+        """Return a page of log lines or search results from each member. The archive covers unreachable ones."""
+        read = self._call.consistency(stale)
+        if len(await self.members(stale=True)) > 1:
+            return await gather_log_slices(query, await self._member_addresses(), self._link_to, read)
+        request = pb.LogSliceRequest(query=pack(query), read=read)
+        return [unpack(LogSlice, await self._call("Workflows", "SliceLogs", request))]
 
     async def _member_addresses(self) -> Mapping[str, str | None]:
         """Return each member's address, or None if it is down.

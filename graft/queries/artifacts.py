@@ -18,14 +18,18 @@ from graft.plan.artifacts import MODE, files_in, is_stored, mode_of, stored_hash
 def list_artifacts(view: StateView, values: Values, paths: Paths, run: Run) -> Iterator[ArtifactView]:
     """Yield the distinct artifacts of each step."""
     for step in view.steps_of(run.no):
-        key = (step.run, step.scope, step.ordinal)
-        texts = [view.artifacts(*key)] if step.artifacts else []
-        if step.status == "succeeded" and step.out and _is_leaf(values, paths, step):
-            texts.append(view.out(*key))
-        files = [file for text in texts if text and stored_hashes(text) for file in files_in(msgspec.json.decode(text))]
-        for file in {(file["path"], file["sha256"]): file for file in files if is_stored(file)}.values():
-            mode = mode_of(file) if MODE in file else None
-            yield ArtifactView(paths.path(*key), file["path"], file["size"], file["sha256"], mode)
+        yield from step_artifacts(view, values, paths, step)
+
+
+def step_artifacts(view: StateView, values: Values, paths: Paths, step: Step) -> Iterator[ArtifactView]:
+    key = (step.run, step.scope, step.ordinal)
+    texts = [view.artifacts(*key)] if step.artifacts else []
+    if step.status == "succeeded" and step.out and _is_leaf(values, paths, step):
+        texts.append(view.out(*key))
+    files = [file for text in texts if text and stored_hashes(text) for file in files_in(msgspec.json.decode(text))]
+    for file in {(file["path"], file["sha256"]): file for file in files if is_stored(file)}.values():
+        mode = mode_of(file) if MODE in file else None
+        yield ArtifactView(paths.path(*key), file["path"], file["size"], file["sha256"], mode)
 
 
 def _is_leaf(values: Values, paths: Paths, step: Step) -> bool:

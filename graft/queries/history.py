@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
-from functools import partial
+from functools import cached_property, partial
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -42,6 +42,7 @@ from graft.queries.inbox import WebhookUrl, inbox_items
 from graft.queries.inputs import evaluate_inputs
 from graft.queries.run_index import CandidatePage
 from graft.queries.run_views import (
+    MAX_HOOKS,
     blocking_reason,
     event_views,
     index_before,
@@ -59,11 +60,12 @@ from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
     from graft.api.deployments import DeploymentSummary, DeploymentView
+    from graft.api.inspection import Inspection
     from graft.api.tokens import TokenView
+    from graft.queries.inspection.inspector import Inspector
     from graft.raft_driver.overlay import Overlay
 
 MAX_INBOX = 1000
-MAX_HOOKS = 20  # most recent hook runs shown with their parent
 MAX_CACHED = 10_000
 CHECKPOINT_INTERVAL = 50  # runs between checkpoints
 LOGS = "logs"  # subdirectory for step logs
@@ -168,6 +170,21 @@ class RunReader:
         return evolve(
             view, reason=self._waits.run_reason(run, with_position=True), waiting=self._waits.blocking_run(run)
         )
+
+    async def inspect(self, query: Inspection[Any]) -> Any:
+        """Return a bounded part of a run. Raises UnknownRun."""
+        await self._checkpoint()
+        try:
+            return await self._inspector.inspect(self._run(query.run_id), query, self.expired_by)
+        except StoreCorrupt:
+            self._run(query.run_id)  # it may have been removed during the scan
+            raise
+
+    @cached_property
+    def _inspector(self) -> Inspector:
+        from graft.queries.inspection.inspector import Inspector  # lazy: most commands do not need it
+
+        return Inspector(self._view, self._values, self._waits, self._summary, self._checkpoint)
 
     def resources(self) -> list[ResourceView]:
         """List pools, concurrency keys and machine resources."""

@@ -35,6 +35,7 @@ from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
 from graft.statuses import FINAL, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
 
+MAX_HOOKS: Final = 20  # most recent hook runs shown with their parent
 MAX_NAME: Final = 40  # characters
 MAX_NAMED: Final = 1000  # items of larger maps are not named
 MAX_ITERATIONS: Final = 1000  # only the latest iterations of a loop are read
@@ -139,34 +140,17 @@ def run_view(
         brief: In large maps, count the items that succeeded uneventfully instead of reading them.
         now: Show approvals and signals that expired by this time (wall ms) as timed out.
     """
-    plan = as_written(view.plan_of(run).plan)
     wall = now and now - view.meta().clock_offset
-    reader = _TreeBuilder(view, values, paths, run, queue_reason, wall, is_brief=brief)
+    reader = TreeBuilder(view, values, paths, run, queue_reason, wall, is_brief=brief)
     if around is None:
         reader.read_all()
     else:
         reader.read_around(*around)
     waiting = blocking_reason(run, reader.live, paths, wall)
-    steps = reader.scope_steps(reader.scopes[0]) if reader.scopes else ()
-    params = None if run.caller else view.params(run.no, 0)  # a hook's params appear on its step
-    outputs = view.outputs(run.no) if run.out else None
-    return RunView(
-        **asdict(summary(run, waiting), recurse=False),
-        params={} if params is None else mask(plan.root.params, decode_stored(params)),
-        outputs=None if outputs is None else decode_stored(outputs),
-        error=None if run.error is None else paths.resolve_error(run.no, run.error),
-        plan=plan,
-        plan_hash=plan_hash(plan) if run.previous_plans else run.plan,
-        flow_base=base_directory(run.base),
-        steps=steps,
-        counts=reader.counts,
-        state=values.state(run.no, 0) if plan.root.state else {},
-        added=tuple(reader.added()),
-        upgrades=len(run.previous_plans),
-    )
+    return reader.run_view(summary(run, waiting))
 
 
-class _TreeBuilder:
+class TreeBuilder:
     """A builder of a run's step tree that reads each record once."""
 
     def __init__(
@@ -178,7 +162,7 @@ class _TreeBuilder:
         queue_reason: QueueReason,
         wall: int,
         *,
-        is_brief: bool,
+        is_brief: bool = False,
     ) -> None:
         self._view, self._values, self._paths, self._run = view, values, paths, run
         self._queue_reason, self._is_brief, self._wall = queue_reason, is_brief, wall
@@ -251,6 +235,33 @@ class _TreeBuilder:
         if plain:
             self._count("succeeded", plain)
 
+    def add(self, scope: Scope, steps: Iterable[Step]) -> None:
+        """Include some steps of a scope, for callers that select the records themselves."""
+        self.scopes[scope.no] = scope
+        self._steps.setdefault(scope.no, {}).update((step.ordinal, step) for step in steps)
+
+    def run_view(self, head: RunSummary) -> RunView:
+        """Return the view of the steps that were read."""
+        view, run = self._view, self._run
+        plan = as_written(view.plan_of(run).plan)
+        steps = self.scope_steps(self.scopes[0]) if self.scopes else ()
+        params = None if run.caller else view.params(run.no, 0)  # a hook's params appear on its step
+        outputs = view.outputs(run.no) if run.out else None
+        return RunView(
+            **asdict(head, recurse=False),
+            params={} if params is None else mask(plan.root.params, decode_stored(params)),
+            outputs=None if outputs is None else decode_stored(outputs),
+            error=None if run.error is None else self._paths.resolve_error(run.no, run.error),
+            plan=plan,
+            plan_hash=plan_hash(plan) if run.previous_plans else run.plan,
+            flow_base=base_directory(run.base),
+            steps=steps,
+            counts=self.counts,
+            state=self._values.state(run.no, 0) if plan.root.state else {},
+            added=tuple(self.added()),
+            upgrades=len(run.previous_plans),
+        )
+
     def added(self) -> Iterator[AddedNodes]:
         """Yield the dynamically added nodes of the scopes that were read."""
         for no, scope in sorted(self.scopes.items()):
@@ -266,7 +277,7 @@ class _TreeBuilder:
         graph = self._values.graph(scope)
         if scope.node != NONE:
             mapped = scope if scope.of == NONE else self._values.scope(scope.run, scope.of)
-            names = map_view(self._values, self._run, mapped).names if mapped.kind == "map" else ()
+            names = map_view(self._values, self._run, mapped).names if steps and mapped.kind == "map" else ()
             node = graph.nodes[scope.node]
             return (
                 *(self._step(scope, node, steps[i], names[i] if i < len(names) else "") for i in sorted(steps)),

@@ -17,6 +17,7 @@ from graft.service.reader import StateReader
 from graft.worker.processes.open_files import raise_file_limit
 
 if TYPE_CHECKING:
+    from graft.api.inspection import LogQuery, LogSlice
     from graft.api.logs import LogLine
     from graft.api.runs import EventView, StepProgress
     from graft.client import Client
@@ -93,6 +94,18 @@ class StoredRuns(StateReader):
                 if not is_active:
                     return
                 await self._sleep()
+
+    async def log_slices(self, query: LogQuery) -> Sequence[LogSlice]:
+        from graft.blobs import BlobDirectory
+        from graft.queries.history import FILES, LOGS
+        from graft.worker.logs.archive import decode_chunks
+        from graft.worker.logs.slices import read_slice
+        from graft.worker.logs.store import LogStore
+
+        store = LogStore(Path(self._data) / LOGS)
+        chunks, origin = decode_chunks(self._history.log_chunks(query.run_id)), store.origin()
+        foreign = [chunk for chunk in chunks if chunk.origin != origin]
+        return [read_slice(query, store, "", foreign, BlobDirectory(Path(self._data) / FILES))]
 
     def _is_active(self, run_id: str) -> bool:
         return not self.is_finished(run_id) and has_owner(self._data)

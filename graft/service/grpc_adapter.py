@@ -17,6 +17,7 @@ import attrs
 from google.protobuf.message import Message
 
 from graft.api.deployments import Deploy
+from graft.api.inspection import INSPECTIONS, LogQuery, LogSlice
 from graft.api.membership import Membership
 from graft.api.operations import OPERATIONS, Cancel, Operation, Resume, Retry
 from graft.api.plans import decode_untrusted_plan
@@ -64,6 +65,8 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
         "Progress": lambda service, request: service.progress(request.run_id),
         "Watch": lambda service, request: service.watch(request.run_id, request.after),
         "Logs": _logs,
+        "SliceLogs": _log_slice,
+        "Inspect": _inspect,
         "Artifacts": lambda service, request: service.artifacts(request.run_id),
         "Resources": lambda service, _: service.resources(),
         "Inbox": lambda service, _: service.inbox(),
@@ -297,6 +300,16 @@ async def _event_page(service: LocalService, request: pb.EventsRequest) -> pb.Ev
     events = list(islice(await service.events(request.run_id, request.after, step=request.path), limit + 1))
     is_last = len(events) <= limit and service.is_finished(request.run_id)
     return pb.EventsReply(events=map(pack, events[:limit]), ended=is_last)
+
+
+async def _inspect(service: LocalService, request: pb.InspectRequest) -> pb.InspectReply:
+    if (name := request.WhichOneof("query")) is None:
+        raise UsageError("this member does not support the query", hint=f"it supports {', '.join(INSPECTIONS)}")
+    return pb.InspectReply(**{name: pack(await service.inspect(unpack(INSPECTIONS[name], getattr(request, name))))})
+
+
+async def _log_slice(service: LocalService, request: pb.LogSliceRequest) -> LogSlice:
+    return (await service.log_slices(unpack(LogQuery, request.query)))[0]
 
 
 def _logs(service: LocalService, request: pb.LogsRequest) -> AsyncGenerator[object, None]:

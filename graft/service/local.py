@@ -33,12 +33,13 @@ from graft.service.attribution import format_attribution
 from graft.service.bundles import Bundles, Replicate, no_replication
 from graft.service.reader import StateReader
 from graft.service.runs import Runs
-from graft.worker.logs.archive import archived_lines, blob_hashes, decode_chunks
+from graft.worker.logs.archive import LogChunk, archived_lines, blob_hashes, decode_chunks
 from graft.worker.logs.store import LogStore
 
 if TYPE_CHECKING:
     from graft.api.bundle_contents import BundleContents, SentBundle
     from graft.api.deployments import Deploy
+    from graft.api.inspection import LogQuery, LogSlice
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity
     from graft.api.operations import Operation
@@ -177,7 +178,7 @@ class LocalService(StateReader):
     ) -> AsyncGenerator[LogLine, None]:
         """Yield the lines of the attempts that ran on this member. A sole member adds those of former members."""
         store = LogStore(self._runs.log_directory)
-        lines = await self._archived(run_id, path, lambda member: member == self._member or self._runs.is_standalone)
+        lines = await self._archived(run_id, path, self._serves_logs_of)
         is_merged = not follow and (path is not None or len(store.paths(run_id)) <= MAX_MERGED_LOGS)
         if is_merged:
             lines = heapq.merge(lines, store.read(run_id, path))
@@ -208,13 +209,28 @@ class LocalService(StateReader):
                 yield line
 
     async def _archived(self, run_id: str, path: str | None, selects: Callable[[str], bool]) -> Iterator[LogLine]:
-        """Return the selected members' archived lines, except those in this member's files. Raises UnknownRun."""
+        chunks = await self._archived_chunks(run_id, selects)
+        return iter(()) if self._runs.blobs is None else archived_lines(chunks, self._runs.blobs, path)
+
+    async def _archived_chunks(self, run_id: str, selects: Callable[[str], bool]) -> Sequence[LogChunk]:
+        """Fetch the selected members' archived logs, except those in this member's files. Raises UnknownRun."""
         chunks, origin = decode_chunks(self._runs.log_chunks(run_id)), LogStore(self._runs.log_directory).origin()
         chunks = [chunk for chunk in chunks if chunk.origin != origin and selects(chunk.member)]
-        if not chunks or self._runs.blobs is None:
-            return iter(())
-        await fetch_all(self._runs.blobs, partial(self._fetch, seconds=0), blob_hashes(chunks))
-        return archived_lines(chunks, self._runs.blobs, path)
+        if chunks and self._runs.blobs is not None:
+            await fetch_all(self._runs.blobs, partial(self._fetch, seconds=0), blob_hashes(chunks))
+        return chunks
+
+    def _serves_logs_of(self, member: str) -> bool:
+        return member == self._member or self._runs.is_standalone
+
+    async def log_slices(self, query: LogQuery) -> Sequence[LogSlice]:
+        """Return one slice, of the lines that `logs` or `archived_logs` would yield."""
+        from graft.worker.logs.slices import read_slice
+
+        others, store = query.archived_except, LogStore(self._runs.log_directory)
+        selects = (lambda member: member not in others) if others else self._serves_logs_of
+        chunks = await self._archived_chunks(query.run_id, selects)
+        return [await trio.to_thread.run_sync(read_slice, query, store, self._member, chunks, self._runs.blobs)]
 
     def _with_member(self, line: LogLine) -> LogLine:
         return evolve(line, member=self._member) if self._member and not line.member else line

@@ -7,7 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from attrs import evolve
 
@@ -17,6 +17,7 @@ from graft.statuses import FINAL, INTERRUPTED
 
 if TYPE_CHECKING:
     from graft.api.deployments import DeploymentSummary, DeploymentView
+    from graft.api.inspection import Inspection
     from graft.api.membership import MemberView
     from graft.api.resources import ResourceView
     from graft.api.results import CachedView
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 
 SEARCH_PAGE_SECONDS = 2.0  # a slow search returns a partial page after this long
 
+T = TypeVar("T")
 R = TypeVar("R", "RunSummary", "RunView")
 
 
@@ -96,6 +98,15 @@ class StateReader(ABC):
     def stored_run(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
         """Like `get`, with references in place of spilled values."""
         return _mark(self._stopped_at(), self._history.run_view(run_id, around, brief=brief))
+
+    async def inspect(self, query: Inspection[T]) -> T:
+        from graft.api.inspection import OutlineQuery
+
+        stopped_at, result = self._stopped_at(), await self._history.inspect(query)
+        if isinstance(query, OutlineQuery):
+            view = _mark(stopped_at, result.view) if query.at is None else result.view
+            result = evolve(result, view=await load_run(view, None))
+        return cast("T", result)
 
     async def step(self, run_id: str, path: str, *, summarize: bool = False) -> StepResult:
         return await load_step(self._history.step_result(run_id, path), None if summarize else self.file)

@@ -9,6 +9,7 @@ import trio
 from attrs import evolve
 
 from graft.api import operations
+from graft.api.inspection import EventQuery, ItemQuery, LogQuery, OutlineQuery, SampleQuery
 from graft.api.protocol import RunReader, Service
 from graft.api.run_query import RunQuery
 from graft.blobs import BlobDirectory
@@ -133,6 +134,23 @@ async def test_sending_values(harness, tmp_path):
 
 
 # Reads
+
+
+@every_reader
+async def test_inspecting_a_run(harness):
+    run = await harness.run(REPORT)
+    async with harness.reader() as reader:
+        events = tuple(await reader.events("r"))
+        outline = await reader.inspect(OutlineQuery("r", with_items=True))
+        assert (outline.view, outline.seq) == (run, events[-1].seq)
+        assert (await reader.inspect(OutlineQuery("r", at=0))).view.counts == {"pending": 3}
+        assert (await reader.inspect(ItemQuery("r", "each"))).steps == run.steps[2].children
+        assert (await reader.inspect(EventQuery("r", reverse=True))).events == events[::-1]
+        assert (await reader.inspect(SampleQuery("r"))).events == events
+        (logs,) = await reader.log_slices(LogQuery("r"))
+        assert [located.line for located in logs.lines] == await collect(reader.logs("r"))
+        with pytest.raises(UnknownRun):
+            await reader.inspect(OutlineQuery("missing"))
 
 
 @every_reader

@@ -367,6 +367,12 @@ class StateView:
         for key, data in self._pages_of("events", run.no, events_key(run.no, after + 1)):
             yield _decode_batch(run, key, data)
 
+    def history_before(self, run: Run, index: int) -> Iterator[Happened]:
+        """Yield the event batches before a log index, newest first."""
+        prefix = run_key(run.no)
+        for key, data in self.pages("events", prefix, events_key(run.no, index), group=prefix, reverse=True):
+            yield _decode_batch(run, key, data)
+
     def history_of(self, run: Run, step: StepKey, started_at: int, finished_at: int) -> Iterator[Happened]:
         """Yield the batches that mention a step within a time range (Unix ms; the end is 0 for a live step).
 

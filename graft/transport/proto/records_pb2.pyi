@@ -402,6 +402,196 @@ class Receipt(_message.Message):
     response: bytes
     def __init__(self, fingerprint: _Optional[str] = ..., request_id: _Optional[str] = ..., response: _Optional[bytes] = ...) -> None: ...
 
+class OutlineQuery(_message.Message):
+    __slots__ = ("run_id", "path", "at", "with_items")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    AT_FIELD_NUMBER: _ClassVar[int]
+    WITH_ITEMS_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    path: str
+    at: int
+    with_items: bool
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., at: _Optional[int] = ..., with_items: _Optional[bool] = ...) -> None: ...
+
+class ItemQuery(_message.Message):
+    __slots__ = ("run_id", "path", "at", "status", "search", "start", "limit")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    AT_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    SEARCH_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    path: str
+    at: int
+    status: str
+    search: str
+    start: int
+    limit: int
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., at: _Optional[int] = ..., status: _Optional[str] = ..., search: _Optional[str] = ..., start: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class EventQuery(_message.Message):
+    __slots__ = ("run_id", "paths", "what", "search", "cursor", "reverse", "limit")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    PATHS_FIELD_NUMBER: _ClassVar[int]
+    WHAT_FIELD_NUMBER: _ClassVar[int]
+    SEARCH_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    paths: _containers.RepeatedScalarFieldContainer[str]
+    what: str
+    search: str
+    cursor: int
+    reverse: bool
+    limit: int
+    def __init__(self, run_id: _Optional[str] = ..., paths: _Optional[_Iterable[str]] = ..., what: _Optional[str] = ..., search: _Optional[str] = ..., cursor: _Optional[int] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class SampleQuery(_message.Message):
+    __slots__ = ("run_id", "limit")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    limit: int
+    def __init__(self, run_id: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class RunOutline(_message.Message):
+    __slots__ = ("view", "seq", "counts", "collapsed", "is_truncated", "artifacts")
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    SEQ_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_FIELD_NUMBER: _ClassVar[int]
+    COLLAPSED_FIELD_NUMBER: _ClassVar[int]
+    IS_TRUNCATED_FIELD_NUMBER: _ClassVar[int]
+    ARTIFACTS_FIELD_NUMBER: _ClassVar[int]
+    view: RunView
+    seq: int
+    counts: _containers.RepeatedCompositeFieldContainer[ItemCounts]
+    collapsed: _containers.RepeatedScalarFieldContainer[str]
+    is_truncated: bool
+    artifacts: _containers.RepeatedCompositeFieldContainer[ArtifactView]
+    def __init__(self, view: _Optional[_Union[RunView, _Mapping]] = ..., seq: _Optional[int] = ..., counts: _Optional[_Iterable[_Union[ItemCounts, _Mapping]]] = ..., collapsed: _Optional[_Iterable[str]] = ..., is_truncated: _Optional[bool] = ..., artifacts: _Optional[_Iterable[_Union[ArtifactView, _Mapping]]] = ...) -> None: ...
+
+class ItemCounts(_message.Message):
+    __slots__ = ("path", "counts")
+    class CountsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    counts: _containers.ScalarMap[str, int]
+    def __init__(self, path: _Optional[str] = ..., counts: _Optional[_Mapping[str, int]] = ...) -> None: ...
+
+class ItemSlice(_message.Message):
+    __slots__ = ("steps", "next")
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    steps: _containers.RepeatedCompositeFieldContainer[StepView]
+    next: int
+    def __init__(self, steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., next: _Optional[int] = ...) -> None: ...
+
+class EventSlice(_message.Message):
+    __slots__ = ("events", "has_more", "total")
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    HAS_MORE_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    events: _containers.RepeatedCompositeFieldContainer[EventView]
+    has_more: bool
+    total: int
+    def __init__(self, events: _Optional[_Iterable[_Union[EventView, _Mapping]]] = ..., has_more: _Optional[bool] = ..., total: _Optional[int] = ...) -> None: ...
+
+class LogQuery(_message.Message):
+    __slots__ = ("run_id", "path", "offsets", "time", "reverse", "search", "resume", "limit", "max_files", "anchor", "archived_except")
+    class OffsetsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    TIME_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
+    SEARCH_FIELD_NUMBER: _ClassVar[int]
+    RESUME_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    MAX_FILES_FIELD_NUMBER: _ClassVar[int]
+    ANCHOR_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVED_EXCEPT_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    path: str
+    offsets: _containers.ScalarMap[str, int]
+    time: str
+    reverse: bool
+    search: str
+    resume: LogPosition
+    limit: int
+    max_files: int
+    anchor: str
+    archived_except: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., offsets: _Optional[_Mapping[str, int]] = ..., time: _Optional[str] = ..., reverse: _Optional[bool] = ..., search: _Optional[str] = ..., resume: _Optional[_Union[LogPosition, _Mapping]] = ..., limit: _Optional[int] = ..., max_files: _Optional[int] = ..., anchor: _Optional[str] = ..., archived_except: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class LogPosition(_message.Message):
+    __slots__ = ("path", "file", "offset")
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    FILE_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    file: str
+    offset: int
+    def __init__(self, path: _Optional[str] = ..., file: _Optional[str] = ..., offset: _Optional[int] = ...) -> None: ...
+
+class LogSlice(_message.Message):
+    __slots__ = ("lines", "offsets", "sizes", "has_more", "omitted", "warnings")
+    class OffsetsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    class SizesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    LINES_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    SIZES_FIELD_NUMBER: _ClassVar[int]
+    HAS_MORE_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    lines: _containers.RepeatedCompositeFieldContainer[LocatedLine]
+    offsets: _containers.ScalarMap[str, int]
+    sizes: _containers.ScalarMap[str, int]
+    has_more: bool
+    omitted: int
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, lines: _Optional[_Iterable[_Union[LocatedLine, _Mapping]]] = ..., offsets: _Optional[_Mapping[str, int]] = ..., sizes: _Optional[_Mapping[str, int]] = ..., has_more: _Optional[bool] = ..., omitted: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class LocatedLine(_message.Message):
+    __slots__ = ("line", "file", "start", "end")
+    LINE_FIELD_NUMBER: _ClassVar[int]
+    FILE_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    line: LogLine
+    file: str
+    start: int
+    end: int
+    def __init__(self, line: _Optional[_Union[LogLine, _Mapping]] = ..., file: _Optional[str] = ..., start: _Optional[int] = ..., end: _Optional[int] = ...) -> None: ...
+
 class InboxItem(_message.Message):
     __slots__ = ("run_id", "name", "path", "kind", "ask", "since", "until", "fields", "by", "address")
     class FieldsEntry(_message.Message):

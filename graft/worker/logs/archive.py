@@ -81,8 +81,10 @@ def new_segments(store: LogStore, run_id: str, offsets: Mapping[str, int], sizes
     return segments
 
 
-def archived_lines(chunks: Iterable[LogChunk], blobs: BlobStore, path: str | None = None) -> Iterator[LogLine]:
-    """Yield the lines of one step, or of all steps merged by time. Unreadable chunks are reported in a line."""
+def archived_files(
+    chunks: Iterable[LogChunk], blobs: BlobStore, path: str | None
+) -> tuple[dict[tuple[str, str, str], list[Segment]], dict[str, str]]:
+    """Return the segments by origin, member and step, and a message for each member with unreadable chunks."""
     files: dict[tuple[str, str, str], list[Segment]] = {}
     problems: dict[str, str] = {}
     name = None if path is None else safe_name(path)
@@ -93,6 +95,12 @@ def archived_lines(chunks: Iterable[LogChunk], blobs: BlobStore, path: str | Non
                     files.setdefault((chunk.origin, chunk.member, path or segment.path), []).append(segment)
         except StorageError as error:
             problems[chunk.member] = f"some logs of {chunk.member} are unavailable: {error.message}"
+    return files, problems
+
+
+def archived_lines(chunks: Iterable[LogChunk], blobs: BlobStore, path: str | None = None) -> Iterator[LogLine]:
+    """Yield the lines of one step, or of all steps merged by time. Unreadable chunks are reported in a line."""
+    files, problems = archived_files(chunks, blobs, path)
     for member, problem in problems.items():
         yield LogLine("", path or "", 0, GRAFT_STREAM, problem, member=member)
     yield from heapq.merge(*(_lines(segments, member, step) for (_, member, step), segments in files.items()))

@@ -1,0 +1,232 @@
+"""Queries for a bounded part of a run, and their results. See `RunReader.inspect` and `RunReader.log_slices`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import ClassVar, Final, Generic, TypeVar
+
+from attrs import field, frozen
+
+from graft.api.logs import LogLine
+from graft.api.runs import ArtifactView, EventView, RunView, StepView
+
+R = TypeVar("R")
+
+MAX_STEPS: Final = 2000  # an outline opens no further scopes beyond this
+MAX_PAGE: Final = 1000  # items, events or lines
+MAX_LOG_FILES: Final = 200  # merged into one page; its cursor has an offset for each
+MAX_LOG_CHARACTERS: Final = 512 << 10  # a page ends with the line that reaches this
+
+
+class Inspection(Generic[R]):
+    """A query whose result is an `R`. `name` is its field in `InspectRequest` and `InspectReply`."""
+
+    name: ClassVar[str]
+    result: ClassVar[type]
+    run_id: str
+
+
+@frozen
+class ItemCounts:
+    """The items of the map or loop at `path`, by status. `failed` includes `timed_out`."""
+
+    path: str
+    counts: dict[str, int]
+
+
+@frozen
+class RunOutline:
+    """A run whose maps and loops are counted instead of listed.
+
+    Attributes:
+        seq: The cursor of the latest event that `view` reflects.
+        collapsed: The paths of the steps whose children are missing from `view`.
+        artifacts: Those of the step that the query names.
+    """
+
+    view: RunView
+    seq: int
+    counts: tuple[ItemCounts, ...]
+    collapsed: tuple[str, ...]
+    is_truncated: bool
+    artifacts: tuple[ArtifactView, ...]
+
+
+@frozen
+class OutlineQuery(Inspection[RunOutline]):
+    """A query for the tree of steps.
+
+    Attributes:
+        path: Read only this step's descendants, its ancestors and their sibling nodes.
+        at: Return the statuses as of this event. Results and errors have no history, and are omitted.
+        with_items: List the items of small maps and loops.
+    """
+
+    name = "outline"
+    result = RunOutline
+
+    run_id: str
+    path: str = ""
+    at: int | None = None
+    with_items: bool = False
+
+
+@frozen
+class ItemSlice:
+    """Some items of a map or loop, without their children. `next` is the `start` of the next slice, if there is one."""
+
+    steps: tuple[StepView, ...]
+    next: int | None
+
+
+@frozen
+class ItemQuery(Inspection[ItemSlice]):
+    """A query for items from the position `start` on. `search` is a part of their index, key or label."""
+
+    name = "items"
+    result = ItemSlice
+
+    run_id: str
+    path: str
+    at: int | None = None
+    status: str = ""
+    search: str = ""
+    start: int = 0
+    limit: int = MAX_PAGE
+
+
+@frozen
+class EventSlice:
+    """Some events of a run. `total` counts all of them, but only in a sample."""
+
+    events: tuple[EventView, ...]
+    has_more: bool = False
+    total: int = 0
+
+
+@frozen
+class EventQuery(Inspection[EventSlice]):
+    """A query for events.
+
+    Attributes:
+        paths: If not empty, match only these steps. "" is the run itself.
+        what: Match only this status or kind of event.
+        search: Text that the path or the reason must contain, in any case.
+        cursor: Continue after this event, or before it with `reverse`.
+    """
+
+    name = "events"
+    result = EventSlice
+
+    run_id: str
+    paths: tuple[str, ...] = ()
+    what: str = ""
+    search: str = ""
+    cursor: int | None = None
+    reverse: bool = False
+    limit: int = MAX_PAGE
+
+
+@frozen
+class SampleQuery(Inspection[EventSlice]):
+    """A query for up to `limit` evenly spaced events, which include the first and the last."""
+
+    name = "sample"
+    result = EventSlice
+
+    run_id: str
+    limit: int = MAX_PAGE
+
+
+INSPECTIONS: Final[Mapping[str, type]] = {
+    query.name: query for query in (OutlineQuery, ItemQuery, EventQuery, SampleQuery)
+}
+
+
+@frozen(order=True)
+class LogPosition:
+    """An offset in a log file of the step `path`. `file` identifies the file, which may be on a member or archived."""
+
+    path: str
+    file: str
+    offset: int
+
+
+@frozen
+class LogQuery:
+    """A query for the lines that follow a position in the log of a run or a step, or that precede it with `reverse`.
+
+    Attributes:
+        offsets: The position in each file.
+        time: The position in all other files, as a `LogLine.time`. "" is the start, and `END_OF_LOG` the end.
+        search: Instead, find this text, in any case, in all files from `resume` on.
+        max_files: Merge only this many of the most recently written files.
+        anchor: A step whose files are merged regardless of their age.
+        archived_except: Read the archived files of all members but these, instead of the member's own.
+    """
+
+    run_id: str
+    path: str = ""
+    offsets: Mapping[str, int] = field(factory=dict)
+    time: str = ""
+    reverse: bool = False
+    search: str = ""
+    resume: LogPosition | None = None
+    limit: int = MAX_PAGE
+    max_files: int = MAX_LOG_FILES
+    anchor: str = ""
+    archived_except: tuple[str, ...] = ()
+
+
+END_OF_LOG: Final = "~"  # sorts after every timestamp
+
+
+@frozen
+class LocatedLine:
+    """A log line that extends from the offset `start` to `end` in its file."""
+
+    line: LogLine
+    file: str
+    start: int
+    end: int
+
+
+@frozen
+class LogSlice:
+    """One member's response to a `LogQuery`.
+
+    Attributes:
+        lines: In reading order, so newest first with `reverse`.
+        offsets: The position of the query in each file that was read.
+        sizes: The end of the last complete line in each.
+        omitted: The number of files beyond `max_files`.
+        warnings: The reasons why lines may be missing.
+    """
+
+    lines: tuple[LocatedLine, ...] = ()
+    offsets: Mapping[str, int] = field(factory=dict)
+    sizes: Mapping[str, int] = field(factory=dict)
+    has_more: bool = False
+    omitted: int = 0
+    warnings: tuple[str, ...] = ()
+
+
+def take_page(lines: Iterable[LocatedLine], limit: int) -> tuple[tuple[LocatedLine, ...], bool]:
+    """Return the lines that fit in a page, and whether more follow.
+
+    Members and their reader both apply this, so a merged page never extends past the end of a member's slice.
+    """
+    page, size = list[LocatedLine](), 0
+    for located in lines:
+        if len(page) >= min(limit, MAX_PAGE) or size >= MAX_LOG_CHARACTERS:
+            return tuple(page), True
+        page.append(located)
+        size += len(located.line.text)
+    return tuple(page), False
+
+
+RECORDS: Final[tuple[type, ...]] = (
+    *INSPECTIONS.values(),
+    *(RunOutline, ItemCounts, ItemSlice, EventSlice),
+    *(LogQuery, LogPosition, LogSlice, LocatedLine),
+)

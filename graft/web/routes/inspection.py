@@ -1,0 +1,187 @@
+"""Routes that describe a run, its steps and its history, and the runs of a flow."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from hashlib import blake2b
+from typing import Annotated, Literal
+
+import msgspec
+from attrs import evolve
+from msgspec import Meta
+from starlette.responses import Response
+
+from graft.analysis.inspection.flows import read_grid, read_trends
+from graft.analysis.inspection.records import (
+    EventList,
+    Explanation,
+    FlowGrid,
+    FlowTrends,
+    ItemList,
+    RunDetail,
+    RunGraph,
+    RunHistory,
+    RunUpdate,
+    StepDetail,
+    Timeline,
+)
+from graft.analysis.inspection.runs import run_detail, run_graph
+from graft.analysis.inspection.steps import read_items, read_step
+from graft.analysis.inspection.timeline import read_explanation, read_timeline
+from graft.api.inspection import EventQuery, ItemQuery, OutlineQuery, SampleQuery
+from graft.api.protocol import RunReader
+from graft.clock import now_ms
+from graft.errors import AbsentValue, UsageError
+from graft.plan.tags import displayed
+from graft.statuses import FINAL, STATUSES
+from graft.web.live import EVENT_STREAM, Update, event_stream, message
+from graft.web.problems import not_found
+from graft.web.records import Cursor, Limit
+from graft.web.responses import BINARY, download
+from graft.web.routing import Call, Route
+
+StepPath = Annotated[str, Meta(max_length=4096, description="The path of a step, such as `deploy/upload[2]`.")]
+At = Annotated[int, Meta(ge=0, le=1 << 53, description="The `seq` of an event, to return the state just after it.")]
+
+
+def _number(cursor: str) -> int | None:
+    if cursor and not (cursor.isascii() and cursor.isdigit() and len(cursor) <= 18):
+        raise UsageError("the cursor is invalid", hint="pass a cursor from an earlier response")
+    return int(cursor) if cursor else None
+
+
+async def get_run(reader: RunReader, run_id: str) -> RunDetail:
+    """Return the status, params and outputs of a run."""
+    return run_detail(await reader.inspect(OutlineQuery(run_id)), now_ms())
+
+
+async def get_graph(reader: RunReader, run_id: str, path: StepPath = "", at: At | None = None) -> RunGraph:
+    """Return the steps and dependencies of a run, or of the scope at `path`. Maps and loops are collapsed."""
+    return run_graph(await reader.inspect(OutlineQuery(run_id, path, at)), path)
+
+
+async def get_step(reader: RunReader, run_id: str, path: StepPath, at: At | None = None) -> StepDetail:
+    """Return the inputs, result, attempts and artifacts of a step, and the reasons for its status."""
+    return await read_step(reader, run_id, path, at)
+
+
+async def download_output(reader: RunReader, run_id: str, path: StepPath) -> Response:
+    """Download the complete result of a step as JSON."""
+
+    async def chunks() -> AsyncGenerator[bytes, None]:
+        try:
+            output = await reader.output(run_id, path)
+        except AbsentValue:
+            raise not_found(f"step {path} has no result, because it has not succeeded") from None
+        yield msgspec.json.encode(displayed(output))
+
+    return download(chunks(), f"{run_id}-{path}.json")
+
+
+async def list_items(
+    reader: RunReader,
+    run_id: str,
+    path: StepPath,
+    status: str = "",
+    search: str = "",
+    at: At | None = None,
+    cursor: Cursor = "",
+    limit: Limit = 100,
+) -> ItemList:
+    """List the items of a map or the iterations of a loop. `search` matches a part of their index, key or label."""
+    if status and status not in STATUSES:
+        raise UsageError(f"unknown status {status[:80]!r}", hint=f"expected one of {', '.join(STATUSES)}")
+    return await read_items(reader, ItemQuery(run_id, path, at, status, search, _number(cursor) or 0, limit))
+
+
+async def list_events(
+    reader: RunReader,
+    run_id: str,
+    path: StepPath = "",
+    what: str = "",
+    search: str = "",
+    order: Literal["asc", "desc"] = "asc",
+    cursor: Cursor = "",
+    limit: Limit = 100,
+) -> EventList:
+    """List the events of a run or a step. `search` matches a part of the path or reason. Any `seq` is a cursor."""
+    query = EventQuery(run_id, (path,) if path else (), what, search, _number(cursor), order == "desc", limit)
+    page = await reader.inspect(query)
+    return EventList(page.events, str(page.events[-1].seq) if page.has_more else None)
+
+
+async def get_history(reader: RunReader, run_id: str) -> RunHistory:
+    """Return the number of events in a run, and up to 1000 evenly spaced ones."""
+    sample = await reader.inspect(SampleQuery(run_id))
+    return RunHistory(sample.events, sample.total)
+
+
+async def get_timeline(reader: RunReader, run_id: str) -> Timeline:
+    """Return the steps and attempts of a run over time, with its critical path."""
+    return await read_timeline(reader, run_id, now_ms())
+
+
+async def get_explanation(reader: RunReader, run_id: str) -> Explanation:
+    """Explain the status and the duration of a run."""
+    return await read_explanation(reader, run_id, now_ms())
+
+
+async def stream_run(call: Call, run_id: str) -> Response:  # noqa: ASYNC124 - handlers are async
+    """Stream the latest state of a run as `update` events. The stream stays open, since a run can be retried."""
+
+    async def poll(reader: RunReader, _cursor: str) -> Update:
+        outline = await reader.inspect(OutlineQuery(run_id))
+        run, graph = run_detail(outline, now_ms()), run_graph(outline)
+        # Hooks, queue positions and a killed process change the state without an event.
+        content = msgspec.json.encode((evolve(run, took_ms=0), [(node.status, node.reason) for node in graph.nodes]))
+        cursor = f"{outline.seq}-{blake2b(content, digest_size=6).hexdigest()}"
+        return Update(cursor, message("update", cursor, RunUpdate(run, graph)))
+
+    return event_stream(call, poll, lambda _: ("run", run_id))
+
+
+async def stream_events(call: Call, run_id: str, cursor: Cursor = "") -> Response:  # noqa: ASYNC124 - handlers are async
+    """Stream each event of a run once, in `events` batches. `end` follows when the run has finished."""
+
+    async def poll(reader: RunReader, after: str) -> Update:
+        is_finished = (await reader.summary(run_id)).status in FINAL  # before the read, so that no event is missed
+        page = await reader.inspect(EventQuery(run_id, cursor=_number(after)))
+        after = str(page.events[-1].seq) if page.events else after
+        batch = message("events", after, EventList(page.events, after))
+        return Update(after, batch, page.has_more, is_finished and not page.has_more)
+
+    return event_stream(call, poll, lambda after: ("events", run_id, after), cursor)
+
+
+async def get_flow_grid(reader: RunReader, name: str, limit: Annotated[int, Meta(ge=1, le=100)] = 25) -> FlowGrid:
+    """Return the status and duration of each step in the latest runs of a flow."""
+    return await read_grid(reader, name, limit, now_ms())
+
+
+async def get_flow_trends(reader: RunReader, name: str, limit: Limit = 100) -> FlowTrends:
+    """Return the durations and the success rate of the latest runs of a flow."""
+    return await read_trends(reader, name, limit, now_ms())
+
+
+ROUTES = (
+    Route("GET", "/runs/{run_id}", get_run, "Workflows/Inspect"),
+    Route("GET", "/runs/{run_id}/graph", get_graph, "Workflows/Inspect"),
+    Route("GET", "/runs/{run_id}/step", get_step, "Workflows/Step"),
+    Route("GET", "/runs/{run_id}/step/output", download_output, "Workflows/Step", media_type=BINARY),
+    Route("GET", "/runs/{run_id}/items", list_items, "Workflows/Inspect"),
+    Route("GET", "/runs/{run_id}/events", list_events, "Workflows/Events"),
+    Route("GET", "/runs/{run_id}/history", get_history, "Workflows/Events"),
+    Route("GET", "/runs/{run_id}/timeline", get_timeline, "Workflows/Inspect"),
+    Route("GET", "/runs/{run_id}/explanation", get_explanation, "Workflows/Inspect"),
+    Route("GET", "/runs/{run_id}/stream", stream_run, "Workflows/Watch", media_type=EVENT_STREAM, schema=RunUpdate),
+    Route(
+        "GET",
+        "/runs/{run_id}/events/stream",
+        stream_events,
+        "Workflows/Watch",
+        media_type=EVENT_STREAM,
+        schema=EventList,
+    ),
+    Route("GET", "/flows/{name}/grid", get_flow_grid, "Workflows/Inspect"),
+    Route("GET", "/flows/{name}/trends", get_flow_trends, "Workflows/List"),
+)

@@ -1,0 +1,83 @@
+"""Routes that page, search, follow and download the logs of a run."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Annotated, Final
+
+import trio
+from msgspec import Meta
+from starlette.responses import Response
+
+from graft.analysis.inspection.logs import START, read_log_page, search_logs
+from graft.analysis.inspection.records import LogMatches, LogPage
+from graft.api.protocol import RunReader
+from graft.statuses import FINAL
+from graft.web.live import EVENT_STREAM, Update, event_stream, message
+from graft.web.records import Cursor, Limit
+from graft.web.responses import BINARY, download
+from graft.web.routes.inspection import StepPath
+from graft.web.routing import Call, Route
+
+CHUNK_BYTES: Final = 64 << 10
+
+Before = Annotated[str, Meta(description="The `before` cursor of a page, or the cursor of a search result.")]
+After = Annotated[str, Meta(description="The `after` cursor of a page, the cursor of a search result, or `start`.")]
+Text = Annotated[str, Meta(min_length=1, max_length=1000, description="The literal text to find, in any case.")]
+
+
+async def get_logs(
+    reader: RunReader, run_id: str, path: StepPath = "", before: Before = "", after: After = "", limit: Limit = 500
+) -> LogPage:
+    """Return a page of the log of a run or a step. Without a cursor, it is the last page."""
+    return await read_log_page(reader, run_id, path, before=before, after=after, limit=limit)
+
+
+async def find_log_lines(
+    reader: RunReader, run_id: str, q: Text, path: StepPath = "", cursor: Cursor = "", limit: Limit = 100
+) -> LogMatches:
+    """Search the complete log of a run or a step."""
+    return await search_logs(reader, run_id, path, q, cursor, limit)
+
+
+async def stream_logs(call: Call, run_id: str, path: StepPath = "", after: After = START) -> Response:  # noqa: ASYNC124
+    """Stream the log of a run or a step as `lines` events. `end` follows when the run has finished."""
+
+    async def poll(reader: RunReader, cursor: str) -> Update:
+        is_finished = (await reader.summary(run_id)).status in FINAL  # before the read, so that no line is missed
+        page = await read_log_page(reader, run_id, path, after=cursor)
+        return Update(page.after, message("lines", page.after, page), page.has_more, is_finished and not page.has_more)
+
+    return event_stream(call, poll, lambda cursor: ("logs", run_id, path, cursor), after or START)
+
+
+async def download_logs(reader: RunReader, run_id: str, path: StepPath = "") -> Response:  # noqa: ASYNC124
+    """Download the complete log of a run or a step, as lines of `TIME PATH ATTEMPT STREAM TEXT`."""
+    return download(_log_text(reader, run_id, path), f"{run_id}-{path}.log" if path else f"{run_id}.log")
+
+
+async def _log_text(reader: RunReader, run_id: str, path: str) -> AsyncGenerator[bytes, None]:
+    chunk = bytearray()
+
+    def report_lost(member: str, reason: str) -> None:
+        chunk.extend(f"graft: the latest lines of {member} may be missing: {reason}\n".encode())
+
+    async with aclosing(reader.logs(run_id, path or None, lost=report_lost)) as lines:
+        async for line in lines:
+            chunk += (
+                f"{line.time} {line.path} {line.attempt} {line.stream}{'+' * line.continues} {line.text}\n".encode()
+            )
+            if len(chunk) >= CHUNK_BYTES:
+                data, chunk = bytes(chunk), bytearray()
+                yield data  # noqa: ASYNC119 - closed by its caller
+                await trio.lowlevel.checkpoint()
+    yield bytes(chunk)
+
+
+ROUTES = (
+    Route("GET", "/runs/{run_id}/logs", get_logs, "Workflows/SliceLogs"),
+    Route("GET", "/runs/{run_id}/logs/search", find_log_lines, "Workflows/SliceLogs"),
+    Route("GET", "/runs/{run_id}/logs/stream", stream_logs, "Workflows/Logs", media_type=EVENT_STREAM, schema=LogPage),
+    Route("GET", "/runs/{run_id}/logs/download", download_logs, "Workflows/Logs", media_type=BINARY),
+)
