@@ -16,6 +16,7 @@ from graft.engine import schedules, triggers
 from graft.engine.commands import RemoveSchedules, SetSchedules
 from graft.engine.deployed_versions import DeployedVersion
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
+from graft.engine.effects import PlansReleased
 from graft.engine.operations.removal import set_retention
 from graft.engine.records import Deployment
 from graft.engine.scheduler import pools
@@ -50,16 +51,17 @@ def deploy(s: State, command: DeployFlow) -> int | str:
     if version == deployment.version(deployment.number):
         version = deployment.current
     else:
-        _append(deployment, version)
+        _append(s, deployment, version)
     _activate(s, deployment, version, command.why)
     return version.number
 
 
-def _append(deployment: Deployment, version: DeployedVersion) -> None:
+def _append(s: State, deployment: Deployment, version: DeployedVersion) -> None:
     """Add a version. At the limit, drop the oldest one that a rollback of it does not need."""
     versions = [*deployment.versions, version]
     if len(versions) > MAX_VERSIONS:
-        del versions[1 if versions[0].number == version.replaced else 0]
+        dropped = versions.pop(1 if versions[0].number == version.replaced else 0)
+        s.effects.append(PlansReleased((dropped.plan,)))
     deployment.versions = tuple(versions)
 
 
@@ -92,5 +94,6 @@ def remove(s: State, command: RemoveDeployment) -> str | None:
     names = sorted(name for name, schedule in s.schedules.items() if schedule.flow == command.flow)
     schedules.remove(s, RemoveSchedules(tuple(names)))
     triggers.declare(s, command.flow, ())
+    s.effects.append(PlansReleased(tuple(version.plan for version in deployment.versions)))
     s.delete(deployment)
     return None

@@ -56,6 +56,12 @@ class RunEnded(msgspec.Struct, frozen=True):
     status: str
 
 
+class PlansReleased(msgspec.Struct, frozen=True):
+    """Notice that deployed versions were deleted, so their plans and bundles may now be unused."""
+
+    plans: tuple[str, ...]
+
+
 class RunRemoved(msgspec.Struct, frozen=True):
     """Notice that a run was removed, so members can delete its local data. `plans` may now be unused."""
 
@@ -84,7 +90,7 @@ class Happened(msgspec.Struct, frozen=True):
     events: tuple[HistoryEvent, ...]
 
 
-Effect = StartAttempt | CancelAttempt | Decide | RunEnded | RunRemoved | Happened
+Effect = StartAttempt | CancelAttempt | Decide | RunEnded | PlansReleased | RunRemoved | Happened
 
 
 class Applied(msgspec.Struct, frozen=True):

@@ -29,6 +29,7 @@ from graft.engine.commands import (
     encode_command,
     needed_version,
 )
+from graft.engine.effects import PlansReleased
 from graft.engine.records import ANY_EXECUTOR
 from graft.engine_driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer
 from graft.engine_driver.fencing import fence
@@ -428,6 +429,10 @@ class Host:
         for observer in self.observers:
             observer.run_finished(order.run)
 
+    def _report_released(self, order: PlansReleased) -> None:
+        for observer in self.observers:
+            observer.plans_released(order.plans)
+
     def _report_removed(self, order: RunRemoved) -> None:
         for observer in self.observers:
             observer.run_removed(order.run_id, order.plans)
@@ -461,5 +466,6 @@ _ORDER_HANDLERS: Final[dict[type, Callable[[Host, Any], None]]] = {
     ReportReplaced: Host._report_replaced,
     Happened: Host._report_events,
     RunEnded: Host._report_finished,
+    PlansReleased: Host._report_released,
     RunRemoved: Host._report_removed,
 }

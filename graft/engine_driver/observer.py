@@ -24,6 +24,9 @@ class MemberObserver:
     def run_removed(self, run_id: str, plans: Sequence[str] = ()) -> None:
         """Handle the removal of a run with these plan hashes. Its id may be reused immediately."""
 
+    def plans_released(self, plans: Sequence[str]) -> None:
+        """Handle the deletion of deployed versions with these plan hashes."""
+
     def runs_removed(self, text: str, by: str) -> None:
         """Handle the audit message for a removal that the user `by` requested."""
 

@@ -43,6 +43,7 @@ from graft.engine.commands import (
     ReportJobs,
     rules_for,
 )
+from graft.engine.effects import PlansReleased
 from graft.engine_driver.assignments import Assigner
 from graft.engine_driver.attempts import Attempts
 from graft.engine_driver.decisions import Decisions
@@ -215,7 +216,7 @@ class Orchestrator:
     def _decide_later(self, effect: Decide) -> None:
         self.decisions.add(effect)
 
-    def _forward(self, effect: Happened | RunEnded | RunRemoved) -> Order:
+    def _forward(self, effect: Happened | PlansReleased | RunEnded | RunRemoved) -> Order:
         return effect
 
 
@@ -225,5 +226,6 @@ _EFFECT_HANDLERS: Final[dict[type[Effect], Callable[[Orchestrator, Any], Order |
     Decide: Orchestrator._decide_later,
     Happened: Orchestrator._forward,
     RunEnded: Orchestrator._forward,
+    PlansReleased: Orchestrator._forward,
     RunRemoved: Orchestrator._forward,
 }

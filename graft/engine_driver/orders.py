@@ -9,6 +9,7 @@ import msgspec
 
 from graft.engine import Happened, RunEnded, RunRemoved
 from graft.engine.commands import Command
+from graft.engine.effects import PlansReleased
 from graft.ids import StepKey
 from graft.worker.assignment import Assignment
 
@@ -63,5 +64,6 @@ Order = (
     | ReportReplaced
     | Happened
     | RunEnded
+    | PlansReleased
     | RunRemoved
 )

@@ -64,6 +64,9 @@ class FileCollector(MemberObserver):
     def run_removed(self, run_id: str, plans: Sequence[str] = ()) -> None:
         self._wakeup.set()
 
+    def plans_released(self, plans: Sequence[str]) -> None:
+        self._wakeup.set()
+
     @contextmanager
     def paused(self) -> Iterator[None]:
         """Suspend collection for the duration of the block."""

@@ -41,10 +41,13 @@ class Sweeper(MemberObserver):
     def run_removed(self, run_id: str, plans: Sequence[str] = ()) -> None:
         """Move the logs aside immediately, since a new run may reuse the id."""
         self._logs.set_aside(run_id)
+        self._cleanup_needed.set()
+        self.plans_released(plans)
+
+    def plans_released(self, plans: Sequence[str]) -> None:
         if self._candidate_plans is not None:
             self._candidate_plans.update(plans)
         self._sweep_needed.set()
-        self._cleanup_needed.set()
 
     def state_replaced(self) -> None:
         self._cleanup_needed.set()

@@ -9,13 +9,14 @@ import trio
 from attrs import evolve
 
 from graft.api import operations
+from graft.api.deployed_bundles import package_flow
 from graft.api.inspection import EventQuery, ItemQuery, LogQuery, OutlineQuery, SampleQuery
 from graft.api.protocol import RunReader, Service
 from graft.api.run_query import RunQuery
 from graft.blobs import BlobDirectory
 from graft.client import Client, Start
 from graft.embedded.socket import open_socket, short_path
-from graft.errors import AbsentValue, InvalidParams, RunConflict, UnknownRun, UsageError
+from graft.errors import AbsentValue, InvalidParams, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.queries.history import open_history
 from graft.sdk.stored_runs import StoredRuns
 from graft.service.local import LocalService
@@ -294,6 +295,23 @@ async def test_a_run_whose_flow_has_moved_needs_an_upgrade(harness, tmp_path):
             await harness.service.submit(operation)
     await harness.service.submit(operations.Upgrade("r", run.plan, str(moved)))
     assert await harness.finish() == "succeeded"
+
+
+@every_reader
+async def test_deployments(harness):
+    service = harness.service
+    request, contents = package_flow(harness.compile(SCHEDULED))
+    assert (await service.send_files(contents)).base == request.base
+    changed = evolve(request, schedules=())
+    other = evolve(changed, plan=evolve(request.plan, name="g"))
+    assert [await service.deploy(version) for version in (request, request, changed, other)] == [1, 1, 2, 1]
+    await service.activate_version("f", 1, "back")
+    await service.remove_deployment("g")
+    async with harness.reader() as reader:
+        assert [(flow.name, flow.note) for flow in await reader.deployments()] == [("f", f"by {user_name()}: back")]
+        assert [(await reader.deployment("f", number)).content for number in (0, 2)] == [request, changed]
+        with pytest.raises(UnknownFlow):
+            await reader.deployment("g")
 
 
 async def test_removing_runs_and_cached_results(harness):

@@ -26,11 +26,14 @@ from graft.cli import main as graft
 from graft.embedded.engine import Embedded, open_embedded
 from graft.engine import Engine
 from graft.engine.commands import AddLogChunks, ForgetJobs, encode_command
+from graft.engine.deployment_commands import RemoveDeployment
 from graft.statuses import MAY_STILL_RUN
 from graft.system import SystemClock
 from graft_dsl import Compiled, compile_file, compile_text
 from tests.cluster.members import led_by_c, open_cluster
+from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
+from tests.support.engines import EngineHarness
 from tests.support.recorded_logs import GOLDEN, replay, write_log
 from tests.support.waiting import until
 
@@ -199,6 +202,17 @@ async def jobs(base: Path) -> None:
     harness.apply(ForgetJobs((key,)))
 
 
+async def deployments(base: Path) -> None:
+    """Deploy and remove a flow, then deploy two versions and roll back."""
+    await trio.lowlevel.checkpoint()
+    harness = EngineHarness()
+    deploy(harness, NEW)
+    harness.apply(RemoveDeployment("flow", revision(harness)))
+    deploy(harness, schedules=(DAILY,), retention=(3, 0))
+    deploy(harness, NEW, schedules=(HOURLY,))
+    activate(harness, 1)
+
+
 async def log_chunks(base: Path) -> None:
     """Archive the logs of a run, and ignore those of a removed run and of another with the same id."""
     await trio.lowlevel.checkpoint()
@@ -208,7 +222,14 @@ async def log_chunks(base: Path) -> None:
     harness.apply(AddLogChunks(((run.id, run.no, b"{}"), (run.id, run.no + 1, b"{}"), ("removed", 9, b"{}"))))
 
 
-TOGETHER: Final = {"jobs": jobs, "log_chunks": log_chunks, "members": members, "home": home, "orphans": orphans}
+TOGETHER: Final = {
+    "deployments": deployments,
+    "jobs": jobs,
+    "log_chunks": log_chunks,
+    "members": members,
+    "home": home,
+    "orphans": orphans,
+}
 
 
 async def scenario(name: str, base: Path) -> None:

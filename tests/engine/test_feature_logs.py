@@ -16,6 +16,7 @@ LOGS = GOLDEN / "features"
 STATES = {
     "answers": (10, "54f14674cf2e58e3"),
     "cache": (15, "31149d10c1a9a2e9"),
+    "deployments": (8, "750a88722aa16ea9"),
     "doubts": (15, "af58b3a57539833c"),
     "files": (9, "061fac133d24a49a"),
     "home": (9, "f7a3590286c90932"),

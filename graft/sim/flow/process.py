@@ -15,6 +15,7 @@ from typing import Any, Final
 from graft import raft
 from graft.engine import Applied, Change, Happened, LazyChange, RunEnded, RunRemoved
 from graft.engine.commands import CLUSTER_VERSION, Command, ConfirmStopped, decode_command, encode_command
+from graft.engine.effects import PlansReleased
 from graft.engine_driver.environment import MemberEnvironment
 from graft.engine_driver.orchestrator import Orchestrator
 from graft.engine_driver.orders import (
@@ -285,7 +286,7 @@ class FlowProcess:
                     self.replica.propose(command, done, refused)
                 case Happened():
                     self.cluster.run_changed(self, order)
-                case RunEnded() | RunRemoved() | ReportReplaced():
+                case RunEnded() | PlansReleased() | RunRemoved() | ReportReplaced():
                     pass
 
     def settled(self, assignment: Assignment, outcome: Outcome) -> None:

@@ -117,9 +117,10 @@ async def get_flow_changes(reader: RunReader, name: str, version: Version = 0, a
     return VersionChanges(new.number, against, tuple(await version_changes(reader, old.content, new.content)))
 
 
-async def start_flow(service: Service, name: str, body: StartFlowRequest) -> StartedRun:
+async def start_flow(service: Service, name: str, body: StartFlowRequest, request_id: str) -> StartedRun:
     """Start a run of a deployed flow."""
-    return StartedRun(await service.start_run(await deployed_start(service, name, body.params, body.run_id)))
+    run_id = body.run_id or (f"{name}-{request_id}" if request_id else None)
+    return StartedRun(await service.start_run(await deployed_start(service, name, body.params, run_id)))
 
 
 async def roll_back_flow(service: Service, name: str, body: RollbackRequest) -> DeploymentSummary:

@@ -18,7 +18,7 @@ from graft.api.deployed_bundles import package_flow
 from graft.api.deployments import Deploy
 from graft.api.protocol import RunReader, Service
 from graft.cli.commands.inspection.schedule import describe_schedule, environment_text, warn_if_no_scheduler
-from graft.cli.options.common import outside_option, reason_option
+from graft.cli.options.common import outside_option
 from graft.cli.options.location import location_options
 from graft.cli.read_session import read
 from graft.cli.render.deployments import version_change_lines
@@ -44,7 +44,7 @@ class _Comparison:
 
 @click.command("deploy")
 @click.argument("flow", metavar="FLOW")
-@reason_option
+@click.option("--reason", metavar="TEXT", default="", help="A note to record with your name.")
 @click.option("--dry-run", is_flag=True, help="Show what would change, without deploying.")
 @click.option(
     "--detach", is_flag=True, help="Start a background process for schedules and triggers if none is running."

@@ -14,7 +14,6 @@ from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentView
 from graft.api.json_records import schedule_record
 from graft.api.protocol import RunReader, Service
 from graft.cli.commands.inspection.schedule import describe_schedule, format_timing, json_option, warn_if_no_scheduler
-from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read, read_or_stale
@@ -106,7 +105,7 @@ async def _print_flow(reader: RunReader, deployment: DeploymentView, as_json: bo
 @command.command("rollback")
 @name_argument
 @click.option("--to", "version", type=VERSION, metavar="N", help="Activate this version, which may be a newer one.")
-@reason_option
+@click.option("--reason", metavar="TEXT", default="", help="A note to record with your name.")
 @location_options
 def rollback(name: str, version: int | None, reason: str, location: Location) -> int:
     """Return to the version that the current one replaced.

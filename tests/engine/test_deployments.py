@@ -1,0 +1,117 @@
+"""Deployments: versions are immutable, and activating one switches everything that it declares."""
+
+import pytest
+from attrs import evolve
+
+from graft.engine.commands import (
+    BY_TAG,
+    COMMANDS,
+    DropPlans,
+    RegisterPlan,
+    decode_command,
+    encode_command,
+    needed_version,
+)
+from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
+from graft.engine.deployments import MAX_VERSIONS, OWNS_SCHEDULES, STALE, UNKNOWN_VERSION
+from graft.plan import DeclaredPool, encode, plan_hash
+from graft.plan.schedules import DeclaredSchedule, encode_schedule
+from tests.support.engines import EngineHarness, flow, task
+
+
+def with_pool(plan, limit):
+    return evolve(plan, blocks=(evolve(plan.root, resources=(DeclaredPool("db", limit),)),))
+
+
+OLD, NEW = with_pool(flow(task("a")), 1), with_pool(flow(task("b")), 2)
+DAILY, HOURLY = (encode_schedule(DeclaredSchedule(f"flow:{name}", f"@{name}")) for name in ("daily", "hourly"))
+
+
+@pytest.fixture
+def harness():
+    return EngineHarness()
+
+
+def revision(harness):
+    return getattr(harness.engine.state.deployments.get("flow"), "revision", 0)
+
+
+def deploy(harness, plan=OLD, **content):
+    hash = harness.apply(RegisterPlan(encode(plan))).result
+    return harness.apply(DeployFlow(hash, revision(harness), **content, **harness.stamp()))
+
+
+def activate(harness, number):
+    return harness.apply(ActivateVersion("flow", revision(harness), number, **harness.stamp()))
+
+
+def test_commands_have_unique_tags():
+    assert len(BY_TAG) == len(COMMANDS)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [DeployFlow("ab", 1, "/", "", (DAILY,), (b"{}",), (1, 2)), ActivateVersion("f", 1, 2), RemoveDeployment("f", 1)],
+)
+def test_commands_round_trip_and_need_a_new_cluster(command):
+    assert decode_command(encode_command(command)) == command
+    assert needed_version(command) == 11
+
+
+def test_only_changed_content_adds_a_version(harness):
+    assert deploy(harness, schedules=(DAILY,), why="first").result == 1
+    harness.reload()
+    assert deploy(harness, schedules=(DAILY,), why="again").result == 1
+    assert harness.engine.state.deployments["flow"].note == "first"
+    assert [deploy(harness, **content).result for content in ({}, {"base": "/b"}, {"retention": (1, 0)})] == [2, 3, 4]
+
+
+def test_a_rollback_restores_schedules_pools_and_retention_after_collection(harness):
+    deploy(harness, OLD, base="/old", schedules=(DAILY,), retention=(3, 0))
+    deploy(harness, NEW, base="/new", schedules=(HOURLY,))
+    assert (list(harness.engine.state.schedules), harness.engine.state.retentions) == (["flow:hourly"], {})
+    drop = DropPlans((plan_hash(OLD),), harness.engine.state.meta.next_run, (), ("flow",))
+    harness.apply(drop)
+    harness.reload()
+    assert activate(harness, 1).refused is None
+    harness.apply(drop)
+    (schedule,) = harness.engine.state.schedules.values()
+    assert (schedule.name, schedule.plan, schedule.base) == ("flow:daily", plan_hash(OLD), "/old")
+    assert [pool.limit for pool in harness.engine.state.pools.values()] == [1]
+    assert harness.engine.state.retentions["flow"].keep == 3
+
+
+def test_a_delayed_duplicate_does_not_undo_a_later_change(harness):
+    deploy(harness)
+    seen = revision(harness)
+    deploy(harness, NEW)
+    for command in (DeployFlow(plan_hash(OLD), seen), ActivateVersion("flow", seen, 1), RemoveDeployment("flow", seen)):
+        assert harness.apply(command).refused == STALE
+    assert harness.engine.state.deployments["flow"].number == 2
+
+
+@pytest.mark.parametrize("content", [{"schedules": (HOURLY, HOURLY)}, {"schedules": (HOURLY,), "triggers": (b"?",)}])
+def test_an_invalid_version_changes_nothing(harness, content):
+    deploy(harness, schedules=(DAILY,))
+    assert deploy(harness, NEW, **content).refused
+    assert (len(harness.engine.state.deployments["flow"].versions), list(harness.engine.state.schedules)) == (
+        1,
+        ["flow:daily"],
+    )
+
+
+def test_the_version_limit_spares_the_rollback_target(harness):
+    for number in range(MAX_VERSIONS):
+        deploy(harness, base=f"/{number}")
+    activate(harness, 1)
+    assert deploy(harness, NEW).result == MAX_VERSIONS + 1
+    assert [activate(harness, number).refused for number in (1, 2, 3)] == [None, UNKNOWN_VERSION, None]
+
+
+def test_a_deployment_owns_its_schedules_but_not_its_runs(harness):
+    deploy(harness, schedules=(DAILY,))
+    assert harness.schedule(NEW).refused == OWNS_SCHEDULES
+    harness.fire("flow:daily", harness.engine.state.meta.clock + 1000)
+    harness.apply(RemoveDeployment("flow", revision(harness)))
+    assert (harness.engine.state.deployments, harness.engine.state.schedules) == ({}, {})
+    assert harness.engine.state.runs[1].status == "running"
