@@ -76,13 +76,21 @@ class PythonEnvironments:
     """An `AttemptRunner` that uses `worker` unless the flow needs another interpreter or PATH.
 
     `is_server` means that `worker` has a member's configured environment rather than that of this process.
+    `own` is the environment of this process's command, if `worker` executes in it.
     """
 
     def __init__(
-        self, host: Host, worker: AttemptRunner, hosts: CallerHosts, jobs: JobService, *, is_server: bool = False
+        self,
+        host: Host,
+        worker: AttemptRunner,
+        hosts: CallerHosts,
+        jobs: JobService,
+        *,
+        is_server: bool = False,
+        own: CallerEnvironment | None = None,
     ) -> None:
         self._host, self._worker, self._hosts, self._is_server = host, worker, hosts, is_server
-        self._jobs = jobs
+        self._jobs, self._own = jobs, own
         self._routes: dict[int, _Route] = {}  # by run number
         self._selecting: dict[object, list[_Route]] = {}  # equal selections in progress are shared
         self._waiting: dict[tuple[StepKey, int], tuple[_Route, Assignment, Settle]] = {}
@@ -244,6 +252,8 @@ class PythonEnvironments:
     def _worker_for(
         self, route: _Route, assignment: Assignment, environment: CallerEnvironment | None
     ) -> AttemptRunner:
+        if environment is None and assignment.workspace.bundle and isinstance(assignment.node.action, PythonAction):
+            environment = self._own  # only a worker host can give a bundle its own working directory and modules
         if environment is None:
             return self._worker
         return self._hosts.worker_for(root_run_id(assignment.run_id), route.flow, environment)

@@ -6,7 +6,7 @@ new owner of the data directory finds the live local runs *orphaned*: they stay 
 ======================================  ==========================================================
 run                                     its attempts execute in
 ======================================  ==========================================================
-bound by the command of this process    this process's worker, or a worker host if it is bundled
+bound by the command of this process    this process's worker
 bound by another command                a worker host with that command's environment
 orphaned                                nothing: the run is interrupted
 scheduled, triggered or remote          the server's environment
@@ -72,7 +72,7 @@ class RunEnvironments(MemberObserver):
         own: CallerEnvironment | None = None,
     ) -> None:
         self._host, self._hosts, self.own = host, hosts, own
-        self._worker = PythonEnvironments(host, worker, hosts, jobs, is_server=own is None)
+        self._worker = PythonEnvironments(host, worker, hosts, jobs, is_server=own is None, own=own)
         self._fingerprints = FingerprintFiles(data)
         self._bindings: dict[str, _Binding] = {}
         self._schedules: dict[str, CallerEnvironment] = {}
@@ -265,9 +265,7 @@ class RunEnvironments(MemberObserver):
                 return
         binding = self._bindings.get(root)
         environment = self._unbound_environment(root) if binding is None else binding.environment
-        # Only a worker host can give a bundled run its own working directory and modules.
-        is_in_process = environment is self.own and not assignment.workspace.bundle
-        self._worker.start(assignment, settle, None if is_in_process else environment)
+        self._worker.start(assignment, settle, None if environment is self.own else environment)
 
     def _unbound_environment(self, run_id: str) -> CallerEnvironment | None:
         if self.own is None:

@@ -61,7 +61,7 @@ def test_deploy_run_roll_back_and_remove(anywhere, graft, ok, deploy):
     assert deploy(READ + "timeout = '1m'\n" + DAILY, "two", "--reason", "better").splitlines() == [
         "deployed etl version 2, replacing version 1",
         "~ node a",
-        "    + timeout: 1m",
+        "    timeout  none → 1m",
         "+ schedule etl",
         "~ file flow.toml",
         "~ file word.txt",
@@ -217,6 +217,7 @@ def test_a_deployment_takes_over_schedules(graft, ok, deploy, write):
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the daemon outlives its command
 def test_a_detached_deploy_runs_its_schedule_and_survives_a_crash(ok, deploy, monkeypatch, tmp_path):
     seen = tmp_path / "seen"
     text = HEAD + f"[nodes.a]\nrun = 'echo $(cat word.txt) $STAGE >> {seen}'\n[[schedules]]\nevery = '1s'\n"
