@@ -1,0 +1,54 @@
+import { CircleHelp, type LucideIcon, OctagonAlert, Radio, UserCheck } from "lucide-react";
+import { Link } from "react-router";
+import type { Schemas } from "../api/client";
+import { Time, type Tone } from "../components";
+import { stepUrl } from "../lib/urls";
+import "./inbox.css";
+import { ResponseButtons } from "./ResponseButtons";
+
+type Item = Schemas["InboxItem"];
+
+const KINDS: Record<string, [string, Tone, LucideIcon]> = {
+  approval: ["Approval", "active", UserCheck],
+  doubt: ["Uncertain outcome", "warning", CircleHelp],
+  parked: ["Out of retries", "danger", OctagonAlert],
+  signal: ["Signal", "neutral", Radio],
+};
+
+function Entry({ item }: { item: Item }) {
+  const [label, tone, Icon] = KINDS[item.kind] ?? [item.kind, "neutral", CircleHelp];
+  return (
+    <li className="inbox-entry" data-row data-tone={tone}>
+      <Icon />
+      <div>
+        <strong className="inbox-ask">{item.ask || item.path}</strong>
+        <div className="inbox-meta row wrap muted small">
+          <span className="toned">{label}</span>
+          <span>{item.name}</span>
+          <Link className="link" to={stepUrl(item.run_id, item.path)}>
+            {item.run_id}/{item.path}
+          </Link>
+          <Time at={item.since} />
+          {!!item.until && (
+            <span>
+              Expires <Time at={item.until} />
+            </span>
+          )}
+          {!!item.by?.length && <span>Approvers: {item.by.join(", ")}</span>}
+        </div>
+      </div>
+      <ResponseButtons item={item} />
+    </li>
+  );
+}
+
+/** A step that waits again after a retry is a new entry, so a form opened for the earlier request closes. */
+export function InboxEntries({ items }: { items: readonly Item[] }) {
+  return (
+    <ul className="inbox-entries">
+      {items.map((item) => (
+        <Entry key={`${item.run_id} ${item.path} ${item.since}`} item={item} />
+      ))}
+    </ul>
+  );
+}

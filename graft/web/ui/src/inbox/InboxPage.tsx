@@ -1,0 +1,52 @@
+import { useInfiniteQuery } from "@tanstack/react-query";
+import { CheckCheck } from "lucide-react";
+import { Link, useSearchParams } from "react-router";
+import { api, unwrap } from "../api/client";
+import { LIVE } from "../api/queries";
+import { Async, Button, Card, Empty, Page } from "../components";
+import { InboxEntries } from "./InboxEntries";
+
+export function InboxPage() {
+  const runId = useSearchParams()[0].get("run") ?? "";
+  const query = useInfiniteQuery({
+    queryKey: ["inbox-pages", runId],
+    queryFn: ({ pageParam }) =>
+      unwrap(api.GET("/api/v1/inbox", { params: { query: { run_id: runId, cursor: pageParam, limit: 100 } } })),
+    initialPageParam: "",
+    getNextPageParam: (page) => page.next_cursor,
+    select: ({ pages }) => pages.flatMap((page) => page.items),
+    ...LIVE,
+  });
+  return (
+    <Page
+      title="Inbox"
+      subtitle={`Steps ${runId && `of ${runId} `}that need a response, oldest first.`}
+      actions={
+        runId && (
+          <Link className="button" to="/inbox">
+            Show all runs
+          </Link>
+        )
+      }
+    >
+      <Card flush>
+        <Async query={query}>
+          {(items) =>
+            items.length ? (
+              <InboxEntries items={items} />
+            ) : (
+              <Empty icon={CheckCheck} tone="success" title="Nothing needs a response">
+                Approvals, uncertain steps and steps that are out of retries appear here.
+              </Empty>
+            )
+          }
+        </Async>
+      </Card>
+      {query.hasNextPage && (
+        <Button busy={query.isFetchingNextPage} onClick={() => query.fetchNextPage()}>
+          Show more
+        </Button>
+      )}
+    </Page>
+  );
+}

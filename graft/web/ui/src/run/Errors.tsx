@@ -1,0 +1,46 @@
+import { CircleX } from "lucide-react";
+import type { Schemas } from "../api/client";
+import { plural } from "../lib/format";
+import { StepLink } from "./parts";
+
+type StepError = Schemas["ErrorRecord"];
+
+const MAX_CAUSES = 10;
+
+const leaves = (error: StepError): StepError[] =>
+  error.type === "group" && error.cause?.length ? error.cause.flatMap(leaves) : [error];
+
+/** The first failure of a run in one line, with a link to its step. */
+export function ErrorSummary({ error }: { error: StepError }) {
+  const [first = error, ...others] = leaves(error);
+  return (
+    <section className="run-failure notice row" data-tone="danger" aria-label="Failure">
+      <CircleX />
+      {first.node && <StepLink path={first.node} />}
+      <span className="grow truncate" title={first.title}>
+        {first.title}
+      </span>
+      {others.length > 0 && <span className="numeric">and {plural(others.length, "other error")}</span>}
+      <code className="wide-only">{first.type}</code>
+    </section>
+  );
+}
+
+/** An error with its causes. Errors of steps other than `path` link to their step. */
+export function ErrorTree({ error, path = "" }: { error: StepError; path?: string }) {
+  const causes = error.cause ?? [];
+  return (
+    <div className="run-error notice" data-tone="danger">
+      <div className="row wrap">
+        {error.node && error.node !== path && <StepLink path={error.node} />}
+        <code>{error.type}</code>
+      </div>
+      <strong>{error.title}</strong>
+      {error.detail && <pre>{error.detail}</pre>}
+      {causes.slice(0, MAX_CAUSES).map((cause, index) => (
+        <ErrorTree key={index} error={cause} path={error.node} />
+      ))}
+      {causes.length > MAX_CAUSES && <p>and {plural(causes.length - MAX_CAUSES, "other error")}</p>}
+    </div>
+  );
+}

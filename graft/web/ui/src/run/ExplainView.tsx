@@ -1,0 +1,75 @@
+import { useQuery } from "@tanstack/react-query";
+import { api, type Schemas, unwrap } from "../api/client";
+import { Async, StatusBadge } from "../components";
+import { formatDuration, humanize } from "../lib/format";
+import { Causes, Message, Section, StepLink } from "./parts";
+import { forRun, liveKey, type Run } from "./resources";
+
+function Share({ ms, totalMs }: { ms: number; totalMs: number }) {
+  return (
+    <>
+      <span className="muted numeric">{formatDuration(ms)}</span>
+      <span className="run-share">
+        <span style={{ width: `${(100 * ms) / Math.max(1, totalMs)}%` }} />
+      </span>
+    </>
+  );
+}
+
+function Report({ explanation: { steps, spent, critical_path, elapsed_ms } }: { explanation: Schemas["Explanation"] }) {
+  return (
+    <div className="run-content stack scroll" tabIndex={0}>
+      {steps.length > 0 && (
+        <Section title="What happened">
+          <ul className="run-list">
+            {steps.map(({ path, status, reason, causes }) => (
+              <li key={path}>
+                <div className="row">
+                  <span className="grow">
+                    <StepLink path={path} />
+                  </span>
+                  <StatusBadge status={status} />
+                </div>
+                {causes.length ? <Causes causes={causes} /> : <Message text={reason} />}
+              </li>
+            ))}
+          </ul>
+        </Section>
+      )}
+      <div className="columns">
+        <Section title="Critical path">
+          <p className="muted">The chain of steps that determined the duration of the run.</p>
+          <ol className="run-list">
+            {critical_path.map(({ path, since, until }, index) => (
+              <li key={index} className="row">
+                <span className="grow">{path ? <StepLink path={path} /> : "Run"}</span>
+                <Share ms={until - since} totalMs={elapsed_ms} />
+              </li>
+            ))}
+          </ol>
+        </Section>
+        <Section title="Time by activity">
+          <p className="muted">How the critical path spent {formatDuration(elapsed_ms)}.</p>
+          <ul className="run-list">
+            {spent.map(({ code, text, took_ms }) => (
+              <li key={code} className="row">
+                <span className="grow">
+                  <Message text={humanize(text)} />
+                </span>
+                <Share ms={took_ms} totalMs={elapsed_ms} />
+              </li>
+            ))}
+          </ul>
+        </Section>
+      </div>
+    </div>
+  );
+}
+
+export function ExplainView({ run }: { run: Run }) {
+  const query = useQuery({
+    queryKey: liveKey(run.run_id, "explanation"),
+    queryFn: () => unwrap(api.GET("/api/v1/runs/{run_id}/explanation", forRun(run.run_id))),
+  });
+  return <Async query={query}>{(explanation) => <Report explanation={explanation} />}</Async>;
+}

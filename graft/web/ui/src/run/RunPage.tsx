@@ -1,0 +1,102 @@
+import type { ComponentType } from "react";
+import { Link } from "react-router";
+import { Async, CopyButton, Duration, Page, StatusBadge, Tabs, Time } from "../components";
+import { formatDuration } from "../lib/format";
+import { flowUrl, runUrl } from "../lib/urls";
+import { RunActions } from "./actions/RunActions";
+import { Attention } from "./Attention";
+import { DetailsView } from "./DetailsView";
+import { EventsView } from "./EventsView";
+import { ExplainView } from "./ExplainView";
+import { GraphView } from "./graph/GraphView";
+import { useRunLocation, VIEWS } from "./location";
+import { LogsView } from "./logs/LogsView";
+import { describeCounts } from "./parts";
+import type { Run } from "./resources";
+import "./run.css";
+import { StepPanel } from "./step/StepPanel";
+import { TimelineView } from "./TimelineView";
+import { useLiveRun } from "./useLiveRun";
+
+const COMPONENTS: Record<(typeof VIEWS)[number]["id"], ComponentType<{ run: Run }>> = {
+  graph: GraphView,
+  timeline: TimelineView,
+  logs: LogsView,
+  events: EventsView,
+  why: ExplainView,
+  details: DetailsView,
+};
+
+function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
+  const isActive = run.status === "running" || run.status === "cancelling";
+  return (
+    <div className="run-summary row wrap">
+      <Link className="link" to={flowUrl(run.name)}>
+        {run.name}
+      </Link>
+      <span>
+        Started <Time at={run.started_at} />
+      </span>
+      {run.ended_at && <span>Took {formatDuration(run.took_ms)}</span>}
+      {isActive && (
+        <span>
+          Running for <Duration start={receivedAt - run.took_ms} />
+        </span>
+      )}
+      {run.generation > 1 && <span>Generation {run.generation}</span>}
+      {run.parent && (
+        <span>
+          Hook of{" "}
+          <Link className="link" to={runUrl(run.parent)}>
+            {run.parent}
+          </Link>
+        </span>
+      )}
+      <span className="wide-only">{describeCounts(run.counts)}</span>
+    </div>
+  );
+}
+
+export function RunPage() {
+  const { runId, view, step, go } = useRunLocation();
+  const query = useLiveRun(runId);
+  const run = query.data;
+  const View = COMPONENTS[view];
+  return (
+    <div className="run-page">
+      <Page
+        wide
+        title={runId}
+        badge={
+          run && (
+            <>
+              <CopyButton text={runId} label="Copy run ID" />
+              <span role="status" aria-label="Run status">
+                <StatusBadge status={run.status} />
+              </span>
+            </>
+          )
+        }
+        subtitle={run && <Summary run={run} receivedAt={query.dataUpdatedAt} />}
+        actions={run && <RunActions run={run} />}
+      >
+        <Async query={query}>
+          {(loaded) => (
+            <>
+              <Attention run={loaded} />
+              <div className="run-workspace">
+                <div className="run-view card">
+                  <Tabs label="Views of the run" tabs={VIEWS} value={view} onChange={(id) => go({ view: id })} />
+                  <div className="run-pane" role="tabpanel" aria-label={VIEWS.find(({ id }) => id === view)?.label}>
+                    <View run={loaded} />
+                  </div>
+                </div>
+                {step && <StepPanel run={loaded} />}
+              </div>
+            </>
+          )}
+        </Async>
+      </Page>
+    </div>
+  );
+}

@@ -1,0 +1,49 @@
+import { Ban, Pause, Play, Radio, RotateCw } from "lucide-react";
+import { useState } from "react";
+import { useCanWrite } from "../../api/session";
+import { Button } from "../../components";
+import type { Run } from "../resources";
+import { CancelDialog, PauseDialog, ResumeDialog, SignalDialog } from "./ControlDialogs";
+import { RetryDialog } from "./RetryDialog";
+
+/** The dialogs outlive their buttons, so that a user sees the error if the run changed in the meantime. */
+export function RunActions({ run }: { run: Run }) {
+  const [open, setOpen] = useState<Run["operations"][number] | "signal">();
+  if (!useCanWrite()) return null;
+  const can = new Set(run.operations);
+  const dialog = { runId: run.run_id, onClose: () => setOpen(undefined) };
+  return (
+    <>
+      {!run.ended_at && run.signals.length > 0 && (
+        <Button icon={Radio} onClick={() => setOpen("signal")}>
+          Send signal
+        </Button>
+      )}
+      {can.has("pause") && (
+        <Button icon={Pause} onClick={() => setOpen("pause")}>
+          Pause
+        </Button>
+      )}
+      {can.has("cancel") && (
+        <Button icon={Ban} onClick={() => setOpen("cancel")}>
+          Cancel
+        </Button>
+      )}
+      {(can.has("resume") || can.has("unpause")) && (
+        <Button variant={run.waiting ? undefined : "primary"} icon={Play} onClick={() => setOpen("resume")}>
+          Resume
+        </Button>
+      )}
+      {can.has("retry") && (
+        <Button variant="primary" icon={RotateCw} onClick={() => setOpen("retry")}>
+          Retry
+        </Button>
+      )}
+      {open === "signal" && <SignalDialog {...dialog} signals={run.signals} />}
+      {open === "pause" && <PauseDialog {...dialog} />}
+      {open === "cancel" && <CancelDialog {...dialog} />}
+      {open === "resume" && <ResumeDialog {...dialog} isInterrupted={can.has("resume")} />}
+      {open === "retry" && <RetryDialog {...dialog} />}
+    </>
+  );
+}

@@ -1,0 +1,61 @@
+import { Handle, type Node, type NodeProps, Position } from "@xyflow/react";
+import { ChevronsDownUp, ChevronsUpDown } from "lucide-react";
+import { Link } from "react-router";
+import { Button, StatusIcon, toneOf } from "../../components";
+import { humanize, plural } from "../../lib/format";
+import { useRunLocation } from "../location";
+import { CountsBar, StepDuration, sum } from "../parts";
+import { hasItems, type Step } from "../resources";
+
+export type StepBoxNode = Node<{ step: Step; isOpen: boolean; onToggle?: () => void }>;
+
+function caption(step: Step): string {
+  if (step.is_undone) return "Undone";
+  const total = sum(step.counts);
+  if (hasItems(step) && total) return plural(total, step.shape === "map" ? "item" : "iteration");
+  const state = step.status !== "succeeded" ? humanize(step.status) : step.role === "body" ? step.kind : step.role;
+  return step.attempt > 1 ? `${state} · try ${step.attempt}` : state;
+}
+
+export function StepBox({ data: { step, isOpen, onToggle } }: NodeProps<StepBoxNode>) {
+  const { href, step: selected } = useRunLocation();
+  const containsSelection = !isOpen && [`${step.path}/`, `${step.path}[`].some((prefix) => selected.startsWith(prefix));
+  return (
+    <div
+      className={isOpen ? "graph-box open" : "graph-box"}
+      data-row
+      data-tone={toneOf(step.status)}
+      data-status={step.status}
+      data-stacked={hasItems(step)}
+    >
+      <Handle type="target" position={Position.Left} isConnectable={false} />
+      <Link
+        to={href({ step: step.path })}
+        draggable={false}
+        title={step.path}
+        aria-label={`${step.path}: ${humanize(step.status)}`}
+        aria-current={selected === step.path || containsSelection}
+      >
+        <span className="row">
+          <StatusIcon status={step.status} />
+          <strong className="truncate">{step.name}</strong>
+        </span>
+        <span className="graph-caption row muted">
+          <span className="truncate">{caption(step)}</span>
+          <StepDuration step={step} />
+        </span>
+        {hasItems(step) && sum(step.counts) > 0 && <CountsBar counts={step.counts} />}
+      </Link>
+      {onToggle && (
+        <Button
+          small
+          variant="ghost"
+          icon={isOpen ? ChevronsDownUp : ChevronsUpDown}
+          aria-label={`${isOpen ? "Collapse" : "Expand"} ${step.path}`}
+          onClick={onToggle}
+        />
+      )}
+      <Handle type="source" position={Position.Right} isConnectable={false} />
+    </div>
+  );
+}

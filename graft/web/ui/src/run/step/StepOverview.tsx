@@ -1,0 +1,103 @@
+import { Download } from "lucide-react";
+import type { Schemas } from "../../api/client";
+import { Code, Duration, Facts, Json, StatusIcon, Time } from "../../components";
+import { formatTime } from "../../lib/format";
+import { Artifacts } from "../Artifacts";
+import { ErrorTree } from "../Errors";
+import { useRunLocation } from "../location";
+import { Causes, ClockTime, describeCounts, Section, Values } from "../parts";
+import { resourceUrl } from "../resources";
+
+type Props = { detail: Schemas["StepDetail"] };
+
+function Attempts({ detail: { attempts, step } }: Props) {
+  return (
+    <ol className="run-list">
+      {attempts.map(({ number, outcome, member, reason, started_at, ended_at }, index) => (
+        <li key={index}>
+          <div className="row">
+            <StatusIcon status={outcome || step.status} />
+            <strong>Attempt {number}</strong>
+            <span className="grow truncate muted">{member && `on ${member}`}</span>
+            <ClockTime at={started_at} />
+            {!!ended_at && <Duration start={started_at} end={ended_at} />}
+          </div>
+          {reason && <p className="muted small">{reason}</p>}
+        </li>
+      ))}
+    </ol>
+  );
+}
+
+function Output({ detail: { step, has_output, output, output_note } }: Props) {
+  const { runId } = useRunLocation();
+  const download = has_output && (
+    <a
+      download
+      className="button small ghost icon"
+      title="Download the output"
+      href={resourceUrl(runId, "step/output", { path: step.path })}
+    >
+      <Download />
+    </a>
+  );
+  return (
+    <Section title="Output" action={download}>
+      {output_note ? <p className="muted">{output_note}</p> : <Json value={output} />}
+    </Section>
+  );
+}
+
+export function StepOverview({ detail }: Props) {
+  const { step, error, traceback, causes, inputs, unknown_inputs, attempts, artifacts } = detail;
+  const hasInputs = Object.keys(inputs).length > 0;
+  const hasUnknownInputs = Object.keys(unknown_inputs).length > 0;
+  return (
+    <div className="run-content stack scroll" tabIndex={0}>
+      {detail.doc && <p>{detail.doc}</p>}
+      {error && <ErrorTree error={error} path={step.path} />}
+      {traceback && (
+        <Section title="Traceback">
+          <Code>{traceback}</Code>
+        </Section>
+      )}
+      {causes.length > 0 && (
+        <Section title="Why">
+          <Causes causes={causes} />
+        </Section>
+      )}
+      <Facts
+        items={{
+          Action: <code>{detail.summary || step.kind}</code>,
+          Item: step.label,
+          Items: describeCounts(step.counts),
+          Reason: !causes.length && !error && step.reason,
+          Progress: detail.progress,
+          Started: step.started_at && formatTime(step.started_at),
+          Due: step.due_at && <Time at={step.due_at} />,
+        }}
+      />
+      {(hasInputs || hasUnknownInputs) && (
+        <Section title="Inputs">
+          {hasInputs && <Values values={inputs} />}
+          {hasUnknownInputs && (
+            <div className="muted">
+              <Facts items={unknown_inputs} />
+            </div>
+          )}
+        </Section>
+      )}
+      {(detail.has_output || detail.output_note) && <Output detail={detail} />}
+      {artifacts.length > 0 && (
+        <Section title="Artifacts">
+          <Artifacts artifacts={artifacts} />
+        </Section>
+      )}
+      {attempts.length > 0 && (
+        <Section title="Attempts">
+          <Attempts detail={detail} />
+        </Section>
+      )}
+    </div>
+  );
+}
