@@ -32,7 +32,15 @@ from graft.maintenance.retention import Pruner
 from graft.maintenance.store_space import SpaceMonitor
 from graft.maintenance.sweeper import Sweeper
 from graft.maintenance.workspaces import WorkspaceWorker
-from graft.observability.audit import AUDIT_FILE, REMOVED, Audit, AuditRecord, file_audit_sink, log_audit_record
+from graft.observability.audit import (
+    AUDIT_FILE,
+    REMOVED,
+    TOKENS_CHANGED,
+    Audit,
+    AuditRecord,
+    file_audit_sink,
+    log_audit_record,
+)
 from graft.plan.actions import SLOTS as KIND_SLOTS
 from graft.queries.history import FILES, LOGS
 from graft.raft_driver import Founding, RaftDriver, sole_member
@@ -101,6 +109,9 @@ class Embedded(Runs):
 class _Observer(MemberObserver):
     def __init__(self, notify: Callable[[str], None], audit: Audit) -> None:
         self._notify, self._audit = notify, audit
+
+    def tokens_changed(self, text: str, by: str) -> None:
+        self._audit(AuditRecord(TOKENS_CHANGED, text, identity=by))
 
     def runs_removed(self, text: str, by: str) -> None:
         self._audit(AuditRecord(REMOVED, text, identity=by))

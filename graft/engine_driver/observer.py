@@ -27,6 +27,9 @@ class MemberObserver:
     def plans_released(self, plans: Sequence[str]) -> None:
         """Handle the deletion of deployed versions with these plan hashes."""
 
+    def tokens_changed(self, text: str, by: str) -> None:
+        """Handle the audit message for a token that the user `by` created or revoked."""
+
     def runs_removed(self, text: str, by: str) -> None:
         """Handle the audit message for a removal that the user `by` requested."""
 

@@ -37,6 +37,7 @@ Audit = Callable[[AuditRecord], None]
 
 AUDIT_FILE: Final = "audit.log"  # the default file, in the data directory
 SIGNED_IN: Final = "signed_in"  # a browser session was opened
+TOKENS_CHANGED: Final = "tokens_changed"  # a token was created, or a token or session was revoked
 REMOVED: Final = "removed"  # runs were deleted with their history
 ANSWERED: Final = "answered"  # a webhook delivered a signal
 TRIGGERED: Final = "triggered"  # a webhook started a run
@@ -63,7 +64,7 @@ class RepeatFilter:
 
 def log_audit_record(record: AuditRecord) -> None:
     """Write the record to the log only."""
-    if record.reason in (SIGNED_IN, REMOVED, ANSWERED, TRIGGERED):
+    if record.reason in (TOKENS_CHANGED, SIGNED_IN, REMOVED, ANSWERED, TRIGGERED):
         log.info("%s", record.text)
     else:
         log.warning("rejected (%s): %s", record.reason, record.text)

@@ -50,10 +50,13 @@ class SharedReads:
             self._writes_finished += 1
 
     @asynccontextmanager
-    async def open(self) -> AsyncIterator[StoredRuns]:
-        """Open a reader. Raises UsageError or StorageError if the directory is gone or unreadable."""
+    async def open(self, *, is_fresh: bool = False) -> AsyncIterator[StoredRuns]:
+        """Open a reader. Raises UsageError or StorageError if the directory is gone or unreadable.
+
+        With `is_fresh`, it also reflects the acknowledged writes of other processes.
+        """
         with self._shared_store() as store:
-            if self._writes_flushed < self._writes_started:
+            if is_fresh or self._writes_flushed < self._writes_started:
                 await self._wait_for_flush(store)
             with history_of(Path(self._data), store, self._current_replay(store)) as history:
                 history.expired_by = now_ms()

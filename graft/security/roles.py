@@ -11,7 +11,7 @@ USER_ROLES: tuple[str, ...] = ("operator", "author", "viewer")  # those that an 
 
 ROLE_DESCRIPTIONS: dict[str, str] = {
     "member": "a cluster member",
-    "operator": "manages members, snapshots and backups, and has all author permissions",
+    "operator": "manages members, API tokens, snapshots and backups, and has all author permissions",
     "author": "starts, stops, repairs and inspects runs",
     "viewer": "has read-only access",
 }

@@ -35,7 +35,7 @@ from graft.interfaces import Clock, Store
 from graft.maintenance.backup import Backups
 from graft.maintenance.blob_collector import FileCollector
 from graft.maintenance.workspaces import WorkspaceWorker
-from graft.observability.audit import REMOVED, Audit, AuditRecord
+from graft.observability.audit import REMOVED, TOKENS_CHANGED, Audit, AuditRecord
 from graft.platform.clocks import boottime
 from graft.queries.history import FILES, LOGS
 from graft.raft_driver import Founding
@@ -309,6 +309,9 @@ class _Observer(MemberObserver):
 
     def space_changed(self, text: str, *, is_short: bool) -> None:
         self._parts.serving.log(WARNING if is_short else INFO, text)
+
+    def tokens_changed(self, text: str, by: str) -> None:
+        self._parts.audit(AuditRecord(TOKENS_CHANGED, text, identity=by))
 
     def runs_removed(self, text: str, by: str) -> None:
         self._parts.audit(AuditRecord(REMOVED, text, identity=by, method="Workflows/Remove"))

@@ -328,7 +328,7 @@ class LocalService(StateReader):
 
     async def revoke_tokens(self, ids: Sequence[str]) -> None:
         runs = await self._current_runs()
-        await runs.token_operations.revoke(ids)
+        await runs.token_operations.revoke(ids, self._user)
 
     async def save_receipt(self, key: str, receipt: Receipt, *, release: bool = False) -> Receipt:
         return await self._runs.receipts.save(key, receipt, release=release, by=self._user)

@@ -45,7 +45,9 @@ class TokenOperations:
             raise UsageError(f"a token's lifetime must be between 1s and {MAX_LIFETIME_SECONDS // 86_400}d")
         now, stamp = self._now(), self._host.stamp()
         expires_at = now + round(lifetime_seconds * 1000)
-        return await self._add(AddToken(id, USER_PREFIX + name, _validate_roles(roles), now, expires_at, by, **stamp))
+        token = await self._add(AddToken(id, USER_PREFIX + name, _validate_roles(roles), now, expires_at, by, **stamp))
+        self._audit("created", token, by)
+        return token
 
     async def open_session(
         self, user: str, roles: Collection[str], lifetime_seconds: float, parent: TokenView | None = None
@@ -65,9 +67,17 @@ class TokenOperations:
         )
         return IssuedToken(await self._add(command), secret)
 
-    async def revoke(self, ids: Sequence[str]) -> None:
-        if existing := sorted(id for id in set(ids) if self._host.view.token(id) is not None):
-            await self._host.submitter.request(RevokeTokens(tuple(existing), **self._host.stamp()))
+    async def revoke(self, ids: Sequence[str], by: str) -> None:
+        tokens = {id: token_view(record) for id in ids if (record := self._host.view.token(id)) is not None}
+        if tokens:
+            await self._host.submitter.request(RevokeTokens(tuple(tokens), **self._host.stamp()))
+        for token in tokens.values():
+            self._audit("revoked", token, by)
+
+    def _audit(self, action: str, token: TokenView, by: str) -> None:
+        kind = "session" if token.is_session else "token"
+        for observer in self._host.observers:
+            observer.tokens_changed(f"{action} {kind} {token.id} of {token.user} ({', '.join(token.roles)})", by)
 
     async def _add(self, command: AddToken) -> TokenView:
         applied = await self._host.submitter.request(command)

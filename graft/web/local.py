@@ -45,6 +45,8 @@ async def open_local_web(
 ) -> AsyncIterator[Links]:
     """Serve on `listen`, or on a free loopback port. `hosts` are further names by which browsers reach it."""
     listen = ANY_PORT if listen is None else listen
-    access = LocalAccess(hosts=(listen, *hosts))
+    # A cluster's tokens are not accepted here, because their holders would act with this process's certificate.
+    find_token = backend.find_token if isinstance(backend, DirectoryBackend) else None
+    access = LocalAccess(hosts=(listen, *hosts), find_token=find_token)
     async with open_web(backend, access, listen, "--listen") as url:
         yield Links(url + access.shared_path, url + access.owner_path)

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import hmac
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from attrs import field, frozen
 from starlette.requests import Request
 from starlette.responses import Response
 
-from graft.api.tokens import SECRET_PREFIX, TokenView
-from graft.web.auth.site import Site
+from graft.api.tokens import SECRET_PREFIX, TokenView, token_id
+from graft.web.auth.site import SAFE_METHODS, Site
 from graft.web.backend import Caller
+
+FindToken = Callable[[str, bool], Awaitable[TokenView | None]]
+"""A function that returns the valid token with an id. If the flag is set, it reflects every acknowledged write."""
 
 
 @frozen
@@ -40,6 +44,21 @@ class Access(Protocol):
 
     async def sign_out(self, request: Request, response: Response) -> None:
         """End the request's session, which `identify` has accepted."""
+
+
+async def verify_secret(
+    find: FindToken, request: Request, secret: str, *, is_session: bool = False
+) -> TokenView | None:
+    """Return the valid API token or session with this secret, or None.
+
+    A read trusts the state that this server has applied. That costs no quorum round, and keeps the cluster page
+    available during an outage. A write, or an unknown secret, first brings the state up to date.
+    """
+    if not secret:
+        return None
+    token = await find(token_id(secret), False) if request.method in SAFE_METHODS else None
+    token = token or await find(token_id(secret), True)
+    return token if token is not None and token.is_session == is_session else None
 
 
 def token_identity(token: TokenView, session: str = "") -> Identity:

@@ -7,25 +7,21 @@ even if that user has the shared link.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Iterable
 from secrets import token_urlsafe
 from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
 
-from graft.api.tokens import TokenView, token_id
 from graft.system import user_name
-from graft.web.auth.access import Identity, bearer_token, matches_secret, token_identity
+from graft.web.auth.access import FindToken, Identity, bearer_token, matches_secret, token_identity, verify_secret
 from graft.web.auth.site import Site
 from graft.web.backend import Caller
 from graft.web.routing import PREFIX
 
 VIEWER: Final = Identity(Caller("", frozenset({"viewer"})))
 COOKIE: Final = "owner"
-
-FindToken = Callable[[str], Awaitable[TokenView | None]]
-"""A function that returns the valid token with an id, or None."""
 
 
 class LocalAccess:
@@ -57,8 +53,8 @@ class LocalAccess:
 
     async def identify(self, request: Request) -> Identity | None:
         if secret := bearer_token(request):
-            token = await self._find_token(token_id(secret)) if self._find_token else None
-            return None if token is None or token.is_session else token_identity(token)
+            token = await verify_secret(self._find_token, request, secret) if self._find_token else None
+            return None if token is None else token_identity(token)
         if self._is_owner(request):
             return Identity(self._owner, self._session)
         return VIEWER if request.scope["root_path"] else None

@@ -1,9 +1,6 @@
 """Access to a cluster member: API tokens, and browser sessions that begin with a token or with OIDC.
 
 Sessions are replicated like tokens. Signed cookies were rejected, because they need a shared key and cannot be revoked.
-
-A read checks its credentials against the state that this member has applied. That costs no quorum round, and keeps the
-cluster page available during an outage. A write, or an unknown secret, first brings the member up to date.
 """
 
 from __future__ import annotations
@@ -14,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from graft.api.tokens import TokenView, token_id
-from graft.web.auth.access import Identity, bearer_token, token_identity
+from graft.api.tokens import TokenView
+from graft.web.auth.access import Identity, bearer_token, token_identity, verify_secret
 from graft.web.auth.oidc import OidcProvider
-from graft.web.auth.site import SAFE_METHODS, Site
+from graft.web.auth.site import Site
 
 if TYPE_CHECKING:
     from graft.config.settings import WebSettings
@@ -41,19 +38,13 @@ class MemberAccess:
     async def identify(self, request: Request) -> Identity | None:
         secret = bearer_token(request)
         session = "" if secret else self.site.cookie(request, COOKIE)
-        token = await self.find_token(request, secret or session, is_session=bool(session))
+        token = await verify_secret(self.find_token, request, secret or session, is_session=bool(session))
         return None if token is None else token_identity(token, session)
 
-    async def find_token(self, request: Request, secret: str, *, is_session: bool = False) -> TokenView | None:
-        """Return the valid API token or session with this secret, or None."""
-        if not secret:
-            return None
-        tokens, id = self._service.token_operations, token_id(secret)
-        token = tokens.find(id)
-        if token is None or request.method not in SAFE_METHODS:
+    async def find_token(self, id: str, is_fresh: bool) -> TokenView | None:
+        if is_fresh:
             await self._service.read_barrier(lease=False)
-            token = tokens.find(id)
-        return token if token is not None and token.is_session == is_session else None
+        return self._service.token_operations.find(id)
 
     async def sign_in(
         self, request: Request, response: Response, user: str, roles: Collection[str], parent: TokenView | None = None
@@ -70,5 +61,5 @@ class MemberAccess:
         self.site.delete_cookie(request, response, COOKIE)
 
     async def _end_session(self, request: Request) -> None:
-        if session := await self.find_token(request, self.site.cookie(request, COOKIE), is_session=True):
-            await self._service.token_operations.revoke([session.id])
+        if session := await verify_secret(self.find_token, request, self.site.cookie(request, COOKIE), is_session=True):
+            await self._service.token_operations.revoke([session.id], session.user)

@@ -11,6 +11,7 @@ import json
 import ssl
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping
+from contextlib import aclosing
 from hashlib import sha256
 from importlib.util import find_spec
 from secrets import token_urlsafe
@@ -176,8 +177,9 @@ class OidcProvider:
         async with (
             httpx2.AsyncClient(verify=self._tls, transport=self._transport, timeout=TIMEOUT_SECONDS) as client,
             client.stream(method, url, **options) as response,
+            aclosing(response.aiter_bytes()) as chunks,
         ):
-            async for chunk in response.aiter_bytes():
+            async for chunk in chunks:
                 body += chunk
                 if len(body) > MAX_RESPONSE_BYTES:
                     raise _provider_error(f"the response from {url} exceeds {MAX_RESPONSE_BYTES} bytes")

@@ -13,9 +13,10 @@ from functools import partial
 import trio
 
 from graft.api.membership import MemberView
-from graft.api.operations import Operation, Pause, Resume
+from graft.api.operations import Approve, Operation, Pause, Reject, Resume
 from graft.api.protocol import RunReader, Service
-from graft.errors import RunConflict
+from graft.api.tokens import USER_PREFIX, TokenView
+from graft.errors import Denied, RunConflict
 from graft.sdk.connection import Notify
 from graft.sdk.detached_client import open_detached
 from graft.sdk.location import Location
@@ -36,7 +37,11 @@ class DirectoryBackend:
     async def writing(self, caller: Caller) -> AsyncIterator[Service]:
         async with open_detached(self._location, self._notify) as client:
             with self._reads.writing():
-                yield with_overrides(client, submit=partial(_submit, client, trio.Lock()))
+                yield with_overrides(client, submit=partial(_submit, client, caller, trio.Lock()))
+
+    async def find_token(self, id: str, is_fresh: bool) -> TokenView | None:
+        async with self._reads.open(is_fresh=is_fresh) as reader:
+            return next((token for token in await reader.tokens() if token.id == id), None)
 
     async def status(self) -> None:
         return None
@@ -45,8 +50,11 @@ class DirectoryBackend:
         return ()
 
 
-async def _submit(service: Service, lock: trio.Lock, operation: Operation) -> None:
+async def _submit(service: Service, caller: Caller, lock: trio.Lock, operation: Operation) -> None:
     """Submit an operation, and resume its run if that is interrupted, as the commands do."""
+    if isinstance(operation, Approve | Reject) and caller.user.startswith(USER_PREFIX):
+        message = "an API token cannot answer an approval through `graft ui`, which would answer in its owner's name"
+        raise Denied(message, reason="role", hint="use the sign-in link, or serve the API with `graft serve`")
     async with lock:  # a client sends one environment at a time
         await service.submit(operation)
         if not isinstance(operation, Pause) and (await service.summary(operation.run_id)).is_interrupted:

@@ -13,7 +13,7 @@ from starlette.responses import RedirectResponse, Response
 from graft.errors import Denied
 from graft.observability.audit import SIGNED_IN, AuditRecord
 from graft.transport.methods import may_call
-from graft.web.auth.access import Access, Identity, matches_secret
+from graft.web.auth.access import Access, Identity, matches_secret, verify_secret
 from graft.web.auth.gate import GATE, IDENTITY
 from graft.web.auth.local import LocalAccess
 from graft.web.auth.member import MemberAccess
@@ -75,7 +75,7 @@ async def sign_in(call: Call, body: SignIn) -> Response:
     """Exchange an API token for a session cookie. Revoking the token ends the session."""
     if not isinstance(access := _access(call), MemberAccess):
         raise not_found("this server has no token login", hint="open the sign-in link that `graft ui` printed")
-    if (token := await access.find_token(call.request, body.token.strip())) is None:
+    if (token := await verify_secret(access.find_token, call.request, body.token.strip())) is None:
         message = "the API token is unknown, expired or revoked"
         call.request.scope[GATE].record_denial(call.request, "token", message)
         raise HttpError(401, "unauthenticated", message, hint="an operator can create one with `graft token create`")

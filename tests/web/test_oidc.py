@@ -1,0 +1,161 @@
+"""OIDC login against a fake provider. `browser/test_login.py` uses a real one."""
+
+from types import SimpleNamespace
+
+import httpx2
+import pytest
+from attrs import evolve
+from joserfc import jwk
+
+from graft.config.fields import SecretText
+from graft.config.oidc import OidcSettings
+from graft.config.settings import WebSettings
+from graft.errors import Denied, UsageError
+from graft.web.auth.member import MemberAccess
+from graft.web.auth.oidc import Login, OidcProvider
+from tests.support.web_auth import ISSUER, SESSION, FakeProvider, connect, session_of
+
+SETTINGS = OidcSettings(ISSUER, "graft", operator_groups=("ops",), author_groups=("dev",))
+
+
+@pytest.fixture
+def provider():
+    return FakeProvider()
+
+
+async def log_in(provider, **settings):
+    client, login = OidcProvider(evolve(SETTINGS, **settings), provider.transport), Login("http://localhost/cb")
+    return await client.authenticate(login, provider.authorize(await client.authorization_url(login)).params["code"])
+
+
+@pytest.mark.parametrize(
+    ("claims", "settings", "user", "roles"),
+    [
+        ({"email": "a@x.test", "email_verified": True}, {}, "a@x.test", {"operator"}),
+        ({"email": "a@x.test", "email_verified": False}, {}, "u1", {"operator"}),
+        ({"email": "a@x.test", "aud": ["other", "graft"], "azp": "graft"}, {}, "u1", {"operator"}),
+        ({"upn": "ann", "groups": "dev"}, {"user_claim": "upn"}, "ann", {"author"}),
+        ({"realm": {"roles": ["dev", "ops", {}]}}, {"groups_claim": "realm.roles"}, "u1", {"author", "operator"}),
+        ({"x.test/groups": ["dev"]}, {"groups_claim": "x.test/groups"}, "u1", {"author"}),
+        ({"groups": None}, {"viewer_groups": ("*",)}, "u1", {"viewer"}),
+    ],
+)
+async def test_claims_determine_the_user_and_roles(provider, claims, settings, user, roles):
+    provider.claims |= claims
+    caller = await log_in(provider, **settings)
+    assert (caller.user, caller.roles) == (user, roles)
+
+
+@pytest.mark.parametrize(
+    "claims",
+    [
+        *({name: None} for name in ("iss", "aud", "nonce", "sub", "exp")),
+        *({name: "other"} for name in ("iss", "aud", "nonce", "azp", "exp")),
+        {"exp": 1},
+    ],
+    ids=str,
+)
+async def test_an_id_token_for_another_login_is_rejected(provider, claims):
+    provider.claims |= claims
+    with pytest.raises(Denied, match="invalid ID token"):
+        await log_in(provider)
+
+
+async def test_only_a_published_asymmetric_key_may_sign(provider):
+    for key, algorithm in ((jwk.ECKey.generate_key("P-256"), "ES256"), (jwk.OctKey.generate_key(), "HS256")):
+        provider.signing_key, provider.algorithm = key, algorithm
+        with pytest.raises(Denied, match="invalid ID token"):
+            await log_in(provider)
+
+
+@pytest.mark.parametrize("name", ["token:ci", "a\nb", "x" * 256, 7], ids=["token", "newline", "long", "number"])
+async def test_an_unusable_user_name_is_rejected(provider, name):
+    provider.claims["upn"] = name
+    with pytest.raises(Denied, match="user name"):
+        await log_in(provider, user_claim="upn")
+
+
+async def test_userinfo_supplies_missing_claims_of_the_same_user(provider):
+    provider.claims["groups"], provider.userinfo["groups"] = None, ["dev"]
+    assert (await log_in(provider)).roles == {"author"}
+    provider.userinfo["sub"] = "u2"
+    with pytest.raises(Denied, match="another user"):
+        await log_in(provider)
+
+
+async def test_the_client_authenticates_as_the_provider_requires(provider):
+    await log_in(provider, client_secret=SecretText("s"))
+    assert (provider.authorization, provider.form.get("client_secret")) == ("Basic Z3JhZnQ6cw==", None)
+    provider.metadata["token_endpoint_auth_methods_supported"] = ["client_secret_post"]
+    await log_in(provider, client_secret=SecretText("s"))
+    assert (provider.authorization, provider.form["client_secret"]) == (None, "s")
+
+
+@pytest.mark.parametrize(
+    ("metadata", "overrides", "message"),
+    [
+        ({"issuer": "other"}, {}, "web.oidc.issuer"),
+        ({"jwks_uri": 7}, {}, "invalid discovery document"),
+        ({"token_endpoint": "http://provider.invalid/token"}, {}, "expected an https URL"),
+        ({}, {"/token": httpx2.ConnectError("refused")}, "cannot reach"),
+        ({}, {"/token": httpx2.Response(502, text="<html>")}, "502 without a JSON object"),
+        ({}, {"/token": httpx2.Response(401, json={"error": "invalid_client"})}, "invalid_client"),
+        ({}, {"/token": httpx2.Response(200, json={})}, "invalid ID token"),
+        ({}, {"/keys": httpx2.Response(200, json={})}, "invalid ID token"),
+        ({}, {"/keys": httpx2.Response(200, content=bytes(2 << 20))}, "exceeds"),
+    ],
+)
+async def test_a_faulty_provider_is_reported(provider, metadata, overrides, message):
+    provider.metadata |= metadata
+    provider.overrides = overrides
+    with pytest.raises(Denied, match=message):
+        await log_in(provider)
+
+
+def test_a_missing_ca_file_is_reported_at_start_up(tmp_path):
+    with pytest.raises(UsageError, match=r"web\.oidc\.ca_file"):
+        OidcProvider(evolve(SETTINGS, ca_file=str(tmp_path / "missing")))
+
+
+@pytest.fixture
+async def site(api, nursery, provider):
+    def new_client():  # each one talks to a separate server
+        access = MemberAccess(api.service, WebSettings())
+        access.provider = OidcProvider(SETTINGS, provider.transport)
+        return connect(api, nursery, access)
+
+    async def start(page="/"):
+        return provider.authorize((await client.get(f"{SESSION}/oidc", params={"next": page})).headers["location"])
+
+    client = new_client()
+    return SimpleNamespace(client=client, other=new_client(), start=start)
+
+
+async def destination(client, url):
+    return (await client.get(url)).headers["location"]
+
+
+async def test_a_login_is_bound_to_its_browser_but_not_to_a_member(site):
+    callback = await site.start("/runs?search=a%20b.c")
+    assert await destination(site.other, callback) == "/sign-in?error=expired"
+    assert await destination(site.client, callback.copy_set_param("state", "é")) == "/sign-in?error=expired"
+    site.other.cookies = site.client.cookies
+    assert await destination(site.other, callback) == "/runs?search=a%20b.c"
+    assert (await session_of(site.other))["roles"] == ["operator"]
+    assert await destination(site.client, callback) == "/sign-in?error=provider"  # the code is used up
+    assert not (await session_of(site.client))["authenticated"]
+
+
+async def test_a_login_returns_only_to_this_site(site, api):
+    for page in ("//x.invalid", "/\\x.invalid", "https://x.invalid", "/\t/x.invalid", "", "/" + "x" * 4000):
+        assert await destination(site.client, await site.start(page)) == "/"
+    assert len(await api.service.tokens()) == 1  # each login replaced the previous session
+
+
+async def test_a_rejected_login_opens_no_session(site, api, provider):
+    provider.claims["groups"] = ["sales", "*"]
+    assert await destination(site.client, await site.start()) == "/sign-in?error=no_role"
+    assert "sales" in api.audit[-1].text
+    declined = (await site.start()).copy_set_param("error", "access_denied")
+    assert await destination(site.client, declined) == "/sign-in?error=denied"
+    assert await api.service.tokens() == []
