@@ -20,6 +20,7 @@ export default defineConfig({
     emptyOutDir: true,
     assetsInlineLimit: 0, // The Content Security Policy forbids data: URLs.
     license: { fileName: "licenses.md" },
+    rolldownOptions: { checks: { moduleLevelDirective: false } }, // "use client" is for server rendering.
     reportCompressedSize: false,
   },
 });

@@ -1,18 +1,20 @@
 """Chromium and a `graft ui` process, for the browser tests and the screenshots."""
 
+import os
 import re
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from attrs import frozen
 from playwright.sync_api import BrowserContext, expect, sync_playwright
 
+from graft.storage import LOCK, read_holder
 from tests.support.waiting import PATIENCE_SECONDS, until_sync
 
 NODE_MODULES = Path(__file__).resolve().parents[3] / "graft/web/ui/node_modules"
@@ -111,8 +113,11 @@ class Ui:
         return _body(self.owner.request.get(f"{self.url}/api/v1{path}", params=query))
 
     def post(self, path, **body):
-        headers = {"X-CSRF-Token": self.get("/session")["csrf_token"]}
-        return _body(self.owner.request.post(f"{self.url}/api/v1{path}", data=body, headers=headers))
+        return self.send("POST", path, body)
+
+    def send(self, method, path, body=None):
+        headers = {"X-CSRF-Token": self.get("/session")["csrf_token"] or ""}
+        return _body(self.owner.request.fetch(f"{self.url}/api/v1{path}", method=method, data=body, headers=headers))
 
 
 def _body(response):
@@ -145,3 +150,13 @@ def serve_ui(data, browser, **process_options):
                 process.wait(PATIENCE_SECONDS)
             finally:
                 process.kill()
+                _stop_daemon(Path(data))
+
+
+def _stop_daemon(data):
+    """Stop the daemon that `graft ui` started, which a schedule or trigger would keep alive."""
+    holder = read_holder(data / LOCK)
+    if holder and "--detach" in holder.command and holder.is_alive():
+        with suppress(ProcessLookupError):
+            os.kill(holder.pid, signal.SIGTERM)
+        until_sync(lambda: not holder.is_alive())

@@ -21,7 +21,7 @@ function Change({ change }: { change: Schemas["VersionChange"] }) {
         <Badge tone={CHANGE_TONES[change.change]}>{humanize(change.change)}</Badge>
         {change.subject} <strong>{change.name}</strong>
       </div>
-      {change.fields?.map(({ name, before, after }) => (
+      {change.fields?.map(({ key: name, old: before, new: after }) => (
         <div key={name} className="diff mono">
           {before && (
             <del data-tone="danger">

@@ -1,0 +1,75 @@
+"""Capture every page in both themes, on a three-member cluster with sample runs.
+
+python -m tests.web.browser.screenshots DIRECTORY [PAGE ...]
+"""
+
+import argparse
+import random
+import tempfile
+from pathlib import Path
+
+from tests.support.web_cluster import web_cluster
+from tests.web.browser.harness import PHONE, THEMES, Ui, open_browser, open_page, wait_until_loaded
+from tests.web.browser.samples import deploy_samples, run_until
+
+# Name -> the path, then any buttons to click.
+PAGES = {
+    "overview": ["/"],
+    "flows": ["/flows"],
+    "flow": ["/flows/sales-report"],
+    "start": ["/flows/sales-report", "Start run"],
+    "schedules": ["/flows/sales-report/schedules"],
+    "backfill": ["/flows/sales-report/schedules", "Backfill"],
+    "triggers": ["/flows/sync-invoices/triggers"],
+    "versions": ["/flows/release/versions"],
+    "source": ["/flows/sales-report/source"],
+    "runs": ["/runs"],
+    "run": ["/run/sales-2026-03-30/step/validate"],
+    "inbox": ["/inbox"],
+    "cluster": ["/cluster"],
+    "jump": ["/", "Jump to"],
+    "phone": ["/"],
+}
+
+
+def start_runs(ui):
+    rng = random.Random(1)
+    for number in range(1, 31):
+        day = f"2026-03-{number:02}"
+        status, source = ("failed", "replica") if number in (9, 29, 30) else ("succeeded", "primary")
+        params = {"day": day, "source": source, "delay": round(rng.uniform(0.6, 1.2), 1), "publish": number % 7 != 1}
+        run_until(ui, status, "sales-report", f"sales-{day}", **params)
+    run_until(ui, "failed", "sync-invoices", "invoices-nordics", account=0, memo="Nordics")
+    run_until(ui, "running", "train-ranker", "ranker-week-13")
+    for version in ("4.11", "4.12"):
+        run_until(ui, "waiting", "release", f"release-{version}", version=version)
+
+
+def capture(browser, ui, directory, name):
+    path, *buttons = PAGES[name]
+    with open_page(browser, **({"viewport": PHONE} if name == "phone" else {})) as page:
+        ui.open(page, path)
+        for button in buttons:
+            page.get_by_role("button", name=button).click()
+        wait_until_loaded(page)
+        for theme in THEMES:
+            page.emulate_media(color_scheme=theme)
+            page.screenshot(path=directory / f"{name}-{theme}.png")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("directory", type=Path)
+    parser.add_argument("pages", nargs="*", default=PAGES, help=", ".join(PAGES))
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory() as scratch, web_cluster(Path(scratch)) as cluster, open_browser() as browser:
+        deploy_samples(Path(scratch), "--server", cluster.servers)
+        ui = Ui(cluster.urls["a"], "", browser.new_context())
+        ui.post("/session", token=cluster.token)
+        start_runs(ui)
+        for name in arguments.pages:
+            capture(browser, ui, arguments.directory, name)
+
+
+if __name__ == "__main__":
+    main()
