@@ -77,6 +77,7 @@ class ItemSlice:
 
     steps: tuple[StepView, ...]
     next: int | None
+    undone: tuple[str, ...] = ()  # the paths of those whose undo succeeded
 
 
 @frozen

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from functools import cached_property, partial
 from itertools import islice
@@ -85,6 +85,7 @@ class RunReader:
         self.blobs: BlobStore | None = None
         self.address_of: WebhookUrl | None = None  # builds a step's webhook URL
         self.candidates: CandidateSource | None = None  # narrows searches
+        self.checkpoint: Callable[[], Awaitable[None]] | None = None  # lets other tasks run during long scans
         self.expired_by = 0  # wall ms: waits that expired by then are shown as timed out before that is recorded
 
     def runs(
@@ -129,7 +130,8 @@ class RunReader:
         return self._view.log_chunks(self._run(run_id).no)
 
     async def _checkpoint(self) -> None:
-        """Yield to other tasks. Subclasses that run in an event loop override this."""
+        if self.checkpoint is not None:
+            await self.checkpoint()
 
     def live_runs(self) -> list[RunSummary]:
         """List unfinished runs, newest first."""

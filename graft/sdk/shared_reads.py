@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
-from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -11,14 +11,14 @@ import trio
 
 from graft.clock import now_ms
 from graft.errors import GraftError
-from graft.queries.history import CHECKPOINT_INTERVAL, history_of, replay_unapplied
+from graft.queries.history import history_of, replay_unapplied
 from graft.sdk.data_directory import require_data_directory
 from graft.sdk.stored_runs import POLL_SECONDS, StoredRuns, open_owner, query_progress
 from graft.storage import LOCK, DiskReader, open_reader, read_holder
 
 if TYPE_CHECKING:
-    from graft.api.run_query import RunQuery
-    from graft.api.runs import RunSummary, StepProgress
+    from graft.api.inspection import LogSlice
+    from graft.api.runs import StepProgress
     from graft.engine import Engine
     from graft.raft_driver import Overlay
 
@@ -59,7 +59,7 @@ class SharedReads:
             if is_fresh or self._writes_flushed < self._writes_started:
                 await self._wait_for_flush(store)
             with history_of(Path(self._data), store, self._current_replay(store)) as history:
-                history.expired_by = now_ms()
+                history.expired_by, history.checkpoint = now_ms(), trio.lowlevel.checkpoint
                 yield _CooperativeRuns(self._data, history)
 
     async def _wait_for_flush(self, store: DiskReader) -> None:
@@ -98,14 +98,8 @@ class _CooperativeRuns(StoredRuns):
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
         return await query_progress(Path(self._data), run_id) if self._is_active(run_id) else ()
 
-    async def scan(
-        self, query: RunQuery, below: int | None = None
-    ) -> AsyncGenerator[tuple[int, RunSummary | None], None]:
-        async with aclosing(super().scan(query, below)) as candidates:
-            async for number, run in candidates:
-                yield number, run  # noqa: ASYNC119 - closed by its caller
-                if number % CHECKPOINT_INTERVAL == 0:
-                    await trio.lowlevel.checkpoint()
+    async def _run_blocking(self, read: Callable[[], LogSlice]) -> LogSlice:
+        return await trio.to_thread.run_sync(read)
 
     async def _sleep(self) -> None:
         await trio.sleep(POLL_SECONDS)

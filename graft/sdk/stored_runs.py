@@ -105,7 +105,11 @@ class StoredRuns(StateReader):
         store = LogStore(Path(self._data) / LOGS)
         chunks, origin = decode_chunks(self._history.log_chunks(query.run_id)), store.origin()
         foreign = [chunk for chunk in chunks if chunk.origin != origin]
-        return [read_slice(query, store, "", foreign, BlobDirectory(Path(self._data) / FILES))]
+        blobs = BlobDirectory(Path(self._data) / FILES)
+        return [await self._run_blocking(lambda: read_slice(query, store, "", foreign, blobs))]
+
+    async def _run_blocking(self, read: Callable[[], LogSlice]) -> LogSlice:
+        return read()
 
     def _is_active(self, run_id: str) -> bool:
         return not self.is_finished(run_id) and has_owner(self._data)

@@ -20,6 +20,7 @@ import trio
 from attrs import Factory, define, frozen
 
 from graft.api.protocol import RunReader
+from graft.web.coalescing import rest_until
 from graft.web.problems import HttpError
 from graft.web.responses import Stream
 from graft.web.routing import Call
@@ -27,9 +28,7 @@ from graft.web.routing import Call
 EVENT_STREAM: Final = "text/event-stream"
 MAX_STREAMS: Final = 500
 TICK_SECONDS: Final = 0.25  # with few streams
-STREAMS_PER_TICK: Final = 13  # each this many streams lengthen the tick by as much again
-REST_FACTOR: Final = 10  # a read is reused for this many times its duration
-MAX_REST_SECONDS: Final = 3.0
+STREAMS_PER_TICK: Final = 13  # the tick grows by `TICK_SECONDS` for every this many streams
 KEEPALIVE_SECONDS: Final = 15.0
 RETRY: Final = b"retry: 1000\n\n"
 KEEPALIVE: Final = b": keepalive\n\n"
@@ -104,11 +103,10 @@ class Watchers:
             if (update := shared.recent(since)) is not None:
                 return update
             started_at = trio.current_time()
-            update, now = await read(), trio.current_time()
-            rest = min(REST_FACTOR * (now - started_at), MAX_REST_SECONDS)
+            update = await read()
             if not update.has_more:  # the pages of a backlog would pile up
                 shared.update, shared.started_at = update, started_at
-                shared.expires_at = max(now + rest, self.next_tick())
+                shared.expires_at = max(rest_until(started_at), self.next_tick())
             return update
 
 

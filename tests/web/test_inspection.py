@@ -12,7 +12,6 @@ PIPELINE = """
 [nodes.fetch]
 run = "echo fetched | tee data.txt"
 artifacts = ["data.txt"]
-cache = "1d"
 [nodes.each]
 needs = ["fetch"]
 for_each = ["a", "b"]
@@ -53,8 +52,8 @@ needs = ["gate"]
 run = "test -e fixed"
 [nodes.poll]
 needs = ["pay"]
-value = "${ index }"
-repeat = { until = "${ poll.out == 2 }", max = 5 }
+run = "true"
+repeat = { until = "${ index == 2 }", max = 5 }
 [finally.tidy]
 value = 0
 """
@@ -89,7 +88,7 @@ async def test_graph_collapses_maps_and_shows_scopes_that_have_not_started(api):
         ("ship/send", "ship", "step", "pending"),
         ("tidy", "", "step", "pending"),
     ]
-    assert {" ".join(edge.values()) for edge in graph["edges"]} == {
+    assert {"{source} {target} {kind}".format(**edge) for edge in graph["edges"]} == {
         "fetch each needs",
         "each gate needs",
         "gate ship needs",
@@ -112,13 +111,18 @@ async def test_step_details(api):
     assert (await api.read("/runs/r/step", path="each"))["output"][0] == {"first": "a", "second": "a!"}
     for path, code in {"gate": "person", "ship": "need", "ship/send": "need"}.items():
         assert (await api.read("/runs/r/step", path=path))["causes"][0]["code"] == code
-    await api.run(PIPELINE, "cached")
-    assert (await api.read("/runs/cached/step", path="fetch"))["output"] == fetch["output"]
+
+
+async def test_a_cached_step_has_the_earlier_result(api):
+    for run_id in ("miss", "hit"):
+        await api.run("[nodes.a]\nrun = 'echo $$'\ncache = '1d'\n", run_id)
+    miss, hit = [await api.read(f"/runs/{run_id}/step", path="a") for run_id in ("miss", "hit")]
+    assert hit["output"] == miss["output"] is not None
 
 
 async def test_a_failed_step_has_its_attempts_and_traceback(api):
     (api.base / "inspected.py").write_text("def fail():\n    print('noise')\n    raise ValueError('<b>')\n")
-    await api.run("[nodes.a]\ncall = 'inspected:fail'\nretry = { attempts = 2, backoff = '1ms' }\n")
+    await api.run("[nodes.a]\npython = 'inspected:fail'\nretry = { attempts = 2, initial = '1ms' }\n")
     step = await api.read("/runs/r/step", path="a")
     assert [attempt["outcome"] for attempt in step["attempts"]] == ["backing_off", "failed"]
     assert step["traceback"].startswith("Traceback")
@@ -186,6 +190,7 @@ async def test_earlier_states_match_what_was_observed_across_retries_and_undos(a
     await observe()
     assert (await api.read("/runs/r/step", path="book[1]"))["step"]["is_undone"]
     assert (await api.read("/runs/r/items", path="book.undo"))["counts"] == {"succeeded": 2}
+    assert [item["is_undone"] for item in await all_items(api, "/runs/r/items", path="book")] == [True, True]
     (api.base / "fixed").touch()
     again = [Retry("r"), approve, Retry("r", "pay/gate"), Cancel("r"), Retry("r"), approve, Retry("r", "poll[1]")]
     for operation in again:

@@ -8,6 +8,7 @@ from itertools import takewhile
 from typing import Any, Final
 
 import msgspec
+from attrs import evolve
 
 from graft.analysis.causes import Cause, find_causes, upstream_causes
 from graft.analysis.inspection.logs import read_log_page
@@ -36,7 +37,7 @@ async def read_items(reader: RunReader, query: ItemQuery) -> ItemList:
     if tree.shape(tree.require(query.path)) not in ("map", "loop"):
         raise UsageError(f"step {query.path} is not a map or a loop")
     page = await reader.inspect(query)
-    items = tuple(tree.describe(step, query.path) for step in page.steps)
+    items = tuple(evolve(tree.describe(step, query.path), is_undone=step.path in page.undone) for step in page.steps)
     return ItemList(items, tree.counts.get(query.path, {}), None if page.next is None else str(page.next))
 
 

@@ -149,7 +149,10 @@ class Paths:
 
     def _resolve_name(self, run: int, scope: int, name: str, *, is_indexed: bool) -> StepKey | None:
         """Resolve a name in a scope, or in the scope that undoes it."""
-        ordinals = self._values.graph(self._values.scope(run, scope)).ordinals
+        record = self._values.scope(run, scope)
+        if record.node != NONE:
+            return None  # items have indexes, not names
+        ordinals = self._values.graph(record).ordinals
         if name in ordinals:
             return (run, scope, ordinals[name])
         node = ordinals.get(name.removesuffix(SUFFIX))
@@ -165,6 +168,8 @@ class Paths:
         if step is None or step.child == NONE:
             return None
         child = self._values.scope(key[0], step.child)
+        if child.node == NONE:
+            return None
         mapped = child if child.of == NONE else self._values.scope(key[0], child.of)
         names = self._values.items(key[0], mapped.no).names if mapped.kind == "map" else None
         if index.startswith(_REMOVED):

@@ -32,6 +32,7 @@ from graft.queries.inspection.items import count_items, find_items, item_step
 from graft.queries.inspection.states import Checkpoint, Pacer, PastState, RunState
 from graft.queries.run_views import MAX_HOOKS, TreeBuilder, summary
 from graft.queries.waits import WaitInspector
+from graft.statuses import NOTHING_TO_UNDO
 
 CACHED_COUNTS: Final = 4096  # of finished scopes
 
@@ -115,7 +116,18 @@ async def _item_slice(state: RunState, tree: TreeBuilder, query: ItemQuery, pace
         raise UsageError(f"step {query.path} is not a map or a loop")
     ordinals, following = await find_items(state, scope, query, pacer)
     tree.add(scope, filter(None, (item_step(state, scope, ordinal) for ordinal in ordinals)))
-    return ItemSlice(tree.scope_steps(scope), following)
+    items = tree.scope_steps(scope)
+    has_undo = scope.node in state.graph(scope).undoable
+    return ItemSlice(items, following, tuple(item.path for item in items if has_undo and _is_undone(state, item.path)))
+
+
+def _undo_steps(state: RunState, path: str) -> list[Step]:
+    keys = filter(None, map(state.resolve, undo_paths(path)))
+    return [step for key in keys if (step := state.step(state.run.no, *key)) and step.reason != NOTHING_TO_UNDO]
+
+
+def _is_undone(state: RunState, path: str) -> bool:
+    return any(undo.status == "succeeded" for undo in _undo_steps(state, path))
 
 
 class _Selection:
@@ -137,8 +149,10 @@ class _Selection:
         if not path:
             self._add_descendants(0)
             return None
-        for undo in filter(None, map(self._state.resolve, undo_paths(path))):
-            self._add_ancestors(*undo)
+        for undo in _undo_steps(self._state, path):
+            self._add_ancestors(undo.scope, undo.ordinal)
+            if undo.child != NONE:
+                self._add_descendants(undo.child)
         known = path
         while (key := self._state.resolve(known)) is None and known:  # its scope has not been opened
             known = known.rpartition("/")[0]

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from itertools import repeat
 
 from graft.api.inspection import MAX_PAGE, ItemQuery
+from graft.engine.errors import parse_step_reference
 from graft.engine.records import NONE, UNDO, Scope, Step
 from graft.queries.inspection.states import Pacer, RunState
 from graft.queries.run_views import map_view
@@ -38,17 +39,27 @@ def item_step(state: RunState, scope: Scope, ordinal: int) -> Step | None:
 async def count_items(state: RunState, scope: Scope, pacer: Pacer) -> dict[str, int]:
     """Count items by status. The scan starts at the end, and stops when only the scope's counted successes remain."""
     created = scope.total - scope.remaining + scope.open
-    plain, counts, others = scope.plain, Counter[str](), 0
-    for _, status in state.statuses(scope, reverse=True):
+    plain, known = scope.plain, dict(_named_failures(state, scope))
+    counts, others = Counter(map(_category, known.values())), len(known)
+    for ordinal, status in state.statuses(scope, reverse=True):
         if plain and others + plain == created:
             counts["succeeded"] = plain
             break
-        counts[_category(status)] += 1
-        others += status != "succeeded"
+        if ordinal not in known:
+            counts[_category(status)] += 1
+            others += status != "succeeded"
         if pacer.is_due():
             await pacer.checkpoint()
     counts[_unstarted_status(scope)] += max(0, _planned(scope) - counts.total())
     return dict(sorted((+counts).items()))
+
+
+def _named_failures(state: RunState, scope: Scope) -> Iterator[tuple[int, str]]:
+    """Yield the ordinal and the status of the failed items that the scope's errors name, which saves a scan."""
+    for no, ordinal in filter(None, (parse_step_reference(error.node) for error in scope.errors)):
+        step = state.step(scope.run, no, ordinal) if no == scope.no and ordinal < UNDO else None
+        if step is not None and step.status in BAD:
+            yield ordinal, step.status
 
 
 async def find_items(state: RunState, scope: Scope, query: ItemQuery, pacer: Pacer) -> tuple[list[int], int | None]:

@@ -490,12 +490,14 @@ class ItemCounts(_message.Message):
     def __init__(self, path: _Optional[str] = ..., counts: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class ItemSlice(_message.Message):
-    __slots__ = ("steps", "next")
+    __slots__ = ("steps", "next", "undone")
     STEPS_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
+    UNDONE_FIELD_NUMBER: _ClassVar[int]
     steps: _containers.RepeatedCompositeFieldContainer[StepView]
     next: int
-    def __init__(self, steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., next: _Optional[int] = ...) -> None: ...
+    undone: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., next: _Optional[int] = ..., undone: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class EventSlice(_message.Message):
     __slots__ = ("events", "has_more", "total")

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from hashlib import blake2b
-from typing import Annotated, Literal
+from typing import Annotated, Literal, TypeVar
 
 import msgspec
 from attrs import evolve
@@ -34,12 +34,14 @@ from graft.clock import now_ms
 from graft.errors import AbsentValue, UsageError
 from graft.plan.tags import displayed
 from graft.statuses import FINAL, STATUSES
+from graft.web.coalescing import Coalescer
 from graft.web.live import EVENT_STREAM, Update, event_stream, message
 from graft.web.problems import not_found
 from graft.web.records import Cursor, Limit
 from graft.web.responses import BINARY, download
 from graft.web.routing import Call, Route
 
+T = TypeVar("T")
 StepPath = Annotated[str, Meta(max_length=4096, description="The path of a step, such as `deploy/upload[2]`.")]
 At = Annotated[int, Meta(ge=0, le=1 << 53, description="The `seq` of an event, to return the state just after it.")]
 
@@ -50,19 +52,24 @@ def _number(cursor: str) -> int | None:
     return int(cursor) if cursor else None
 
 
+async def _coalesce(call: Call, read: Callable[[], Awaitable[T]]) -> T:
+    scope = call.request.scope
+    return await call.shared(Coalescer).read((scope["path"], scope["query_string"]), read)
+
+
 async def get_run(reader: RunReader, run_id: str) -> RunDetail:
     """Return the status, params and outputs of a run."""
     return run_detail(await reader.inspect(OutlineQuery(run_id)), now_ms())
 
 
-async def get_graph(reader: RunReader, run_id: str, path: StepPath = "", at: At | None = None) -> RunGraph:
+async def get_graph(call: Call, reader: RunReader, run_id: str, path: StepPath = "", at: At | None = None) -> RunGraph:
     """Return the steps and dependencies of a run, or of the scope at `path`. Maps and loops are collapsed."""
-    return run_graph(await reader.inspect(OutlineQuery(run_id, path, at)), path)
+    return run_graph(await _coalesce(call, lambda: reader.inspect(OutlineQuery(run_id, path, at))), path)
 
 
-async def get_step(reader: RunReader, run_id: str, path: StepPath, at: At | None = None) -> StepDetail:
+async def get_step(call: Call, reader: RunReader, run_id: str, path: StepPath, at: At | None = None) -> StepDetail:
     """Return the inputs, result, attempts and artifacts of a step, and the reasons for its status."""
-    return await read_step(reader, run_id, path, at)
+    return await _coalesce(call, lambda: read_step(reader, run_id, path, at))
 
 
 async def download_output(reader: RunReader, run_id: str, path: StepPath) -> Response:
@@ -79,6 +86,7 @@ async def download_output(reader: RunReader, run_id: str, path: StepPath) -> Res
 
 
 async def list_items(
+    call: Call,
     reader: RunReader,
     run_id: str,
     path: StepPath,
@@ -91,10 +99,12 @@ async def list_items(
     """List the items of a map or the iterations of a loop. `search` matches a part of their index, key or label."""
     if status and status not in STATUSES:
         raise UsageError(f"unknown status {status[:80]!r}", hint=f"expected one of {', '.join(STATUSES)}")
-    return await read_items(reader, ItemQuery(run_id, path, at, status, search, _number(cursor) or 0, limit))
+    query = ItemQuery(run_id, path, at, status, search, _number(cursor) or 0, limit)
+    return await _coalesce(call, lambda: read_items(reader, query))
 
 
 async def list_events(
+    call: Call,
     reader: RunReader,
     run_id: str,
     path: StepPath = "",
@@ -106,24 +116,24 @@ async def list_events(
 ) -> EventList:
     """List the events of a run or a step. `search` matches a part of the path or reason. Any `seq` is a cursor."""
     query = EventQuery(run_id, (path,) if path else (), what, search, _number(cursor), order == "desc", limit)
-    page = await reader.inspect(query)
+    page = await _coalesce(call, lambda: reader.inspect(query))
     return EventList(page.events, str(page.events[-1].seq) if page.has_more else None)
 
 
-async def get_history(reader: RunReader, run_id: str) -> RunHistory:
+async def get_history(call: Call, reader: RunReader, run_id: str) -> RunHistory:
     """Return the number of events in a run, and up to 1000 evenly spaced ones."""
-    sample = await reader.inspect(SampleQuery(run_id))
+    sample = await _coalesce(call, lambda: reader.inspect(SampleQuery(run_id)))
     return RunHistory(sample.events, sample.total)
 
 
-async def get_timeline(reader: RunReader, run_id: str) -> Timeline:
+async def get_timeline(call: Call, reader: RunReader, run_id: str) -> Timeline:
     """Return the steps and attempts of a run over time, with its critical path."""
-    return await read_timeline(reader, run_id, now_ms())
+    return await _coalesce(call, lambda: read_timeline(reader, run_id, now_ms()))
 
 
-async def get_explanation(reader: RunReader, run_id: str) -> Explanation:
+async def get_explanation(call: Call, reader: RunReader, run_id: str) -> Explanation:
     """Explain the status and the duration of a run."""
-    return await read_explanation(reader, run_id, now_ms())
+    return await _coalesce(call, lambda: read_explanation(reader, run_id, now_ms()))
 
 
 async def stream_run(call: Call, run_id: str) -> Response:  # noqa: ASYNC124 - handlers are async

@@ -1,0 +1,113 @@
+"""The cost of the run page on a three-member cluster: large maps, large logs and many watchers.
+
+It sends the requests that the page sends. Arguments select among `maps`, `logs` and `watchers`.
+"""
+
+import json
+import sys
+import tempfile
+import time
+from pathlib import Path
+from statistics import median
+
+import trio
+
+from graft.api.runs import END_CURSOR
+from graft_dsl import compile_text
+from tests.bench.members import cpu_seconds
+from tests.support.web_cluster import web_cluster
+
+MAP = (
+    "[nodes.each]\nfor_each = '${ range(%d) }'\npython = 'page_steps:work'\nwith = { n = '${ item }' }\ntolerate = 5\n"
+)
+STEPS = "async def work(n: int) -> int:\n    assert n not in (7, 150)\n    return n\n"
+LOG = f"[nodes.a]\nrun = \"seq -f '%%09g {'x' * 58}' %d\"\n"  # 100 bytes per stored line
+WATCHERS, WATCHED_ITEMS, ROUNDS = 50, 50_000, 3
+
+
+class Bench:
+    def __init__(self, cluster, leader, client, api):
+        self.cluster, self.client, self.api = cluster, client, api
+        self.pid = cluster.processes[leader].pid
+
+    async def start(self, run_id, text):
+        plan = compile_text(f"graft = 1\nname = 'page'\n{text}", base=self.cluster.directory).plan
+        await self.client.start(plan, base=self.cluster.directory, run_id=run_id)
+
+    async def finish(self, run_id):
+        async for _ in self.client.watch(run_id, END_CURSOR):
+            pass
+        assert (await self.client.summary(run_id)).status == "succeeded"
+
+    async def time_ms(self, run_id, suffixes):
+        started = time.perf_counter()
+        for suffix in suffixes:
+            (await self.api.get(f"/runs/{run_id}{suffix}")).raise_for_status()
+        return 1000 * (time.perf_counter() - started)
+
+    async def compare(self, name, flow, sizes, page, others):
+        """Time the requests of `page` on a small and a large run, and then each of `others` on the large one."""
+        warm_up, *runs = f"{name}-warm-up", *(f"{name}-{size}" for size in sizes)
+        for run_id, size in zip((warm_up, *runs), (sizes[0], *sizes), strict=True):
+            await self.start(run_id, flow % size)
+            await self.finish(run_id)
+        await self.time_ms(warm_up, page)
+        rounds = [[await self.time_ms(run_id, page) for run_id in runs] for _ in range(31)]
+        for label, (small, large) in {"first": rounds[0], "median": map(median, zip(*rounds, strict=True))}.items():
+            print(f"{runs[0]}: {small:.0f} ms, {runs[1]}: {large:.0f} ms, {large / small:.2f}x ({label})")
+        for suffix in others:
+            print(f"  {suffix}: {await self.time_ms(runs[1], [suffix]):.0f} ms")
+
+    async def maps(self):
+        page = ["", "/graph", "/step?path=each", "/items?path=each"]
+        others = ["/step?path=each[5000]", "/items?path=each&status=failed", "/timeline", "/history"]
+        await self.compare("map", MAP, (200, 100_000), page, [*others, f"/graph?at={1 << 53}"])
+
+    async def logs(self):
+        others = ["/logs/search?q=missing", "/logs/download"]
+        await self.compare("log", LOG, (500, 500_000), ["", "/logs"], others)
+
+    async def watch(self, run_id, task_status):
+        await self.time_ms(run_id, ["", "/graph"])
+        async with self.api.stream("GET", f"/runs/{run_id}/stream") as response:
+            task_status.started()
+            async for line in response.aiter_lines():
+                if line.startswith("data:") and json.loads(line[5:])["run"]["status"] == "succeeded":
+                    return
+        raise AssertionError("the stream ended early")
+
+    async def fan_out_cpu(self, run_id, watchers):
+        await self.start(run_id, MAP % WATCHED_ITEMS + "needs = ['gate']\n[nodes.gate]\nwait = 'approval'\n")
+        async with trio.open_nursery() as nursery:
+            for _ in range(watchers):
+                await nursery.start(self.watch, run_id)
+            before = cpu_seconds(self.pid)
+            await self.client.approve(run_id, "gate")
+            await self.finish(run_id)
+        return cpu_seconds(self.pid) - before
+
+    async def watchers(self):
+        term = (await self.client.status()).term
+        rounds = [[await self.fan_out_cpu(f"watched-{i}-{n}", n) for n in (0, WATCHERS)] for i in range(ROUNDS)]
+        alone, watched = map(median, zip(*rounds, strict=True))
+        print(f"leader CPU: {alone:.2f} s alone, {watched:.2f} s with {WATCHERS} watchers, {watched / alone - 1:+.0%}")
+        print("  rounds:", ", ".join(f"{alone:.2f}/{watched:.2f}" for alone, watched in rounds))
+        print(f"  elections: {(await self.client.status()).term - term}")
+
+
+async def measure(cluster, names):
+    leader = await cluster.leader()
+    async with cluster.client() as client, cluster.api(leader) as api:
+        for name in names:
+            await getattr(Bench(cluster, leader, client, api), name)()
+
+
+def main():
+    settings = {"storage.quota": "2GiB", "storage.map_size": "8GiB"}
+    with tempfile.TemporaryDirectory() as directory, web_cluster(Path(directory), settings=settings) as cluster:
+        Path(directory, "page_steps.py").write_text(STEPS)
+        trio.run(measure, cluster, sys.argv[1:] or ["maps", "logs", "watchers"])
+
+
+if __name__ == "__main__":
+    main()
