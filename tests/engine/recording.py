@@ -27,6 +27,7 @@ from graft.embedded.engine import Embedded, open_embedded
 from graft.engine import Engine
 from graft.engine.commands import AddLogChunks, ForgetJobs, encode_command
 from graft.engine.deployment_commands import RemoveDeployment
+from graft.engine.token_commands import AddToken, RevokeTokens
 from graft.statuses import MAY_STILL_RUN
 from graft.system import SystemClock
 from graft_dsl import Compiled, compile_file, compile_text
@@ -190,6 +191,17 @@ async def orphans(base: Path) -> None:
         await cluster.end(leader, run_id)
 
 
+async def tokens(base: Path) -> None:
+    """Let one token expire, revoke another with its session, and leave a third."""
+    await trio.lowlevel.checkpoint()
+    harness = EngineHarness()
+    harness.apply(AddToken("a", "token:old", ("viewer",), 1, 2))
+    harness.apply(AddToken("b", "token:ci", ("author",), 2, 9))
+    harness.apply(AddToken("c", "token:ci", ("author",), 3, 9, is_session=True, parent="b"))
+    harness.apply(AddToken("d", "token:ci", ("author",), 4, 9, "ann"))
+    harness.apply(RevokeTokens(("b",)))
+
+
 async def jobs(base: Path) -> None:
     """Hand a job over, lose track of it and receive a late outcome, while another job stays live."""
     await trio.lowlevel.checkpoint()
@@ -227,6 +239,7 @@ TOGETHER: Final = {
     "jobs": jobs,
     "log_chunks": log_chunks,
     "members": members,
+    "tokens": tokens,
     "home": home,
     "orphans": orphans,
 }

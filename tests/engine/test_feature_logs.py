@@ -29,6 +29,7 @@ STATES = {
     "schedules": (16, "6ac1c97b143c8763"),
     "state": (8, "2c4ab86814a3a316"),
     "together": (14, "c47b41484a6f6374"),
+    "tokens": (5, "bcfa7ccd69fed622"),
     "upgrade": (10, "e78ec3a363ef8e60"),
 }
 

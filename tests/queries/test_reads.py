@@ -58,6 +58,7 @@ READS: dict[str, Callable[[Embedded, str], Any]] = {
     "status": lambda graft, run: graft.status(run),
     "step_events": lambda graft, run: graft.step_events(run, "value"),
     "step_result": lambda graft, run: graft.step_result(run, "pick"),
+    "tokens": lambda graft, run: graft.tokens(graft.wall_time()),
     "stored_output": lambda graft, run: graft.stored_output(run, "value"),
     "summary": lambda graft, run: graft.summary(run),
     "wall_time": lambda graft, run: graft.wall_time(),

@@ -1,4 +1,4 @@
-"""`graft token`, and the use of a data directory's tokens with `graft ui`."""
+"""`graft token`, the OIDC settings, and the use of a data directory's tokens with `graft ui`."""
 
 import json
 from pathlib import Path
@@ -43,6 +43,22 @@ def test_bad_arguments(graft, arguments, message):
     ended = graft("token", "create", *arguments)
     assert (ended.code, ended.out) == (2, "")
     assert message in ended.err
+
+
+def test_oidc_settings_are_validated_and_the_secret_is_masked(graft, monkeypatch):
+    monkeypatch.setenv("GRAFT_SECURITY__PLAINTEXT", "true")
+    for name, value, problem in (
+        ("ISSUER", "http://login.invalid", "an https URL"),
+        ("ISSUER", "https://login.invalid", "web.oidc.client_id"),
+        ("CLIENT_ID", "graft", "viewer_groups"),
+    ):
+        monkeypatch.setenv(f"GRAFT_WEB__OIDC__{name}", value)
+        assert problem in graft("config", "show").err
+    monkeypatch.setenv("GRAFT_WEB__OIDC__VIEWER_GROUPS", "*")
+    monkeypatch.setenv("GRAFT_WEB__OIDC__CLIENT_SECRET", "hunter2")
+    shown = graft("config", "show").out
+    assert "client_secret" in shown
+    assert "hunter2" not in shown
 
 
 @pytest.mark.slow

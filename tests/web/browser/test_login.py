@@ -36,7 +36,7 @@ def url(cluster):
 
 
 def graft(cluster, *arguments):
-    return subprocess.check_output([*GRAFT, *arguments, "--server", cluster.servers, "--plaintext"], text=True)
+    return subprocess.check_output([*GRAFT, *arguments, "--server", cluster.servers], text=True)
 
 
 def log_in(page, name):
