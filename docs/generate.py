@@ -407,7 +407,7 @@ PYTHON_API = (
     ("Run handles and failures", "graft", "Run AsyncRun RunFailed RunCancelled RunBlocked"),
     ("Defining flows", "graft", "flow task Planned Param Retry secret scope finally_ repeat"),
     ("Fan-out", "graft_dsl.python.steps", "Task"),
-    ("Built-in steps", "graft", "shell exec_ http value sleep until approval signal fail"),
+    ("Built-in steps", "graft", "shell exec_ http notify value sleep until approval signal fail"),
     ("Run-time values", "graft", "status_of error_of errors_of expression template"),
     ("Inside a step", "graft", "Context KeptFile Secret Skip NodeResult Next"),
     ("Connecting to a cluster", "graft.client", "Client Start Started"),

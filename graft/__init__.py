@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from graft_dsl.python import http as http
     from graft_dsl.python import index as index
     from graft_dsl.python import item as item
+    from graft_dsl.python import notify as notify
     from graft_dsl.python import repeat as repeat
     from graft_dsl.python import scope as scope
     from graft_dsl.python import secret as secret
@@ -66,8 +67,8 @@ if TYPE_CHECKING:
     from graft_dsl.python import value as value
 
 _FLOW_API = """
-    Param Planned Retry approval error_of errors_of exec_ expression fail finally_ flow fn http index item repeat scope
-    secret shell signal sleep state status_of task template until value
+    Param Planned Retry approval error_of errors_of exec_ expression fail finally_ flow fn http index item notify repeat
+    scope secret shell signal sleep state status_of task template until value
 """
 _RUN_API = "aget_run aresume_runs arun astart get_run resume_runs run shutdown start"
 _MODULES = {

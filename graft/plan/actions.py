@@ -155,6 +155,24 @@ class HttpAction(Action):
 
 
 @frozen
+class NotifyAction(Action):
+    """A notification to the services that `url` names, in Apprise's notation."""
+
+    kind = "notify"
+    since = 11
+    is_task = True
+    shown = (("level", "level"),)
+    secrets = ("url",)
+    credentials = ("url",)
+    color = "#2f9e8f"
+
+    url: Tree
+    body: Tree
+    title: Tree = ("const", "")
+    level: Literal["info", "success", "warning", "failure"] = "info"
+
+
+@frozen
 class FlowAction(Action):
     """A sub-flow, which sees only its own params."""
 
@@ -265,6 +283,7 @@ ACTIONS: Final[dict[str, type[Action]]] = {
         ExecAction,
         PythonAction,
         HttpAction,
+        NotifyAction,
         FlowAction,
         SleepAction,
         UntilAction,

@@ -22,6 +22,8 @@ UNSCHEDULABLE = "executor.unschedulable"
 TIME_LIMIT = "executor.time_limit"
 JOB_REJECTED = "executor.rejected"
 JOB_FAILED = "executor.failed"
+NOTIFY_INVALID = "notify.invalid"
+NOTIFY_UNDELIVERED = "notify.undelivered"
 
 EXECUTOR_ERRORS: dict[str, str] = {
     OUT_OF_MEMORY: "its job exceeded its memory limit",
@@ -45,6 +47,8 @@ PLAIN: dict[str, str] = {
     "rejected": "a user rejected it, or its `concurrency` limit was reached",
     "failed": "a `fail` node without a type, or a `repeat` that reached its iteration limit",
     **EXECUTOR_ERRORS,
+    NOTIFY_INVALID: "a notification was not sent: it is empty, its URL is invalid, or Apprise is not installed",
+    NOTIFY_UNDELIVERED: "a service did not confirm a notification",
 }
 """The built-in types that belong to no family, with descriptions."""
 
@@ -155,6 +159,7 @@ UNCERTAIN: dict[str, str] = {
     "too_large": "its result was too large, and it may have had its effect",
     **dict.fromkeys((OUT_OF_MEMORY, PREEMPTED, TIME_LIMIT), "its job was stopped, and may have had its effect"),
     JOB_FAILED: "its job's progress is unknown",
+    NOTIFY_UNDELIVERED: "the notification may have reached a service",
 }
 """Errors after which a step may have had its effect. All others imply that it did not."""
 _KILLED = range(129, 193)  # shell exit codes for killed commands: 128 plus the signal number

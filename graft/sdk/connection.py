@@ -14,6 +14,7 @@ import os
 import secrets
 import subprocess
 import sys
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
@@ -293,7 +294,7 @@ def _spawn(data: Path, for_schedules: bool) -> subprocess.Popen[bytes] | None:
             return None
         log.truncate(0)
         arguments = [os.fspath(data.absolute()), str(lock.fileno()), "schedule add" if for_schedules else "run"]
-        return subprocess.Popen(
+        child = subprocess.Popen(
             [sys.executable, "-P", "-m", "graft.sdk.daemon", *arguments],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
@@ -301,6 +302,8 @@ def _spawn(data: Path, for_schedules: bool) -> subprocess.Popen[bytes] | None:
             pass_fds=(lock.fileno(),),
             start_new_session=True,
         )
+    threading.Thread(target=child.wait, daemon=True).start()  # `graft ui` outlives its daemons, and must reap them
+    return child
 
 
 def _open_log(data: Path) -> IO[bytes]:

@@ -5,11 +5,17 @@ from __future__ import annotations
 from typing import Any, Final
 
 from graft.plan.actions import TASK_KINDS
-from graft.plan.error_types import matches, uncertainty_reason
+from graft.plan.error_types import NOTIFY_INVALID, matches, uncertainty_reason
 from graft_dsl.declarations import FlowDecl, NodeDecl
 from graft_dsl.suggest import quoted
 
-_DEFINITE: Final = {"run": "exit.75", "exec": "exit.75", "http": "http.429", "python": "python.ConnectionRefusedError"}
+_DEFINITE: Final = {
+    "run": "exit.75",
+    "exec": "exit.75",
+    "http": "http.429",
+    "python": "python.ConnectionRefusedError",
+    "notify": NOTIFY_INVALID,
+}
 """Per kind, an example of an error that is safe to retry. 75 is EX_TEMPFAIL."""
 
 

@@ -32,5 +32,5 @@ NO_SECRETS = {"secrets": _describe_secret_keys()}
 def may_be_secret(key: str, node: NodeDecl | None) -> bool:
     """Return whether `key` may reference a secret. `node` is None for `[defaults]`."""
     kind = "" if node is None else node.kind
-    key = "url" if key == "http" else key  # the shorthand `http = URL`
+    key = "url" if key in ("http", "notify") else key  # the shorthand `http = URL`
     return key.removeprefix(f"{kind}.") in _SECRET_KEYS.get(kind, _COMMON)

@@ -64,6 +64,17 @@ def http(name: Any, url: Any = _OMITTED, /, **keys: Any) -> Planned[Any]:
     return _step("http", "http", name, url, keys)
 
 
+def notify(name: Any, url: Any = _OMITTED, /, **keys: Any) -> Planned[Any]:
+    """Declare a step that sends a notification with Apprise. Requires the `notify` extra.
+
+    Args:
+        name: The step name. May be omitted: `notify(secret("CHAT_URL"), body="Shipped.")`.
+        url: An Apprise URL, or several separated by spaces.
+        **keys: `body`, optionally `title` and `level`, and step options such as `retry`.
+    """
+    return _step("notify", "notify", name, url, keys)
+
+
 def sleep(name: Any, duration: Any = _OMITTED, /, **keys: Any) -> Planned[Any]:
     """Declare a durable timer, which survives restarts.
 
@@ -151,7 +162,7 @@ def scope(name: str, /, *, carry: Mapping[str, Any] | None = None, **keys: Any) 
 
         with scope("ship", timeout="10m") as ship:
             hand_over(print_label(order))
-        notify(order).after(ship)
+        confirm(order).after(ship)
 
         with scope("turn", carry={"draft": ""}) as turn:
             turn.draft = improve(turn.draft)
@@ -182,7 +193,7 @@ def finally_() -> Iterator[None]:
 def secret(name: str, /, **source: str) -> Any:
     """Declare a secret, which is resolved on the worker and redacted from logs and errors.
 
-    It can be passed to a task, or used in `env`, `stdin`, `headers`, `bearer` and the URL of `http`.
+    It can be passed to a task, or used in `env`, `stdin`, `headers`, `bearer` and the URL of `http` or `notify`.
 
     Args:
         name: The secret's name, and by default the environment variable that holds it.

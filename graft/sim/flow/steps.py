@@ -23,7 +23,7 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.actions import evaluated_fields
 from graft.plan.added_nodes import NextNode, encode_next
-from graft.plan.error_types import PREEMPTED
+from graft.plan.error_types import NOTIFY_UNDELIVERED, PREEMPTED
 from graft.plan.sim_settings import LOST_REPLY, Mock, Simulation
 from graft.plan.state import validate_update
 from graft.plan.types import problems
@@ -42,13 +42,31 @@ PREEMPTION: Final = "preemption"
 LATENCY_US: Final = 100_000  # default mean step duration
 CACHE_HIT_US: Final = 5_000  # duration of a cache hit
 STOP_US: Final = 20_000  # mean cancellation latency
-ERRORS: Final = {"run": "exit.1", "exec": "exit.1", "http": "http.503", "python": "python.RuntimeError"}
+ERRORS: Final = {
+    "run": "exit.1",
+    "exec": "exit.1",
+    "http": "http.503",
+    "python": "python.RuntimeError",
+    "notify": NOTIFY_UNDELIVERED,
+}
 """The error of a step that fails before taking effect, by node kind."""
 
-LOST: Final = {"run": "signal.SIGKILL", "exec": "signal.SIGKILL", "http": "http.connect.lost", "python": "lost"}
+LOST: Final = {
+    "run": "signal.SIGKILL",
+    "exec": "signal.SIGKILL",
+    "http": "http.connect.lost",
+    "python": "lost",
+    "notify": NOTIFY_UNDELIVERED,
+}
 """The error of a step whose reply is lost, by node kind. A function's result is lost with its process."""
 
-SENT: Final = {"run": ("env",), "exec": ("env",), "http": ("json", "body", "query"), "python": ("with_",)}
+SENT: Final = {
+    "run": ("env",),
+    "exec": ("env",),
+    "http": ("json", "body", "query"),
+    "python": ("with_",),
+    "notify": ("body",),
+}
 """The action fields that hold the payload, by node kind and in order of preference."""
 
 TITLES: Final = {

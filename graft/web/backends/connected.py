@@ -3,20 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from typing import Final
 
+import trio
 from attrs import frozen
 
-from graft.api.membership import ClusterStatus, MemberView
+from graft.api.membership import ClusterStatus, Membership, MemberView
 from graft.api.operations import Operation, Resume, Retry
 from graft.api.protocol import Service
 from graft.api.runs import InboxItem
 from graft.client import Client
+from graft.errors import GraftError
 from graft.sdk.environment_checks import check_move_to_server
 from graft.sdk.location import Location
 from graft.service.local import visible_inbox
 from graft.web.backend import Caller
 from graft.web.backends.overrides import with_overrides
+
+LEADER_SECONDS: Final = 2.0
+
+
+async def list_members(cluster: Membership | Client) -> Sequence[MemberView]:
+    """List the members with their replication progress, which only the leader knows, or else without it."""
+    with trio.move_on_after(LEADER_SECONDS), suppress(GraftError):
+        return await cluster.members()
+    return await cluster.members(stale=True)
 
 
 async def check_environment(service: Service, location: Location, operation: Operation) -> None:
@@ -53,4 +65,4 @@ class ConnectedBackend:
         return None if self.cluster is None else await self.cluster.status()
 
     async def members(self) -> Sequence[MemberView]:
-        return () if self.cluster is None else await self.cluster.members(stale=True)
+        return () if self.cluster is None else await list_members(self.cluster)

@@ -13,7 +13,7 @@ from graft.client import Client
 from graft.sdk.location import Location
 from graft.server.web import WebHost
 from graft.web.backend import Caller
-from graft.web.backends.connected import check_environment
+from graft.web.backends.connected import check_environment, list_members
 from graft.web.backends.overrides import with_overrides
 
 UNREPLICATED = ("logs", "log_slices", "progress")  # each member has only those of its own attempts
@@ -24,7 +24,7 @@ class MemberBackend:
 
     def __init__(self, host: WebHost, peers: Client) -> None:
         self._host = host
-        self._gathering = {name: getattr(peers, name, None) for name in UNREPLICATED}
+        self._gathering = {name: getattr(peers, name) for name in UNREPLICATED}
 
     @asynccontextmanager
     async def writing(self, caller: Caller) -> AsyncIterator[Service]:
@@ -44,4 +44,4 @@ class MemberBackend:
         return await self._host.membership.status()
 
     async def members(self) -> Sequence[MemberView]:
-        return await self._host.membership.members(stale=True)
+        return await list_members(self._host.membership)

@@ -91,7 +91,7 @@ async def _run_prepared(attempt: RunningAttempt, action: RunAction | ExecAction,
 
     async with attempt.resources.process_slots:
         with nullcontext() if capture is None else capture.enforcing_limit():
-            status = await _run(attempt, command, on_output)
+            status = await run_process(attempt, command, on_output)
     if status == 1 and attempt.assignment.is_check and (stderr := tails["err"].text()):
         # Most programs exit with 1 on errors. Unlike a negative `test` or `grep`, they also print a message.
         raise StepFailure("exit.1", f"the command wrote to standard error: {stderr.splitlines()[-1]}", stderr)
@@ -106,7 +106,7 @@ async def _run_prepared(attempt: RunningAttempt, action: RunAction | ExecAction,
     return _parse_output(attempt, action.output, capture) if capture is not None else None
 
 
-async def _run(attempt: RunningAttempt, command: PreparedCommand, on_output: OutputCallback) -> int:
+async def run_process(attempt: RunningAttempt, command: PreparedCommand, on_output: OutputCallback) -> int:
     """Run the program and return its exit status. Its whole group is gone when this returns or raises."""
     process = await retry_shortage(attempt, lambda: _start(attempt, command, on_output))
     attempt.resources.processes_running += 1

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from graft.plan.actions import ExecAction, HttpAction, PythonAction, RunAction
+from graft.plan.actions import ExecAction, HttpAction, NotifyAction, PythonAction, RunAction
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import StepFailure
 from graft.worker.kinds.commands import run_command
@@ -62,6 +62,12 @@ async def _run_http(attempt: RunningAttempt, action: HttpAction) -> Any:
     return await run_http(attempt, action)
 
 
+async def _run_notify(attempt: RunningAttempt, action: NotifyAction) -> None:
+    from graft.worker.kinds.notify import run_notify
+
+    await run_notify(attempt, action)
+
+
 PREPARATIONS: dict[type[Any], Callable[[WorkerResources], Awaitable[None]]] = {
     HttpAction: _make_client,
     PythonAction: _load_functions,
@@ -73,4 +79,5 @@ HANDLERS: dict[type[Any], Handler] = {
     ExecAction: run_command,
     PythonAction: _run_python,
     HttpAction: _run_http,
+    NotifyAction: _run_notify,
 }

@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Final
+
 import click
 
 from graft.cli.options.location import location_options
 from graft.cli.read_session import run_until_interrupted
 from graft.cli.render.terminal import flush, note, out
+from graft.errors import StorageError
+from graft.sdk.data_directory import has_scheduler
 from graft.sdk.location import Location
+
+if TYPE_CHECKING:
+    from graft.web.backend import Backend
+
+NO_SCHEDULER: Final = (
+    "no scheduler is running for {data}, so its schedules and triggers are inactive; "
+    "`graft deploy FLOW --detach{flags}` starts one, as does the first action here (with a basic environment)"
+)
 
 
 @click.command("ui")
@@ -40,6 +52,8 @@ def command(listen: str | None, hosts: tuple[str, ...], in_browser: bool, locati
             out(links.shared)
             flush()
             note(f"that link is read-only; to start and operate runs, sign in once with {links.owner}")
+            if await _lacks_scheduler(backend, location):
+                note(NO_SCHEDULER.format(data=location.data, flags=location.flags))
             note("serving the web UI; press Ctrl-C to stop")
             if in_browser:
                 import webbrowser
@@ -48,3 +62,15 @@ def command(listen: str | None, hosts: tuple[str, ...], in_browser: bool, locati
             await trio.sleep_forever()
 
     run_until_interrupted(main)
+
+
+async def _lacks_scheduler(backend: Backend, location: Location) -> bool:
+    from graft.web.backend import ANONYMOUS
+
+    if location.is_remote or has_scheduler(location.data):
+        return False
+    try:
+        async with backend.reading(ANONYMOUS) as reader:
+            return bool(await reader.schedules()) or any(flow.trigger_count for flow in await reader.deployments())
+    except StorageError:  # the pages report it
+        return False
