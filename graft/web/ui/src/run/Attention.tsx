@@ -1,4 +1,4 @@
-import { useQuery } from "@tanstack/react-query";
+import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { Link } from "react-router";
 import { api, unwrap } from "../api/client";
 import { Notice } from "../components";
@@ -8,6 +8,7 @@ import { ErrorSummary } from "./Errors";
 import { liveKey, type Run } from "./resources";
 
 const MAX_ENTRIES = 2;
+const POLL_MS = 10_000;
 const NOTICES: Record<string, string> = {
   paused: "This run is paused. Running steps finish, but no new steps start.",
   interrupted: "The process that executed this run has exited. Resuming it does not repeat finished steps.",
@@ -16,10 +17,16 @@ const NOTICES: Record<string, string> = {
 /** Return the steps of a run that wait for a user. */
 export function useRunInbox(run: Run) {
   const enabled = !run.ended_at;
+  // A busy run changes constantly, so the inbox follows its events only while something is known to wait.
+  // Polling finds waits inside map items, which `counts` omits.
+  const isWaiting = !!(run.waiting || run.counts.waiting || run.counts.uncertain);
   const query = useQuery({
-    queryKey: liveKey(run.run_id, "inbox"),
+    queryKey: isWaiting ? liveKey(run.run_id, "inbox") : ["run-inbox", run.run_id],
     queryFn: () => unwrap(api.GET("/api/v1/inbox", { params: { query: { run_id: run.run_id } } })),
     enabled,
+    refetchInterval: POLL_MS,
+    placeholderData: keepPreviousData,
+    gcTime: 0,
   });
   return (enabled && query.data?.items) || [];
 }
@@ -27,11 +34,12 @@ export function useRunInbox(run: Run) {
 /** What a user should see first: why the run stopped, and what it needs. */
 export function Attention({ run }: { run: Run }) {
   const items = useRunInbox(run);
+  const notice = NOTICES[run.operations.includes("unpause") ? "paused" : run.status]; // `waiting` hides a pause
   return (
     <>
       {run.error && <ErrorSummary error={run.error} />}
       {!run.error && run.status === "cancelled" && run.reason && <Notice>{run.reason}</Notice>}
-      {run.status in NOTICES && <Notice tone="warning">{NOTICES[run.status]}</Notice>}
+      {notice && <Notice tone="warning">{notice}</Notice>}
       {items.length > 0 && (
         <section className="run-attention card" aria-label="Needs attention">
           <InboxEntries items={items.slice(0, MAX_ENTRIES)} />

@@ -1,6 +1,7 @@
 import type { ComponentType } from "react";
 import { Link } from "react-router";
 import { Async, CopyButton, Duration, Page, StatusBadge, Tabs, Time } from "../components";
+import { ErrorBoundary } from "../layout/ErrorBoundary";
 import { formatDuration } from "../lib/format";
 import { flowUrl, runUrl } from "../lib/urls";
 import { RunActions } from "./actions/RunActions";
@@ -88,7 +89,9 @@ export function RunPage() {
                 <div className="run-view card">
                   <Tabs label="Views of the run" tabs={VIEWS} value={view} onChange={(id) => go({ view: id })} />
                   <div className="run-pane" role="tabpanel" aria-label={VIEWS.find(({ id }) => id === view)?.label}>
-                    <View run={loaded} />
+                    <ErrorBoundary key={view}>
+                      <View run={loaded} />
+                    </ErrorBoundary>
                   </div>
                 </div>
                 {step && <StepPanel run={loaded} />}

@@ -4,7 +4,7 @@ import { ChevronRight } from "lucide-react";
 import { Fragment, type ReactNode } from "react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
-import { Duration, Facts, Json, Time, toneOf } from "../components";
+import { Code, Duration, Facts, Json, Time, toneOf } from "../components";
 import { formatCount, formatTime } from "../lib/format";
 import { lineage, useRunLocation } from "./location";
 
@@ -61,13 +61,16 @@ export function Section({ title, action, children }: { title: string; action?: R
   );
 }
 
-const MAX_INLINE_LENGTH = 80;
+const MAX_INLINE_LENGTH = 44;
+
+function Value({ value }: { value: unknown }) {
+  const json = JSON.stringify(value);
+  if (json.length <= MAX_INLINE_LENGTH) return <code>{json}</code>;
+  return typeof value === "string" ? <Code>{value}</Code> : <Json value={value} />;
+}
 
 export function Values({ values }: { values: Record<string, unknown> }) {
-  const entries = Object.entries(values).map(([name, value]) => {
-    const text = JSON.stringify(value);
-    return [name, text.length > MAX_INLINE_LENGTH ? <Json key={name} value={value} /> : <code key={name}>{text}</code>];
-  });
+  const entries = Object.entries(values).map(([name, value]) => [name, <Value key={name} value={value} />]);
   return entries.length ? <Facts items={Object.fromEntries(entries)} /> : <p className="muted">None</p>;
 }
 

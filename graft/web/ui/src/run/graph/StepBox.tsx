@@ -9,11 +9,14 @@ import { hasItems, type Step } from "../resources";
 
 export type StepBoxNode = Node<{ step: Step; isOpen: boolean; onToggle?: () => void }>;
 
+const KIND_NAMES: Record<string, string> = { nodes: "group", flow: "sub-flow", run: "shell" };
+
 function caption(step: Step): string {
   if (step.is_undone) return "Undone";
   const total = sum(step.counts);
   if (hasItems(step) && total) return plural(total, step.shape === "map" ? "item" : "iteration");
-  const state = step.status !== "succeeded" ? humanize(step.status) : step.role === "body" ? step.kind : step.role;
+  const kind = step.role === "body" ? (KIND_NAMES[step.kind] ?? step.kind) : step.role;
+  const state = step.status === "succeeded" ? kind : humanize(step.status);
   return step.attempt > 1 ? `${state} · try ${step.attempt}` : state;
 }
 
@@ -33,7 +36,6 @@ export function StepBox({ data: { step, isOpen, onToggle } }: NodeProps<StepBoxN
         to={href({ step: step.path })}
         draggable={false}
         title={step.path}
-        aria-label={`${step.path}: ${humanize(step.status)}`}
         aria-current={selected === step.path || containsSelection}
       >
         <span className="row">

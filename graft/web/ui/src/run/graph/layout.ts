@@ -24,7 +24,9 @@ export interface Layout extends Size {
   routes: (Edge & { points: Point[] })[];
 }
 
-const STEP: Size = { width: 184, height: 52 };
+const STEP: Size = { width: 184, height: 56 };
+const RANK_GAP = 46;
+const ARROW_LENGTH = 5;
 const SCOPE_HEADER = 38;
 const SCOPE_PADDING = 14;
 const MAX_NODES_TO_COMPARE = 100;
@@ -54,7 +56,7 @@ function layOutScope(structure: Structure, scope: string, direction: Direction):
     rankdir: direction,
     nodesep: 20,
     edgesep: 12,
-    ranksep: direction === "LR" ? 48 : 32,
+    ranksep: RANK_GAP,
   });
   nested.forEach((inner, index) =>
     graph.setNode(
@@ -90,12 +92,21 @@ function layOutScope(structure: Structure, scope: string, direction: Direction):
 export const scaleToFit = (content: Size, canvas: Size) =>
   Math.min(1, canvas.width / content.width, canvas.height / content.height);
 
+const edgeLength = ({ routes }: Layout) =>
+  routes.reduce(
+    (total, { points }) => total + Math.hypot(points.at(-1)!.x - points[0]!.x, points.at(-1)!.y - points[0]!.y),
+    0,
+  );
+
 /** Lay out a non-empty graph in the direction that fits `canvas` better. */
 export function layOut(structure: Structure, canvas: Size): Layout {
   const across = layOutScope(structure, "", "LR")!;
   if (structure.nodes.length > MAX_NODES_TO_COMPARE) return across;
   const down = layOutScope(structure, "", "TB")!;
-  return scaleToFit(down, canvas) > scaleToFit(across, canvas) ? down : across;
+  const best = scaleToFit(down, canvas) > scaleToFit(across, canvas) ? down : across;
+  // Whether Dagre removes a crossing depends on the order of the edges.
+  const reordered = layOutScope({ ...structure, edges: structure.edges.toReversed() }, "", best.direction)!;
+  return edgeLength(reordered) <= edgeLength(best) ? reordered : best;
 }
 
 /** Return an SVG path that bends only in the gaps between ranks, where there are no boxes. */
@@ -106,8 +117,8 @@ export function svgPath(points: Point[], direction: Direction): string {
   // Dagre's points alternate between ranks and gaps.
   for (let index = 1; index < points.length - 1; index += 2) {
     const [from, gap, to] = [points[index - 1]![across], points[index]![along], points[index + 1]![across]];
-    const reach = direction === "LR" ? 20 : 12;
-    path += `L${at(gap - reach, from)}C${at(gap, from)} ${at(gap - reach / 2, to)} ${at(gap + reach - 2, to)}`;
+    const reach = RANK_GAP / 2;
+    path += `L${at(gap - reach, from)}C${at(gap, from)} ${at(gap - reach / 2, to)} ${at(gap + reach - ARROW_LENGTH, to)}`;
   }
   return `${path}L${points.at(-1)!.x},${points.at(-1)!.y}`;
 }

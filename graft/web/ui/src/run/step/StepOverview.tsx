@@ -49,16 +49,24 @@ function Output({ detail: { step, has_output, output, output_note } }: Props) {
 }
 
 export function StepOverview({ detail }: Props) {
-  const { step, error, traceback, causes, inputs, unknown_inputs, attempts, artifacts } = detail;
+  const { step, error, traceback, inputs, unknown_inputs, attempts, artifacts } = detail;
+  const causes = detail.causes.filter(({ code }) => code !== "retry"); // the attempts show these
   const hasInputs = Object.keys(inputs).length > 0;
   const hasUnknownInputs = Object.keys(unknown_inputs).length > 0;
   return (
     <div className="run-content stack scroll" tabIndex={0}>
       {detail.doc && <p>{detail.doc}</p>}
-      {error && <ErrorTree error={error} path={step.path} />}
+      {error && (
+        <ErrorTree
+          error={traceback && error.type.startsWith("python.") ? { ...error, detail: "" } : error}
+          path={step.path}
+        />
+      )}
       {traceback && (
         <Section title="Traceback">
-          <Code>{traceback}</Code>
+          <div className="step-traceback">
+            <Code>{traceback}</Code>
+          </div>
         </Section>
       )}
       {causes.length > 0 && (
