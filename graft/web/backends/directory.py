@@ -61,5 +61,6 @@ async def _submit(service: Service, caller: Caller, lock: trio.Lock, operation: 
             try:
                 await service.submit(Resume(operation.run_id))
             except RunConflict:
-                if (await service.summary(operation.run_id)).is_interrupted:  # or else another request resumed it
+                run = await service.summary(operation.run_id)  # noqa: ASYNC120 - a cancelled request reports nothing
+                if run.is_interrupted:  # or else another request resumed it
                     raise
