@@ -12,6 +12,7 @@ from typing import Any
 
 import trio
 
+from graft.api.deployments import Deploy
 from graft.api.starts import Start
 from graft.embedded.engine import Embedded, open_embedded
 from graft.engine.graph import Requirements
@@ -39,6 +40,8 @@ READS: dict[str, Callable[[Embedded, str], Any]] = {
     "artifacts": lambda graft, run: graft.artifacts(run),
     "active_runs": lambda graft, run: graft.active_runs(),
     "cached": lambda graft, run: graft.cached(),
+    "deployment": lambda graft, run: graft.deployment("short"),
+    "deployments": lambda graft, run: graft.deployments(),
     "events": lambda graft, run: list(graft.events(run)),
     "has_schedules": lambda graft, run: graft.has_schedules(),
     "active_hooks": lambda graft, run: graft.active_hooks(),
@@ -93,6 +96,7 @@ async def test_a_read_changes_nothing(tmp_path: Path) -> None:
                 Start(compile_text(SHORT, filename="a.toml", base=tmp_path).plan, {}, base=tmp_path)
             )
             await graft.wait_end(ended)
+            await graft.deployment_operations.deploy(Deploy(graft.run_view(ended).plan, "/"), "")
             live = await graft.start_run(
                 Start(compile_text(FLOW, filename="b.toml", base=tmp_path).plan, {}, base=tmp_path)
             )

@@ -45,13 +45,14 @@ def read_deployed(location: Location, name: str, body: Callable[[RunReader], Cor
         try:
             return await body(reader)
         except UnknownFlow as error:
-            if not await reader.deployments():
-                find_flow(name)
-            raise UnknownFlow(f"there is no file or deployed flow {name}", hint=error.hint) from None
+            hint = error.hint
         except Rejected as error:
             if error.reason == TOO_OLD:
                 find_flow(name)
             raise
+        if not await reader.deployments():
+            find_flow(name)
+        raise UnknownFlow(f"there is no file or deployed flow {name}", hint=hint)
 
     if not location.is_remote and not os.path.isdir(location.data):
         find_flow(name)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
@@ -221,15 +222,7 @@ def _start(
         else:
             plan = await with_run_executor(engine, run_id, plan)
         finished = None if options["run_id"] is None else await find_finished_run(engine, run_id)
-        base = compiled.base
-        if options["deployed"]:
-            from graft.cli.options.deployed_flow import check_still_current
-
-            await check_still_current(engine, options["deployed"], run_id)
-        elif finished is None:
-            base = await prepare_base(
-                engine, evolve(compiled, plan=plan), location, note, no_bundle=options["no_bundle"]
-            )
+        base = compiled.base if finished else await _base(engine, evolve(compiled, plan=plan), run_id, options)
         interrupts.note = ""  # from now on there may be something to resume
         request = Start(
             plan,
@@ -264,6 +257,16 @@ def _start(
     if options["detach"]:
         return run_detached(location, interrupts, start_detached)
     return run_with_service(location, interrupts, body, create=True, ephemeral=options["ephemeral"])
+
+
+async def _base(engine: Service, compiled: Compiled, run_id: str, options: dict[str, Any]) -> Path:
+    """Return the base of a run, uploading the flow's files if necessary."""
+    if not options["deployed"]:
+        return await prepare_base(engine, compiled, options["location"], note, no_bundle=options["no_bundle"])
+    from graft.cli.options.deployed_flow import check_still_current
+
+    await check_still_current(engine, options["deployed"], run_id)
+    return compiled.base
 
 
 def _print_started(run_id: str, location: Location, *, is_active: bool, as_json: bool) -> None:
