@@ -20,8 +20,13 @@ async function send(request: Request): Promise<Response> {
   else request.headers.set("X-CSRF-Token", csrfToken.get());
   try {
     const response = await fetch(request, { signal: AbortSignal.any(signals) });
-    response.json = async () => parseJson(await response.text());
-    return response;
+    const text = await response.text(); // the connection can also fail during the body
+    // openapi-fetch calls json() only if there is a Content-Length, which a proxy may have removed.
+    const buffered = new Response(text || null, {
+      status: response.status,
+      headers: { "Content-Length": String(text.length) },
+    });
+    return Object.assign(buffered, { json: async () => parseJson(text) });
   } catch (error) {
     throw request.signal.aborted ? error : new ApiError(0, "The server is not responding.");
   }

@@ -59,8 +59,13 @@ export function ActionDialog<T>({
   onClose,
   children,
 }: ActionProps<T>) {
+  const form = useRef<HTMLFormElement>(null);
   const mutation = useMutation({
     mutationFn: action,
+    onError(error) {
+      // The dialog may be gone, for example because another user answered the approval first.
+      if (!form.current) toast(error.message, "danger");
+    },
     onSuccess(result) {
       if (success) toast(success);
       onClose();
@@ -70,6 +75,7 @@ export function ActionDialog<T>({
   return (
     <Dialog title={title} onClose={onClose}>
       <form
+        ref={form}
         className="stack"
         onSubmit={(event) => {
           event.preventDefault();

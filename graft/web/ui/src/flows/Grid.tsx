@@ -10,7 +10,7 @@ import { useQueryParam } from "../lib/search";
 import { runUrl, stepUrl } from "../lib/urls";
 
 const LIMITS = [30, 60, 100];
-const LEGEND = ["succeeded", "failed", "running", "waiting", "skipped"];
+const LEGEND = ["succeeded", "failed", "running", "waiting", "skipped or cancelled"];
 const MOVES: Record<string, [number, number]> = {
   ArrowUp: [-1, 0],
   ArrowDown: [1, 0],

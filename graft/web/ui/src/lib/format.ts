@@ -14,7 +14,8 @@ export function formatDuration(ms: number): string {
 export function formatRelative(timestamp: number, now: number): string {
   const distance = Math.abs(now - timestamp);
   if (distance < 10_000) return "just now";
-  const [amount] = formatDuration(distance).split(" ");
+  const unit = [86_400_000, 3_600_000, 60_000].find((unit) => distance >= unit) ?? 1000;
+  const [amount] = formatDuration(Math.round(distance / unit) * unit).split(" ");
   return timestamp < now ? `${amount} ago` : `in ${amount}`;
 }
 

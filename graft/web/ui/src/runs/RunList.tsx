@@ -14,7 +14,7 @@ import { type RunFilter, useRuns } from "./queries";
 
 type Run = Schemas["RunRow"];
 
-export const runDetails = (run: Run) => run.waiting || run.paused || run.reason;
+export const runDetails = (run: Run) => run.waiting || run.paused || run.reason.replace(/^a step failed: /, "");
 
 interface TableProps {
   runs: Run[];

@@ -16,7 +16,7 @@ async function fetchRuns(query: RunFilter, signal: AbortSignal) {
 
 export function useRuns(filter: RunFilter) {
   // A search may scan every run, so it is repeated less often.
-  const refetchInterval = LIVE.refetchInterval * (filter.where || filter.search ? 5 : 1);
+  const refetchInterval = LIVE.refetchInterval * (filter.where || filter.search || filter.status ? 5 : 1);
   return useQuery({
     refetchInterval,
     queryKey: ["runs", filter],
