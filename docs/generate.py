@@ -58,6 +58,7 @@ from graft.sim.raft import invariants, oracles
 from graft.statuses import PAUSES, REJECTION_REASONS, STATUSES
 from graft.storage.space import DISK_THRESHOLDS, QUOTA_THRESHOLDS
 from graft.transport.methods import METHODS, STANDARD_METHODS, allowed_roles
+from graft.web.routing import PUBLIC, all_routes
 from graft.worker import WorkerSettings
 from graft.worker.failures import DETAIL_CHARS
 from graft.worker.files.access import MAX_DOWNLOAD_BYTES
@@ -355,6 +356,15 @@ def discovery_kinds() -> str:
     return table(("kind", "description"), [(f"`{kind}`", text) for kind, text in about.items()])
 
 
+def http_routes() -> str:
+    rows = []
+    for route in all_routes():
+        roles = [role for role in ("viewer", "author", "operator") if role in allowed_roles(route.rule)]
+        summary = (route.handler.__doc__ or "").partition("\n")[0]
+        rows.append((f"`{route.method} {route.path}`", "none" if route.rule == PUBLIC else roles[0], summary))
+    return table(("route", "minimum role", "description"), rows)
+
+
 def roles() -> str:
     return table(("role", "intended for"), [(f"`{role}`", about) for role, about in ROLE_DESCRIPTIONS.items()])
 
@@ -552,6 +562,7 @@ PARTS: dict[str, Callable[[], str]] = {
     "pauses": pause_reasons,
     "python-api": python_api,
     "refusals": rejection_reasons,
+    "http-routes": http_routes,
     "roles": roles,
     "room": space_thresholds,
     "settings": settings,

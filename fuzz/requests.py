@@ -106,6 +106,8 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "SetSchedules", pb.SetSchedulesRequest(plan=plan, base="/", schedules=schedules)
     yield "PauseSchedule", pb.PauseScheduleRequest(schedule="f:nightly", reason="why")
     yield "TriggerSchedule", pb.TriggerScheduleRequest(schedule="f:nightly", run_id="new")
+    yield "BackfillSchedule", pb.BackfillRequest(schedule="f:nightly", parallel=2)
+    yield "SaveReceipt", pb.ReceiptRequest(key="k", receipt={"fingerprint": "f", "request_id": "1"})
     yield "RemoveSchedules", pb.RemoveSchedulesRequest(schedules=["f:nightly"])
     yield "Remove", pb.RemoveRequest(run_ids=["failed"], reason="why")
     yield "Uncache", pb.UncacheRequest(node="work")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from graft.analysis.changes import changed_flow
 from graft.analysis.outline import plan_path, run_nodes
@@ -19,7 +19,7 @@ from graft.analysis.retry_preview import (
 )
 from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
-from graft.api.runs import RunView
+from graft.api.runs import RunView, StepView
 from graft.errors import UnknownRun
 from graft.formatting import join_names
 from graft.statuses import FINAL
@@ -48,10 +48,11 @@ class RetryPreview:
 async def preview_retry(reader: RunReader, run_id: str, path: str | None) -> RetryPreview:
     """Preview a retry from `path`. Raises RunConflict if there is nothing to retry."""
     view = await reader.get(run_id, summarize=True)
-    if path is not None:
+    if path is not None and not _has_step(view, path):
         context = await reader.get(run_id, around=path, summarize=True)  # `view` omits old loop iterations
-        if not any(step.path == path for step in walk_steps(context.steps)):
+        if not _has_step(context, path):
             raise UnknownRun(f"run {run_id} has no step {path[:200]}")
+        view = evolve(view, steps=_merge(view.steps, context.steps), added=view.added + context.added)
     check_retry(view, path)
     if view.status not in FINAL:
         parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
@@ -68,6 +69,20 @@ async def preview_retry(reader: RunReader, run_id: str, path: str | None) -> Ret
     return RetryPreview(view.generation + 1, rerun[:MAX_PATHS], len(rerun), kept[:MAX_PATHS], len(kept), warnings)
 
 
+def _has_step(view: RunView, path: str) -> bool:
+    return any(step.path == path for step in walk_steps(view.steps))
+
+
+def _merge(steps: tuple[StepView, ...], context: tuple[StepView, ...]) -> tuple[StepView, ...]:
+    """Add the old iterations that only `context` has."""
+    extra = {step.path: step for step in context}
+    merged = [
+        evolve(step, children=_merge(step.children, extra.pop(step.path).children)) if step.path in extra else step
+        for step in steps
+    ]
+    return (*extra.values(), *merged)
+
+
 def _warnings(view: RunView, scopes: Sequence[ReopenedScope]) -> Iterator[str]:
     nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
     if checked := [path for path in once if nodes[plan_path(path)].check is not None]:
@@ -77,5 +92,8 @@ def _warnings(view: RunView, scopes: Sequence[ReopenedScope]) -> Iterator[str]:
     handlers, undone = possibly_undone(view, scopes)
     if undone:
         yield f"{join_names(list(handlers))} may have reversed {join_names(undone)}, which will not run again."
+    reopened = (step for scope in scopes for step in scope.steps if step.path in scope.inside)
+    if loops := [step.path for step in reopened if (step.rounds or 0) > len(step.children)]:
+        yield f"Older iterations of {join_names(loops)} are not listed. All after a rerun iteration run again."
     if changed_flow(view) is not None:
         yield "The flow file has changed, but a retry uses the run's existing plan. `graft upgrade` migrates the run."

@@ -15,7 +15,7 @@ from graft.calendars import scheduled_times
 from graft.engine.commands import PauseSchedule, RemoveSchedules, SetSchedules
 from graft.engine.records import Schedule
 from graft.engine_driver.host import Host
-from graft.errors import UsageError
+from graft.errors import RunConflict, UsageError
 from graft.plan import Plan, plan_hash
 from graft.plan.retention import RunRetention
 from graft.plan.schedules import DeclaredSchedule, decode_schedule, encode_schedule, scheduled_run_id
@@ -67,7 +67,12 @@ class ScheduleOperations:
         scheduled_at = self._host.environment.clock.wall() if existing is None else existing.scheduled_time
         params = scheduled_params(decode_schedule(schedule.rule), plan.plan, scheduled_at)
         start = Start(plan.plan, params, schedule.base, run_id, schedule=name, moment=scheduled_at)
-        return await self._start(start, plan.hash, 0)
+        try:
+            return await self._start(start, plan.hash, 0)
+        except RunConflict:
+            if existing is not None or run_id is None or view.run_by_id(run_id) is None:
+                raise
+        return await self.trigger(name, run_id)  # a concurrent repeat started it first, with another scheduled time
 
     async def backfill(self, name: str, times: Sequence[int], parallel: int) -> list[str]:
         """Queue a run for each of `times` that has none, oldest first, and return their ids."""

@@ -41,6 +41,7 @@ async def respond_once(
     key = call.request.headers[HEADER]
     if not re.fullmatch(KEY_PATTERN, key):
         raise UsageError(f"an {HEADER} must have 1 to 255 printable ASCII characters, without spaces")
+    key = f"{key} {call.caller.user}"  # the callers of `graft ui` share one identity at the service
     claim = Receipt(_fingerprint(key, route, call, body), _new_request_id())
     receipt = await service.save_receipt(key, claim)
     if receipt.fingerprint != claim.fingerprint:

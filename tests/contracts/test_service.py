@@ -12,6 +12,7 @@ from graft.api import operations
 from graft.api.deployed_bundles import package_flow
 from graft.api.inspection import EventQuery, ItemQuery, LogQuery, OutlineQuery, SampleQuery
 from graft.api.protocol import RunReader, Service
+from graft.api.receipts import Receipt
 from graft.api.run_query import RunQuery
 from graft.blobs import BlobDirectory
 from graft.client import Client, Start
@@ -126,6 +127,35 @@ async def test_tokens(harness):
     async with harness.reader() as reader:
         assert list(await reader.tokens()) == [new.token]
     assert not any(new.secret.encode() in file.read_bytes() for file in harness.data.rglob("*") if file.is_file())
+
+
+@every_reader
+async def test_paging(harness):
+    for run_id in "abc":
+        await harness.run("[nodes.a]\nvalue = 1\n", run_id)
+    async with harness.reader() as reader:
+        first = await reader.find_page(RunQuery(), 2)
+        second = await reader.find_page(RunQuery(), 2, first.below)
+    assert (ids(first.runs), ids(second.runs), second.below) == (["c", "b"], ["a"], None)
+
+
+async def test_receipts(harness):
+    service, first, second = harness.service, Receipt("f", "1"), Receipt("f", "2", b"done")
+    assert [await service.save_receipt("k", receipt) for receipt in (first, second)] == [first, first]
+    await service.save_receipt("k", first, release=True)
+    assert await service.save_receipt("k", second) == second
+    await service.save_receipt("k", second, release=True)
+    assert await service.save_receipt("k", first) == second
+
+
+async def test_backfill(harness):
+    service, flow, day = harness.service, harness.compile(SCHEDULED), 86_400_000
+    await service.set_schedules(flow.plan, flow.schedules)
+    with pytest.raises(UsageError, match="not a past scheduled time"):
+        await service.backfill_schedule("f", [day, day + 1])
+    assert list(await service.backfill_schedule("f", [day])) == ["f@1970-01-02T00:00:00Z"]
+    assert not await service.backfill_schedule("f", [day])
+    assert await harness.finish("f@1970-01-02T00:00:00Z") == "succeeded"
 
 
 async def test_sending_values(harness, tmp_path):

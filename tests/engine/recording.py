@@ -20,6 +20,7 @@ import msgspec
 import pytest
 import trio
 
+from graft.api.receipts import Receipt
 from graft.api.starts import Start
 from graft.api.validation import parse_params
 from graft.cli import main as graft
@@ -81,6 +82,18 @@ async def schedules(engine: Embedded, flow: Compiled, base: Path) -> None:
         await until(lambda: engine.host.engine.state.meta.clock_offset)
 
 
+async def backfills(engine: Embedded, flow: Compiled, base: Path) -> None:
+    """Release one idempotency key, and queue a backfill under another."""
+    for key, release in (("a", False), ("a", True), ("b", False)):
+        await engine.receipts.save(key, Receipt("f", "1"), release=release, by="ann")
+    await engine.schedule_acts.declare(flow.plan, flow.schedules, base=base)
+    run_ids = await engine.schedule_acts.backfill("hourly", [HOUR, 2 * HOUR, 3 * HOUR], 2)
+    await engine.receipts.save("b", Receipt("f", "1", b"response"), release=False, by="ann")
+    for run_id in run_ids:
+        await engine.approve(run_id, "ask")
+        await engine.wait_end(run_id)
+
+
 async def cache(engine: Embedded, flow: Compiled, base: Path) -> None:
     for x in (1, 2, 1):
         await run(engine, flow, base, x=x)
@@ -129,6 +142,7 @@ async def upgrade(engine: Embedded, flow: Compiled, base: Path) -> None:
 Scenario = Callable[[Embedded, Compiled, Path], Awaitable[Any]]
 ALONE: Final[dict[str, Scenario]] = {
     "schedules": schedules,
+    "backfills": backfills,
     "cache": cache,
     "hooks": hooks,
     "state": run,

@@ -58,6 +58,16 @@ class Api(httpx2.AsyncClient):
         await self.service.start_run(Start(self.compile(text, name).plan, params or {}, self.base, run_id))
         return await self.engine.wait(run_id)
 
+    async def schedule(self, text):
+        compiled = self.compile(text)
+        await self.service.set_schedules(compiled.plan, compiled.schedules, base=self.base)
+
+    async def act(self, url, /, **body):
+        """Return the response of a successful POST."""
+        response = await self.post(url, json=body)
+        assert response.is_success, response.text
+        return response
+
     async def read(self, url, /, **query):
         """Return the JSON of a successful GET."""
         response = await self.get(url, params=query or None)
