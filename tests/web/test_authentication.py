@@ -134,3 +134,11 @@ async def test_the_owner_link_signs_in_one_browser(api, nursery):
     assert [cookie.path for cookie in owner.cookies.jar] == [root]
     for path in ("/", "/é/", access.shared_path[:-1] + "x/", f"/x{SESSION}"):
         assert (await owner.get(path)).status_code == 404
+
+
+async def test_only_the_shared_link_works_under_any_host_name(api, nursery):
+    access = LocalAccess()
+    client, headers = connect(api, nursery, access), {"Host": "laptop.test:8000"}
+    assert (await client.get(f"http://localhost{access.shared_path}api/v1/runs", headers=headers)).status_code == 200
+    for path in (access.owner_path, "/api/v1/runs", "/"):
+        assert (await client.get(f"http://localhost{path}", headers=headers)).status_code == 421

@@ -38,9 +38,9 @@ class LocalAccess:
     """
 
     def __init__(self, user: str = "", hosts: Iterable[str] = (), find_token: FindToken | None = None) -> None:
-        self.site = Site(tuple(hosts), "pass it to `graft ui --allow-host`")
         self._owner, self._find_token = Caller(user or user_name(), frozenset({"operator"})), find_token
         self._shared_root, self._owner_root = f"/{token_urlsafe(16)}", f"/{token_urlsafe(16)}"
+        self.site = Site(tuple(hosts), "pass it to `graft ui --allow-host`", shared_root=self._shared_root)
         self._code, self._session = token_urlsafe(16), ""
         self.shared_path = f"{self._shared_root}/"
         self.owner_path = f"{self._owner_root}{PREFIX}/session/owner?code={self._code}"

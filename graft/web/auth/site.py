@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import ipaddress
 import re
 from typing import Final
@@ -34,16 +35,20 @@ class Site:
         hosts: The accepted host names, besides `localhost`, IP addresses and the host of `address`.
         host_hint: How to accept another host name.
         address: The public URL, if one is configured.
+        shared_root: A secret, read-only path prefix that works under any host name. A rebinding site cannot know it.
     """
 
     hosts: tuple[str, ...]
     host_hint: str
     address: str = ""
+    shared_root: str = ""
 
     def check_host(self, request: Request) -> None:
         """Reject unknown host names, through which DNS rebinding could give another site this server's origin."""
         header = request.headers.get("host", "")
-        name = _host_name(header)
+        name, root = _host_name(header), "/" + request.scope["path"][1:].partition("/")[0]
+        if name and hmac.compare_digest(root.encode(errors="replace"), self.shared_root.encode()):
+            return
         if name and name in map(_host_name, ("localhost", self.address.partition("://")[2].rstrip("/"), *self.hosts)):
             return
         try:
