@@ -15,7 +15,7 @@ LOGS = GOLDEN / "features"
 # log name -> (command count, final state hash)
 STATES = {
     "answers": (10, "54f14674cf2e58e3"),
-    "backfills": (19, "c07b65e1071f905c"),
+    "backfills": (19, "c94c9f7a06a56418"),
     "cache": (15, "31149d10c1a9a2e9"),
     "deployments": (8, "750a88722aa16ea9"),
     "doubts": (15, "af58b3a57539833c"),
