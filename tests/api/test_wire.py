@@ -15,6 +15,8 @@ from graft.api.runs import Idle, RunView, StepView
 from graft.api.schema import render
 from graft.api.wire import CODEC, RECORDS, pack, unpack
 from graft.plan import ErrorRecord, Plan
+from graft.plan.schedules import DeclaredSchedule
+from graft.plan.triggers import DeclaredTrigger
 from graft.transport.proto import graft_pb2, records_pb2
 from tests.support.servers import plan_of
 
@@ -32,6 +34,8 @@ VALUES: dict[Any, Any] = {
     dict[str, Any]: {"b": {"c": 1.5}},
     Idle: ((1_100, 1_200), (1_300, 0)),
     Plan: PLAN,
+    DeclaredSchedule: DeclaredSchedule("x", every_ms=1000),
+    DeclaredTrigger: DeclaredTrigger("file", "file", "/in/*", when=("const", True)),
     ErrorRecord: ERROR,
 }
 

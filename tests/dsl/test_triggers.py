@@ -35,7 +35,7 @@ flow = "extract"
 status = ["failed"]
 """
 PYTHON = """
-from graft import expression, flow, sh
+from graft import expression, flow, shell
 
 @flow(
     secrets={"HOOK": {"env": "HOOK"}},
@@ -53,7 +53,7 @@ from graft import expression, flow, sh
     ],
 )
 def load(text: str = ""):
-    return sh("cat", stdin=text)
+    return shell("cat", stdin=text)
 """
 
 

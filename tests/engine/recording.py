@@ -35,6 +35,7 @@ from graft_dsl import Compiled, compile_file, compile_text
 from tests.cluster.members import led_by_c, open_cluster
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
+from tests.engine.trigger_scenario import triggers
 from tests.support.engines import EngineHarness
 from tests.support.recorded_logs import GOLDEN, replay, write_log
 from tests.support.waiting import until
@@ -256,6 +257,7 @@ TOGETHER: Final = {
     "tokens": tokens,
     "home": home,
     "orphans": orphans,
+    "triggers": triggers,
 }
 
 

@@ -31,6 +31,7 @@ STATES = {
     "state": (8, "2c4ab86814a3a316"),
     "together": (14, "c47b41484a6f6374"),
     "tokens": (5, "bcfa7ccd69fed622"),
+    "triggers": (20, "c4604f317db42751"),
     "upgrade": (10, "e78ec3a363ef8e60"),
 }
 

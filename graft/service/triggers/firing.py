@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 from attrs import frozen
+from msgspec.structs import replace
 
 from graft.api.validation import validate_values
 from graft.engine.commands import StartRun
@@ -94,7 +95,7 @@ class ActiveTrigger:
         """
         if duplicate := self.duplicate_of(event.id):
             return duplicate
-        command = self._command(event)
+        command = replace(self._command(event), **self.host.stamp())
         rejection = self._predict_rejection(command) or (await self.host.submitter.request(command)).refused
         if rejection == DUPLICATE:
             return self.duplicate_of(event.id) or Firing(DUPLICATE)
@@ -113,8 +114,7 @@ class ActiveTrigger:
         return f"{self.flow[:100]}-{self.declared.name}-{receipt_key(self.name, event_id).hex()[-16:]}"
 
     def _command(self, event: Event) -> FireTrigger:
-        version, stamp = self.version, dict[str, Any](self.host.stamp())
-        command = partial(FireTrigger, self.name, version.number, version.plan, event.id, event.label, **stamp)
+        command = partial(FireTrigger, self.name, self.version.number, self.version.plan, event.id, event.label)
         try:
             if event.data and not self._is_wanted(event):
                 return command(IGNORED, "`when` is false")
