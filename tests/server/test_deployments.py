@@ -8,8 +8,12 @@ import trio
 from attrs import evolve
 
 from graft.analysis.deployed_files import read_source
+from graft.analysis.flow_list import known_flows
 from graft.api.deployed_bundles import package_flow
 from graft.api.deployed_starts import deployed_start
+from graft.client import Client
+from graft.engine.commands import SINCE
+from graft.engine.deployment_commands import DeployFlow
 from graft.errors import Rejected, UsageError
 from graft.maintenance.blob_collector import filter_referenced
 from graft.plan.schedules import DeclaredSchedule
@@ -18,9 +22,10 @@ from graft.raft_driver.driver import RaftDriver
 from graft.sdk.stored_runs import StoredRuns
 from graft.server.restore import restore
 from graft.service.local import LocalService
+from graft.transport.compatibility import missing_method
 from graft_dsl import compile_file
 from tests.server.harness import Field
-from tests.support.servers import open_engine
+from tests.support.servers import open_engine, open_services
 from tests.support.waiting import until
 
 
@@ -69,6 +74,20 @@ async def test_rejected_deploys_store_nothing(tmp_path, monkeypatch):
             with pytest.raises(Rejected, match="requires cluster version 11"):
                 await service.deploy(request)
         assert not engine.host.view.scan("plans")
+
+
+async def test_an_older_server_has_no_deployed_flows(tmp_path, monkeypatch):
+    async def unknown(*_):
+        raise missing_method("old")
+
+    def wrap(name, handler):
+        return unknown if name.startswith("Deploy") else handler
+
+    monkeypatch.setitem(SINCE, DeployFlow, 99)
+    async with open_engine(tmp_path) as engine, open_services(engine, wrap=wrap) as address, Client(address) as client:
+        assert await known_flows(client, "", 10) == []
+        with pytest.raises(Rejected, match="requires cluster version 99"):
+            await client.start_flow("f")
 
 
 @pytest.mark.slow
