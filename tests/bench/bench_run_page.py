@@ -1,10 +1,10 @@
-"""The cost of the run page on a three-member cluster: large maps, large logs and many watchers.
+"""The cost of the run page on a cluster: large maps, large logs and many watchers.
 
 It sends the requests that the page sends. Arguments select among `maps`, `logs` and `watchers`.
 """
 
+import argparse
 import json
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -17,16 +17,16 @@ from graft_dsl import compile_text
 from tests.bench.members import cpu_seconds
 from tests.support.web_cluster import web_cluster
 
-MAP = (
-    "[nodes.each]\nfor_each = '${ range(%d) }'\npython = 'page_steps:work'\nwith = { n = '${ item }' }\ntolerate = 5\n"
-)
-STEPS = "async def work(n: int) -> int:\n    assert n not in (7, 150)\n    return n\n"
+MAP = "[nodes.each]\nfor_each = '${ range(%d) }'\nvalue = '${ 1 / (item - 7) / (item - 150) }'\ntolerate = 2\n"
+FAN_OUT = "[nodes.each]\nfor_each = '${ range(%d) }'\npython = 'page_steps:work'\nwith = { n = '${ item }' }\n"
+STEPS = "async def work(n: int) -> int:\n    return n\n"
 LOG = f"[nodes.a]\nrun = \"seq -f '%%09g {'x' * 58}' %d\"\n"  # 100 bytes per stored line
-WATCHERS, WATCHED_ITEMS, ROUNDS = 50, 50_000, 3
+WATCHERS, ROUNDS, INBOX_SECONDS = 50, 3, 10
 
 
 class Bench:
-    def __init__(self, cluster, leader, client, api):
+    def __init__(self, cluster, leader, client, api, items):
+        self.items = items
         self.cluster, self.client, self.api = cluster, client, api
         self.pid = cluster.processes[leader].pid
 
@@ -67,20 +67,24 @@ class Bench:
         others = ["/logs/search?q=missing", "/logs/download"]
         await self.compare("log", LOG, (500, 500_000), ["", "/logs"], others)
 
-    async def watch(self, run_id, task_status):
+    async def watch(self, run_id, phase, task_status):
         await self.time_ms(run_id, ["", "/graph"])
         async with self.api.stream("GET", f"/runs/{run_id}/stream") as response:
             task_status.started()
+            inbox_at = trio.current_time() + phase * INBOX_SECONDS
             async for line in response.aiter_lines():
+                if trio.current_time() >= inbox_at:
+                    inbox_at += INBOX_SECONDS
+                    (await self.api.get("/inbox", params={"run_id": run_id})).raise_for_status()
                 if line.startswith("data:") and json.loads(line[5:])["run"]["status"] == "succeeded":
                     return
         raise AssertionError("the stream ended early")
 
     async def fan_out_cpu(self, run_id, watchers):
-        await self.start(run_id, MAP % WATCHED_ITEMS + "needs = ['gate']\n[nodes.gate]\nwait = 'approval'\n")
+        await self.start(run_id, FAN_OUT % self.items + "needs = ['gate']\n[nodes.gate]\nwait = 'approval'\n")
         async with trio.open_nursery() as nursery:
-            for _ in range(watchers):
-                await nursery.start(self.watch, run_id)
+            for i in range(watchers):
+                await nursery.start(self.watch, run_id, i / watchers)
             before = cpu_seconds(self.pid)
             await self.client.approve(run_id, "gate")
             await self.finish(run_id)
@@ -95,18 +99,24 @@ class Bench:
         print(f"  elections: {(await self.client.status()).term - term}")
 
 
-async def measure(cluster, names):
+async def measure(cluster, names, items):
     leader = await cluster.leader()
     async with cluster.client() as client, cluster.api(leader) as api:
         for name in names:
-            await getattr(Bench(cluster, leader, client, api), name)()
+            await getattr(Bench(cluster, leader, client, api, items), name)()
 
 
 def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", default=["maps", "logs", "watchers"])
+    parser.add_argument("--members", type=int, choices=(1, 3), default=3)
+    parser.add_argument("--items", type=int, default=50_000, help="the size of the watched fan-out")
+    options = parser.parse_args()
+    names = "abc"[: options.members]
     settings = {"storage.quota": "2GiB", "storage.map_size": "8GiB"}
-    with tempfile.TemporaryDirectory() as directory, web_cluster(Path(directory), settings=settings) as cluster:
+    with tempfile.TemporaryDirectory() as directory, web_cluster(Path(directory), names, settings) as cluster:
         Path(directory, "page_steps.py").write_text(STEPS)
-        trio.run(measure, cluster, sys.argv[1:] or ["maps", "logs", "watchers"])
+        trio.run(measure, cluster, options.names, options.items)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ import pytest
 
 from graft.api.json_records import walk_steps
 from graft.api.operations import Approve, Cancel, Pause, Retry, Upgrade
+from graft.queries.inspection.states import Pacer
 
 PIPELINE = """
 [nodes.fetch]
@@ -150,6 +151,12 @@ async def test_a_large_map_is_one_bar_and_its_result_is_a_download(api):
     step = await api.read("/runs/r/step", path="each")
     assert (step["has_output"], step["output"], bool(step["output_note"])) == (True, None, True)
     assert len(await api.read("/runs/r/step/output", path="each")) == 250
+
+
+async def test_counting_a_map_with_a_few_failures_does_not_scan_it(api, monkeypatch):
+    await api.run(WIDE + "tolerate = 3")
+    monkeypatch.setattr(Pacer, "is_due", lambda _: pytest.fail("an item was scanned"))
+    assert (await nodes(api))["each"]["counts"] == {"failed": 3, "succeeded": 247}
 
 
 async def test_items_with_keys(api):

@@ -56,7 +56,8 @@ async def count_items(state: RunState, scope: Scope, pacer: Pacer) -> dict[str, 
 
 def _named_failures(state: RunState, scope: Scope) -> Iterator[tuple[int, str]]:
     """Yield the ordinal and the status of the failed items that the scope's errors name, which saves a scan."""
-    for no, ordinal in filter(None, (parse_step_reference(error.node) for error in scope.errors)):
+    keys = (parse_step_reference(error.node) or state.resolve(error.node) for error in scope.errors)
+    for no, ordinal in filter(None, keys):
         step = state.step(scope.run, no, ordinal) if no == scope.no and ordinal < UNDO else None
         if step is not None and step.status in BAD:
             yield ordinal, step.status
