@@ -28,7 +28,7 @@ from graft.web.routing import Call
 EVENT_STREAM: Final = "text/event-stream"
 MAX_STREAMS: Final = 500
 TICK_SECONDS: Final = 0.25  # with few streams
-STREAMS_PER_TICK: Final = 13  # the tick grows by `TICK_SECONDS` for every this many streams
+STREAMS_PER_TICK: Final = 7  # the tick grows by `TICK_SECONDS` for every this many streams
 KEEPALIVE_SECONDS: Final = 15.0
 RETRY: Final = b"retry: 1000\n\n"
 KEEPALIVE: Final = b": keepalive\n\n"
