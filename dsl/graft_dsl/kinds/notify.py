@@ -35,7 +35,7 @@ def check(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any:
 
 
 def _is_hook(node: NodeDecl) -> bool:
-    return node.at[:1] == ("on",)
+    return bool(node.at[:1] == ("on",))
 
 
 def build(node: NodeDecl, numbers: dict[int, int]) -> NotifyAction:
