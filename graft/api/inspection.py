@@ -164,6 +164,7 @@ class LogQuery:
         max_files: Merge only this many of the most recently written files.
         anchor: A step whose files are merged regardless of their age.
         archived_except: Read the archived files of all members but these, instead of the member's own.
+        nested: Include the descendants of `path`, which requires listing all of the run's files.
     """
 
     run_id: str
@@ -177,6 +178,7 @@ class LogQuery:
     max_files: int = MAX_LOG_FILES
     anchor: str = ""
     archived_except: tuple[str, ...] = ()
+    nested: bool = False
 
 
 END_OF_LOG: Final = "~"  # sorts after every timestamp

@@ -11,6 +11,7 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
 from graft.api.protocol import RunReader
+from graft.api.step_paths import is_in_step
 from graft.errors import StoreCorrupt, UsageError
 from graft.files import temporary_sibling
 from graft.plan.artifacts import PERMISSIONS, below_scratch
@@ -20,9 +21,9 @@ if TYPE_CHECKING:
 
 
 def artifact_matches(artifact: ArtifactView, path: str | None, name: str | None) -> bool:
-    is_in_step = path is None or artifact.path == path or artifact.path.startswith((path + "/", path + "["))
+    is_selected = is_in_step(artifact.path, path or "")
     names = (artifact.name, PurePosixPath(artifact.name).name)
-    return is_in_step and (name is None or name in names or any(fnmatchcase(node_name, name) for node_name in names))
+    return is_selected and (name is None or name in names or any(fnmatchcase(node_name, name) for node_name in names))
 
 
 def choose_destinations(artifacts: list[ArtifactView], *, by_step: bool) -> dict[ArtifactView, Path]:

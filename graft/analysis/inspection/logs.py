@@ -58,13 +58,22 @@ def _position(cursor: str) -> tuple[str, str, dict[str, int]]:
 
 
 async def read_log_page(
-    reader: RunReader, run_id: str, path: str = "", *, before: str = "", after: str = "", limit: int = MAX_PAGE
+    reader: RunReader,
+    run_id: str,
+    path: str = "",
+    *,
+    before: str = "",
+    after: str = "",
+    limit: int = MAX_PAGE,
+    nested: bool = False,
 ) -> LogPage:
     """Return the lines before or after a cursor, or else the last ones. Raises UsageError for an invalid cursor."""
     if before and after:
         raise UsageError("`before` and `after` cannot be combined")
     (time, anchor, known), reverse = _position(before or after), not after
-    slices = await reader.log_slices(LogQuery(run_id, path, known, time, reverse, limit=limit, anchor=anchor))
+    slices = await reader.log_slices(
+        LogQuery(run_id, path, known, time, reverse, limit=limit, anchor=anchor, nested=nested)
+    )
     streams = [part.lines for part in (slices[::-1] if reverse else slices)]
     lines, _ = take_page(heapq.merge(*streams, key=attrgetter("line.time"), reverse=reverse), limit)
     lines = lines[::-1] if reverse else lines
@@ -84,10 +93,12 @@ async def read_log_page(
     )
 
 
-async def search_logs(reader: RunReader, run_id: str, path: str, text: str, cursor: str, limit: int) -> LogMatches:
+async def search_logs(
+    reader: RunReader, run_id: str, path: str, text: str, cursor: str, limit: int, *, nested: bool = False
+) -> LogMatches:
     """Return a page of the lines that contain `text`, in any case. Raises UsageError for an invalid cursor."""
     resume = LogPosition(*_decode(cursor, tuple[str, str, _Offset])) if cursor else None
-    slices = await reader.log_slices(LogQuery(run_id, path, search=text, resume=resume, limit=limit))
+    slices = await reader.log_slices(LogQuery(run_id, path, search=text, resume=resume, limit=limit, nested=nested))
     lines, has_more = take_page(heapq.merge(*(part.lines for part in slices), key=_end_position), limit)
     has_more, replays = has_more or any(part.has_more for part in slices), ReplayFilter()
     matches = (LogMatch(located.line, _match_cursor(located)) for located in lines if replays.is_new(located.line))

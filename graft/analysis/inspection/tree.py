@@ -10,7 +10,8 @@ from attrs import evolve
 from graft.analysis.inspection.records import StepNode
 from graft.analysis.outline import layer_depth, plan_path, run_nodes
 from graft.analysis.run_tree import RunTree
-from graft.api.inspection import MAX_STEPS, RunOutline
+from graft.api.inspection import MAX_STEPS, OutlineQuery, RunOutline
+from graft.api.protocol import RunReader
 from graft.api.runs import StepView
 from graft.errors import UnknownRun
 from graft.plan import Node
@@ -75,6 +76,14 @@ class OutlineTree(RunTree):
         """Return whether an undo succeeded in every part."""
         statuses = {undo.status, *self.counts.get(undo.path, ())}
         return statuses == {"succeeded"} and all(map(self._is_complete, undo.children))
+
+
+async def read_shape(reader: RunReader, run_id: str, path: str) -> str:
+    """Return the shape of a step, or raise UnknownRun. The empty path is the run's own scope."""
+    if not path:
+        return "scope"
+    tree = OutlineTree(await reader.inspect(OutlineQuery(run_id, path)))
+    return tree.shape(tree.require(path))
 
 
 class _Placeholders:

@@ -510,7 +510,7 @@ class EventSlice(_message.Message):
     def __init__(self, events: _Optional[_Iterable[_Union[EventView, _Mapping]]] = ..., has_more: _Optional[bool] = ..., total: _Optional[int] = ...) -> None: ...
 
 class LogQuery(_message.Message):
-    __slots__ = ("run_id", "path", "offsets", "time", "reverse", "search", "resume", "limit", "max_files", "anchor", "archived_except")
+    __slots__ = ("run_id", "path", "offsets", "time", "reverse", "search", "resume", "limit", "max_files", "anchor", "archived_except", "nested")
     class OffsetsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -529,6 +529,7 @@ class LogQuery(_message.Message):
     MAX_FILES_FIELD_NUMBER: _ClassVar[int]
     ANCHOR_FIELD_NUMBER: _ClassVar[int]
     ARCHIVED_EXCEPT_FIELD_NUMBER: _ClassVar[int]
+    NESTED_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     path: str
     offsets: _containers.ScalarMap[str, int]
@@ -540,7 +541,8 @@ class LogQuery(_message.Message):
     max_files: int
     anchor: str
     archived_except: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., offsets: _Optional[_Mapping[str, int]] = ..., time: _Optional[str] = ..., reverse: _Optional[bool] = ..., search: _Optional[str] = ..., resume: _Optional[_Union[LogPosition, _Mapping]] = ..., limit: _Optional[int] = ..., max_files: _Optional[int] = ..., anchor: _Optional[str] = ..., archived_except: _Optional[_Iterable[str]] = ...) -> None: ...
+    nested: bool
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., offsets: _Optional[_Mapping[str, int]] = ..., time: _Optional[str] = ..., reverse: _Optional[bool] = ..., search: _Optional[str] = ..., resume: _Optional[_Union[LogPosition, _Mapping]] = ..., limit: _Optional[int] = ..., max_files: _Optional[int] = ..., anchor: _Optional[str] = ..., archived_except: _Optional[_Iterable[str]] = ..., nested: _Optional[bool] = ...) -> None: ...
 
 class LogPosition(_message.Message):
     __slots__ = ("path", "file", "offset")

@@ -6,8 +6,10 @@ from pathlib import PurePosixPath
 
 from attrs import frozen
 
+from graft.analysis.inspection.tree import read_shape
 from graft.api.protocol import RunReader
 from graft.api.runs import ArtifactView
+from graft.api.step_paths import is_in_step
 from graft.web.paging import paginate
 from graft.web.problems import not_found
 from graft.web.records import Cursor, Limit
@@ -27,7 +29,8 @@ async def list_artifacts(
     reader: RunReader, run_id: str, path: str = "", limit: Limit = 1000, cursor: Cursor = ""
 ) -> ArtifactList:
     """List the artifacts of a run, or of the step at `path`."""
-    artifacts = [artifact for artifact in await reader.artifacts(run_id) if path in ("", artifact.path)]
+    await read_shape(reader, run_id, path)  # raises UnknownRun
+    artifacts = [artifact for artifact in await reader.artifacts(run_id) if is_in_step(artifact.path, path)]
     return ArtifactList(*paginate(artifacts, lambda artifact: (artifact.path, artifact.name), limit, cursor))
 
 

@@ -28,6 +28,7 @@ from graft.analysis.inspection.records import (
 from graft.analysis.inspection.runs import run_detail, run_graph
 from graft.analysis.inspection.steps import read_items, read_step
 from graft.analysis.inspection.timeline import read_explanation, read_timeline
+from graft.analysis.inspection.tree import read_shape
 from graft.api.inspection import EventQuery, ItemQuery, OutlineQuery, SampleQuery
 from graft.api.protocol import RunReader
 from graft.clock import now_ms
@@ -117,6 +118,8 @@ async def list_events(
     """List the events of a run or a step. `search` matches a part of the path or reason. Any `seq` is a cursor."""
     query = EventQuery(run_id, (path,) if path else (), what, search, _number(cursor), order == "desc", limit)
     page = await _coalesce(call, lambda: reader.inspect(query))
+    if not page.events:
+        await read_shape(reader, run_id, path)  # raises UnknownRun
     return EventList(page.events, str(page.events[-1].seq) if page.has_more else None)
 
 

@@ -12,7 +12,9 @@ from starlette.responses import Response
 
 from graft.analysis.inspection.logs import START, read_log_page, search_logs
 from graft.analysis.inspection.records import LogMatches, LogPage
+from graft.analysis.inspection.tree import read_shape
 from graft.api.protocol import RunReader
+from graft.api.step_paths import is_in_step
 from graft.statuses import FINAL
 from graft.web.live import EVENT_STREAM, Update, event_stream, message
 from graft.web.records import Cursor, Limit
@@ -27,26 +29,34 @@ After = Annotated[str, Meta(description="The `after` cursor of a page, the curso
 Text = Annotated[str, Meta(min_length=1, max_length=1000, description="The literal text to find, in any case.")]
 
 
+async def _has_descendants(reader: RunReader, run_id: str, path: str) -> bool:
+    return await read_shape(reader, run_id, path) != "step"
+
+
 async def get_logs(
     reader: RunReader, run_id: str, path: StepPath = "", before: Before = "", after: After = "", limit: Limit = 500
 ) -> LogPage:
     """Return a page of the log of a run or a step. Without a cursor, it is the last page."""
-    return await read_log_page(reader, run_id, path, before=before, after=after, limit=limit)
+    nested = await _has_descendants(reader, run_id, path)
+    return await read_log_page(reader, run_id, path, before=before, after=after, limit=limit, nested=nested)
 
 
 async def find_log_lines(
     reader: RunReader, run_id: str, q: Text, path: StepPath = "", cursor: Cursor = "", limit: Limit = 100
 ) -> LogMatches:
     """Search the complete log of a run or a step."""
-    return await search_logs(reader, run_id, path, q, cursor, limit)
+    nested = await _has_descendants(reader, run_id, path)
+    return await search_logs(reader, run_id, path, q, cursor, limit, nested=nested)
 
 
-async def stream_logs(call: Call, run_id: str, path: StepPath = "", after: After = START) -> Response:  # noqa: ASYNC124
+async def stream_logs(call: Call, run_id: str, path: StepPath = "", after: After = START) -> Response:
     """Stream the log of a run or a step as `lines` events. `end` follows when the run has finished."""
+    async with call.backend.reading(call.caller) as reader:
+        nested = await _has_descendants(reader, run_id, path)
 
     async def poll(reader: RunReader, cursor: str) -> Update:
         is_finished = (await reader.summary(run_id)).status in FINAL  # before the read, so that no line is missed
-        page = await read_log_page(reader, run_id, path, after=cursor)
+        page = await read_log_page(reader, run_id, path, after=cursor, nested=nested)
         return Update(page.after, message("lines", page.after, page), page.has_more, is_finished and not page.has_more)
 
     return event_stream(call, poll, lambda cursor: ("logs", run_id, path, cursor), after or START)
@@ -63,8 +73,11 @@ async def _log_text(reader: RunReader, run_id: str, path: str) -> AsyncGenerator
     def report_lost(member: str, reason: str) -> None:
         chunk.extend(f"graft: the latest lines of {member} may be missing: {reason}\n".encode())
 
-    async with aclosing(reader.logs(run_id, path or None, lost=report_lost)) as lines:
+    only = None if await _has_descendants(reader, run_id, path) else path
+    async with aclosing(reader.logs(run_id, only, lost=report_lost)) as lines:
         async for line in lines:
+            if line.path and not is_in_step(line.path, path):  # warnings about the archive have no path
+                continue
             chunk += (
                 f"{line.time} {line.path} {line.attempt} {line.stream}{'+' * line.continues} {line.text}\n".encode()
             )

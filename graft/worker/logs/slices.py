@@ -21,6 +21,7 @@ from typing import Final
 from attrs import evolve
 
 from graft.api.inspection import END_OF_LOG, MAX_LOG_FILES, LocatedLine, LogPosition, LogQuery, LogSlice, take_page
+from graft.api.step_paths import is_in_step
 from graft.interfaces import BlobStore
 from graft.worker.logs.archive import LogChunk, Segment, archived_files
 from graft.worker.logs.store import BLOCK_BYTES, LogStore, parse_line, safe_name
@@ -119,10 +120,12 @@ def read_slice(
 ) -> LogSlice:
     """Execute a query over the files that `member` has in `store`, and over archived chunks. This blocks."""
     files = [] if query.archived_except else list(_stored_files(store, member, query))
-    archived, problems = ({}, {}) if blobs is None else archived_files(chunks, blobs, query.path or None)
+    only = None if query.nested else query.path or None
+    archived, problems = ({}, {}) if blobs is None else archived_files(chunks, blobs, only)
     for number, ((_, writer, path), segments) in enumerate(archived.items()):
-        copy = _ArchivedCopy(segments)
-        files.append(_LogFile(path, writer, copy.length, number, copy.read))
+        if is_in_step(path, query.path):
+            copy = _ArchivedCopy(segments)
+            files.append(_LogFile(path, writer, copy.length, number, copy.read))
     if query.search:
         lines, has_more = take_page(_search(files, query), query.limit)
         return LogSlice(lines, has_more=has_more, warnings=tuple(problems.values()))
@@ -153,7 +156,9 @@ def _stored_files(store: LogStore, member: str, query: LogQuery) -> Iterator[_Lo
     if store.directory is None:
         return
     directory = str(store.directory / safe_name(query.run_id))
-    for path in [query.path] if query.path else store.paths(query.run_id):
+    for path in [query.path] if query.path and not query.nested else store.paths(query.run_id):
+        if not is_in_step(path, query.path):
+            continue
         name = f"{directory}/{safe_name(path)}.log"
         with suppress(FileNotFoundError):
             status = os.stat(name)

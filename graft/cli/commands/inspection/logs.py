@@ -14,6 +14,7 @@ import click
 
 from graft.api.json_records import event_record, log_record, walk_steps
 from graft.api.protocol import RunReader, ignore_lost
+from graft.api.step_paths import is_in_step
 from graft.api.timestamps import iso
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, run_argument
@@ -160,8 +161,7 @@ def print_lost(member: str, reason: str) -> None:
 
 def _paths(view: RunView, path: str) -> list[str]:
     """Return the paths of a step and its descendants."""
-    below = (path + "/", path + "[")
-    return [step.path for step in walk_steps(view.steps) if step.path == path or step.path.startswith(below)]
+    return [step.path for step in walk_steps(view.steps) if is_in_step(step.path, path)]
 
 
 class LinePrinter:
