@@ -10,11 +10,13 @@ import time
 from pathlib import Path
 from statistics import median
 
+import httpx2
 import trio
 
 from graft.api.runs import END_CURSOR
 from graft_dsl import compile_text
 from tests.bench.members import cpu_seconds
+from tests.support.waiting import pause
 from tests.support.web_cluster import web_cluster
 
 MAP = "[nodes.each]\nfor_each = '${ range(%d) }'\nvalue = '${ 1 / (item - 7) / (item - 150) }'\ntolerate = 2\n"
@@ -26,7 +28,7 @@ WATCHERS, ROUNDS, INBOX_SECONDS = 50, 3, 10
 
 class Bench:
     def __init__(self, cluster, leader, client, api, items):
-        self.items = items
+        self.items, self.reconnects, self.elections = items, 0, {0: 0, WATCHERS: 0}
         self.cluster, self.client, self.api = cluster, client, api
         self.pid = cluster.processes[leader].pid
 
@@ -68,9 +70,19 @@ class Bench:
         await self.compare("log", LOG, (500, 500_000), ["", "/logs"], others)
 
     async def watch(self, run_id, phase, task_status):
-        await self.time_ms(run_id, ["", "/graph"])
+        while True:
+            try:
+                await self.time_ms(run_id, ["", "/graph"])
+                task_status.started()
+                task_status = trio.TASK_STATUS_IGNORED
+                return await self.follow(run_id, phase)
+            except httpx2.HTTPError:
+                self.reconnects += 1
+                await pause(2)
+
+    async def follow(self, run_id, phase):
         async with self.api.stream("GET", f"/runs/{run_id}/stream") as response:
-            task_status.started()
+            response.raise_for_status()
             inbox_at = trio.current_time() + phase * INBOX_SECONDS
             async for line in response.aiter_lines():
                 if trio.current_time() >= inbox_at:
@@ -85,18 +97,19 @@ class Bench:
         async with trio.open_nursery() as nursery:
             for i in range(watchers):
                 await nursery.start(self.watch, run_id, i / watchers)
+            term = (await self.client.status()).term
             before = cpu_seconds(self.pid)
             await self.client.approve(run_id, "gate")
             await self.finish(run_id)
+        self.elections[watchers] += (await self.client.status()).term - term
         return cpu_seconds(self.pid) - before
 
     async def watchers(self):
-        term = (await self.client.status()).term
         rounds = [[await self.fan_out_cpu(f"watched-{i}-{n}", n) for n in (0, WATCHERS)] for i in range(ROUNDS)]
         alone, watched = map(median, zip(*rounds, strict=True))
         print(f"leader CPU: {alone:.2f} s alone, {watched:.2f} s with {WATCHERS} watchers, {watched / alone - 1:+.0%}")
         print("  rounds:", ", ".join(f"{alone:.2f}/{watched:.2f}" for alone, watched in rounds))
-        print(f"  elections: {(await self.client.status()).term - term}")
+        print(f"  elections by number of watchers: {self.elections}; reconnects: {self.reconnects}")
 
 
 async def measure(cluster, names, items):
