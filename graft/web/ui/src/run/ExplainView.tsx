@@ -1,6 +1,6 @@
 import { useQuery } from "@tanstack/react-query";
 import { api, type Schemas, unwrap } from "../api/client";
-import { Async, StatusBadge } from "../components";
+import { Async, StatusBadge, toneOf } from "../components";
 import { formatDuration, humanize } from "../lib/format";
 import { Causes, Message, Section, StepLink } from "./parts";
 import { forRun, liveKey, type Run } from "./resources";
@@ -30,7 +30,10 @@ function Report({ explanation: { steps, spent, critical_path, elapsed_ms } }: { 
                   </span>
                   <StatusBadge status={status} />
                 </div>
-                {causes.length ? <Causes causes={causes} /> : <Message text={reason} />}
+                {(!causes.length || toneOf(status) === "danger") && <Message text={reason} />}
+                <div className="muted">
+                  <Causes causes={causes} />
+                </div>
               </li>
             ))}
           </ul>

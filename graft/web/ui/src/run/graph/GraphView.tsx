@@ -2,7 +2,7 @@ import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { ReactFlowProvider } from "@xyflow/react";
 import { ChevronRight, Workflow } from "lucide-react";
 import { Link } from "react-router";
-import { api, unwrap } from "../../api/client";
+import { api, type Schemas, unwrap } from "../../api/client";
 import { Async, Badge, Empty, Notice } from "../../components";
 import { lineage, useRunLocation } from "../location";
 import { Ancestors } from "../parts";
@@ -10,6 +10,32 @@ import { forRun, keyAt, rootGraphKey, type Run } from "../resources";
 import { Canvas } from "./Canvas";
 import "./graph.css";
 import { HistorySlider } from "./HistorySlider";
+
+// Layout blocks the page, and Dagre overflows the stack on much longer chains.
+const MAX_TOP_LEVEL_STEPS = 1000;
+const MAX_EDGES = 3000;
+
+function Drawing({ graph }: { graph: Schemas["RunGraph"] }) {
+  const { href } = useRunLocation();
+  if (!graph.nodes.length) return <Empty icon={Workflow} title="No steps to show" />;
+  if (graph.nodes.filter((step) => !step.parent).length > MAX_TOP_LEVEL_STEPS || graph.edges.length > MAX_EDGES)
+    return (
+      <Empty
+        icon={Workflow}
+        title="This graph is too large to draw"
+        action={
+          <Link className="button" to={href({ view: "timeline" })}>
+            Open the timeline
+          </Link>
+        }
+      />
+    );
+  return (
+    <ReactFlowProvider>
+      <Canvas graph={graph} />
+    </ReactFlowProvider>
+  );
+}
 
 function ScopeGraph() {
   const { runId, scope, at } = useRunLocation();
@@ -29,13 +55,7 @@ function ScopeGraph() {
                 <Badge tone="warning">Earlier state</Badge>
               </span>
             )}
-            {graph.nodes.length ? (
-              <ReactFlowProvider>
-                <Canvas graph={graph} />
-              </ReactFlowProvider>
-            ) : (
-              <Empty icon={Workflow} title="No steps to show" />
-            )}
+            <Drawing graph={graph} />
           </>
         )}
       </Async>

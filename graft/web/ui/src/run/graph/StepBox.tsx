@@ -1,5 +1,5 @@
 import { Handle, type Node, type NodeProps, Position } from "@xyflow/react";
-import { ChevronsDownUp, ChevronsUpDown } from "lucide-react";
+import { ChevronsDownUp, ChevronsUpDown, Undo2 } from "lucide-react";
 import { Link } from "react-router";
 import { Button, StatusIcon, toneOf } from "../../components";
 import { humanize, plural } from "../../lib/format";
@@ -39,7 +39,7 @@ export function StepBox({ data: { step, isOpen, onToggle } }: NodeProps<StepBoxN
         aria-current={selected === step.path || containsSelection}
       >
         <span className="row">
-          <StatusIcon status={step.status} />
+          {step.is_undone ? <Undo2 className="muted" /> : <StatusIcon status={step.status} />}
           <strong className="truncate">{step.name}</strong>
         </span>
         <span className="graph-caption row muted">
