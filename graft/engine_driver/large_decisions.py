@@ -49,6 +49,7 @@ class LargeDecisions:
         self._orchestrator, self._blobs = orchestrator, blobs
         self.fetch: Fetch = no_fetch
         self.replicate: Callable[[Collection[str]], Awaitable[None]] | None = None
+        self.trigger_limiter = trio.CapacityLimiter(1)  # for the threads in which triggers call `read`
         self._wakeup = trio.Event()
 
     def wake(self) -> None:

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import hashlib
+import json
+import os
+from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from graft.analysis.deployed_files import read_file, read_manifest
-from graft.api.bundles import reads_files, split_base
+from graft.api.bundles import BundledFile, reads_files, split_base
 from graft.environments.declarations import find_declaration, is_switched_off
 from graft.environments.flow_base import base_directory
+from graft.errors import InvalidParams
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
+    from graft.plan import Plan
     from graft_dsl import Compiled
 
 
@@ -26,6 +31,53 @@ def deploy_warnings(compiled: Compiled, *, bundle: bool) -> Iterator[str]:
         declaration = find_declaration(compiled.base, compiled.path)
         if declaration is not None and declaration.venv and not declaration.has_lock:
             yield f"{declaration.venv} is not deployed; declare the dependencies in a script header or uv.lock"
+
+
+async def check_path_params(reader: RunReader, plan: Plan, base: str, params: Mapping[str, Any]) -> list[str]:
+    """Check for params that name a path in the working directory, but would select its deployed copy.
+
+    Raises InvalidParams if a file differs. Returns warnings for directories, whose names are often ordinary words.
+    """
+    paths = [
+        (param.name, text)
+        for param in plan.root.params
+        if not param.secret and params.get(param.name) != json.loads(param.default or "null")
+        for text in _strings(params.get(param.name))
+    ]
+    if not paths or (parts := split_base(base)) is None:
+        return []
+    return _compare_paths(paths, await read_manifest(reader, base), parts[1] or ".")
+
+
+def _compare_paths(paths: list[tuple[str, str]], manifest: Mapping[str, BundledFile], subdirectory: str) -> list[str]:
+    files = {os.path.relpath(path, subdirectory): file for path, file in manifest.items()}
+    directories = {str(parent) for path in files for parent in Path(path).parents}
+    warnings = []
+    for name, text in dict.fromkeys(paths):
+        path = os.path.normpath(text)
+        if path in files and _differs(text, files[path].sha256):
+            raise InvalidParams(
+                f"the param `{name}` names {text}, which differs from the deployed copy that the run would read",
+                hint=f"pass {os.path.abspath(text)}, or start the run from another directory to use the deployed copy",
+            )
+        if path in directories and os.path.isdir(text):
+            warnings.append(f"as a path, the param `{name}` is the deployed {text}, not {os.path.abspath(text)}")
+    return warnings
+
+
+def _strings(value: Any) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, (list, dict)):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from _strings(item)
+
+
+def _differs(path: str, sha256: str) -> bool:
+    if not (os.path.isfile(path) and os.access(path, os.R_OK)):
+        return False
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest() != sha256
 
 
 async def flow_directory(reader: RunReader, base: str, scratch: Path) -> Path:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from graft.analysis.outline import plan_path, run_nodes
@@ -105,13 +106,25 @@ async def resolve_step(engine: Service, run_id: str, path: str, *, did: bool, re
     await engine.submit(Resolve(run_id, path=path, answer=answer, reason=reason, result=result or ""))
 
 
+async def find_stale_steps(source: RunReader, run: RunView, compiled: Compiled, keep: tuple[str, ...]) -> StaleSteps:
+    """Compare the files that a run has used with those of a flow, which may be deployed."""
+    from tempfile import TemporaryDirectory
+
+    from graft.analysis.upgrade_files import stale_steps
+    from graft.sdk.deployments import flow_directory
+
+    with TemporaryDirectory(prefix="graft-") as scratch:
+        base = await flow_directory(source, str(compiled.base), Path(scratch))
+        return await stale_steps(source, run, compiled.plan, base, keep)
+
+
 async def preview_upgrade(
     source: RunReader, run: str, compiled: Compiled, keep: tuple[str, ...], flags: str
 ) -> list[str]:
-    from graft.analysis.upgrade_files import stale_steps, stale_warning
+    from graft.analysis.upgrade_files import stale_warning
 
     view = await source.get(await resolve_run_id(source, run))
-    stale = await stale_steps(source, view, compiled.plan, compiled.base, keep)
+    stale = await find_stale_steps(source, view, compiled, keep)
     warnings = [stale_warning(change, view.run_id, flags) for change in stale.kept]
     return [*describe_upgrade(view, compiled.plan, keep, stale.reasons), *warnings]
 

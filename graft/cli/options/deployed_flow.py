@@ -14,6 +14,7 @@ import click
 from graft.api.deployed_starts import deployed_start
 from graft.cli.options.location import NAMES, parse_location
 from graft.cli.read_session import read
+from graft.cli.render.terminal import warn
 from graft.errors import TOO_OLD, Rejected, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.sdk.flows import find_flow
 from graft.sdk.location import Location
@@ -38,6 +39,14 @@ def find_deployed(ctx: click.Context, args: list[str], name: str) -> Start:
     return read_deployed(location, name, lambda reader: deployed_start(reader, name, {}, run_id))
 
 
+def load_current(location: Location, name: str) -> Compiled:
+    """Return the current version of a deployed flow. Raises UsageError."""
+    from graft_dsl import Compiled
+
+    start = read_deployed(location, name, lambda reader: deployed_start(reader, name, {}))
+    return Compiled(start.plan, Path(start.base), declared=None)
+
+
 def read_deployed(location: Location, name: str, body: Callable[[RunReader], Coroutine[Any, Any, T]]) -> T:
     """Run `body`, which looks up `name`. Where nothing is deployed, report `name` as a mistyped file instead."""
 
@@ -59,14 +68,18 @@ def read_deployed(location: Location, name: str, body: Callable[[RunReader], Cor
     return read(location, look_up)
 
 
-async def check_still_current(reader: RunReader, start: Start, run_id: str) -> None:
-    """Raise RunConflict if the run is new, and another version was activated since `start` was looked up."""
+async def check_new_run(reader: RunReader, start: Start, run_id: str, params: dict[str, Any]) -> None:
+    """If the run is new, check that `start` is still the current version, and its path params. Raises UsageError."""
+    from graft.sdk.deployments import check_path_params
+
     with suppress(UnknownRun):
         await reader.summary(run_id)
         return
     current = (await reader.deployment(start.plan.name)).content
     if (current.plan, current.base) != (start.plan, start.base):
         raise RunConflict(f"{start.plan.name} was redeployed while this command was starting", hint="run it again")
+    for text in await check_path_params(reader, start.plan, current.base, params):
+        warn(text)
 
 
 async def select_deployed(reader: RunReader, flow: Compiled, params: dict[str, Any], **options: Any) -> Selection:

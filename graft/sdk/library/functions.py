@@ -18,7 +18,8 @@ from graft.sdk.executors import EXECUTOR_VARIABLE, choose_executor
 from graft.sdk.library.arguments import Data, Server, check_caller, resolve_location, stored_params
 from graft.sdk.library.calls import call, post, transfer_directory
 from graft.sdk.library.handles import AsyncRun, Run
-from graft.sdk.library.loading import Flow, load_flow
+from graft.sdk.library.loading import Flow, LoadedFlow, load_flow
+from graft.sdk.library.messages import Program
 from graft.sdk.library.processes import engines
 from graft.sdk.library.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.sdk.location import Location
@@ -40,7 +41,8 @@ def run(
     Ctrl-C cancels the run, unless it has an `id` by which it can be resumed.
 
     Args:
-        flow: A function decorated with `flow`, or a target of `graft run`, such as `"etl.toml"` or `"etl.py:load"`.
+        flow: A function decorated with `flow`, or a target of `graft run`: `"etl.toml"`, `"etl.py:load"` or the name
+            of a deployed flow.
         params: Values for the flow's params.
         id: The id of the run. Repeating it resumes that run, or returns its result if it has finished.
         data: The data directory. Defaults to `GRAFT_DATA`, or `.graft` in the current directory.
@@ -128,6 +130,19 @@ def shutdown() -> None:
     engines.shutdown()
 
 
+async def _load(
+    waiter: Waiter, flow: Flow, location: Location, run_id: str | None = None
+) -> tuple[Program, LoadedFlow | None]:
+    """Compile a flow, or look up a deployed one, which has no source from which to restore result types."""
+    if isinstance(flow, str) and (location.is_remote or os.path.isdir(location.data)):  # noqa: ASYNC240 - one stat
+        from graft.sdk.flows import is_deployed_name
+
+        if is_deployed_name(flow):
+            return await call(waiter, location, "deployed", flow, run_id), None
+    loaded = await waiter.compute(lambda: load_flow(flow))
+    return loaded.program, loaded
+
+
 async def _prepare(
     waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location, executor: str | None
 ) -> tuple[AsyncRun, Callable[[], Awaitable[None]]]:
@@ -135,15 +150,15 @@ async def _prepare(
     check_caller()
     if run_id is not None and validate_run_id(run_id := str(run_id)) in LAST:
         raise UsageError(f"the id {run_id!r} is reserved for the newest run", hint="choose another id")
-    loaded = await waiter.compute(lambda: load_flow(flow))
-    plan = choose_executor(loaded.program.plan, os.environ.get(EXECUTOR_VARIABLE) if executor is None else executor)
-    program = evolve(loaded.program, plan=plan) if plan.executor else loaded.program
+    program, loaded = await _load(waiter, flow, location, run_id)
+    plan = choose_executor(program.plan, os.environ.get(EXECUTOR_VARIABLE) if executor is None else executor)
+    program = evolve(program, plan=plan) if plan.executor else program
     # A repeated id would return another run's result, and a service can start hundreds of runs in one second.
     run_id = run_id or new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
 
     async def submit() -> None:
         with transfer_directory() as uploads:
-            stored = await waiter.compute(lambda: stored_params(loaded.program, params, uploads))
+            stored = await waiter.compute(lambda: stored_params(program, params, uploads))
             await call(waiter, location, "start", program, stored, run_id, uploads)
 
     return AsyncRun(run_id, location, loaded, waiter), submit
@@ -176,15 +191,15 @@ async def _run(
 
 async def _get_run(waiter: Waiter, run_id: str, flow: Flow | None, location: Location) -> AsyncRun:
     check_caller()
-    loaded = None if flow is None else await waiter.compute(lambda: load_flow(flow))
+    program, loaded = (None, None) if flow is None else await _load(waiter, flow, location)
     summary = await call(waiter, location, "summary", str(run_id))
-    if loaded is not None and summary.name != loaded.program.plan.name:
-        raise RunConflict(f"run {run_id} belongs to the flow {summary.name}, not {loaded.program.plan.name}")
+    if program is not None and summary.name != program.plan.name:
+        raise RunConflict(f"run {run_id} belongs to the flow {summary.name}, not {program.plan.name}")
     return AsyncRun(summary.run_id, location, loaded, waiter)
 
 
 async def _resume_runs(waiter: Waiter, flow: Flow, location: Location) -> list[AsyncRun]:
     check_caller()
-    loaded = await waiter.compute(lambda: load_flow(flow))
-    run_ids = await call(waiter, location, "recover", loaded.program.plan.name)
+    program, loaded = await _load(waiter, flow, location)
+    run_ids = await call(waiter, location, "recover", program.plan.name)
     return [AsyncRun(run_id, location, loaded, waiter) for run_id in run_ids]

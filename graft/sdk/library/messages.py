@@ -38,8 +38,9 @@ class Program:
     plan: Plan
     base: Path
     path: Path | None
-    retention: RunRetention
+    retention: RunRetention | None
     is_object: bool  # it comes from a flow object, and not from a file
+    is_deployed: bool = False  # the service already has `base`
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _load_program, (self._pickled,)

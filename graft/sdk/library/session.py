@@ -14,13 +14,14 @@ from typing import Any, Final
 import trio
 from attrs import evolve
 
+from graft.api.deployed_starts import deployed_start
 from graft.api.json_records import walk_steps
 from graft.api.operations import Approve, Cancel, Operation, Reject, Resume, Retry, Upgrade
 from graft.api.protocol import Service
 from graft.api.run_query import RunQuery
 from graft.api.runs import END_CURSOR, EventView, RunSummary, RunView
 from graft.api.starts import Start
-from graft.errors import GraftError, RunConflict, UnknownRun, UsageError
+from graft.errors import GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.expressions.dataflow import uses_pickle
 from graft.formatting import join_names
 from graft.plan.executors import with_executor
@@ -29,6 +30,7 @@ from graft.plan.spilled import is_spilled
 from graft.queries.history import FILES
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import find_step
+from graft.sdk.deployments import check_path_params
 from graft.sdk.executors import check_same_executor
 from graft.sdk.library.exceptions import RunBlocked, failure_of
 from graft.sdk.library.messages import Outputs, Program, ReplyKind
@@ -109,6 +111,14 @@ class Session:
                     raise
             self._track(run_id)
 
+    async def deployed(self, reply: Reply, name: str, run_id: str | None) -> Program:
+        """Return the current version of a deployed flow, or the one that `run_id` already has."""
+        try:
+            start = await deployed_start(self._service, name, {}, run_id)
+        except UnknownFlow as error:
+            raise UnknownFlow(f"there is no file or deployed flow {name}", hint=error.hint) from None
+        return Program(start.plan, Path(start.base), path=None, retention=None, is_object=False, is_deployed=True)
+
     async def start(self, reply: Reply, program: Program, params: dict[str, Any], run_id: str, uploads: Path) -> None:
         """Start or resume a run. `uploads` has the payloads of its params."""
         self._starting.append(run_id)
@@ -119,6 +129,9 @@ class Session:
                 existing = await self._service.get(run_id, brief=True)
             except UnknownRun:
                 base = await self._prepare_base(reply, program)
+                if program.is_deployed:
+                    for text in await check_path_params(self._service, program.plan, str(base), params):
+                        await reply("notice", f"warning: {text}")
                 await self._service.start_run(Start(program.plan, params, base, run_id, retention=program.retention))
                 self._track(run_id)
                 return
@@ -128,6 +141,8 @@ class Session:
             self._starting.remove(run_id)
 
     async def _prepare_base(self, reply: Reply, program: Program) -> Path:
+        if program.is_deployed:
+            return program.base
         # Without a file to declare dependencies, a flow object stays in the interpreter that defined it.
         path = Path(os.devnull) if program.is_object and not self._location.is_remote else program.path
         compiled, notices = Compiled(program.plan, program.base, None, (), path), list[str]()

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 import msgspec
+import trio
 from attrs import frozen
 from msgspec.structs import replace
 
@@ -18,14 +20,13 @@ from graft.engine.triggers import DUPLICATE, FAILED, IGNORED, MAX_TEXT_LENGTH, S
 from graft.engine_driver.host import Host
 from graft.engine_driver.state.evaluation import concurrency_key
 from graft.engine_driver.state.reasons import plain_reason
-from graft.errors import ExpressionError, GraftError, InvalidParams, RunConflict
-from graft.expressions import Tree, compile_tree
+from graft.engine_driver.state.spilled_values import DecisionBlobs, LoadingPrograms, NeedsThread
+from graft.errors import ExpressionError, GraftError, InvalidParams, RunConflict, StorageError
+from graft.expressions import ProgramCache, Tree
 from graft.plan import Plan
 from graft.plan.quantities import render_size
-from graft.plan.spilled import INLINE_BYTES
 from graft.plan.tags import exported
 from graft.plan.triggers import DeclaredTrigger, decode_trigger
-from graft.worker.spilled_inputs import InputLoader
 
 MAX_PARAMS_BYTES: Final = 4 << 20
 
@@ -91,11 +92,12 @@ class ActiveTrigger:
 
         Raises:
             RunConflict: If the run cannot start yet. The event is not consumed.
+            StorageError: If a spilled value is unavailable. The event is not consumed.
             Rejected: If the cluster is unavailable. Repeating the call is safe.
         """
         if duplicate := self.duplicate_of(event.id):
             return duplicate
-        command = replace(self._command(event), **self.host.stamp())
+        command = replace(await self._command(event), **self.host.stamp())
         rejection = self._predict_rejection(command) or (await self.host.submitter.request(command)).refused
         if rejection == DUPLICATE:
             return self.duplicate_of(event.id) or Firing(DUPLICATE)
@@ -113,37 +115,52 @@ class ActiveTrigger:
     def _run_id(self, event_id: str) -> str:
         return f"{self.flow[:100]}-{self.declared.name}-{receipt_key(self.name, event_id).hex()[-16:]}"
 
-    def _command(self, event: Event) -> FireTrigger:
+    async def _command(self, event: Event) -> FireTrigger:
         command = partial(FireTrigger, self.name, self.version.number, self.version.plan, event.id, event.label)
         try:
-            if event.data and not self._is_wanted(event):
+            if event.data and not await self._is_wanted(event):
                 return command(IGNORED, "`when` is false")
             if event.verdict is not None:
                 return command(event.verdict.outcome, event.verdict.reason[:MAX_TEXT_LENGTH])
             run_id = self._run_id(event.id)
-            params, key = self._start_values(event, run_id)
+            params, key = await self._start_values(event, run_id)
+        except StorageError:
+            raise
         except GraftError as error:
             return command(FAILED, " ".join(error.message.split())[:MAX_TEXT_LENGTH])
         return command(STARTED, "", run_id, params, key)
 
-    def _is_wanted(self, event: Event) -> bool:
-        verdict = self.declared.when is None or evaluate(self.declared.when, event.data, "when")
+    async def _is_wanted(self, event: Event) -> bool:
+        verdict = self.declared.when is None or await self._evaluate(self.declared.when, event, "when")
         if not isinstance(verdict, bool):
             raise ExpressionError("`when` must be true or false")
         return verdict
 
-    def _start_values(self, event: Event, run_id: str) -> tuple[bytes, str]:
+    async def _start_values(self, event: Event, run_id: str) -> tuple[bytes, str]:
         """Return the run's stored params and its concurrency key."""
-        values, root = evaluate(self.declared.params, event.data, "params"), self.plan.root
+        values, root = await self._evaluate(self.declared.params, event, "params"), self.plan.root
         params = validate_values(root.params, values if isinstance(values, dict) else {}, "invalid params:", "param")
         stored = msgspec.json.encode(self.host.values.encrypt_params(run_id, root, params))
-        if len(stored) > MAX_PARAMS_BYTES:
-            raise InvalidParams(f"the params exceed {render_size(MAX_PARAMS_BYTES)}")
+        _check_size(stored)
         return stored, concurrency_key(self.plan, run_id, params, self.host.environment.clock.wall())
 
+    async def _evaluate(self, tree: Tree, event: Event, key: str) -> Any:
+        """Evaluate an expression, in a thread if it reads spilled values."""
+        with suppress(NeedsThread):
+            return evaluate(tree, event.data, key)
+        blobs = self.host.large_decisions
+        assert blobs is not None, "only a host with a blob store spills values"
 
-def evaluate(tree: Tree, data: dict[str, Any], key: str) -> Any:
-    """Evaluate the expression under a trigger's `key` to plain JSON. Raises ExpressionError."""
+        def evaluate_large() -> Any:
+            value = evaluate(tree, event.data, key, blobs)
+            _check_size(msgspec.json.encode(value))  # before it is validated on the event loop
+            return value
+
+        return await trio.to_thread.run_sync(evaluate_large, limiter=blobs.trigger_limiter)
+
+
+def evaluate(tree: Tree, data: dict[str, Any], key: str, blobs: DecisionBlobs | None = None) -> Any:
+    """Evaluate the expression under a trigger's `key` to plain JSON. Raises ExpressionError, or NeedsThread."""
 
     def lookup(name: str) -> Any:
         if name != "trigger":
@@ -151,10 +168,11 @@ def evaluate(tree: Tree, data: dict[str, Any], key: str) -> Any:
         return data
 
     try:
-        return exported(InputLoader(_reject_large_value).evaluate(compile_tree(tree), lookup))
+        return exported(LoadingPrograms(ProgramCache(), blobs, may_spill=False, redacts=False)[tree](lookup))
     except ExpressionError as error:
         raise ExpressionError(f"`{key}`: {error.message}") from None
 
 
-def _reject_large_value(sha256: str, size: int) -> bytes:
-    raise ExpressionError(f"a trigger cannot read values over {render_size(INLINE_BYTES)}; pass a path or the run id")
+def _check_size(params: bytes) -> None:
+    if len(params) > MAX_PARAMS_BYTES:
+        raise InvalidParams(f"the params exceed {render_size(MAX_PARAMS_BYTES)}; pass a path or the run id instead")

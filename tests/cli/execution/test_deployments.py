@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 
 from graft.cli.options import deployed_flow
+from graft.errors import InvalidParams, UnknownFlow
 from graft.sdk.data_directory import has_owner
+from graft.sdk.library import functions as library
 from graft.storage import LOCK, read_holder
 from tests.support.background import background_server
 from tests.support.waiting import until_sync
@@ -18,6 +20,7 @@ HEAD = "graft = 1\nname = 'etl'\n"
 OUTPUT = "[outputs]\nout = '${ a.out }'\n"
 VALUE = HEAD + "[params]\nn = { type = 'int', default = 1 }\n[nodes.a]\nvalue = '${ params.n * 2 }'\n" + OUTPUT
 READ = HEAD + OUTPUT + "[nodes.a]\nrun = 'cat word.txt'\n"
+CAT = HEAD + OUTPUT + "[params]\nfile.type = 'string'\n[nodes.a]\nexec = ['cat', '${ params.file }']\n"
 DAILY = "[[schedules]]\ncron = '0 6 * * *'\n"
 
 
@@ -78,6 +81,56 @@ def test_deploy_run_roll_back_and_remove(anywhere, graft, ok, deploy):
     assert "did you mean etl?" in graft("run", "etll").err
     ok("flows", "rm", "etl")
     assert (ok("flows", "--json"), graft("flows", "rm", "etl").code, graft("run", "etl").code) == ("", 2, 2)
+
+
+def test_upgrade_to_a_name_uses_the_deployed_files(anywhere, graft, ok, deploy, write):
+    script = READ.replace("cat word.txt", "sh word.sh")
+    for word in ("one", "two"):
+        write("src/word.sh", f"echo {word}")
+        deploy(script)
+        assert output(ok("run", "etl", "--id", "r")) == "one"
+    shutil.rmtree("src")
+    assert "word.sh has changed" in graft("upgrade", "r", "--to", "etl", "--plan").err
+    assert output(ok("upgrade", "r", "--to", "etl")) == "two"
+    assert "did you mean etl?" in graft("upgrade", "r", "--to", "etll").err
+
+
+def test_a_param_cannot_silently_select_an_outdated_copy(graft, ok, deploy, write):
+    deploy(CAT)
+    write("word.txt", "one")
+    assert output(ok("run", "etl", "--file", "word.txt", "--id", "r")) == "one"
+    write("word.txt", "two")
+    rejected = graft("run", "etl", "--file", "./word.txt")
+    assert (rejected.code, "differs from the deployed copy" in rejected.err) == (2, True)
+    assert output(ok("run", "etl", "--file", os.path.abspath("word.txt"))) == "two"
+    assert output(ok("run", "etl", "--file", "word.txt", "--id", "r")) == "one"
+    assert "`file` is the deployed ." in graft("run", "etl", "--file", ".").err
+    deploy(CAT.replace("file.type", "file.default = 'word.txt'\nfile.type"))
+    assert output(ok("run", "etl")) == "one"
+
+
+def test_show_reports_a_missing_scheduler(graft, deploy):
+    deploy(READ + DAILY)
+    assert "no scheduler is running" in graft("flows", "show", "etl").err
+
+
+@pytest.mark.slow
+def test_the_library_starts_a_flow_by_name(anywhere, deploy, write, request):
+    request.addfinalizer(library.shutdown)
+    params = {"file": "word.txt"}
+    for word in ("one", "two"):
+        deploy(CAT, word)
+        shutil.rmtree("src")
+        assert library.run("etl", params) == {"out": word}
+        assert library.run("etl", params, id="r") == {"out": "one"}
+    run = library.get_run("r", "etl")
+    run.retry("a")
+    assert (run.result(), library.resume_runs("etl")) == ({"out": "one"}, [])
+    with pytest.raises(UnknownFlow, match="no file or deployed flow etll"):
+        library.run("etll")
+    write("word.txt", "three")
+    with pytest.raises(InvalidParams, match="differs from the deployed copy"):
+        library.run("etl", params)
 
 
 def test_a_rollback_skips_a_version_that_was_rolled_back(ok, deploy):

@@ -2,7 +2,8 @@
 
 import pytest
 
-from graft.errors import RunConflict
+from graft.engine_driver.large_decisions import LargeDecisions
+from graft.errors import RunConflict, StoreCorrupt
 from graft.maintenance.removals import removal_command
 from graft.service.triggers.completions import CompletionSource
 from graft.service.triggers.firing import ActiveTrigger
@@ -77,14 +78,32 @@ async def test_secret_params_are_not_passed_on(triggers):
     assert await triggers.texts() == ['{"text":"a"}']
 
 
-async def test_large_output_fails_only_the_trigger_that_reads_it(triggers):
-    await triggers.deploy(RULE)
-    await triggers.deploy(RULE.replace("outputs.text", "outputs.large"), name="g")
-    await finish(triggers, flow=ECHO + 'outputs.large = "${ echo.out * 2000000 }"', text="x")
+LARGE = ECHO + 'outputs.large = "${ echo.out * 2000000 }"'
+
+
+async def test_large_output_is_read_up_to_the_limit_on_params(triggers):
+    rule = "flow = 'up'\nwhen = 'len(trigger.outputs.large) > 9'\nparams.text = '${ trigger.outputs.large }'"
+    await triggers.deploy(rule)
+    await triggers.deploy(rule.replace("large }", "large * 3 }"), name="g")
+    await finish(triggers, flow=LARGE, text="x")
     await triggers.poll()
     await triggers.poll("g")
-    assert await triggers.texts() == ["r x"]
-    assert "cannot read values over" in (await triggers.status("g")).firings[0].reason
+    assert [text.count("x") for text in await triggers.texts()] == [2_000_000]
+    assert "the params exceed 4" in (await triggers.status("g")).firings[0].reason
+
+
+async def test_completion_waits_while_its_large_output_is_unavailable(triggers, monkeypatch):
+    def unavailable(self, sha256):
+        raise StoreCorrupt("no reachable member has it")
+
+    await triggers.deploy("flow = 'up'\nparams.text = '${ len(trigger.outputs.large) } bytes'")
+    await finish(triggers, flow=LARGE, text="x")
+    with monkeypatch.context() as patch:
+        patch.setattr(LargeDecisions, "read", unavailable)
+        await triggers.poll()
+    assert (await triggers.status()).problem == "no reachable member has it"
+    await triggers.poll()
+    assert await triggers.texts() == ["2000000 bytes"]
 
 
 async def test_following_another_flow_releases_pending_runs(triggers):

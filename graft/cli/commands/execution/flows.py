@@ -33,6 +33,7 @@ from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
 
 VERSION = click.IntRange(1, MAX_VERSION_NUMBER)
+SCHEDULER_HINT = "start one with `graft deploy FLOW --detach` or `graft serve`"
 
 name_argument = click.argument("name", metavar="NAME")
 
@@ -63,7 +64,7 @@ def ls(stale: bool, as_json: bool, location: Location) -> None:
     else:
         print_table(HEAD, list(map(flow_row, flows)), shrink_column=len(HEAD) - 1)
         if any(flow.schedule_count or flow.trigger_count for flow in flows):
-            warn_if_no_scheduler(location, "start one with `graft deploy FLOW --detach` or `graft serve`")
+            warn_if_no_scheduler(location, SCHEDULER_HINT)
 
 
 @command.command("show")
@@ -75,10 +76,14 @@ def ls(stale: bool, as_json: bool, location: Location) -> None:
 def show(name: str, version: int | None, source: bool, as_json: bool, location: Location) -> None:
     """Show a flow's params, schedules, triggers and versions."""
 
-    async def body(reader: RunReader) -> None:
-        await (_print_source if source else _print_flow)(reader, await reader.deployment(name, version or 0), as_json)
+    async def body(reader: RunReader) -> DeploymentView:
+        deployment = await reader.deployment(name, version or 0)
+        await (_print_source if source else _print_flow)(reader, deployment, as_json)
+        return deployment
 
-    read(location, body)
+    flow = read(location, body).summary
+    if (flow.schedule_count or flow.trigger_count) and not (source or as_json):
+        warn_if_no_scheduler(location, SCHEDULER_HINT)
 
 
 async def _print_source(reader: RunReader, deployment: DeploymentView, as_json: bool) -> None:

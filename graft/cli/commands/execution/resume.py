@@ -19,10 +19,18 @@ from graft.cli.render.terminal import note
 from graft.errors import UsageError
 from graft.sdk.bundles import prepare_base
 from graft.sdk.executors import choose_executor
-from graft.sdk.flows import compile_flow
+from graft.sdk.flows import compile_flow, is_deployed_name
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
-from graft.sdk.recovery import preview_resolution, preview_retry, preview_upgrade, resolve_step, retry_run, upgrade_run
+from graft.sdk.recovery import (
+    find_stale_steps,
+    preview_resolution,
+    preview_retry,
+    preview_upgrade,
+    resolve_step,
+    retry_run,
+    upgrade_run,
+)
 from graft.sdk.runs import choose_run_to_resume, describe_resume, last_event, resolve_run_id
 from graft.statuses import FINAL, PERSON
 
@@ -256,14 +264,21 @@ def upgrade(
     Unchanged steps keep their results or keep running. Changed steps that have started are rerun, along with their
     dependents. The run can be active, paused, waiting or finished. Exit codes and Ctrl-C work as in `graft run`.
     """
-    compiled = compile_flow(target, allow_outside=allow_outside)
+    if is_deployed := is_deployed_name(target):
+        from graft.cli.options.deployed_flow import load_current
+
+        compiled = load_current(location, target)
+        if no_bundle:
+            raise UsageError("--no-bundle needs a flow file, not the name of a deployed flow")
+    else:
+        compiled = compile_flow(target, allow_outside=allow_outside)
     compiled = evolve(compiled, plan=choose_executor(compiled.plan, executor))
     with Interrupts() as interrupts:
         if plan_only:
             for line in read(location, lambda source: preview_upgrade(source, run, compiled, keep, location.flags)):
                 note(line)
             return exit_codes.SUCCEEDED
-        from graft.analysis.upgrade_files import stale_steps, stale_warning
+        from graft.analysis.upgrade_files import stale_warning
         from graft.cli.session import attach_to_run, run_with_service
 
         moved: list[str] = []  # holds the run id once the upgrade is accepted
@@ -273,13 +288,15 @@ def upgrade(
             if not moved:
                 run_id = await resolve_run_id(engine, run)
                 view = await engine.get(run_id)
-                stale = await stale_steps(engine, view, compiled.plan, compiled.base, keep)
+                stale = await find_stale_steps(engine, view, compiled, keep)
                 verbosity.announce(describe_upgrade(view, compiled.plan, keep, stale.reasons))
                 for change in stale.kept:
                     note(stale_warning(change, run_id, location.flags))
                 since = await last_event(engine, run_id)
                 placed = evolve(compiled, plan=choose_executor(compiled.plan, executor or view.plan.executor))
-                base = str(await prepare_base(engine, placed, location, note, no_bundle=no_bundle))
+                base = str(compiled.base)
+                if not is_deployed:
+                    base = str(await prepare_base(engine, placed, location, note, no_bundle=no_bundle))
                 for change in await upgrade_run(engine, run_id, compiled.plan, base, keep, stale, reason):
                     note(stale_warning(change, run_id, location.flags))
                 moved.append(run_id)

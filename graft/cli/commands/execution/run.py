@@ -222,7 +222,7 @@ def _start(
         else:
             plan = await with_run_executor(engine, run_id, plan)
         finished = None if options["run_id"] is None else await find_finished_run(engine, run_id)
-        base = compiled.base if finished else await _base(engine, evolve(compiled, plan=plan), run_id, options)
+        base = compiled.base if finished else await _base(engine, evolve(compiled, plan=plan), run_id, params, options)
         interrupts.note = ""  # from now on there may be something to resume
         request = Start(
             plan,
@@ -259,13 +259,15 @@ def _start(
     return run_with_service(location, interrupts, body, create=True, ephemeral=options["ephemeral"])
 
 
-async def _base(engine: Service, compiled: Compiled, run_id: str, options: dict[str, Any]) -> Path:
+async def _base(
+    engine: Service, compiled: Compiled, run_id: str, params: dict[str, Any], options: dict[str, Any]
+) -> Path:
     """Return the base of a run, uploading the flow's files if necessary."""
     if not options["deployed"]:
         return await prepare_base(engine, compiled, options["location"], note, no_bundle=options["no_bundle"])
-    from graft.cli.options.deployed_flow import check_still_current
+    from graft.cli.options.deployed_flow import check_new_run
 
-    await check_still_current(engine, options["deployed"], run_id)
+    await check_new_run(engine, options["deployed"], run_id, params)
     return compiled.base
 
 
