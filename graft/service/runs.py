@@ -141,7 +141,9 @@ class Runs(RunReader):
         await trio.lowlevel.checkpoint()
 
     def _steps_of(self, run: Run) -> Iterable[Step]:
-        return self._host.engine.state.steps_of_run(run.no)
+        """Return a lazy, unsorted iterator, since a wide map has many steps and readers need few of them."""
+        state = self._host.engine.state
+        return (state.steps[key] for key in state.keys_of_run.get(run.no, ()) if len(key) == 3)
 
     async def start_run(self, start: Start, hash: str | None = None, backfill: int = 0) -> str:
         """Start a run, and return its id once the start is durable. `hash` is the plan's hash, if known.
