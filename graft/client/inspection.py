@@ -22,7 +22,7 @@ async def gather_log_slices(
     query: LogQuery,
     addresses: Mapping[str, str | None],
     link_to: Callable[[str], AbstractContextManager[Link]],
-    read: int,
+    read: pb.Read,
 ) -> list[LogSlice]:
     """Query every member, and the archive for those that do not respond. Raises an error if none does."""
     query = evolve(query, max_files=max(MIN_FILES, query.max_files // len(addresses)))
