@@ -18,6 +18,7 @@ from graft.plan import Node, Plan
 from graft.plan.actions import HttpAction
 from graft.plan.quantities import render_duration
 from graft.plan.sim_settings import MAX_STEPS, FlowInvariant, InvariantKind, Simulation, mock_table, too_many_steps
+from graft.sim.flow.operands import operand_values
 from graft.sim.flow.runs import SimulatedRun
 from graft.sim.flow.steps import EffectLedger, SideEffect
 
@@ -51,6 +52,7 @@ class Finding:
         text: A description of the violation.
         hint: A suggested fix.
         line: The length of the trace when the violation was detected.
+        values: The operands of a violated invariant, as pairs of source text and abbreviated JSON.
     """
 
     rule: str
@@ -58,6 +60,7 @@ class Finding:
     text: str
     hint: str = ""
     line: int = 0
+    values: tuple[tuple[str, str], ...] = ()
 
     @property
     def key(self) -> tuple[str, str]:
@@ -228,7 +231,11 @@ class InvariantChecker:
         self.add(Finding("left_behind", name, text, hint))
 
     def _report_violation(self, invariant: FlowInvariant) -> None:
-        self.add(Finding(invariant.moment, invariant.text, f"{_VIOLATIONS[invariant.moment]}: {invariant.text}"))
+        if (invariant.moment, invariant.text) not in self.findings:
+            text = f"{_VIOLATIONS[invariant.moment]}: {invariant.text}"
+            self.add(
+                Finding(invariant.moment, invariant.text, text, values=operand_values(invariant.tree, self._value))
+            )
 
     def _holds(self, invariant: FlowInvariant) -> bool:
         try:
