@@ -91,6 +91,7 @@ NO_ANSWER: Final = "nobody answered in time"
 LOST_MEMBER: Final = "lost_member"
 NOT_READY: Final = "it cannot start yet: "  # followed by the reason from `can_start`
 NOT_SELECTED: Final = "not asked for"
+WHEN_FALSE: Final = "`when` said no: "  # followed by the condition
 NOTHING_CAUGHT: Final = "nothing was caught"
 CAUGHT: Final = "a failure started it"
 FINALLY_FAILED: Final = "a finally step failed"

@@ -24,6 +24,7 @@ from graft.sdk.files import read_text, replace_file
 from graft.sdk.flows import ALLOW_OUTSIDE, compile_flow
 from graft.sdk.python_flows import python_target
 from graft.sim.flow.counterexamples import replay_command
+from graft.sim.flow.coverage import CoverageReport
 from graft.sim.flow.exploration import explore, named_trial
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import BLOCK, FlowSimulator, FlowSweep, run_seeds
@@ -54,6 +55,7 @@ class SimulationOptions:
     budget: float | None = None
     jobs: int = 1
     trace: bool = False
+    strict: bool = False
     save_seeds: str | None = None
     junit: str | None = None
     html: str | None = None
@@ -117,6 +119,7 @@ class SweepSummary:
     missing: Sequence[str]
     found: int
     reruns: FlowSweep | None = None
+    coverage: CoverageReport = Factory(CoverageReport)
 
     @property
     def seconds(self) -> float:
@@ -134,6 +137,7 @@ class SweepSummary:
             "needed_a_person": sorted(sweep.helped),
             "repeated": sorted(sweep.repeated),
             "not_tested": list(self.missing),
+            "coverage": self.coverage.record(),
             "explored": {name: {"tried": fault.tried, "of": fault.there_are} for name, fault in sweep.explored.items()},
             "again": None if reruns is None else {"runs": reruns.seeds, "faults": dict(sorted(reruns.fired.items()))},
         }
@@ -208,8 +212,10 @@ def _report_run(tier: TierRuns, result: FlowResult, findings: Sequence[Finding],
         reporter.counterexample(tier, finding, result, 1, 1)
     if not findings:
         reporter.passed(tier, result)
+    tier.sweep.add(result)
     reporter.finished(tier, None)
-    return exit_codes.FAILED if findings else exit_codes.SUCCEEDED
+    fails_strict = tier.options.strict and tier.simulator.coverage_report(tier.sweep).gaps
+    return exit_codes.FAILED if findings or fails_strict else exit_codes.SUCCEEDED
 
 
 def _sweep(tiers: Sequence[TierRuns], options: SimulationOptions, reporter: Reporter) -> int:
@@ -226,14 +232,15 @@ def _sweep(tiers: Sequence[TierRuns], options: SimulationOptions, reporter: Repo
                 result, finding = tier.simulator.reproduce(failure.first, failure.finding, is_short=number < MAX_SHRUNK)
                 reporter.counterexample(tier, finding, result, failure.runs, tier.sweep.seeds)
                 reported.add(finding.key)
+    coverage = first.simulator.coverage_report(*(tier.sweep for tier in tiers))
     reruns = tiers[1].sweep if len(tiers) > 1 else None
-    reporter.finished(first, SweepSummary(first.sweep, missing, len(reported), reruns))
+    reporter.finished(first, SweepSummary(first.sweep, missing, len(reported), reruns, coverage))
     if options.save_seeds is not None:
         failures = [failure for tier in tiers for failure in tier.sweep.found.values()]
         save_seeds(options.save_seeds, {failure.first.seed: failure.finding.text for failure in failures})
     if is_interrupted:
         return exit_codes.INTERRUPTED
-    return exit_codes.FAILED if reported or missing else exit_codes.SUCCEEDED
+    return exit_codes.FAILED if reported or missing or (options.strict and coverage.gaps) else exit_codes.SUCCEEDED
 
 
 def _run_tiers(tiers: Sequence[TierRuns], options: SimulationOptions, reporter: Reporter) -> None:

@@ -50,7 +50,7 @@ from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.spilled import INLINE_BYTES, MAX_ENTRY_BYTES, decode_stored, spill_fields
 from graft.plan.tags import displayed, escape_input, exported, for_validation, listed_items, view
 from graft.plan.types import convert, kind, parse_timestamp, problems
-from graft.statuses import NO_ANSWER
+from graft.statuses import NO_ANSWER, WHEN_FALSE
 from graft.worker.spilled_inputs import InputLoader
 
 CACHED_PLANS: Final = 64
@@ -213,7 +213,7 @@ class Decider:
             assert node.action.default is not None, f"{node.name} has no `on_timeout` value"
             return self._timeout_result(effect, node, node.action, programs[node.action.default](lookup))
         if effect.level == 0 and node.when is not None and not view(programs[node.when](lookup)):
-            return Decision(scope, ordinal, "skip", reason=f"`when` said no: {render(node.when)}"[:200])
+            return Decision(scope, ordinal, "skip", reason=f"{WHEN_FALSE}{render(node.when)}"[:200])
         if node.layer(effect.level) == "loop":
             return Decision(scope, ordinal, "go")
         if effect.level == 0 and node.for_each is not None:

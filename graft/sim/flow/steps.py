@@ -189,6 +189,7 @@ class MockWorker:
         self.effects, self.world = EffectLedger(), world
         self.running: dict[tuple[str, StepKey, int], MockAttempt] = {}
         self._frozen: dict[AttemptHost, list[partial[None]]] = {}  # calls that wait for the thaw
+        self.called = set[str]()  # the steps that ran real code
         self.cluster: FlowCluster
         self.observer: StepObserver
 
@@ -220,6 +221,7 @@ class MockWorker:
 
     def _called(self, attempt: MockAttempt, outcome: Outcome) -> None:
         """Handle the return of a real function, which took effect if it succeeded."""
+        self.called.add(attempt.name)
         if outcome.status == "succeeded":
             self._take_effect(attempt)
             outcome = failed(attempt.error) if attempt.error else outcome

@@ -26,6 +26,7 @@ from graft.plan.sim_settings import (
     mock_table,
 )
 from graft.sim.flow.cluster import ClusterSetup, HeapTier, Tier
+from graft.sim.flow.coverage import CoverageReport, FlowCoverage, Gap, report_coverage
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.mock_values import is_unconstrained
@@ -137,6 +138,14 @@ class FlowSimulator:
             if invariant.moment == "sometimes" and not any(invariant.text in sweep.seen for sweep in sweeps)
         ]
 
+    def coverage_report(self, *sweeps: FlowSweep) -> CoverageReport:
+        """Report what the sweeps tested, and what they left out."""
+        covered = FlowCoverage()
+        for sweep in sweeps:
+            covered.merge(sweep.coverage)
+        gaps: list[Gap] = []
+        return report_coverage({name: step.node for name, step in self.scenario.planned.items()}, covered, gaps)
+
     def reproduce(self, trial: FlowTrial, finding: Finding, *, is_short: bool = True) -> tuple[FlowResult, Finding]:
         """Reproduce a finding with its trace, shrunk if `is_short`. Raises `UsageError` if it does not recur."""
         result = self.replay(trial)
@@ -189,6 +198,7 @@ class FlowSweep:
     repeated: Counter[str] = Factory(Counter)
     seen: set[str] = Factory(set)
     explored: dict[str, Coverage] = Factory(dict)
+    coverage: FlowCoverage = Factory(FlowCoverage)
     _busiest: list[tuple[int, int]] = Factory(list)  # (number of fault kinds, seed)
 
     @property
@@ -203,6 +213,7 @@ class FlowSweep:
         elif busy[0] > self._busiest[-1][0]:
             self._busiest[-1] = busy
         self.seeds += 1
+        self.coverage.merge(result.coverage)
         self.events += result.events
         self.statuses[result.status] += 1
         self.fired.update(result.fired)

@@ -24,6 +24,8 @@ from graft.plan.sim_settings import LOST_REPLY, NO_ANSWER, Mock, Simulation
 from graft.queries.waits import WaitInspector
 from graft.sim.faults import Fault, PowerOff
 from graft.sim.flow.cluster import BootstrappedCluster, FlowCluster
+from graft.sim.flow.coverage import FlowCoverage
+from graft.sim.flow.coverage_recorder import CoverageRecorder
 from graft.sim.flow.faults import STEP_FAULTS, RunProfile, inject
 from graft.sim.flow.interfaces import NOTHING_KNOWN, FlowMember, KnownSteps
 from graft.sim.flow.invariants import Finding, InvariantChecker, PlannedStep
@@ -111,6 +113,7 @@ class FlowResult:
         fired: The number of injected faults, by kind.
         struck: The names of the injected faults.
         course: The steps and injection points that the run reached.
+        coverage: The steps, conditions and map sizes that the run exercised.
         helped: The steps that needed manual intervention.
         repeated: The steps that took effect twice and do not declare an `effect`.
         trace_hash: A hash that is equal for identical runs.
@@ -134,6 +137,7 @@ class FlowResult:
     events: int
     outputs: Any
     world: Mapping[str, Any]
+    coverage: FlowCoverage = Factory(FlowCoverage)
 
 
 class FlowWorld:
@@ -162,6 +166,7 @@ class FlowWorld:
         self._jobs: dict[str, None] = {}  # the paths of external steps
         self._backing_off = set[str]()
         self._reason = ""  # the last run status reason in the trace
+        self._coverage = CoverageRecorder(scenario.planned)
         self.moments = 0
         self.started_us = founded.at_us
         self.is_finished = False
@@ -292,6 +297,7 @@ class FlowWorld:
                 self._run_changed(process, record, status, reason)
                 continue
             path = display_path(record.id, process.orchestrator.paths.path(report.run, scope, ordinal))
+            self._coverage.step_changed(process, (report.run, scope, ordinal), path, status, reason)
             if status == "timed_out" and (deadline := self._deadline_of(path)):
                 self.checker.check_deadline(deadline, self._waiting_in(f"{path}/"))
             self._note_backoff(path, status)
@@ -525,6 +531,7 @@ class FlowWorld:
                 dict(self._operations),
                 tuple(self._jobs),
             ),
+            coverage=self._coverage.finish(effects.nodes, self.steps.called),
             helped=tuple(self.operators.unblocked),
             repeated=tuple(sorted({name for (name, _), times in done.items() if times > 1})),
             trace_hash=self.cluster.trace.hexdigest(),

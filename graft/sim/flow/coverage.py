@@ -1,0 +1,160 @@
+"""What simulated runs exercised, and the gaps that remain.
+
+Each run yields a `FlowCoverage`. These merge by union, across seeds, processes and tiers. `report_coverage` compares
+the total with the plan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from attrs import Factory, asdict, define, frozen
+
+from graft.expressions import Tree, brief, free_vars
+from graft.plan import Node
+from graft.plan.sim_settings import mock_table
+from graft.plan.undo_blocks import SUFFIX
+
+WHEN: Final = "when"
+UNTIL: Final = "until"
+
+
+@frozen
+class Gap:
+    """Something that a simulation did not test. Gaps affect the exit code only with `--strict`.
+
+    Attributes:
+        kind: A category, such as `step`, `condition`, `map`, `undo` or `catch`.
+        subject: The step name or invariant expression.
+        text: A description that stands on its own.
+        hint: How to close the gap.
+    """
+
+    kind: str
+    subject: str
+    text: str
+    hint: str = ""
+
+
+@define
+class FlowCoverage:
+    """The parts of a flow that one or more runs reached, by step name."""
+
+    ran: set[str] = Factory(set)
+    real: set[str] = Factory(set)  # the steps whose own code was called
+    outcomes: set[tuple[str, str, bool]] = Factory(set)  # (step, WHEN or UNTIL, value)
+    sizes: set[tuple[str, int]] = Factory(set)  # (map, number of items)
+    caught: set[tuple[str, str]] = Factory(set)  # (failed step, catch target)
+
+    def merge(self, other: FlowCoverage) -> None:
+        self.ran |= other.ran
+        self.real |= other.real
+        self.outcomes |= other.outcomes
+        self.sizes |= other.sizes
+        self.caught |= other.caught
+
+    def outcomes_of(self, step: str, keyword: str) -> tuple[bool, ...]:
+        return tuple(value for value in (True, False) if (step, keyword, value) in self.outcomes)
+
+
+@frozen
+class ConditionCoverage:
+    """A `when` or `until` condition, and the values that it had."""
+
+    step: str
+    keyword: str
+    expression: str
+    outcomes: tuple[bool, ...]
+
+
+@frozen
+class CoverageReport:
+    """What a simulation tested. Steps are in plan order, and include undos and checks."""
+
+    ran: tuple[str, ...] = ()
+    never_ran: tuple[str, ...] = ()
+    real: tuple[str, ...] = ()
+    conditions: tuple[ConditionCoverage, ...] = ()
+    map_sizes: Mapping[str, tuple[int, ...]] = Factory(dict)
+    gaps: tuple[Gap, ...] = ()
+
+    def record(self) -> dict[str, Any]:
+        """Return the JSON form."""
+        return asdict(self)
+
+
+def conditions_of(node: Node) -> Iterator[tuple[str, Tree]]:
+    """Yield the keyword and the expression of each condition that is not a constant."""
+    for keyword, tree in ((WHEN, node.when), (UNTIL, None if node.repeat is None else node.repeat.until)):
+        if tree is not None and free_vars(tree):
+            yield keyword, tree
+
+
+def sibling(step: str, node: str) -> str:
+    """Return the step name of a node in the same block as `step`."""
+    return step[: step.rfind("/") + 1] + node
+
+
+def report_coverage(nodes: Mapping[str, Node], covered: FlowCoverage, other_gaps: Iterable[Gap] = ()) -> CoverageReport:
+    """Compare what the runs reached with the flow's nodes, which are keyed by step name."""
+    conditions = tuple(
+        ConditionCoverage(name, keyword, brief(tree), covered.outcomes_of(name, keyword))
+        for name, node in nodes.items()
+        for keyword, tree in conditions_of(node)
+    )
+    sizes: dict[str, tuple[int, ...]] = {name: () for name, node in nodes.items() if node.for_each is not None}
+    for name, size in sorted(covered.sizes):
+        sizes[name] += (size,)
+    return CoverageReport(
+        ran=tuple(name for name in nodes if name in covered.ran),
+        never_ran=tuple(name for name in nodes if name not in covered.ran),
+        real=tuple(sorted(covered.real)),
+        conditions=conditions,
+        map_sizes=sizes,
+        gaps=(*_step_gaps(nodes, covered), *_condition_gaps(nodes, covered), *_catch_gaps(nodes, covered), *other_gaps),
+    )
+
+
+def _step_gaps(nodes: Mapping[str, Node], covered: FlowCoverage) -> Iterator[Gap]:
+    """Yield the steps that never ran, unless the gap of their parent or of a `catch` implies it."""
+    targets = {sibling(name, rule.to) for name, node in nodes.items() for rule in node.catch}
+    for name, node in nodes.items():
+        parent = name.removesuffix(SUFFIX) if name.endswith(SUFFIX) else name.rpartition("/")[0]
+        if name in covered.ran or (parent and parent not in covered.ran):
+            continue
+        if name.endswith(SUFFIX):
+            yield Gap("undo", name, f"the undo of `{parent}` never ran", "run more seeds, or make a later step fail")
+        elif parent and nodes[parent].check is node:
+            hint = f"run more seeds, or set {mock_table(parent)} fails = {{ lost_reply = 0.1 }}"
+            yield Gap("step", name, f"the check of `{parent}` never ran", hint)
+        elif node.when is not None and covered.outcomes_of(name, WHEN) == (False,):
+            text = f"`{name}` never ran: its `when` was always false: {brief(node.when)}"
+            yield Gap("step", name, text, _condition_hint(node.when))
+        elif (name, 0) in covered.sizes:
+            yield Gap("step", name, f"`{name}` never ran: it had no items", "set its items in the mocks or params")
+        elif name not in targets:
+            yield Gap("step", name, f"`{name}` never ran")
+
+
+def _condition_gaps(nodes: Mapping[str, Node], covered: FlowCoverage) -> Iterator[Gap]:
+    for name, node in nodes.items():
+        for keyword, tree in conditions_of(node):
+            if name in covered.ran and len(outcomes := covered.outcomes_of(name, keyword)) == 1:
+                text = f"the `{keyword}` of `{name}` was always {str(outcomes[0]).lower()}: {brief(tree)}"
+                yield Gap("condition", name, text, _condition_hint(tree))
+
+
+def _condition_hint(tree: Tree) -> str:
+    if free_vars(tree) == {"params"}:
+        return "add a run with other params: [[sim.runs]] params = { … }"
+    return "run more seeds, or change the mocks that it reads; explicit results are never varied"
+
+
+def _catch_gaps(nodes: Mapping[str, Node], covered: FlowCoverage) -> Iterator[Gap]:
+    for name, node in nodes.items():
+        for target, errors in {sibling(name, rule.to): rule.on for rule in node.catch}.items():
+            if name in covered.ran and (name, target) not in covered.caught:
+                text = f"the `catch` from `{name}` to `{target}` was never taken: {', '.join(errors)}"
+                table = mock_table(f"{name}/STEP" if node.action.is_scope else name)
+                yield Gap("catch", name, text, f'inject such an error: {table} fails = {{ "TYPE" = 0.1 }}')
