@@ -19,7 +19,7 @@ from graft.engine.scheduler.placement import choose, pick
 from graft.engine.scheduler.pool_ledger import wait_ms
 from graft.engine.scheduler.pools import has_capacity
 from graft.engine.scheduler.slot_ledger import TOTAL
-from graft.engine.state import REFILL_TIMER, State
+from graft.engine.state import BLOCKED, REFILL_TIMER, State
 from graft.ids import StepKey
 from graft.statuses import BETWEEN_ITERATIONS, FINAL, SIGNAL
 
@@ -76,6 +76,10 @@ def attempt_index_matches_records(s: State) -> None:
             assert step.job or s.is_attached(step), f"{step} is running on a dead incarnation"
             expected[step.member].add((step.run, step.scope, step.ordinal))
     assert expected == {member: set(keys) for member, keys in s.attempts.items()}, "index of attempts"
+
+
+def blocked_index_matches_records(s: State) -> None:
+    assert s.blocked == {key for key, step in s.steps.items() if step.status in BLOCKED}, "index of blocked steps"
 
 
 def jobs_belong_to_attempts(s: State) -> None:
@@ -339,6 +343,7 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     runs_end_with_their_root,
     nothing_outlives_its_scope,
     attempt_index_matches_records,
+    blocked_index_matches_records,
     jobs_belong_to_attempts,
     slot_usage_matches_attempts,
     machine_usage_matches_attempts,

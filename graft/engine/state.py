@@ -69,6 +69,7 @@ HASH_KEY: Final = b"hash"  # in the `meta` table: the state hash, so that openin
 MASK: Final = (1 << 64) - 1
 MIN_REFILL_WAIT_MS: Final = 10  # shortest wait for tokens, so that high rates start steps in batches
 AFTER_FAILURE_MS: Final = 1000  # dispatch delay after a rollback, since the failure may recur
+BLOCKED: Final = frozenset({"waiting", "uncertain"})
 MAX_PLANS: Final = 256  # in memory, unless live runs have more
 
 UNDOING: Final = Node("undo", GroupAction(0))
@@ -122,6 +123,7 @@ class State:
         self.children: dict[ScopeKey, dict[int, None]] = {}  # live steps of a scope
         self.hooks: dict[int, set[int]] = {}  # run -> its live hooks
         self.attempts: dict[str, dict[StepKey, None]] = {}  # member -> its running steps
+        self.blocked: set[StepKey] = set()  # waiting and uncertain steps, for the inbox
         self.timers: list[Timer] = []  # engine time
         self.wakes: list[Timer] = []  # wall time
         self.refill_at = 0  # when a rate-limited step can next start; 0 if none is waiting
@@ -206,11 +208,14 @@ class State:
         table[key] = record
         if isinstance(record, (Step, Scope)):
             self.keys_of_run.setdefault(record.run, set()).add(key)
+            if record.status in BLOCKED:
+                self.blocked.add(key)
 
     def unindex(self, record: Record) -> None:
         """Remove a record from memory."""
         table, key = self._table(record)
         table.pop(key, None)
+        self.blocked.discard(key)
         if isinstance(record, (Step, Scope)) and record.run in self.keys_of_run:
             self.keys_of_run[record.run].discard(key)
 
@@ -279,6 +284,10 @@ class State:
         if target is None:
             raise IllegalTransition(f"step {step.run}/{step.scope}/{step.ordinal} is {step.status}: no move {move!r}")
         self.edit(step)
+        if target in BLOCKED:
+            self.blocked.add((step.run, step.scope, step.ordinal))
+        elif step.status in BLOCKED:
+            self.blocked.discard((step.run, step.scope, step.ordinal))
         step.status = target
         step.reason = reason
         self.record_event(step.run, step.scope, step.ordinal, target, reason, step.attempt)
@@ -525,6 +534,7 @@ class State:
         self.use_config()
         self.children, self.attempts = {key: {} for key in self.scopes}, {}
         self.timers, self.wakes, self.hooks = [], [], {}
+        self.blocked = {key for key, step in self.steps.items() if step.status in BLOCKED}
         self.zones = {member.id: member.zone for member in self.members.values()}
         for member in self.members.values():
             self.attempts[member.id] = {}

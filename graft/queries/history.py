@@ -148,6 +148,9 @@ class RunReader:
     def _steps_of(self, run: Run) -> Iterable[Step]:
         return self._view.live_steps(run.no)
 
+    def _inbox_candidates(self) -> Iterable[Step]:
+        return (step for no in self._view.live_runs() for step in self._view.live_steps(no))
+
     def run_ids(self) -> list[str]:
         """List run ids, newest first."""
         return [run.id for run in self._view.runs()]
@@ -194,11 +197,8 @@ class RunReader:
 
     def inbox(self, now: int = 0) -> list[InboxItem]:
         """List the steps that await user action, oldest first, omitting those that expired by `now` (wall ms)."""
-        items: list[InboxItem] = []
-        for no in self._view.live_runs():
-            run = self._values.run(no)
-            items += inbox_items(self._view, self._values, self._paths, run, self._steps_of(run), self.address_of)
-        items = [item for item in items if item.until is None or item.until > now]
+        waits = inbox_items(self._view, self._values, self._paths, self._inbox_candidates(), self.address_of)
+        items = [item for item in waits if item.until is None or item.until > now]
         return sorted(items, key=lambda item: (item.since, item.run_id, item.path))[:MAX_INBOX]
 
     def tokens(self, now: int) -> list[TokenView]:

@@ -1,4 +1,4 @@
-"""The steps of a run that await user action."""
+"""The steps that await user action."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 
 from graft.api.runs import InboxItem
-from graft.engine.records import NONE, Run, Step
-from graft.engine.state import State
+from graft.engine.records import NONE, Step
+from graft.engine.state import BLOCKED, State
 from graft.engine_driver.state.paths import Paths
 from graft.engine_driver.state.reasons import plain_reason
 from graft.engine_driver.state.values import Values
@@ -20,15 +20,17 @@ WebhookUrl = Callable[[str, str], str]  # (run id, step path) -> webhook URL
 
 
 def inbox_items(
-    view: StateView, values: Values, paths: Paths, run: Run, steps: Iterable[Step], address_of: WebhookUrl | None
+    view: StateView, values: Values, paths: Paths, steps: Iterable[Step], address_of: WebhookUrl | None
 ) -> Iterator[InboxItem]:
-    """Yield the inbox items among `steps`, which must include all live steps.
+    """Yield the inbox items among `steps`, which must include all waiting and uncertain steps.
 
     Signal waits are listed if webhooks are enabled, so that a user can pass the URL on to the sender.
     """
     offset = view.meta().clock_offset
     for step in steps:
-        key = (step.run, step.scope, step.ordinal)
+        if step.status not in BLOCKED:
+            continue
+        run, key = values.run(step.run), (step.run, step.scope, step.ordinal)
         if step.awaits_answer:
             wait = paths.node(values.scope(run.no, step.scope), step.ordinal).action
             if isinstance(wait, WaitAction) and not wait.signal:

@@ -145,6 +145,10 @@ class Runs(RunReader):
         state = self._host.engine.state
         return (state.steps[key] for key in state.keys_of_run.get(run.no, ()) if len(key) == 3)
 
+    def _inbox_candidates(self) -> Iterable[Step]:
+        state = self._host.engine.state
+        return (state.steps[key] for key in state.blocked)
+
     async def start_run(self, start: Start, hash: str | None = None, backfill: int = 0) -> str:
         """Start a run, and return its id once the start is durable. `hash` is the plan's hash, if known.
 

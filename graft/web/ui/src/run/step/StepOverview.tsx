@@ -18,6 +18,7 @@ function Attempts({ detail: { attempts, step } }: Props) {
           <div className="row">
             <StatusIcon status={outcome || step.status} />
             <strong>Attempt {number}</strong>
+            {number <= (attempts[index - 1]?.number ?? 0) && <span className="muted">after a restart</span>}
             <span className="grow truncate muted">{member && `on ${member}`}</span>
             <ClockTime at={started_at} />
             {!!ended_at && <Duration start={started_at} end={ended_at} />}
