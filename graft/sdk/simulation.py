@@ -23,6 +23,7 @@ from graft.safe_text import one_line
 from graft.sdk.files import read_text, replace_file
 from graft.sdk.flows import ALLOW_OUTSIDE, compile_flow
 from graft.sdk.python_flows import python_target
+from graft.sim.flow.advice import Advice
 from graft.sim.flow.counterexamples import replay_command
 from graft.sim.flow.coverage import CoverageReport
 from graft.sim.flow.exploration import explore, named_trial
@@ -120,6 +121,7 @@ class SweepSummary:
     found: int
     reruns: FlowSweep | None = None
     coverage: CoverageReport = Factory(CoverageReport)
+    advice: Sequence[Advice] = ()
 
     @property
     def seconds(self) -> float:
@@ -138,6 +140,7 @@ class SweepSummary:
             "repeated": sorted(sweep.repeated),
             "not_tested": list(self.missing),
             "coverage": self.coverage.record(),
+            "advice": [advice.record() for advice in self.advice],
             "explored": {name: {"tried": fault.tried, "of": fault.there_are} for name, fault in sweep.explored.items()},
             "again": None if reruns is None else {"runs": reruns.seeds, "faults": dict(sorted(reruns.fired.items()))},
         }

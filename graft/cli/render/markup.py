@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Final
 from xml.etree.ElementTree import Element, SubElement, tostring
@@ -9,15 +10,6 @@ from xml.etree.ElementTree import Element, SubElement, tostring
 from graft.safe_text import plain_text
 
 POLICY: Final = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'"
-
-BASE_STYLE: Final = """
-:root { color-scheme: light dark; --paper: #fff; --ink: #1d2329; --dim: #5f6b76; --line: #c3ccd5; --red: #c9372c;
-  --green: #1f7a3d; --yellow: #976100; --cyan: #1b6ec2; --magenta: #a03ba8 }
-@media (prefers-color-scheme: dark) { :root { --paper: #14181d; --ink: #e3e8ee; --dim: #9aa5b1; --line: #414b55;
-  --red: #ff7b72; --green: #56c271; --yellow: #d9a441; --cyan: #6ba6ff; --magenta: #d98be0 } }
-body { margin: 0 auto; padding: 1em; font: 15px/1.5 system-ui, sans-serif; color: var(--ink); background: var(--paper) }
-"""
-"""The light and dark palettes, named after the terminal styles."""
 
 
 def new_page(title: str, style: str) -> tuple[Element, Element]:
@@ -36,6 +28,15 @@ def new_page(title: str, style: str) -> tuple[Element, Element]:
 def add(parent: Element, tag: str, attributes: Mapping[str, str] | None = None, text: str = "") -> Element:
     element = SubElement(parent, tag, {name: plain_text(value) for name, value in (attributes or {}).items()})
     element.text = plain_text(text)
+    return element
+
+
+def add_prose(parent: Element, tag: str, text: str) -> Element:
+    """Add an element whose `quoted` parts are set as code."""
+    first, *parts = re.split(r"`([^`]+)`", text)
+    element = add(parent, tag, text=first)
+    for code, tail in zip(parts[::2], parts[1::2], strict=True):
+        add(element, "code", text=code).tail = plain_text(tail)
     return element
 
 

@@ -167,7 +167,7 @@ class StepObserver(Protocol):
         """Record the start of an attempt, and return the failure to inject: `lost_reply`, an error type or ""."""
 
     def took_effect(self, attempt: MockAttempt) -> None: ...
-    def attempt_finished(self, attempt: MockAttempt, status: str, error: str) -> None: ...
+    def attempt_finished(self, attempt: MockAttempt, status: str, error: ErrorRecord | None) -> None: ...
     def cache_hit(self, attempt: MockAttempt, source: str) -> None:
         """Record a cache hit."""
 
@@ -341,7 +341,7 @@ class MockWorker:
         if outcome.source:
             self.observer.cache_hit(attempt, outcome.source)
         else:
-            self.observer.attempt_finished(attempt, outcome.status, "" if outcome.error is None else outcome.error.type)
+            self.observer.attempt_finished(attempt, outcome.status, outcome.error)
         process.run_callback(process.settled, assignment, outcome)
 
     # Results
@@ -455,3 +455,8 @@ def failed(error: str, title: str = "") -> Outcome:
         return Outcome("lost")
     status: OutcomeStatus = "timed_out" if error in ("timeout", "heartbeat") else "failed"
     return Outcome(status, error=ErrorRecord(error, title or TITLES.get(error, "simulated")))
+
+
+def error_message(error: ErrorRecord | None) -> str:
+    """Return the message to show in a trace. An injected error has only a placeholder, which is omitted."""
+    return "" if error is None or error == failed(error.type).error else error.title

@@ -33,7 +33,7 @@ from graft.sim.flow.jobs import MockExecutors
 from graft.sim.flow.models import ServiceModel, ServiceModels
 from graft.sim.flow.operators import Operators
 from graft.sim.flow.runs import RunStart, SimulatedRun, display_path, display_run
-from graft.sim.flow.steps import ERRORS, PREEMPTION, MockAttempt, MockWorker, known_name
+from graft.sim.flow.steps import ERRORS, PREEMPTION, MockAttempt, MockWorker, error_message, known_name
 from graft.sim.flow.value_usage import ValueUsage
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
@@ -88,6 +88,7 @@ class TraceLine:
         opens: The span that starts here on the member: an attempt id, `away` (down) or `still` (suspended).
         closes: The span that ends here.
         leader: The leader at that time, or "".
+        detail: The message of the error that occurred here, or "". It is not part of the trace hash.
     """
 
     at_us: int
@@ -97,6 +98,7 @@ class TraceLine:
     opens: str = ""
     closes: str = ""
     leader: str = ""
+    detail: str = ""
 
 
 @frozen
@@ -192,10 +194,12 @@ class FlowWorld:
 
     # Trace
 
-    def log(self, text: str, member: str = "", *, fault: str = "", opens: str = "", closes: str = "") -> None:
+    def log(
+        self, text: str, member: str = "", *, fault: str = "", opens: str = "", closes: str = "", detail: str = ""
+    ) -> None:
         at_us = self.cluster.now_us - self.started_us
         leader = self.cluster.leader
-        self.trace.append(TraceLine(at_us, member, text, fault, opens, closes, leader.id if leader else ""))
+        self.trace.append(TraceLine(at_us, member, text, fault, opens, closes, leader.id if leader else "", detail))
         self.cluster.trace.add((self.cluster.heap.now_us, member, text))
         if fault:
             self.injected.append(fault)
@@ -275,9 +279,9 @@ class FlowWorld:
         if self.steps.effects.all and self.steps.effects.all[-1].path == attempt.path:
             self.checker.check_effect(self.steps.effects.all[-1])
 
-    def attempt_finished(self, attempt: MockAttempt, status: str, error: str) -> None:
-        outcome = f"{_ATTEMPT_VERBS.get(status, 'fails')}{f': {error}' if error else ''}"
-        self.log(f"`{attempt.path}` {outcome}", attempt.process.id, closes=attempt.id)
+    def attempt_finished(self, attempt: MockAttempt, status: str, error: ErrorRecord | None) -> None:
+        outcome = f"{_ATTEMPT_VERBS.get(status, 'fails')}{f': {error.type}' if error else ''}"
+        self.log(f"`{attempt.path}` {outcome}", attempt.process.id, closes=attempt.id, detail=error_message(error))
         if status not in _ATTEMPT_VERBS:
             self._failed.add(attempt.path)
         self._injection_point(attempt.process.id)

@@ -95,7 +95,7 @@ def test_json_and_junit_output(graft: Graft, tmp_path: Path) -> None:
     ended = graft("sim", CHARGE, "--seeds", "12", "--json", "--junit", str(tmp_path / "sim.xml"))
     *findings, summary = map(json.loads, ended.out.splitlines())
     assert [(each["rule"], each["subject"]) for each in findings] == [("repeated", "charge")]
-    assert findings[0]["story"][0].keys() == {"seconds", "member", "text", "fault", "leader"}
+    assert findings[0]["story"][0].keys() == {"seconds", "member", "text", "detail", "fault", "leader"}
     assert (summary["runs"], summary["found"]) == (12, 1)
     suite = ElementTree.parse(tmp_path / "sim.xml").getroot()
     assert [case.get("name") for case in suite if len(case)] == ["repeated"]

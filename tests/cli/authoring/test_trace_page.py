@@ -6,8 +6,12 @@ from collections import Counter
 from html.parser import HTMLParser
 from pathlib import Path
 
-from graft.cli.render.counterexample_page import MAX_MESSAGES, write_page
+from graft.cli.render.counterexample_page import write_page
 from graft.cli.render.counterexamples import ReportedRun
+from graft.cli.render.page_style import TOKENS
+from graft.cli.render.simulation_summary import Assessment
+from graft.cli.render.trace_diagram import MAX_MESSAGES
+from graft.sim.flow.coverage import CoverageReport
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.traffic import SentMessage, Traffic
 from graft_dsl import compile_text
@@ -79,7 +83,7 @@ def test_flow_text_is_escaped(graft: Graft, tmp_path: Path) -> None:
 def test_page_without_violations(graft: Graft, tmp_path: Path) -> None:
     assert graft("sim", str(EXAMPLES / "hello"), "--seeds", "2", "--html", str(tmp_path / "sim.html")).code == 0
     told = Page(tmp_path / "sim.html").texts
-    assert ("p", "No violations found.") in told
+    assert any(tag == "h1" and text.startswith("No violations") for tag, text in told)
     assert any(tag == "p" and text.startswith("injected faults: ") for tag, text in told)
     assert graft("sim", str(EXAMPLES / "hello"), "--seed", "2", "--html", str(tmp_path / "sim.html")).code == 0
     page = Page(tmp_path / "sim.html")
@@ -92,6 +96,13 @@ def test_message_count_is_limited(tmp_path: Path) -> None:
     compiled = compile_text("graft = 1\nname = 'f'\n[nodes.a]\nrun = 'a'", filename="flow.toml")
     told = ReportedRun(FlowSimulator.of(compiled.plan, compiled.simulation).run_seed(1), "graft sim flow.toml")
     sent = tuple(SentMessage("log", "a", "b", at_us, 100) for at_us in range(0, 900_000_000, 1_000))
-    write_page(str(tmp_path / "sim.html"), "flow.toml", "abc", [(told, Traffic(sent, ()))])
+    write_page(
+        str(tmp_path / "sim.html"), "flow.toml", "abc", [(told, Traffic(sent, ()))], Assessment(CoverageReport())
+    )
     assert len(Page(tmp_path / "sim.html").messages) == MAX_MESSAGES
     assert (tmp_path / "sim.html").stat().st_size < 120_000
+
+
+def test_design_tokens_match_the_web_ui() -> None:
+    source = (EXAMPLES.parent / "graft/web/ui/src/styles/tokens.css").read_text()
+    assert set(TOKENS.splitlines()) - set(source.splitlines()) == set()

@@ -13,9 +13,10 @@ from graft import exit_codes
 from graft.cli.options.common import outside_option
 from graft.cli.options.env_file import env_file_option
 from graft.cli.render.counterexample_page import write_page
-from graft.cli.render.counterexamples import ReportedRun, TracePrinter, summary_lines
+from graft.cli.render.counterexamples import ReportedRun, TracePrinter, describe_frequency, finding_record, run_record
 from graft.cli.render.junit import write_junit
-from graft.cli.render.terminal import is_terminal, note, out, out_json
+from graft.cli.render.simulation_summary import Assessment, summary_lines
+from graft.cli.render.terminal import is_terminal, note, out, out_json, width
 from graft.errors import UsageError
 from graft.plan.quantities import duration_ms
 from graft.plan.sim_settings import FAULT_CLASSES, FAULTS
@@ -23,6 +24,7 @@ from graft.sdk.flow_environments import restart_in_environment
 from graft.sdk.flows import locate_flow
 from graft.sdk.simulation import SEEDS, SimulationOptions, SweepSummary, TierRuns, simulate
 from graft.sim.flow.invariants import Finding
+from graft.sim.flow.sweep import FlowSweep
 from graft.sim.flow.traffic import record_traffic
 from graft.sim.flow.world import FlowResult
 from graft.sim.tiers import TIERS
@@ -84,10 +86,17 @@ def _seeds(ctx: click.Context, param: click.Parameter, text: str | None) -> rang
 )
 @click.option("--budget", metavar="TIME", callback=_seconds, help="Time limit, such as 60s.")
 @click.option("--jobs", metavar="N", type=click.IntRange(1), default=1, help="Use N processes.")
+@click.option(
+    "--strict",
+    is_flag=True,
+    envvar="GRAFT_SIM_STRICT",
+    show_envvar=True,
+    help="Also fail on warnings and coverage gaps.",
+)
 @click.option("--trace", is_flag=True, help="Print complete traces.")
 @click.option("--save-seeds", metavar="FILE", help="Run the seeds in FILE first, and append new failing seeds.")
 @click.option("--junit", metavar="FILE", help="Also write the results to FILE as JUnit XML.")
-@click.option("--html", metavar="FILE", help="Also write the traces to FILE as an interactive HTML page.")
+@click.option("--html", metavar="FILE", help="Also write a self-contained HTML report to FILE.")
 @click.option("--workload", metavar="FILE", help="Replay a file from `graft runs --workload` instead of a FLOW.")
 @click.option("--slots", metavar="KIND=N", multiple=True, help="With --workload: slots per member, such as run=8.")
 @click.option("--json", "as_json", is_flag=True, help="Print each finding and a final summary as JSON Lines.")
@@ -131,7 +140,7 @@ def _run_workload(workload: str, flow: str | None, slots: tuple[str, ...], given
     from graft.cli.render.capacity import capacity_lines, capacity_record
     from graft.sdk.workloads import parse_slots, simulate_workload
 
-    others = [name for name, value in given.items() if value and name not in ("members", "as_json", "jobs")]
+    others = [name for name, value in given.items() if value and name not in ("members", "as_json", "jobs", "strict")]
     if flow is not None or others:
         what = "a FLOW" if flow is not None else f"--{others[0]}"
         raise UsageError(f"--workload and {what} are mutually exclusive", hint="it takes --members, --slots and --json")
@@ -148,7 +157,7 @@ class SimulationReport:
 
     def __init__(self, flow: str, options: SimulationOptions) -> None:
         self._flow, self._options = flow, options
-        self._printer = TracePrinter(full_trace=options.trace, as_json=options.as_json)
+        self._printer = TracePrinter(full_trace=options.trace)
         self._runs: list[tuple[TierRuns, ReportedRun]] = []
         self._shows_progress = is_terminal(sys.stderr) and not options.as_json
         self._shown_at = 0.0
@@ -169,27 +178,43 @@ class SimulationReport:
     def counterexample(self, tier: TierRuns, finding: Finding, result: FlowResult, runs: int, total: int) -> None:
         self._clear_progress()
         command = tier.options.rerun_command(self._flow, result)
-        self._runs.append((tier, self._printer.print_finding(finding, result, runs, total, command)))
+        run = ReportedRun(result, command, finding, describe_frequency(result.story[: finding.line], runs, total))
+        self._runs.append((tier, run))
+        if self._options.as_json:
+            out_json(finding_record(finding, result, runs, command) | _run_coverage(tier, result))
+        else:
+            self._printer.print_finding(finding, run)
 
     def passed(self, tier: TierRuns, result: FlowResult) -> None:
-        self._printer.print_run(result)
         self._runs.append((tier, ReportedRun(result, tier.options.rerun_command(self._flow, result))))
+        if self._options.as_json:
+            out_json(run_record(result) | _run_coverage(tier, result))
+        else:
+            self._printer.print_run(result)
 
     def finished(self, tier: TierRuns, summary: SweepSummary | None) -> None:
         self._clear_progress()
-        options, scene = self._options, tier.simulator.scenario
-        if summary is not None and options.as_json:
-            out_json(summary.record())
+        options, scene, runs = self._options, tier.simulator.scenario, [run for _, run in self._runs]
+        coverage = tier.simulator.coverage_report(tier.sweep) if summary is None else summary.coverage
+        assessment = Assessment(coverage, sum(run.finding is not None for run in runs), summary, options.strict)
+        if not options.as_json:
+            out("\n".join(summary_lines(assessment, self._printer.paint, width(sys.stdout))))
         elif summary is not None:
-            out("\n".join(summary_lines(summary, self._printer.paint)))
-        if options.junit is not None and options.seed is None and options.only is None:
-            failures = {run.finding.key: f"{run.finding.text}\n{run.command}\n" for _, run in self._runs if run.finding}
-            write_junit(options.junit, self._flow, scene.simulation, failures, summary)
+            out_json(summary.record())
+        if options.junit is not None:
+            write_junit(options.junit, self._flow, scene.simulation, runs, assessment)
         if options.html is not None:
             traces = [(run, record_traffic(origin.simulator.scenario, run.result.trial)) for origin, run in self._runs]
-            write_page(options.html, self._flow, scene.cluster.members, traces, summary)
+            write_page(options.html, self._flow, scene.cluster.members, traces, assessment)
 
     def _clear_progress(self) -> None:
         if self._shown_at:
             note(" " * WIDTH, end="\r")
             self._shown_at = 0.0
+
+
+def _run_coverage(tier: TierRuns, result: FlowResult) -> dict[str, Any]:
+    """Return the JSON coverage of one run."""
+    sweep = FlowSweep()
+    sweep.add(result)
+    return {"coverage": tier.simulator.coverage_report(sweep).record()}

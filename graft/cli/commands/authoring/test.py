@@ -90,7 +90,7 @@ def run_tests(
 
 def _print_results(path: Path, outcomes: Sequence[CaseOutcome], *, is_whole: bool, is_all: bool) -> None:
     paint = Paint.of(sys.stdout)
-    telling = TracePrinter(full_trace=is_whole, as_json=False)
+    telling = TracePrinter(full_trace=is_whole)
     out(str(path))
     for outcome in outcomes:
         problems = outcome.result.problems

@@ -1,0 +1,150 @@
+"""The summary of a simulation: advice, statistics, coverage and a verdict. All report formats share its wording."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from attrs import frozen
+
+from graft.cli.render.styles import paint_line, status_counts
+from graft.cli.render.terminal import Paint, wrap_text
+from graft.formatting import join_names
+from graft.plan.sim_settings import FAULTS
+from graft.sdk.simulation import SweepSummary
+from graft.sim.flow.advice import Advice
+from graft.sim.flow.coverage import CoverageReport, Gap
+from graft.sim.flow.sweep import Coverage, FlowSweep
+
+
+@frozen
+class Assessment:
+    """The overall result of a simulation. `found` counts the findings, and `summary` is None for a single run."""
+
+    coverage: CoverageReport
+    found: int = 0
+    summary: SweepSummary | None = None
+    is_strict: bool = False
+
+    @property
+    def advice(self) -> Sequence[Advice]:
+        return () if self.summary is None else self.summary.advice
+
+    @property
+    def warnings(self) -> list[Advice]:
+        return [advice for advice in self.advice if advice.is_warning]
+
+    @property
+    def missing(self) -> Sequence[str]:
+        """The requested faults and conditions that never occurred, which fail even without `--strict`."""
+        return () if self.summary is None else self.summary.missing
+
+    @property
+    def gaps(self) -> list[Gap]:
+        return [*(Gap("requested", "", text) for text in self.missing), *self.coverage.gaps]
+
+    @property
+    def color(self) -> str:
+        has_caveats = bool(self.gaps or self.warnings)
+        if self.found or self.missing or (self.is_strict and has_caveats):
+            return "red"
+        return "yellow" if has_caveats else "green"
+
+    @property
+    def verdict(self) -> str:
+        """One line, which never claims a clean pass if there are gaps or warnings."""
+        if self.found:
+            return f"{counted(self.found, 'violation')} found"
+        counts = {"warning": len(self.warnings), "coverage gap": len(self.gaps)}
+        if not (caveats := [counted(count, noun) for noun, count in counts.items() if count]):
+            return "no violations: all invariants held in every run"
+        strict = " (not allowed with --strict)" if self.is_strict else ""
+        return f"no violations, but {' and '.join(caveats)}{strict}"
+
+
+def counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'s' * (count != 1)}"
+
+
+def summary_lines(assessment: Assessment, paint: Paint, columns: int | None = None) -> Iterator[str]:
+    """Yield the summary as text, wrapping hints at `columns`."""
+    summary = assessment.summary
+    for advice in assessment.advice:
+        yield from _advice_lines(advice, paint, columns)
+    if summary is not None:
+        yield from statistics_lines(summary, paint)
+    yield from _coverage_lines(assessment.coverage, "this run" if summary is None else "coverage")
+    for gap in assessment.gaps:
+        is_failure = assessment.is_strict or gap.text in assessment.missing
+        yield f"{paint('not tested:', 'red' if is_failure else 'yellow')} {gap.text}"
+        if summary is not None:  # a single run is expected to have gaps
+            yield from labelled_lines("help", gap.hint, "green", paint, columns)
+    if summary is not None and summary.sweep.explored:
+        if assessment.color == "green":
+            is_complete = all(entry.tried == entry.there_are for entry in summary.sweep.explored.values())
+            yield paint(f"{explored_faults(summary.sweep)}: {'all' if is_complete else 'these'} survived", "green")
+            return
+        yield f"tried: {explored_faults(summary.sweep)}"
+    if not assessment.found and (summary is not None or assessment.color == "red"):
+        yield paint(assessment.verdict, assessment.color)
+
+
+def labelled_lines(label: str, text: str, color: str, paint: Paint, columns: int | None) -> Iterator[str]:
+    """Yield an indented paragraph such as `help: …`, or nothing if the text is empty."""
+    head = paint(f"{label}:", color) + " " * (6 - len(label))
+    for paragraph in text.splitlines():
+        for line in wrap_text(paragraph, None if columns is None else columns - 9):
+            yield f"  {head}{line.strip()}"
+            head = " " * 7
+
+
+def _advice_lines(advice: Advice, paint: Paint, columns: int | None) -> Iterator[str]:
+    label = paint("warning:", "yellow", "bold") if advice.is_warning else paint("tip:", "cyan")
+    yield f"{label} {advice.message}"
+    yield from labelled_lines("at", f"{advice.location}  {advice.source_line.strip()}".strip(), "cyan", paint, None)
+    yield from labelled_lines("help", advice.fix, "green", paint, columns)
+    yield from labelled_lines("rerun", advice.command, "cyan", paint, None)
+    yield ""
+
+
+def _coverage_lines(coverage: CoverageReport, label: str) -> Iterator[str]:
+    parts = [f"{len(coverage.ran)} of {counted(len(coverage.ran) + len(coverage.never_ran), 'step')} ran"]
+    if coverage.conditions:
+        both_ways = sum(len(condition.outcomes) > 1 for condition in coverage.conditions)
+        parts.append(f"{both_ways} of {counted(len(coverage.conditions), 'condition')} went both ways")
+    yield f"{label}: {'; '.join(parts)}; real code: {', '.join(coverage.real) or 'none'}"
+    if coverage.map_sizes:
+        yield "map sizes: " + "; ".join(f"{name} {format_sizes(sizes)}" for name, sizes in coverage.map_sizes.items())
+
+
+def format_sizes(sizes: Sequence[int]) -> str:
+    return ", ".join(map(str, sizes)) or "none"
+
+
+def statistics_lines(summary: SweepSummary, paint: Paint) -> Iterator[str]:
+    sweep = summary.sweep
+    ends = paint_line(status_counts(sorted(sweep.statuses.items())), paint)
+    rate = sweep.seeds / sweep.seconds if sweep.seconds else 0
+    yield f"{counted(sweep.seeds, 'run')} in {sweep.seconds:.1f} s, {rate:.0f} per second; outcomes: {ends}"
+    yield f"injected faults: {_fault_counts(sweep)}"
+    if sweep.helped:
+        yield f"needed manual intervention: {join_names(sorted(sweep.helped))}"
+    if sweep.repeated:
+        yield f"took effect more than once in some runs: {join_names(sorted(sweep.repeated))}"
+    if (reruns := summary.reruns) is not None and reruns.seeds:
+        yield f"{reruns.seeds} of the seeds rerun in the full tier; injected faults: {_fault_counts(reruns)}"
+
+
+def explored_faults(sweep: FlowSweep) -> str:
+    return ", ".join(_format_coverage(name, entry) for name, entry in sweep.explored.items())
+
+
+def _fault_counts(sweep: FlowSweep) -> str:
+    """Format the number of injected faults by kind."""
+    return ", ".join(f"{name} {sweep.fired[name]}" for name in FAULTS if sweep.fired[name]) or "none"
+
+
+def _format_coverage(name: str, covered: Coverage) -> str:
+    """Format coverage, as in `412 crash points` or `97 of 412 crash points`."""
+    words = name.replace("_", " ").removesuffix("s" if covered.there_are == 1 else "")
+    some = "" if covered.tried == covered.there_are else f"{covered.tried:,} of "
+    return f"{some}{covered.there_are:,} {words}"
