@@ -15,6 +15,7 @@ from attrs import evolve, field, frozen
 from graft.errors import UsageError
 from graft.plan.python_types import PythonType
 from graft.plan.trees import Tree, Type
+from graft.statuses import STATUSES
 
 InvariantKind = Literal["always", "at_end", "eventually", "sometimes"]
 
@@ -148,6 +149,7 @@ class Simulation:
         declared: The steps with an explicit `effect`.
         runs: The runs to simulate, whose params override `params`. Empty means one run.
         base: The directory from which step functions and custom models are imported.
+        unattended: No operator retries parked steps or resolves uncertain ones.
     """
 
     members: int = 3
@@ -161,10 +163,12 @@ class Simulation:
     overlaps: tuple[OverlapQuery, ...] = ()
     base: str = "."
     python_results: Mapping[str, PythonType] = field(factory=dict, hash=False)  # the Python types behind `results`
+    unattended: bool = False
 
-    def with_overrides(self, members: int | None, faults: Sequence[str]) -> Simulation:
+    def with_overrides(self, members: int | None, faults: Sequence[str], *, unattended: bool = False) -> Simulation:
         """Return a copy with the member count and the faults overridden, unless None or empty."""
-        return evolve(self, members=self.members if members is None else members, faults=tuple(faults) or self.faults)
+        members = self.members if members is None else members
+        return evolve(self, members=members, faults=tuple(faults) or self.faults, unattended=unattended)
 
     with_given = with_overrides  # released alias
 
@@ -186,8 +190,10 @@ class StepMeasure(msgspec.Struct, frozen=True):
 
 KEY: Final = "KEY"
 MEASURES: Final[dict[str, StepMeasure]] = {
+    "effects": StepMeasure(("STEP",), "int", "the number of times the step took effect, including repeats"),
     "count": StepMeasure(("STEP",), "int", "the number of effects the step had, counting each idempotency key once"),
     "attempts": StepMeasure(("STEP",), "int", "the number of attempts started"),
+    "status": StepMeasure(("STEP",), ("enum", tuple(STATUSES)), "the step's status in the latest run"),
     "order": StepMeasure(
         ("STEP", "OTHER"), "bool", "whether the first step had its effect before the second one, if that had any"
     ),

@@ -21,11 +21,17 @@ class ModelField:
 
 @frozen
 class WorldModel:
-    """A service model, its readable fields, and whether it deduplicates requests by idempotency key."""
+    """A service model and its readable fields.
+
+    Attributes:
+        is_idempotent: It deduplicates requests by idempotency key.
+        checks_undos: An undo must identify the effect that it compensates.
+    """
 
     doc: str
     fields: Mapping[str, ModelField] = field(hash=False)
     is_idempotent: bool = False
+    checks_undos: bool = True
 
 
 _SENT: Any = ("list", ("record", (("step", "string"), ("data", "any"))))
@@ -33,8 +39,8 @@ _CHARGES: Any = ("list", ("record", (("id", "string"), ("step", "string"), ("dat
 
 MODELS: Final[dict[str, WorldModel]] = {
     "payments": WorldModel(
-        "a payment service with idempotency keys. An undo refunds a charge, as does a request that names its `id` or "
-        "its step's key",
+        "a payment service with idempotency keys. An undo refunds the charge that it identifies, as does any request "
+        "that names the charge's `id` or its step's key",
         {
             "charges": ModelField(_CHARGES, "charges that were not refunded"),
             "refunds": ModelField(_CHARGES, "refunded charges"),
@@ -44,14 +50,15 @@ MODELS: Final[dict[str, WorldModel]] = {
     "mail": WorldModel(
         "a mail server without idempotency keys: duplicates are delivered",
         {"sent": ModelField(_SENT, "sent messages, in order")},
+        checks_undos=False,
     ),
     "queue": WorldModel(
-        "a queue without idempotency keys. An undo removes its step's messages",
+        "a queue without idempotency keys. An undo removes the messages that it identifies",
         {"messages": ModelField(_SENT, "queued messages, in order")},
     ),
     "store": WorldModel(
         "an object store, keyed by the request's `name` or URL. Writes overwrite, `GET` reads, and `DELETE` or an "
-        "undo removes an object",
+        "undo removes the object that it identifies",
         {
             "objects": ModelField(("table", "any"), "stored objects, by name"),
             "replaced": ModelField(("list", "string"), "names of objects that one step wrote and another overwrote"),

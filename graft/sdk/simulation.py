@@ -55,6 +55,7 @@ class SimulationOptions:
     faults: tuple[str, ...] = ()
     budget: float | None = None
     jobs: int = 1
+    unattended: bool = False
     trace: bool = False
     strict: bool = False
     save_seeds: str | None = None
@@ -66,7 +67,13 @@ class SimulationOptions:
     def rerun_command(self, flow: str, result: FlowResult) -> str:
         """Return the command that reproduces a run with the same faults."""
         same = replay_command(
-            flow, result, members=self.members, faults=self.faults, explore=self.explore, tier=self.tier
+            flow,
+            result,
+            members=self.members,
+            faults=self.faults,
+            explore=self.explore,
+            tier=self.tier,
+            unattended=self.unattended,
         )
         return f"{same} {ALLOW_OUTSIDE}" if self.allow_outside else same
 
@@ -101,7 +108,7 @@ class TierRuns:
 
     @classmethod
     def of(cls, compiled: Compiled, options: SimulationOptions) -> TierRuns:
-        simulation = compiled.simulation.with_overrides(options.members, options.faults)
+        simulation = compiled.simulation.with_overrides(options.members, options.faults, unattended=options.unattended)
         simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(options.tier or CORE))
         return cls(options, simulator)
 

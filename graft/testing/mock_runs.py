@@ -15,7 +15,7 @@ from graft.plan.sim_settings import Expectation
 from graft.sdk.mocked_flows import CallingLine, NamedFlow, compile_mocked
 from graft.sim.flow.cases import run_case
 from graft.sim.flow.invariants import planned_steps
-from graft.sim.flow.steps import EffectLedger
+from graft.sim.flow.measures import StepMeasures
 
 
 @frozen
@@ -40,12 +40,16 @@ class PlayedRun:
     steps: Mapping[str, str]
     seconds: float
     story: tuple[str, ...]
-    _deeds: EffectLedger = field(repr=False, eq=False)
+    _deeds: StepMeasures = field(repr=False, eq=False)
     _names: frozenset[str] = field(repr=False, eq=False)
 
     def count(self, step: str) -> int:
         """Count a step's side effects. Effects with the same idempotency key count once."""
         return self._deeds.count(self._check_name(step))
+
+    def effects(self, step: str) -> int:
+        """Count a step's side effects, including repeats."""
+        return self._deeds.effects(self._check_name(step))
 
     def attempts(self, step: str) -> int:
         """Count a step's attempts."""
@@ -90,5 +94,5 @@ def play(
         seconds=result.seconds,
         story=tuple(line.text for line in result.run.story),
         deeds=result.effects,
-        names=frozenset((*planned_steps(compiled.plan), *hooks, *result.effects.nodes)),
+        names=frozenset((*planned_steps(compiled.plan), *hooks, *result.effects.started_tasks)),
     )

@@ -49,6 +49,7 @@ def fault_plans(
     members: int | None = None,
     tier: str | None = None,
     max_faults: int = MAX_FAULTS,
+    unattended: bool = False,
 ) -> SearchStrategy[FaultPlan]:
     """Return a Hypothesis strategy for `FaultPlan` objects. Hypothesis must be installed.
 
@@ -58,6 +59,7 @@ def fault_plans(
         members: The cluster size, overriding the flow's `[sim]` table.
         tier: `"core"` (the default) or `"full"`.
         max_faults: The maximum number of faults in a plan.
+        unattended: Simulate without an operator to rescue parked or uncertain steps.
 
     Raises:
         InvalidFlow: If the flow does not compile.
@@ -65,7 +67,7 @@ def fault_plans(
     """
     from hypothesis import strategies
 
-    tested = TestedFlow.of(flow, members, faults, tier)
+    tested = TestedFlow.of(flow, members, faults, tier, unattended=unattended)
     names = [fault.name for fault in fault_points(tested.simulator, tested.simulator.profile)]
     fault_name = strategies.sampled_from(names) if names else strategies.nothing()
     chosen = strategies.lists(fault_name, max_size=min(max_faults, len(names)), unique=True)

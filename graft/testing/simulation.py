@@ -37,11 +37,13 @@ class TestedFlow:
     simulator: FlowSimulator
 
     @classmethod
-    def of(cls, flow: NamedFlow, members: int | None, faults: Sequence[str], tier: str | None) -> TestedFlow:
+    def of(
+        cls, flow: NamedFlow, members: int | None, faults: Sequence[str], tier: str | None, *, unattended: bool = False
+    ) -> TestedFlow:
         """Compile and prepare a flow. Raises `InvalidFlow` or `UsageError`."""
         faults = faults.split(",") if isinstance(faults, str) else faults
         compiled = compile_flow(str(flow), allow_outside=True)
-        simulation = compiled.simulation.with_overrides(members, faults)
+        simulation = compiled.simulation.with_overrides(members, faults, unattended=unattended)
         simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(tier or CORE))
         simulator.check_results()
         return cls(str(flow), members, tuple(faults), tier, simulator)
@@ -55,7 +57,13 @@ class TestedFlow:
     def replay_command(self, result: FlowResult, *, explore: bool) -> str:
         """Return the command that reproduces a run."""
         return replay_command(
-            self.flow, result, members=self.members, faults=self.faults, explore=explore, tier=self.tier
+            self.flow,
+            result,
+            members=self.members,
+            faults=self.faults,
+            explore=explore,
+            tier=self.tier,
+            unattended=self.simulator.scenario.simulation.unattended,
         )
 
 
@@ -84,6 +92,7 @@ class simulate:
         seeds: The number of seeds, or an iterable of seeds.
         faults: The fault kinds to inject, overriding the flow's `[sim]` table.
         members: The cluster size, overriding the flow's `[sim]` table.
+        unattended: Simulate without an operator to rescue parked or uncertain steps.
         explore: Enumerate faults exhaustively instead of drawing them from seeds.
         tier: `"core"` (the default) or `"full"`.
     """
@@ -92,6 +101,7 @@ class simulate:
     seeds: int | Iterable[int] = field(default=200, kw_only=True)
     faults: Sequence[str] = field(default=(), kw_only=True)
     members: int | None = field(default=None, kw_only=True)
+    unattended: bool = field(default=False, kw_only=True)
     explore: bool = field(default=False, kw_only=True)
     tier: str | None = field(default=None, kw_only=True)
     _is_used: bool = field(default=False, init=False)
@@ -125,7 +135,8 @@ class simulate:
             UsageError: If the flow cannot be simulated.
         """
         self._is_used = True
-        tested, sweep = TestedFlow.of(self.flow, self.members, self.faults, self.tier), FlowSweep()
+        tested = TestedFlow.of(self.flow, self.members, self.faults, self.tier, unattended=self.unattended)
+        sweep = FlowSweep()
         simulator = evolve(
             tested.simulator,
             assertion=partial(_check_claim, claim, partial(tested.replay_command, explore=self.explore)),

@@ -34,12 +34,15 @@ FAULTY = {
     "left-out": "at_end",
     "lost-count": "at_end",
     "lost-refund": "left_behind",
+    "missing-receipt": "no_end",
     "no-answer": "no_end",
     "pool-deadlock": "no_end",
     "quick-approval": "always",
     "short-timeout": "calm",
     "two-letters": "always",
+    "two-migrations": "always",
     "two-schedules": "always",
+    "wrong-refund": "wrong_undo",
     "wrong-report": "always",
 }
 SEEDS = 100  # enough to find each bug

@@ -49,7 +49,9 @@ def test_idempotency_key_deduplicates_payments() -> None:
     assert len(outside.facts()["payments"]["charges"]) == 3
 
 
-@pytest.mark.parametrize("refund", [{"undoes": "run:pay"}, {"data": {"of": "ch_1"}}, {"data": [{"of": "run:pay"}]}])
+@pytest.mark.parametrize(
+    "refund", [{"undoes": "run:pay", "data": ["ch_1"]}, {"data": {"of": "ch_1"}}, {"data": [{"of": "run:pay"}]}]
+)
 def test_charge_is_refunded_by_any_of_its_identifiers(refund: dict[str, Any]) -> None:
     outside = world("payments")
     outside.handle(effect())
@@ -70,7 +72,7 @@ def test_mail_and_queue_do_not_deduplicate() -> None:
         outside.handle(effect())
         outside.handle(effect())
         assert len(outside.facts()[name][field]) == 2
-    outside.handle(effect("run:pay.undo", undoes="run:pay"))
+    outside.handle(effect("run:pay.undo", undoes="run:pay", data={"of": "run:pay"}))
     assert outside.facts()["queue"]["messages"] == []
 
 
@@ -83,7 +85,7 @@ def test_store_tracks_overwrites() -> None:
     assert outside.facts()["store"]["replaced"] == ["stock.csv"]
     outside.handle(effect("run:c", method="GET", data={"name": "stock.csv"}))
     assert outside.responses["run:c"] == {"name": "stock.csv"}
-    outside.handle(effect("run:b.undo", undoes="run:b"))
+    outside.handle(effect("run:b.undo", undoes="run:b", data={"name": "stock.csv"}))
     with pytest.raises(Declined, match=r"http\.404"):
         outside.handle(effect("run:d", method="GET"))
 

@@ -164,7 +164,7 @@ MOCK = Fields(
 )
 INVARIANT = Fields(
     {phase: KeySpec(InvariantExpression(), f"what {doc}") for phase, doc in INVARIANT_KINDS.items()},
-    example="""{ always = "count('charge') <= 1" }""",
+    example="""{ always = "effects('charge') <= 1" }""",
 )
 SIM_RUN = Fields(
     {

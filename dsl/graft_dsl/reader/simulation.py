@@ -69,7 +69,7 @@ def _count_models(sim: dict[str, Any]) -> int:
     return sum(isinstance(mock, dict) and "model" in mock for mock in mocks.values()) if isinstance(mocks, dict) else 0
 
 
-SIM_EXAMPLE = """always = "count('charge') <= 1\""""
+SIM_EXAMPLE = """always = "effects('charge') <= 1\""""
 
 
 # Names

@@ -15,8 +15,9 @@ from graft.plan.error_types import matches
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.sim_settings import Expectation, Simulation
 from graft.sim.flow.interfaces import FlowMember
+from graft.sim.flow.measures import StepMeasures
 from graft.sim.flow.scenarios import prepare_scenario
-from graft.sim.flow.steps import EffectLedger, known_name, step_name
+from graft.sim.flow.steps import known_name, step_name
 from graft.sim.flow.world import FlowResult, FlowTrial, FlowWorld, Scenario
 from graft.statuses import FINAL
 
@@ -43,7 +44,7 @@ class CaseResult:
     seconds: float
     outputs: Mapping[str, Any]
     errors: tuple[str, ...]
-    effects: EffectLedger
+    effects: StepMeasures
 
 
 def run_case(plan: Plan, simulation: Simulation, expected: Expectation) -> CaseResult:
@@ -60,7 +61,7 @@ def run_case(plan: Plan, simulation: Simulation, expected: Expectation) -> CaseR
         seconds=result.story[-1].at_us / 1e6 if result.story else 0.0,
         outputs=result.outputs or {},
         errors=tuple(world.errors),
-        effects=world.steps.effects,
+        effects=world.checker.measures,
     )
 
 
@@ -94,7 +95,8 @@ def _differences(world: _CaseWorld, expected: Expectation) -> Iterator[str]:
                 yield f"outputs.{name}: expected {_format_value(value)}, got {_format_value(actual)}"
     planned = {*world.scenario.planned, *(hook_name(hook.name) for hook in world.scenario.cluster.graph.plan.hooks)}
     for name, status in expected.steps.items():
-        ended = sorted({end.status for path, end in world.ended.items() if name in (path, step_name(path))})
+        key = name if "[" in name else step_name(name)
+        ended = sorted({end.status for path, end in world.ended.items() if key in (path, step_name(path))})
         if not ended and known_name(name, planned) not in planned:
             yield f"{name}: no such step"
         elif (actual := ended or ["pending"]) != [status]:

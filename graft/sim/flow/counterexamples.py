@@ -47,6 +47,7 @@ def replay_command(
     faults: Sequence[str],
     explore: bool = False,
     tier: str | None = None,
+    unattended: bool = False,
 ) -> str:
     """Return the command that reproduces a run. Faults that found no target are included, as they affect timing."""
     words = ["graft", "sim", flow, *(["--explore"] if explore else ["--seed", str(result.trial.seed)])]
@@ -54,6 +55,7 @@ def replay_command(
         others = sorted(result.trial.only.difference(result.struck))
         words += ["--only", ",".join([*result.struck, *others]) or "none"]
     words += ["--tier", tier] if tier else []
+    words += ["--unattended"] if unattended else []
     words += ["--members", str(members)] if members else []
     words += ["--faults", ",".join(faults)] if faults else []
     return shlex.join(words)

@@ -46,6 +46,8 @@ class FlowCoverage:
     outcomes: set[tuple[str, str, bool]] = Factory(set)  # (step, WHEN or UNTIL, value)
     sizes: set[tuple[str, int]] = Factory(set)  # (map, number of items)
     caught: set[tuple[str, str]] = Factory(set)  # (failed step, catch target)
+    witnesses: set[str] = Factory(set)  # the ids of the conditions that exercised an invariant
+    unchecked_undos: set[str] = Factory(set)  # the undos that a model had to trust
 
     def merge(self, other: FlowCoverage) -> None:
         self.ran |= other.ran
@@ -53,6 +55,8 @@ class FlowCoverage:
         self.outcomes |= other.outcomes
         self.sizes |= other.sizes
         self.caught |= other.caught
+        self.witnesses |= other.witnesses
+        self.unchecked_undos |= other.unchecked_undos
 
     def outcomes_of(self, step: str, keyword: str) -> tuple[bool, ...]:
         return tuple(value for value in (True, False) if (step, keyword, value) in self.outcomes)

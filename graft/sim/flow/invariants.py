@@ -7,25 +7,33 @@ those with an `undo` or `effect = "once"`, and POST and PATCH requests.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from attrs import evolve, frozen
 
 from graft.errors import AbsentValue, ExpressionError, UsageError
 from graft.expressions import ProgramCache
+from graft.expressions.trees import node_text
 from graft.expressions.typed_operands import is_true
 from graft.plan import Node, Plan
 from graft.plan.actions import HttpAction
 from graft.plan.quantities import render_duration
 from graft.plan.sim_settings import MAX_STEPS, FlowInvariant, InvariantKind, Simulation, mock_table, too_many_steps
-from graft.sim.flow.operands import operand_values
+from graft.sim.flow.coverage import FlowCoverage
+from graft.sim.flow.measures import StepMeasures
+from graft.sim.flow.models import ServiceModels, WrongUndo
+from graft.sim.flow.operands import abbreviate, measure_calls, operand_values
 from graft.sim.flow.runs import SimulatedRun
 from graft.sim.flow.steps import EffectLedger, SideEffect
+from graft.sim.flow.tautologies import explain_no_effects
+from graft.sim.flow.vacuity import CALLED, CONTENDED, witnesses
 
 RULES: Final[dict[str, str]] = {
     "repeated": "a step took effect twice but is not declared idempotent",
     "once": 'a step with `effect = "once"` took effect twice',
     "left_behind": "a failed run was compensated, except for a step without an `undo`",
+    "wrong_undo": "an undo does not identify the effect that it compensates to a built-in model",
     "cut_short": "a deadline expired during a retry, and is shorter than the step's total backoff",
     "no_end": "a run does not finish after all faults have healed",
     "calm": "a run does not succeed even without faults",
@@ -101,6 +109,11 @@ def has_lasting_effect(node: Node) -> bool:
     return node.effect != "pure" and (is_request or node.undo is not None or node.effect == "once")
 
 
+def key_template(step: str) -> str:
+    """Return the template with which a step's undo reads the step's idempotency key."""
+    return f"`${{ {node_text(step.rpartition('/')[2])}.key }}`"
+
+
 def total_backoff_ms(node: Node) -> int:
     """Estimate a step's total backoff over all its retries."""
     retry, total, backoff = node.retry, 0.0, 0.0
@@ -116,7 +129,7 @@ class InvariantChecker:
     """The invariant checker of one run.
 
     `facts` resolves `params`, `run`, `outputs` and `world`, and `line` returns the trace length. `seen` holds the
-    `sometimes` and `eventually` conditions that have been true.
+    `sometimes` and `eventually` conditions that have been true, and `exercised` the ids of such witnesses.
     """
 
     def __init__(
@@ -124,17 +137,31 @@ class InvariantChecker:
         simulation: Simulation,
         planned: Mapping[str, PlannedStep],
         effects: EffectLedger,
+        models: ServiceModels,
         programs: ProgramCache,
         facts: Callable[[str], Any],
         line: Callable[[], int],
     ) -> None:
         self._simulation, self._planned, self._effects, self._programs = simulation, planned, effects, programs
-        self._facts, self._line = facts, line
+        self._models, self._facts, self._line = models, facts, line
+        self._witnesses = [witnesses(invariant) for invariant in simulation.invariants]
+        self._reads_statuses = any(
+            function == "status" or (step in planned and planned[step].node.kind == "wait")
+            for invariant in simulation.invariants
+            for function, steps in measure_calls(invariant.tree)
+            for step in steps
+        )
+        self.measures = StepMeasures(simulation, effects)
+        self.exercised: set[str] = set()
         self.findings: dict[tuple[str, str], Finding] = {}
         self.seen: set[str] = set()
 
     def add(self, finding: Finding) -> None:
         self.findings.setdefault(finding.key, evolve(finding, line=self._line()))
+
+    def extend_coverage(self, coverage: FlowCoverage) -> FlowCoverage:
+        """Add what the run showed about the invariants and models to its coverage."""
+        return evolve(coverage, witnesses=self.exercised, unchecked_undos=self._models.unchecked_undos)
 
     def check_effect(self, effect: SideEffect) -> None:
         """Check the invariants after a step took effect."""
@@ -142,7 +169,22 @@ class InvariantChecker:
         times = sum(other.key == effect.key and other.name == effect.name for other in self._effects.all)
         if planned is not None and not effect.undoes and times > 1:
             self._report_repeat(effect.name, planned.node)
+        while self._models.wrong_undos:
+            self._report_wrong_undo(self._models.wrong_undos.pop(0))
         self.check_invariants()
+
+    def _report_wrong_undo(self, undo: WrongUndo) -> None:
+        effect, paths = undo.effect, {effect.key: effect.path for effect in self._effects.all}
+        step = effect.step.removesuffix(".undo")
+        intended = paths.get(effect.undoes, step)
+        text = f"`{effect.step}` sends nothing that identifies the effect of `{intended}`, which therefore remains"
+        if undo.actual:
+            text = (
+                f"`{effect.step}` undoes the effect of `{paths.get(undo.actual, undo.actual)}` instead of `{intended}`"
+            )
+        hint = f"send {key_template(step)}, which identifies the effect even if its response was lost"
+        values = (("target", abbreviate(effect.target)), ("sent", abbreviate(effect.data)))
+        self.add(Finding("wrong_undo", effect.step, text, hint, values=values))
 
     def _report_repeat(self, name: str, node: Node) -> None:
         if node.effect == "once":
@@ -169,6 +211,7 @@ class InvariantChecker:
 
     def check_invariants(self) -> None:
         """Evaluate the user's invariants in the current state."""
+        self._note_witnesses("always")
         for invariant in self._simulation.invariants:
             if invariant.moment == "always" and not self._holds(invariant):
                 self._report_violation(invariant)
@@ -178,6 +221,19 @@ class InvariantChecker:
                 and self._holds(invariant)
             ):
                 self.seen.add(invariant.text)
+
+    def check_statuses(self) -> None:
+        """Evaluate the invariants after steps changed status, if any of them can depend on that."""
+        if self._reads_statuses:
+            self.check_invariants()
+
+    def _note_witnesses(self, moment: InvariantKind) -> None:
+        for invariant, conditions in zip(self._simulation.invariants, self._witnesses, strict=True):
+            for witness in conditions:
+                if invariant.moment == moment and witness.id not in self.exercised:
+                    with suppress(ExpressionError):  # it reads a value that is still missing
+                        if is_true(witness.condition(self._value)):
+                            self.exercised.add(witness.id)
 
     def check_deadline(self, deadline_ms: int, waiting: Iterable[str]) -> None:
         """Check the steps that were backing off when a deadline expired."""
@@ -194,6 +250,7 @@ class InvariantChecker:
 
     def check_final(self, runs: Sequence[SimulatedRun], *, is_fault_free: bool) -> None:
         """Run the final checks after all runs and attempts have finished."""
+        self._note_witnesses("at_end")
         self.check_invariants()
         for run in runs:
             is_replaced = run.status == "cancelled" and len(runs) > 1  # by `cancel_running`
@@ -231,11 +288,25 @@ class InvariantChecker:
         self.add(Finding("left_behind", name, text, hint))
 
     def _report_violation(self, invariant: FlowInvariant) -> None:
-        if (invariant.moment, invariant.text) not in self.findings:
-            text = f"{_VIOLATIONS[invariant.moment]}: {invariant.text}"
-            self.add(
-                Finding(invariant.moment, invariant.text, text, values=operand_values(invariant.tree, self._value))
-            )
+        if (invariant.moment, invariant.text) in self.findings:
+            return
+        self.exercised.update(witness.id for witness in witnesses(invariant))
+        text, values = f"{_VIOLATIONS[invariant.moment]}: {invariant.text}", operand_values(invariant.tree, self._value)
+        self.add(Finding(invariant.moment, invariant.text, text, self._hint(invariant), values=values))
+
+    def _hint(self, invariant: FlowInvariant) -> str:
+        """Suggest a fix for the common causes of a violation."""
+        for function, (step, *_) in measure_calls(invariant.tree):
+            if function == "effects" and self._value(f"effects {step}") > self._value(f"count {step}"):
+                return (
+                    f'`{step}` was repeated with the same idempotency key: set effect = "once" to prevent that, or '
+                    f"use count({step!r}) if the service deduplicates by key"
+                )
+            if function == "overlap" and self._effects.overlaps:
+                return (
+                    f"runs and items that must not overlap in `{step}` need the same `concurrency` key, with limit = 1"
+                )
+        return explain_no_effects(invariant.tree, {name: step.node for name, step in self._planned.items()})
 
     def _holds(self, invariant: FlowInvariant) -> bool:
         try:
@@ -247,14 +318,9 @@ class InvariantChecker:
             ) from None
 
     def _value(self, name: str) -> Any:
-        function, _, argument = name.partition(" ")
-        match function:
-            case "count":
-                return self._effects.count(argument)
-            case "attempts":
-                return self._effects.attempts(argument)
-            case "order":
-                return self._effects.is_in_order(*argument.split(" "))
-            case "overlap":
-                return name in self._effects.overlaps
-        return self._facts(name)
+        if name.startswith(CALLED):
+            return name.removeprefix(CALLED) in self._models.called
+        if name.startswith(CONTENDED):
+            keys = list(self._effects.overlap_keys.get(name.removeprefix(CONTENDED), {}).values())
+            return len(set(map(repr, keys))) < len(keys)
+        return self.measures.value(name, self._facts("run")["id"]) if " " in name else self._facts(name)

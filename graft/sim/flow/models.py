@@ -7,17 +7,19 @@ randomness and no class-level state.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
+from urllib.parse import parse_qsl, unquote
 
 import msgspec
-from attrs import frozen
+from attrs import Factory, evolve, frozen
 
 from graft.errors import UsageError
 from graft.plan.sim_settings import Simulation
-from graft.plan.world_models import world_name
+from graft.plan.world_models import MODELS, world_name
+from graft.sim.flow.undo_targets import Field, UndoTargets, explicit_targets, fields, url_fields
 
 
 class Declined(Exception):
@@ -44,6 +46,7 @@ class StepEffect:
         target: The URL, command or function.
         method: The HTTP method, for a request.
         data: The request's `json`, the function's arguments or the command's `env`.
+        inputs: All evaluated fields of the action, such as `headers` and `query`.
     """
 
     step: str
@@ -53,6 +56,15 @@ class StepEffect:
     target: str
     method: str
     data: Any
+    inputs: Mapping[str, Any] = Factory(dict)
+
+
+@frozen
+class WrongUndo:
+    """An undo that refers to the effect with the key `actual` instead of its own, or to none if that is ""."""
+
+    effect: StepEffect
+    actual: str
 
 
 class ServiceModel(Protocol):
@@ -75,7 +87,7 @@ class PaymentService:
             duplicate := next((e for e in payments if self._keys[e["id"]] == effect.key), None)
         ):
             return {"id": duplicate["id"]}
-        references = {effect.undoes, *_strings(effect.data)}
+        references = {effect.undoes} if effect.undoes else {text for _, text in fields(effect.data)}
         for charge in payments:
             if not references.isdisjoint((charge["id"], self._keys[charge["id"]])):
                 self._refund(charge)
@@ -153,13 +165,28 @@ BUILTIN_MODELS: Final[dict[str, Callable[[], ServiceModel]]] = {
 }
 
 
-def _strings(data: Any) -> Iterator[str]:
-    """Yield every string nested in a value."""
-    if isinstance(data, str):
-        yield data
-    elif isinstance(data, (dict, list)):
-        for item in data.values() if isinstance(data, dict) else data:
-            yield from _strings(item)
+def _payload_fields(effect: StepEffect) -> list[Field]:
+    """Return the values in an effect's payload, query and command line."""
+    data = dict(parse_qsl(effect.data)) or effect.data if isinstance(effect.data, str) else effect.data
+    return [*fields([data, effect.inputs.get("query"), list(effect.inputs.get("argv", ()))[1:]])]
+
+
+def _request_fields(effect: StepEffect, *, url_is_name: bool) -> list[Field]:
+    """Return the values by which an undo may refer to an effect. In a URL, `/orders/17` contributes `17`."""
+    sent = _payload_fields(effect)
+    sent += [(name, text) for name, text in fields(effect.inputs.get("headers")) if name.lower() == "idempotency-key"]
+    if effect.method:
+        path, _, query = effect.target.partition("?")
+        segments = url_fields(path)
+        sent += [*parse_qsl(query), *((name, text) for name, text in segments if name.endswith("s"))]
+        sent += [("url", unquote(effect.target)), *segments[-1:]] if url_is_name else []
+    return sent
+
+
+def _undo_fields(effect: StepEffect) -> list[Field]:
+    """Return all values that an undo sends."""
+    url = [("url", unquote(effect.target)), *url_fields(effect.target)] if effect.method else []
+    return [*url, *_payload_fields(effect), *fields(effect.inputs.get("headers"))]
 
 
 # Loading
@@ -198,12 +225,22 @@ def _guarded(name: str, call: Callable[..., Any], *args: Any) -> Any:
 
 
 class ServiceModels:
-    """The model instances of one run. `responses` holds their responses by idempotency key."""
+    """The model instances of one run.
+
+    Attributes:
+        responses: Their responses, by idempotency key.
+        called: The `world` names of the models that received an effect.
+        wrong_undos: The undos that did not refer to the effect that they compensate.
+        unchecked_undos: The names of commands and functions that were assumed to undo the right effect.
+    """
 
     def __init__(self, simulation: Simulation, factories: Mapping[str, Callable[[], ServiceModel]]) -> None:
         self._models = {name: make() for name, make in factories.items()}
         self._step_models = {step: mock.model for step, mock in simulation.mocks.items() if mock.model}
+        self._targets = {name: UndoTargets() for name in factories if name in MODELS and MODELS[name].checks_undos}
         self.responses: dict[str, Any] = {}
+        self.called, self.unchecked_undos = set[str](), set[str]()
+        self.wrong_undos: list[WrongUndo] = []
 
     def model_of(self, step: str) -> str:
         """Return the name of a step's model, or "". An undo defaults to the model of its step."""
@@ -212,8 +249,37 @@ class ServiceModels:
     def handle(self, effect: StepEffect) -> None:
         """Pass an effect to its model, which may raise `Declined`."""
         name = self.model_of(effect.step)
+        self.called.add(world_name(name))
+        targets = self._targets.get(name)
+        if targets is not None and effect.undoes:
+            effect = evolve(effect, undoes=self._resolve_undo(targets, effect))
+            if not effect.undoes:
+                return
         answer = _guarded(name, self._models[name].handle, effect)
         self.responses[effect.key] = _guarded(name, _plain, answer)
+        if targets is not None and not effect.undoes and effect.method != "GET":
+            targets.add_request(
+                effect.key, _request_fields(effect, url_is_name=effect.method == "PUT" or name == "store")
+            )
+            targets.add_response(effect.key, answer)
+
+    def add_alias(self, key: str, value: Any) -> None:
+        """Accept a value as identifying an effect. A mock's `returns` can differ from the model's response."""
+        for targets in self._targets.values():
+            if key in targets:
+                targets.add_response(key, value)
+
+    def _resolve_undo(self, targets: UndoTargets, undo: StepEffect) -> str:
+        """Return the key of the effect that the service would undo, or "", and record a mismatch."""
+        sent = _undo_fields(undo)
+        actual = targets.find(undo.undoes, sent)
+        if actual == undo.undoes or not (actual or undo.undoes in targets):
+            return actual
+        if not (actual or undo.method or explicit_targets(sent)):  # mocked code may look the effect up itself
+            self.unchecked_undos.add(undo.step)
+            return undo.undoes
+        self.wrong_undos.append(WrongUndo(undo, actual))
+        return actual
 
     def facts(self) -> dict[str, Any]:
         """Return the public attributes of each model, which invariants read as `world`."""

@@ -1,10 +1,12 @@
 """Simulated operators, who answer waiting steps and unblock stuck runs.
 
-They know which effects occurred, so they always resolve uncertain steps correctly.
+They know which effects occurred, so they always resolve uncertain steps correctly. In an unattended simulation,
+they only answer approvals and send signals.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -18,6 +20,7 @@ from graft.plan.actions import WaitAction
 from graft.plan.sim_settings import NO_ANSWER, Mock, Simulation
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import FlowMember, KnownSteps
+from graft.sim.flow.invariants import Finding, key_template
 from graft.sim.flow.mock_values import param_example
 from graft.sim.flow.runs import display_path
 from graft.sim.flow.steps import MockWorker, step_name
@@ -26,12 +29,19 @@ from graft.sim.rng import stream
 READ_US: Final = 1_000_000  # minimum response time
 ANSWER_US: Final = 2_000_000  # mean additional response time
 MAX_INTERVENTIONS: Final = 20  # manual interventions per simulation
+_UNATTENDED_HINTS: Final = {
+    "uncertain": "give the step a `check` with a `retry`; if a check cannot decide, only an operator can",
+    "parked": "allow more attempts in its `retry`, and alert an operator with an `[on.give_up]` hook",
+}
 
 
 class Operators:
     """The operators of one simulation. `unblocked` lists the steps that needed manual intervention."""
 
-    def __init__(self, simulation: Simulation, seed: int, steps: MockWorker, known: KnownSteps) -> None:
+    def __init__(
+        self, simulation: Simulation, seed: int, steps: MockWorker, known: KnownSteps, log: Callable[[str], None]
+    ) -> None:
+        self._log = log
         self._simulation, self._seed, self._steps, self._known = simulation, seed, steps, known
         self.cluster: FlowCluster
         self.unblocked: list[str] = []
@@ -63,7 +73,8 @@ class Operators:
         else:
             value = msgspec.json.encode(form_answer(action, path, payload, "ann", orchestrator.values.clock))
             answer = AnswerWait(key[0], path, key[1], key[2], value=value, why="approved by ann")
-        self.cluster.after(delay, self._submit, answer)
+        verb = f"sends the signal `{action.signal}` to" if action.signal else "rejects" if failure else "approves"
+        self.cluster.after(delay, self._perform, f"{verb} `{_display_path(process, step)}`", answer)
 
     def _payload(self, action: WaitAction, name: str) -> Any:
         """Return the form values of an approval, or the payload of a signal."""
@@ -77,18 +88,40 @@ class Operators:
         } | mocked
 
     def unblock(self, run: int) -> bool:
-        """Retry or resolve one blocked step. Return False if there is none."""
-        leader = self.cluster.leader
-        if leader is None or len(self.unblocked) >= MAX_INTERVENTIONS:
+        """Retry or resolve one blocked step. Return False if there is none that an operator can help."""
+        if self._simulation.unattended or len(self.unblocked) >= MAX_INTERVENTIONS:
             return False
+        for leader, step, path in self._blocked_steps(run):
+            if _has_invalid_inputs(step) and path in self.unblocked:
+                continue
+            self.unblocked.append(path)
+            command, action = self._intervention(leader, step), f"retries `{path}`"
+            if isinstance(command, ResolveStep):
+                action = f"resolves `{path}`: it {'took' if command.did else 'did not take'} effect"
+            self._perform(action, command)
+            return True
+        return False
+
+    def diagnose(self, run: int) -> Iterator[Finding]:
+        """Yield a finding for each blocked step that no operator will rescue."""
+        for _, step, path in self._blocked_steps(run):
+            name = step_name(path)
+            if step.error is not None and _has_invalid_inputs(step):
+                text = f"`{path}` can never succeed, so the run does not finish: {step.error.title}"
+                yield Finding("no_end", name, text, _invalid_inputs_hint(name, step.error.title))
+            elif self._simulation.unattended:
+                state = "uncertain" if step.status == "uncertain" else "parked"
+                text = f"the run does not finish without an operator: `{path}` is {state} ({step.reason})"
+                yield Finding("no_end", name, text, _UNATTENDED_HINTS[state])
+
+    def _blocked_steps(self, run: int) -> Iterator[tuple[FlowMember, Step, str]]:
+        """Yield the leader, the record and the path of each step that needs manual intervention."""
+        if (leader := self.cluster.leader) is None:
+            return
         state = leader.orchestrator.engine.state
         for step in state.steps_of_run(run):
             if (step.status == "uncertain" or state.is_parked(step)) and not state.is_open(step):
-                path = leader.orchestrator.paths.path(step.run, step.scope, step.ordinal)
-                self.unblocked.append(display_path(leader.orchestrator.values.run(run).id, path))
-                self._submit(self._intervention(leader, step))
-                return True
-        return False
+                yield leader, step, _display_path(leader, step)
 
     def _intervention(self, leader: FlowMember, step: Step) -> Command:
         key = (step.run, step.scope, step.ordinal)
@@ -103,8 +136,30 @@ class Operators:
         result = self._steps.result(name, leader.orchestrator.values.lookup(*key), subject)
         return ResolveStep(*key, took_effect, msgspec.json.encode(result))
 
+    def _perform(self, action: str, command: Command) -> None:
+        self._log(f"an operator {action}")
+        self._submit(command)
+
     def _submit(self, command: Command) -> None:
         self.cluster.submit(command, lambda applied: None)
+
+
+def _display_path(member: FlowMember, step: Step) -> str:
+    path = member.orchestrator.paths.path(step.run, step.scope, step.ordinal)
+    return display_path(member.orchestrator.values.run(step.run).id, path)
+
+
+def _has_invalid_inputs(step: Step) -> bool:
+    return step.status != "uncertain" and step.error is not None and step.error.type == "expression"
+
+
+def _invalid_inputs_hint(name: str, message: str) -> str:
+    if not name.endswith(".undo") or "has no result" not in message:
+        return "a retry evaluates the same expression again; use `default(x, …)` for values that may be missing"
+    return (
+        "an undo also runs if its step's response was lost, and then there is no result: send "
+        f"{key_template(name.removesuffix('.undo'))} instead, or use `default(x, …)`"
+    )
 
 
 def _empty_lookup(name: str) -> Any:

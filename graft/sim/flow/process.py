@@ -274,7 +274,8 @@ class FlowProcess:
     # Orchestrator orders
 
     def execute(self, orders: Sequence[Order]) -> None:
-        for order in orders:
+        # As in production, an attempt starts after the events that led to it were reported.
+        for order in sorted(orders, key=lambda order: not isinstance(order, Happened)):
             match order:
                 case BeginAttempt(assignment):
                     self.cluster.worker.start(self, assignment)

@@ -80,8 +80,11 @@ _COPY = re.compile(r"-\d+$")  # the suffix of a duplicated node
 
 
 def step_name(path: str) -> str:
-    """Return a step's name in `[sim]`, which is its path without item keys or the run prefix."""
-    return _ITEM.sub("", path).rpartition(":")[2]
+    """Return a step's name in `[sim]`, which is its path without item keys or the run prefix.
+
+    The undo of `group/step` has the path `group.undo/step.undo`, and the name `group/step.undo`.
+    """
+    return _ITEM.sub("", path).rpartition(":")[2].replace(".undo/", "/")
 
 
 def known_name(path: str, known: Container[str]) -> str:
@@ -106,7 +109,8 @@ class SideEffect:
 class EffectLedger:
     """The ordered side effects of a simulation.
 
-    `attempt_counts` is keyed by path. `overlaps` holds the `OverlapQuery.variable` of each overlap that occurred.
+    `attempt_counts` is keyed by path. `overlaps` holds the `OverlapQuery.variable` of each overlap that occurred,
+    and `overlap_keys` the key of each step path for each such variable.
     """
 
     def __init__(self) -> None:
@@ -114,6 +118,7 @@ class EffectLedger:
         self.attempt_counts = Counter[str]()
         self.nodes: dict[str, Node] = {}
         self.overlaps = set[str]()
+        self.overlap_keys: dict[str, dict[str, Any]] = {}
 
     def count(self, name: str) -> int:
         """Count a step's effects with distinct idempotency keys."""
@@ -121,11 +126,6 @@ class EffectLedger:
 
     def attempts(self, name: str) -> int:
         return sum(count for path, count in self.attempt_counts.items() if known_name(path, self.nodes) == name)
-
-    def is_in_order(self, first: str, second: str) -> bool:
-        """Return whether `first` took effect before every effect of `second`."""
-        names = [effect.name for effect in self.all if effect.name in (first, second)]
-        return second not in names or names[0] == first
 
     def uncompensated(self) -> list[SideEffect]:
         """Return the effects that were not compensated."""
@@ -205,6 +205,7 @@ class MockWorker:
         if known is None and self._try_cache(attempt):
             return
         self._note_overlaps(attempt)
+        self._note_undone(attempt)
         failure = self.observer.attempt_started(attempt)
         if known is not None:
             if known.took_us is not None:
@@ -255,6 +256,14 @@ class MockWorker:
         )
         return True
 
+    def _note_undone(self, attempt: MockAttempt) -> None:
+        """Pass the key and the result of an undo's step, as the undo reads them, to the models."""
+        if attempt.assignment.undoes_key and self.world.model_of(attempt.name):
+            node = attempt.name.removesuffix(".undo").rpartition("/")[2]
+            for field in ("key", "out"):
+                with suppress(ExpressionError):
+                    self.world.add_alias(attempt.assignment.undoes_key, attempt.lookup(f"{node}.{field}"))
+
     def _note_overlaps(self, attempt: MockAttempt) -> None:
         """Record overlaps with other running attempts, ignoring those on suspended members."""
         for question in self._simulation.overlaps:
@@ -265,6 +274,7 @@ class MockWorker:
                 attempt.keys[name] = None if question.key is None else self._programs[question.key](attempt.lookup)
             except ExpressionError as error:
                 raise UsageError(f"the key of `{name}` cannot be evaluated: {error.message}") from None
+            self.effects.overlap_keys.setdefault(name, {})[attempt.path] = attempt.keys[name]
             others = [other for other in self.running.values() if other is not attempt and not other.process.is_paused]
             if any(name in other.keys and other.keys[name] == attempt.keys[name] for other in others):
                 self.effects.overlaps.add(name)
@@ -316,6 +326,7 @@ class MockWorker:
             target=inputs.get("url") or node.action.summary(),
             method=getattr(node.action, "method", ""),
             data=next((payload for payload in sent if payload not in (None, {})), {}),
+            inputs=inputs,
         )
 
     def finish(self, attempt: MockAttempt, outcome: Outcome | None = None) -> None:

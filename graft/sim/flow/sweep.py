@@ -32,6 +32,7 @@ from graft.sim.flow.invariants import Finding
 from graft.sim.flow.mock_values import is_unconstrained
 from graft.sim.flow.scenarios import draw_trial, prepare_scenario, run_baseline
 from graft.sim.flow.steps import known_name, step_name
+from graft.sim.flow.vacuity import invariant_gaps
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, mocked_failure, run_trial
 from graft.sim.shrinking import Shrinker
 from graft.system import tune_memory
@@ -143,8 +144,9 @@ class FlowSimulator:
         covered = FlowCoverage()
         for sweep in sweeps:
             covered.merge(sweep.coverage)
-        gaps: list[Gap] = []
-        return report_coverage({name: step.node for name, step in self.scenario.planned.items()}, covered, gaps)
+        nodes = {name: step.node for name, step in self.scenario.planned.items()}
+        gaps: list[Gap] = [*invariant_gaps(self.scenario.simulation, nodes, covered)]
+        return report_coverage(nodes, covered, gaps)
 
     def reproduce(self, trial: FlowTrial, finding: Finding, *, is_short: bool = True) -> tuple[FlowResult, Finding]:
         """Reproduce a finding with its trace, shrunk if `is_short`. Raises `UsageError` if it does not recur."""

@@ -150,16 +150,16 @@ class FlowWorld:
         simulation, founded = scenario.simulation, scenario.cluster
         world = ServiceModels(simulation, scenario.models)
         self.steps = MockWorker(simulation, trial.seed, scenario.usage, scenario.programs, scenario.known, world)
-        self.operators = Operators(simulation, trial.seed, self.steps, scenario.known)
+        self.operators = Operators(simulation, trial.seed, self.steps, scenario.known, self.log)
         self.executors = MockExecutors(self.steps, self.log)
         plan = founded.graph.plan
-        self.cluster = FlowCluster(founded.members, plan, trial.seed, self.executors, self._on_report, founded.setup)
+        self.cluster = FlowCluster(founded.members, plan, trial.seed, self.executors, self._observe, founded.setup)
         self.steps.cluster = self.operators.cluster = self.cluster
         self.steps.observer = self
         self.trace: list[TraceLine] = []
         facts, line = self._fact, self.trace.__len__
         self.checker = InvariantChecker(
-            simulation, scenario.planned, self.steps.effects, scenario.programs, facts, line
+            simulation, scenario.planned, self.steps.effects, world, scenario.programs, facts, line
         )
         self.fired, self.injected = Counter[str](), list[str]()
         self.runs = [SimulatedRun(start) for start in scenario.starts]
@@ -291,6 +291,12 @@ class FlowWorld:
         self._injection_point(attempt.process.id)
 
     # Runs
+
+    def _observe(self, process: FlowMember, report: Happened) -> None:
+        """Handle the events of one log entry, which invariants see as a single change."""
+        self.checker.measures.record_report(report, process.orchestrator.paths)
+        self._on_report(process, report)
+        self.checker.check_statuses()
 
     def _on_report(self, process: FlowMember, report: Happened) -> None:
         record = process.orchestrator.values.run(report.run)
@@ -496,7 +502,9 @@ class FlowWorld:
     def _report_stuck(self, reason: str) -> None:
         self.is_finished = True
         self.log(f"the run does not finish: {reason}")
-        self.checker.add(Finding("no_end", "", f"the run does not finish: {reason}"))
+        blocked = [finding for run in self.runs for finding in self.operators.diagnose(run.no)]
+        for finding in blocked or [Finding("no_end", "", f"the run does not finish: {reason}")]:
+            self.checker.add(finding)
 
     def _stuck_reason(self) -> str:
         leader = self.cluster.leader
@@ -535,7 +543,7 @@ class FlowWorld:
                 dict(self._operations),
                 tuple(self._jobs),
             ),
-            coverage=self._coverage.finish(effects.nodes, self.steps.called),
+            coverage=self.checker.extend_coverage(self._coverage.finish(effects.nodes, self.steps.called)),
             helped=tuple(self.operators.unblocked),
             repeated=tuple(sorted({name for (name, _), times in done.items() if times > 1})),
             trace_hash=self.cluster.trace.hexdigest(),

@@ -84,6 +84,7 @@ def _seeds(ctx: click.Context, param: click.Parameter, text: str | None) -> rang
     callback=_names,
     help=f"Inject only these faults: {', '.join(FAULTS)}. Or whole classes: {', '.join(FAULT_CLASSES)}.",
 )
+@click.option("--unattended", is_flag=True, help="Simulate without an operator to rescue parked or uncertain steps.")
 @click.option("--budget", metavar="TIME", callback=_seconds, help="Time limit, such as 60s.")
 @click.option("--jobs", metavar="N", type=click.IntRange(1), default=1, help="Use N processes.")
 @click.option(
