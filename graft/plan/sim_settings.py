@@ -100,6 +100,8 @@ class Mock(msgspec.Struct, frozen=True):
     Attributes:
         fails: Probabilities of error types, `lost_reply` and `no_answer`.
         errors: The errors of its first attempts, in order.
+        recorded: Its results in a recorded run, by path. `recorded_state` and `recorded_ms` hold the state updates
+            and durations. Explicit settings take precedence.
         may_stay: Allow its effect to remain after the run fails.
         model: The service it acts on: a name from `graft.plan.world_models`, or `package.module:Class`.
         real: Call the real function in the full tier.
@@ -114,6 +116,9 @@ class Mock(msgspec.Struct, frozen=True):
     may_stay: bool = False
     model: str = ""
     real: bool = False
+    recorded: Mapping[str, Any] = {}
+    recorded_state: Mapping[str, dict[str, Any] | None] = {}
+    recorded_ms: Mapping[str, int] = {}
 
 
 @frozen
@@ -164,6 +169,7 @@ class Simulation:
     base: str = "."
     python_results: Mapping[str, PythonType] = field(factory=dict, hash=False)  # the Python types behind `results`
     unattended: bool = False
+    min_slots: int = 0  # in the whole cluster
 
     def with_overrides(self, members: int | None, faults: Sequence[str], *, unattended: bool = False) -> Simulation:
         """Return a copy with the member count and the faults overridden, unless None or empty."""

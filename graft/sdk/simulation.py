@@ -11,6 +11,7 @@ import re
 import time
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -23,6 +24,8 @@ from graft.safe_text import one_line
 from graft.sdk.files import read_text, replace_file
 from graft.sdk.flows import ALLOW_OUTSIDE, compile_flow
 from graft.sdk.python_flows import python_target
+from graft.sdk.recorded_mocks import RecordedMocks, apply_mocks
+from graft.sdk.simulation_advice import advise, explain_finding
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.counterexamples import replay_command
 from graft.sim.flow.coverage import CoverageReport
@@ -63,6 +66,8 @@ class SimulationOptions:
     html: str | None = None
     as_json: bool = False
     allow_outside: bool = False
+    recorded: RecordedMocks | None = None
+    recorded_flags: str = ""  # the flags that select `recorded`, with a leading space
 
     def rerun_command(self, flow: str, result: FlowResult) -> str:
         """Return the command that reproduces a run with the same faults."""
@@ -75,6 +80,7 @@ class SimulationOptions:
             tier=self.tier,
             unattended=self.unattended,
         )
+        same += self.recorded_flags
         return f"{same} {ALLOW_OUTSIDE}" if self.allow_outside else same
 
     @property
@@ -104,13 +110,19 @@ class TierRuns:
 
     options: SimulationOptions
     simulator: FlowSimulator
+    compiled: Compiled
     sweep: FlowSweep = Factory(FlowSweep)
 
     @classmethod
     def of(cls, compiled: Compiled, options: SimulationOptions) -> TierRuns:
         simulation = compiled.simulation.with_overrides(options.members, options.faults, unattended=options.unattended)
+        if options.recorded is not None:
+            simulation = apply_mocks(compiled.plan, simulation, options.recorded)
         simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(options.tier or CORE))
-        return cls(options, simulator)
+        return cls(options, simulator, compiled)
+
+    def explain(self, finding: Finding, result: FlowResult) -> Finding:
+        return explain_finding(self.compiled.declared, self.simulator.scenario, finding, result)
 
     @property
     def has_real_tasks(self) -> bool:
@@ -214,12 +226,12 @@ def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
 
         scene = tiers[-1].simulator.scenario
         check_repeatable(scene.cluster.graph.plan, scene.simulation)
-    return _sweep(tiers, options, reporter)
+    return _sweep(flow, tiers, options, reporter)
 
 
 def _report_run(tier: TierRuns, result: FlowResult, findings: Sequence[Finding], reporter: Reporter) -> int:
     for finding in findings:
-        reporter.counterexample(tier, finding, result, 1, 1)
+        reporter.counterexample(tier, tier.explain(finding, result), result, 1, 1)
     if not findings:
         reporter.passed(tier, result)
     tier.sweep.add(result)
@@ -228,7 +240,7 @@ def _report_run(tier: TierRuns, result: FlowResult, findings: Sequence[Finding],
     return exit_codes.FAILED if findings or fails_strict else exit_codes.SUCCEEDED
 
 
-def _sweep(tiers: Sequence[TierRuns], options: SimulationOptions, reporter: Reporter) -> int:
+def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, reporter: Reporter) -> int:
     first, is_interrupted = tiers[0], False
     try:
         _run_tiers(tiers, options, reporter)
@@ -240,17 +252,19 @@ def _sweep(tiers: Sequence[TierRuns], options: SimulationOptions, reporter: Repo
         for number, failure in enumerate(tier.sweep.found.values()):
             if failure.finding.key not in reported:
                 result, finding = tier.simulator.reproduce(failure.first, failure.finding, is_short=number < MAX_SHRUNK)
-                reporter.counterexample(tier, finding, result, failure.runs, tier.sweep.seeds)
+                reporter.counterexample(tier, tier.explain(finding, result), result, failure.runs, tier.sweep.seeds)
                 reported.add(finding.key)
     coverage = first.simulator.coverage_report(*(tier.sweep for tier in tiers))
+    advice = advise(first.compiled.declared, first.simulator, first.sweep, partial(first.options.rerun_command, flow))
     reruns = tiers[1].sweep if len(tiers) > 1 else None
-    reporter.finished(first, SweepSummary(first.sweep, missing, len(reported), reruns, coverage))
+    reporter.finished(first, SweepSummary(first.sweep, missing, len(reported), reruns, coverage, advice))
     if options.save_seeds is not None:
         failures = [failure for tier in tiers for failure in tier.sweep.found.values()]
         save_seeds(options.save_seeds, {failure.first.seed: failure.finding.text for failure in failures})
     if is_interrupted:
         return exit_codes.INTERRUPTED
-    return exit_codes.FAILED if reported or missing or (options.strict and coverage.gaps) else exit_codes.SUCCEEDED
+    fails_strict = options.strict and (coverage.gaps or any(entry.is_warning for entry in advice))
+    return exit_codes.FAILED if reported or missing or fails_strict else exit_codes.SUCCEEDED
 
 
 def _run_tiers(tiers: Sequence[TierRuns], options: SimulationOptions, reporter: Reporter) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
@@ -9,19 +10,24 @@ from functools import partial, wraps
 from inspect import Signature, iscoroutinefunction, signature
 from pathlib import Path
 from traceback import extract_tb
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from attrs import define, evolve, field, frozen
 
 from graft.errors import UsageError
 from graft.sdk.flows import compile_flow
 from graft.sdk.mocked_flows import NamedFlow
+from graft.sdk.recorded_mocks import apply_mocks, load_mocks
+from graft.sdk.simulation_advice import advise, explain_finding
 from graft.sim.flow.counterexamples import format_counterexample, replay_command
 from graft.sim.flow.exploration import explore
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep, run_seeds
 from graft.sim.flow.world import FlowResult
 from graft.sim.tiers import CORE, make_tier
+
+if TYPE_CHECKING:
+    from graft_dsl.declarations import FlowDecl
 
 
 @frozen(eq=False)
@@ -35,28 +41,40 @@ class TestedFlow:
     faults: tuple[str, ...]
     tier: str | None
     simulator: FlowSimulator
+    declared: FlowDecl
+    mocks: str | Path | None
 
     @classmethod
     def of(
-        cls, flow: NamedFlow, members: int | None, faults: Sequence[str], tier: str | None, *, unattended: bool = False
+        cls,
+        flow: NamedFlow,
+        members: int | None,
+        faults: Sequence[str],
+        tier: str | None,
+        *,
+        unattended: bool = False,
+        mocks: str | Path | None = None,
     ) -> TestedFlow:
         """Compile and prepare a flow. Raises `InvalidFlow` or `UsageError`."""
         faults = faults.split(",") if isinstance(faults, str) else faults
         compiled = compile_flow(str(flow), allow_outside=True)
         simulation = compiled.simulation.with_overrides(members, faults, unattended=unattended)
+        if mocks is not None:
+            simulation = apply_mocks(compiled.plan, simulation, load_mocks(mocks))
         simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(tier or CORE))
         simulator.check_results()
-        return cls(str(flow), members, tuple(faults), tier, simulator)
+        return cls(str(flow), members, tuple(faults), tier, simulator, compiled.declared, mocks)
 
     def failure(self, result: FlowResult, finding: Finding, *, explore: bool) -> AssertionError:
         """Build an error that contains the trace and the replay command."""
+        finding = explain_finding(self.declared, self.simulator.scenario, finding, result)
         return AssertionError(
             f"{format_counterexample(finding, result)}\n{self.replay_command(result, explore=explore)}"
         )
 
     def replay_command(self, result: FlowResult, *, explore: bool) -> str:
         """Return the command that reproduces a run."""
-        return replay_command(
+        command = replay_command(
             self.flow,
             result,
             members=self.members,
@@ -65,6 +83,7 @@ class TestedFlow:
             tier=self.tier,
             unattended=self.simulator.scenario.simulation.unattended,
         )
+        return command if self.mocks is None else f"{command} --mocks {shlex.quote(str(self.mocks))}"
 
 
 Test = Callable[..., None]
@@ -95,6 +114,7 @@ class simulate:
         unattended: Simulate without an operator to rescue parked or uncertain steps.
         explore: Enumerate faults exhaustively instead of drawing them from seeds.
         tier: `"core"` (the default) or `"full"`.
+        mocks: A file of recorded mocks, from `graft sim --from RUN --save-mocks FILE`.
     """
 
     flow: NamedFlow
@@ -104,6 +124,7 @@ class simulate:
     unattended: bool = field(default=False, kw_only=True)
     explore: bool = field(default=False, kw_only=True)
     tier: str | None = field(default=None, kw_only=True)
+    mocks: str | Path | None = field(default=None, kw_only=True)
     _is_used: bool = field(default=False, init=False)
 
     def __del__(self) -> None:
@@ -135,7 +156,9 @@ class simulate:
             UsageError: If the flow cannot be simulated.
         """
         self._is_used = True
-        tested = TestedFlow.of(self.flow, self.members, self.faults, self.tier, unattended=self.unattended)
+        tested = TestedFlow.of(
+            self.flow, self.members, self.faults, self.tier, unattended=self.unattended, mocks=self.mocks
+        )
         sweep = FlowSweep()
         simulator = evolve(
             tested.simulator,
@@ -151,7 +174,12 @@ class simulate:
         if not sweep.seeds and not self.explore:
             raise UsageError(f"there are no seeds in {self.seeds!r}", hint="pass a number, a list or a range")
         missing = simulator.coverage_gaps(sweep)
+        for finding in simulator.baseline.findings:  # the seeds need not include a fault-free run
+            raise tested.failure(simulator.baseline, finding, explore=self.explore)
         assert not missing, "\n".join(missing)
+        sweep.advice = advise(
+            tested.declared, tested.simulator, sweep, partial(tested.replay_command, explore=self.explore)
+        )
         return sweep
 
 

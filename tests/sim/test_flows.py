@@ -35,6 +35,7 @@ FAULTY = {
     "lost-count": "at_end",
     "lost-refund": "left_behind",
     "missing-receipt": "no_end",
+    "narrow-pool": "calm",
     "no-answer": "no_end",
     "pool-deadlock": "no_end",
     "quick-approval": "always",
@@ -42,6 +43,7 @@ FAULTY = {
     "two-letters": "always",
     "two-migrations": "always",
     "two-schedules": "always",
+    "unapproved-post": "always",
     "wrong-refund": "wrong_undo",
     "wrong-report": "always",
 }

@@ -22,6 +22,7 @@ from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import FlowMember, KnownSteps
 from graft.sim.flow.invariants import Finding, key_template
 from graft.sim.flow.mock_values import param_example
+from graft.sim.flow.recorded_values import mocked_latency_us, recorded_value
 from graft.sim.flow.runs import display_path
 from graft.sim.flow.steps import MockWorker, step_name
 from graft.sim.rng import stream
@@ -52,8 +53,8 @@ class Operators:
             return
         mock, rng = self._simulation.mocks.get(step_name(path), Mock()), stream(self._seed, "answer", path)
         delay = READ_US + rng.exponential(ANSWER_US)
-        if mock.latency_ms is not None:
-            delay = mock.latency_ms * rng.between(500, 1500)
+        if (mocked_us := mocked_latency_us(mock, path, rng)) is not None:
+            delay = mocked_us
         orchestrator = process.orchestrator
         path, step = orchestrator.paths.path(*key), orchestrator.engine.state.steps[key]
         action = orchestrator.engine.state.node_of(step).action
@@ -66,6 +67,9 @@ class Operators:
                 self.cluster.after(known.took_us, self._submit, answer)
             return
         payload = self._payload(action, step_name(path))
+        if mock.recorded:
+            recorded = recorded_value(mock.recorded, path)
+            payload = recorded if action.signal else payload | recorded
         if action.signal:
             answer = AnswerWait(key[0], path, NONE, NONE, action.signal, msgspec.json.encode(payload))
         elif failure:

@@ -16,6 +16,7 @@ from graft.errors import InvalidParams, UsageError
 from graft.expressions import evaluate
 from graft.plan import Plan
 from graft.plan.sim_settings import RunSpec, Simulation
+from graft.sim.flow.approval_gates import gated_steps
 from graft.sim.flow.cluster import ClusterSetup, bootstrap_cluster
 from graft.sim.flow.faults import RunProfile, draw_faults
 from graft.sim.flow.invariants import planned_steps
@@ -39,7 +40,8 @@ def prepare_scenario(plan: Plan, simulation: Simulation, setup: ClusterSetup | N
         _start(founded.graph, run_id(number), evolve(run, params={**simulation.params, **run.params}), usage[PARAMS])
         for number, run in enumerate(simulation.runs or (RunSpec(),), 1)
     )
-    return Scenario(founded, simulation, planned_steps(plan), usage, starts, models)
+    planned = planned_steps(plan)
+    return Scenario(founded, simulation, planned, usage, starts, models, gated=gated_steps(planned))
 
 
 def _start(graph: PlanGraph, id: str, run: RunSpec, usage: ValueUsage) -> RunStart:

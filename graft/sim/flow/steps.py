@@ -32,6 +32,7 @@ from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import AttemptHost, KnownSteps
 from graft.sim.flow.mock_values import example_value
 from graft.sim.flow.models import Declined, ServiceModels, StepEffect
+from graft.sim.flow.recorded_values import mocked_latency_us, recorded_value
 from graft.sim.flow.runs import display_path
 from graft.sim.flow.value_usage import ValueUsage
 from graft.sim.rng import SplitMix, stream
@@ -225,14 +226,14 @@ class MockWorker:
         self.called.add(attempt.name)
         if outcome.status == "succeeded":
             self._take_effect(attempt)
-            outcome = failed(attempt.error) if attempt.error else outcome
+            outcome = failed(attempt.error, path=attempt.assignment.path) if attempt.error else outcome
         if not attempt.is_finished:
             self._settle(attempt, outcome)
 
     def _simulate(self, attempt: MockAttempt, mock: Mock, *, has_effect: bool) -> None:
         node = attempt.assignment.node
         rng = stream(self._seed, "step", attempt.path, attempt.number)
-        duration_us = self._latency(mock, rng, node.timeout_ms)
+        duration_us = self._latency(mock, attempt.assignment.path, rng, node.timeout_ms)
         effect_us = duration_us * rng.between(300, 950) // 1000
         limit = None if node.timeout_ms is None else node.timeout_ms * 1000
         if limit is not None and limit < duration_us:
@@ -280,10 +281,10 @@ class MockWorker:
                 self.effects.overlaps.add(name)
 
     @staticmethod
-    def _latency(mock: Mock, rng: SplitMix, timeout_ms: int | None) -> int:
-        """Draw the mocked latency ±50%, or else a default that is within the timeout."""
-        if mock.latency_ms is not None:
-            return mock.latency_ms * rng.between(500, 1500)
+    def _latency(mock: Mock, path: str, rng: SplitMix, timeout_ms: int | None) -> int:
+        """Draw the mocked latency, or else a default that is within the timeout."""
+        if (mocked_us := mocked_latency_us(mock, path, rng)) is not None:
+            return mocked_us
         duration_us = 1_000 + rng.exponential(LATENCY_US)
         return duration_us if timeout_ms is None else min(duration_us, timeout_ms * 500)
 
@@ -343,7 +344,7 @@ class MockWorker:
             result, update = msgspec.json.encode(value), self._state_update(attempt)
             key = attempt.cache_key if update is None else ()  # a cache hit would skip the state update
             return Outcome("succeeded", result, state=update, adds=self._added(attempt), cache_key=key)
-        return failed(attempt.error)
+        return failed(attempt.error, path=attempt.assignment.path)
 
     def _settle(self, attempt: MockAttempt, outcome: Outcome) -> None:
         attempt.is_finished = True
@@ -376,6 +377,8 @@ class MockWorker:
         """Return the mocked state update, unless a real worker would reject it."""
         mock, fields = self._simulation.mocks.get(attempt.name, Mock()), attempt.assignment.state
         update = None if mock.state is None else self._programs[mock.state](attempt.lookup)
+        if mock.state is None and mock.recorded_state:
+            update = recorded_value(mock.recorded_state, attempt.assignment.path)
         return msgspec.json.encode(update) if update and not validate_update(fields, update) else None
 
     def _added(self, attempt: MockAttempt) -> bytes | None:
@@ -402,6 +405,9 @@ class MockWorker:
             return self._programs[mock.returns](lookup)
         type_, answer = self._simulation.results.get(name, "any"), self.world.responses.get(key)
         example = example_value(type_, self._usage.get(name))
+        if mock is not None and mock.recorded:
+            example = recorded_value(mock.recorded, key.partition(":")[2])
+            answer = example if answer is None else answer
         if answer is None:
             return example
         merged = example | answer if isinstance(example, dict) and isinstance(answer, dict) else answer
@@ -460,12 +466,12 @@ def without_secrets(lookup: Callable[[str], Any]) -> Callable[[str], Any]:
     return lambda name: "secret" if name.startswith("secrets.") else lookup(name)
 
 
-def failed(error: str, title: str = "") -> Outcome:
+def failed(error: str, title: str = "", *, path: str = "") -> Outcome:
     """Return the outcome of an attempt that fails with the given error type."""
     if error == "lost":
         return Outcome("lost")
     status: OutcomeStatus = "timed_out" if error in ("timeout", "heartbeat") else "failed"
-    return Outcome(status, error=ErrorRecord(error, title or TITLES.get(error, "simulated")))
+    return Outcome(status, error=ErrorRecord(error, title or TITLES.get(error, "simulated"), node=path))
 
 
 def error_message(error: ErrorRecord | None) -> str:

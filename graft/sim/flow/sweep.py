@@ -25,6 +25,7 @@ from graft.plan.sim_settings import (
     fault_kinds,
     mock_table,
 )
+from graft.sim.flow.advice import Advice
 from graft.sim.flow.cluster import ClusterSetup, HeapTier, Tier
 from graft.sim.flow.coverage import CoverageReport, FlowCoverage, Gap, report_coverage
 from graft.sim.flow.faults import RunProfile
@@ -32,6 +33,7 @@ from graft.sim.flow.invariants import Finding
 from graft.sim.flow.mock_values import is_unconstrained
 from graft.sim.flow.scenarios import draw_trial, prepare_scenario, run_baseline
 from graft.sim.flow.steps import known_name, step_name
+from graft.sim.flow.symptoms import Symptom
 from graft.sim.flow.vacuity import invariant_gaps
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, mocked_failure, run_trial
 from graft.sim.shrinking import Shrinker
@@ -78,6 +80,8 @@ class FlowSimulator:
                 raise UsageError(f"the core tier does not support the fault `{name}`", hint="use `--tier full`")
         chosen = tuple(kind for name in simulation.faults for kind in fault_kinds(name) if kind in kinds)
         setup = ClusterSetup(tuple(MEMBERS[: simulation.members]), tier=tier)
+        slots = max(dict(setup.slots)["*"], -(-simulation.min_slots // simulation.members))
+        setup = evolve(setup, slots=(("*", slots),))
         if tier is HeapTier:  # the full tier runs jobs as ordinary attempts
             setup = evolve(setup, executors=("*",))
         scene = prepare_scenario(plan, simulation, setup)
@@ -201,6 +205,9 @@ class FlowSweep:
     seen: set[str] = Factory(set)
     explored: dict[str, Coverage] = Factory(dict)
     coverage: FlowCoverage = Factory(FlowCoverage)
+    symptoms: Counter[Symptom] = Factory(Counter)
+    first_with: dict[Symptom, FlowTrial] = Factory(dict)
+    advice: list[Advice] = Factory(list)  # set by `graft.testing`
     _busiest: list[tuple[int, int]] = Factory(list)  # (number of fault kinds, seed)
 
     @property
@@ -221,6 +228,9 @@ class FlowSweep:
         self.fired.update(result.fired)
         self.helped.update(set(result.helped))
         self.repeated.update(result.repeated)
+        for symptom in result.symptoms:
+            self.symptoms[symptom] += 1
+            self.first_with.setdefault(symptom, result.trial)
         self.seen |= result.seen
         for finding in result.findings:
             if finding.key in self.found:

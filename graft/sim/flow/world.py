@@ -34,6 +34,7 @@ from graft.sim.flow.models import ServiceModel, ServiceModels
 from graft.sim.flow.operators import Operators
 from graft.sim.flow.runs import RunStart, SimulatedRun, display_path, display_run
 from graft.sim.flow.steps import ERRORS, PREEMPTION, MockAttempt, MockWorker, error_message, known_name
+from graft.sim.flow.symptoms import Symptom, SymptomLog
 from graft.sim.flow.value_usage import ValueUsage
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
@@ -58,6 +59,7 @@ class Scenario:
     models: Mapping[str, Callable[[], ServiceModel]]
     programs: ProgramCache = Factory(ProgramCache)
     known: KnownSteps = NOTHING_KNOWN
+    gated: Mapping[str, frozenset[str]] = Factory(dict)  # the steps that each approval holds back
 
 
 @frozen
@@ -122,6 +124,7 @@ class FlowResult:
         events: The number of simulator events.
         outputs: The outputs of the run, or None if it did not succeed.
         world: The public attributes of each model.
+        symptoms: The observations on which advice is based.
     """
 
     trial: FlowTrial
@@ -140,6 +143,7 @@ class FlowResult:
     outputs: Any
     world: Mapping[str, Any]
     coverage: FlowCoverage = Factory(FlowCoverage)
+    symptoms: frozenset[Symptom] = frozenset()
 
 
 class FlowWorld:
@@ -169,6 +173,7 @@ class FlowWorld:
         self._backing_off = set[str]()
         self._reason = ""  # the last run status reason in the trace
         self._coverage = CoverageRecorder(scenario.planned)
+        self._symptoms = SymptomLog(scenario.gated)
         self.moments = 0
         self.started_us = founded.at_us
         self.is_finished = False
@@ -311,6 +316,8 @@ class FlowWorld:
             if status == "timed_out" and (deadline := self._deadline_of(path)):
                 self.checker.check_deadline(deadline, self._waiting_in(f"{path}/"))
             self._note_backoff(path, status)
+            if path in self.asked:
+                self._symptoms.wait_changed(path, status, reason)
             if status == "waiting" and reason.startswith(ANSWERS):
                 self._step_waiting(process, (report.run, scope, ordinal), path, reason)
             elif status == "queued" and reason == LOST_MEMBER:
@@ -339,6 +346,8 @@ class FlowWorld:
             if status in FINAL:
                 run.outputs = process.orchestrator.view.out(record.no, 0, NONE)
             run.error = "" if record.error is None else _summarize_error(record.error)
+            if record.error is not None:
+                self._symptoms.run_failed(record.error)
             if status in _RUN_VERBS:
                 self.log(
                     f"{self._run_label(run)} {_RUN_VERBS[status]}{f': {reason}' if reason != self._reason else ''}"
@@ -548,6 +557,7 @@ class FlowWorld:
             repeated=tuple(sorted({name for (name, _), times in done.items() if times > 1})),
             trace_hash=self.cluster.trace.hexdigest(),
             events=self.cluster.events,
+            symptoms=self._symptoms.collect(effects.all),
             outputs=self._outputs(),
             world=self.steps.world.facts(),
         )

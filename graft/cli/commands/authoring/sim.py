@@ -11,7 +11,7 @@ import click
 
 from graft import exit_codes
 from graft.cli.options.common import outside_option
-from graft.cli.options.env_file import env_file_option
+from graft.cli.options.recorded_mocks import recording_options, resolve_recording
 from graft.cli.render.counterexample_page import write_page
 from graft.cli.render.counterexamples import ReportedRun, TracePrinter, describe_frequency, finding_record, run_record
 from graft.cli.render.junit import write_junit
@@ -22,6 +22,8 @@ from graft.plan.quantities import duration_ms
 from graft.plan.sim_settings import FAULT_CLASSES, FAULTS
 from graft.sdk.flow_environments import restart_in_environment
 from graft.sdk.flows import locate_flow
+from graft.sdk.location import Location
+from graft.sdk.recorded_mocks import recording_notes, save_mocks
 from graft.sdk.simulation import SEEDS, SimulationOptions, SweepSummary, TierRuns, simulate
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSweep
@@ -102,7 +104,7 @@ def _seeds(ctx: click.Context, param: click.Parameter, text: str | None) -> rang
 @click.option("--slots", metavar="KIND=N", multiple=True, help="With --workload: slots per member, such as run=8.")
 @click.option("--json", "as_json", is_flag=True, help="Print each finding and a final summary as JSON Lines.")
 @outside_option
-@env_file_option
+@recording_options
 def command(
     flow: str | None,
     workload: str | None,
@@ -110,6 +112,7 @@ def command(
     seeds: range | None,
     faults: tuple[str, ...] | None,
     only: tuple[str, ...] | None,
+    location: Location,
     **given: Any,
 ) -> int:
     """Run FLOW repeatedly on a simulated cluster with member crashes, network partitions and lost responses.
@@ -131,10 +134,14 @@ def command(
         raise UsageError("--explore does not use seeds", hint="it is deterministic; limit it with --budget")
     if only is not None and given["seed"] is None and not given["explore"]:
         raise UsageError("--only works with --seed or --explore", hint="it names the faults of one run")
+    run, mocks_file, save_to = given.pop("from"), given.pop("mocks"), given.pop("save_mocks")
+    if save_to is not None and run is None:
+        raise UsageError("--save-mocks works only with --from", hint="for example, --from last")
+    given["recorded"], given["recorded_flags"] = resolve_recording(run, mocks_file, location)
     selected = None if only is None else frozenset(only) - {"none"}
     options = SimulationOptions(SEEDS if seeds is None else seeds, faults=faults or (), only=selected, **given)
     restart_in_environment(*locate_flow(flow))  # for tasks with `real = true`
-    return simulate(flow, options, SimulationReport(flow, options))
+    return simulate(flow, options, SimulationReport(flow, options, save_to))
 
 
 def _run_workload(workload: str, flow: str | None, slots: tuple[str, ...], given: dict[str, Any]) -> int:
@@ -156,7 +163,8 @@ def _run_workload(workload: str, flow: str | None, slots: tuple[str, ...], given
 class SimulationReport:
     """A `Reporter` that prints to the terminal and writes the requested JUnit and HTML files."""
 
-    def __init__(self, flow: str, options: SimulationOptions) -> None:
+    def __init__(self, flow: str, options: SimulationOptions, mocks_file: str | None) -> None:
+        self._unreported_mocks, self._mocks_file = options.recorded, mocks_file
         self._flow, self._options = flow, options
         self._printer = TracePrinter(full_trace=options.trace)
         self._runs: list[tuple[TierRuns, ReportedRun]] = []
@@ -166,6 +174,13 @@ class SimulationReport:
     def tier_ready(self, tier: TierRuns) -> None:
         if tier.has_real_tasks:
             note(SANDBOX_NOTICE)
+        if (recorded := self._unreported_mocks) is not None:
+            self._unreported_mocks = None
+            for text in recording_notes(tier.compiled.plan, tier.compiled.simulation, recorded):
+                note(f"note: {text}")
+            if self._mocks_file is not None:  # only now are they known to fit the flow
+                save_mocks(self._mocks_file, recorded)
+                note(f"saved {self._mocks_file}; check it for sensitive data before you commit it")
 
     def progress(self, tier: TierRuns, total: int) -> None:
         sweep = tier.sweep

@@ -1,0 +1,58 @@
+"""The options with which `graft sim` takes its mocks from a recorded run."""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING
+
+import click
+
+from graft.cli.options.location import F, location_options
+from graft.errors import UsageError
+from graft.sdk.location import Location
+from graft.sdk.recorded_mocks import RecordedMocks, load_mocks
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
+
+_OPTIONS = (
+    click.option("--from", metavar="RUN", help="Take params, results and durations from a recorded run."),
+    click.option("--save-mocks", metavar="FILE", help="With --from: save them as JSON, with secrets removed."),
+    click.option("--mocks", metavar="FILE", help="Take them from a file that --save-mocks wrote."),
+)
+
+
+def recording_options(command: F) -> F:
+    """Add --from, --save-mocks and --mocks, and the options that locate the run."""
+    command = location_options(command)
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command
+
+
+def resolve_recording(run: str | None, file: str | None, location: Location) -> tuple[RecordedMocks | None, str]:
+    """Return the requested mocks, and the flags that select them again. Raises UsageError."""
+    if run is not None and file is not None:
+        raise UsageError("--from and --mocks are mutually exclusive", hint="to write the file, use --save-mocks")
+    if file is not None:
+        return load_mocks(file), f" --mocks {shlex.quote(file)}"
+    if run is None:
+        return None, ""
+    run_id, mocks = _read_run(run, location)
+    return mocks, f" --from {shlex.quote(run_id)}{location.flags}"
+
+
+def _read_run(run: str, location: Location) -> tuple[str, RecordedMocks]:
+    from graft.analysis.recordings import read_recording
+    from graft.cli.read_session import read
+    from graft.sdk.mock_extraction import extract_mocks
+    from graft.sdk.runs import find_run
+    from graft.statuses import FINAL
+
+    async def body(source: RunReader) -> tuple[str, RecordedMocks]:
+        view = await find_run(source, run)
+        if view.status not in FINAL:  # its mocks would change, and findings would not replay
+            raise UsageError(f"the run {view.run_id} has not finished", hint="choose another from `graft runs`")
+        return view.run_id, extract_mocks(await read_recording(source, view))
+
+    return read(location, body)

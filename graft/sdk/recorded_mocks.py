@@ -1,0 +1,137 @@
+"""Mocks taken from a recorded run, and the JSON file that stores them.
+
+Secrets are removed on extraction rather than on saving, so a run and its file give identical simulations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Annotated, Any, Final, Literal
+
+import msgspec
+from attrs import evolve
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from graft.api.validation import validate_values
+from graft.errors import InvalidParams, UsageError
+from graft.files import MAX_BYTES
+from graft.formatting import join_names
+from graft.plan import Plan
+from graft.plan.actions import TASK_KINDS, WaitAction
+from graft.plan.sim_settings import Mock, Simulation, mock_table
+from graft.plan.types import optional, problems
+from graft.sdk.files import read_text, replace_file
+from graft.sim.flow.invariants import planned_steps
+from graft.sim.flow.steps import known_name, step_name
+
+YEAR_MS: Final = 365 * 86_400_000
+RECORD_AGAIN: Final = "record it again with `graft sim FLOW --from RUN --save-mocks FILE`"
+
+
+class RecordedStep(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """The result, state update and duration of a step, as far as the run recorded them."""
+
+    result: Any = UNSET
+    state: dict[str, Any] | None = None
+    duration_ms: Annotated[int, msgspec.Meta(ge=0, le=YEAR_MS)] | None = None
+
+
+class RecordedMocks(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The params of a run and its steps by path. `concurrency` is its peak number of running steps."""
+
+    version: Literal[1]
+    flow: str
+    params: dict[str, Any]
+    steps: dict[str, RecordedStep]
+    concurrency: Annotated[int, msgspec.Meta(ge=1, le=1_000_000)] = 1
+
+
+def load_mocks(file: str | Path) -> RecordedMocks:
+    """Read a mocks file. Raises UsageError."""
+    try:
+        return msgspec.json.decode(read_text(Path(file)), type=RecordedMocks)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise UsageError(f"{file} is not a valid mocks file: {error}", hint=RECORD_AGAIN) from None
+
+
+def save_mocks(file: str, mocks: RecordedMocks) -> None:
+    """Write a mocks file. Raises UsageError."""
+    if not file.endswith(".json"):  # also protects a flow file that is named by mistake
+        raise UsageError(f"the mocks file {file} must end in .json", hint="for example, --save-mocks mocks.json")
+    data = msgspec.json.format(msgspec.json.encode(mocks)) + b"\n"
+    if len(data) > MAX_BYTES:
+        raise UsageError(f"the mocks exceed the limit of {MAX_BYTES >> 20} MiB", hint="record a smaller run")
+    replace_file(Path(file), data.decode())
+
+
+def apply_mocks(plan: Plan, simulation: Simulation, recorded: RecordedMocks) -> Simulation:
+    """Fill in whatever `[sim]` leaves open. Raises UsageError if the recording does not fit the flow."""
+    if recorded.flow != plan.name:
+        hint = f"choose a run of `{plan.name}` from `graft runs`"
+        raise UsageError(f"the recording is of the flow `{recorded.flow}`, not `{plan.name}`", hint=hint)
+    mocks, planned = dict(simulation.mocks), planned_steps(plan)
+    for name, steps in _by_name(simulation, recorded).items():
+        if name not in planned:
+            continue
+        mock, action, expected = mocks.get(name, Mock()), planned[name].node.action, simulation.results[name]
+        if isinstance(action, WaitAction) and not action.signal:
+            expected = ("record", tuple((field.name, optional(field.type)) for field in action.fields))
+        results = {
+            path: step.result for path, step in steps.items() if step.result is not UNSET and mock.returns is None
+        }
+        for path, result in results.items():
+            if errors := problems(expected, result):
+                hint = f"record a newer run, or set {mock_table(name)} returns = …"
+                raise UsageError(f"the recorded result of `{path}` does not match its type: {errors[0]}", hint=hint)
+        if isinstance(action, WaitAction) and not action.signal:
+            results = {path: _validated_form(action, path, result) for path, result in results.items()}
+        mocks[name] = replace(
+            mock,
+            recorded=results,
+            recorded_state={path: step.state for path, step in steps.items() if step.result is not UNSET},
+            recorded_ms={path: step.duration_ms for path, step in steps.items() if step.duration_ms is not None},
+        )
+    params = {param.name: recorded.params[param.name] for param in plan.root.params if param.name in recorded.params}
+    return evolve(simulation, mocks=mocks, params={**params, **simulation.params}, min_slots=recorded.concurrency)
+
+
+def recording_notes(plan: Plan, simulation: Simulation, recorded: RecordedMocks) -> Iterator[str]:
+    """Describe where a simulation departs from its recording. `simulation` holds the flow's own settings."""
+    by_name, planned, mocks = _by_name(simulation, recorded), planned_steps(plan), simulation.mocks
+    explicit = {name for name, mock in mocks.items() if mock.returns is not None or mock.latency_ms is not None}
+    known = explicit | {
+        name for name, steps in by_name.items() if any(step.result is not UNSET for step in steps.values())
+    }
+    tasks = {name for name, step in planned.items() if step.node.kind in (*TASK_KINDS, "wait")}
+    params = {f"params.{name}" for name in simulation.params.keys() & recorded.params.keys()}
+    notes = {
+        "[sim] overrides the recording of": (explicit & by_name.keys()) | params,
+        "no result was recorded for": {name for name in tasks - known if not name.endswith((".undo", "/check"))},
+        "the flow does not define the recorded": (by_name.keys() - planned.keys())
+        | {f"params.{name}" for name in recorded.params.keys() - {param.name for param in plan.root.params}},
+        "the recording does not supply the steps added by": {
+            name for name in tasks if planned[name].node.expands and mocks.get(name, Mock()).next is None
+        },
+    }
+    for text, names in notes.items():
+        if names:
+            yield f"{text} {join_names(sorted(names))}"
+
+
+def _validated_form(action: WaitAction, path: str, form: dict[str, Any]) -> dict[str, Any]:
+    """Return the recorded fields that an approval still has. Raises UsageError if it would reject them."""
+    fields = tuple(field for field in action.fields if field.name in form)
+    try:
+        values = {field.name: form[field.name] for field in fields}
+        return validate_values(fields, values, f"invalid recorded answer for `{path}`:", "field")
+    except InvalidParams as error:
+        raise UsageError(error.message, hint=f"set {mock_table(step_name(path))} returns = …") from None
+
+
+def _by_name(simulation: Simulation, recorded: RecordedMocks) -> dict[str, dict[str, RecordedStep]]:
+    steps: dict[str, dict[str, RecordedStep]] = {}
+    for path, step in recorded.steps.items():
+        steps.setdefault(known_name(path, simulation.results), {})[path] = step
+    return steps

@@ -1,0 +1,129 @@
+"""Advice for flows without `[sim]` settings."""
+
+import json
+import shlex
+from pathlib import Path
+
+import pytest
+
+from graft.testing import simulate
+
+EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
+GALLERY = EXAMPLES / "sim-gallery"
+REVIEW = "[nodes.review]\nwait = 'approval'\ntimeout = '1d'\n"
+DECLINED = REVIEW + "on_timeout = { value = { approved = false } }\n"
+PUBLISH = "[nodes.publish]\nneeds = ['review']\nrun = 'publish'\n"
+GUARDED = PUBLISH + "when = 'review.out.approved'\n"
+
+
+def without_sim(name):
+    return (GALLERY / name).read_text().rpartition("\n\n")[0]
+
+
+@pytest.fixture
+def advise(tmp_path):
+    def advise(text, faults="no_answer", seeds=5, **options):
+        (tmp_path / "flow.toml").write_text(text)
+        return simulate(tmp_path / "flow.toml", seeds=seeds, faults=faults, **options).play().advice
+
+    return advise
+
+
+def mapped(text):
+    return "[nodes.g]\nfor_each = [1, 2]\n" + text.replace("[nodes.", "[nodes.g.nodes.")
+
+
+@pytest.mark.parametrize(
+    ("text", "steps"),
+    [
+        (DECLINED + PUBLISH + "[nodes.announce]\nneeds = ['publish']\nrun = 'x'", ["publish"]),
+        (DECLINED + PUBLISH + "env = { BY = '${ review.out.by }' }", ["publish"]),
+        (REVIEW + "on_failure = 'continue'\n" + PUBLISH + "join = 'all_done'", ["publish"]),
+        (REVIEW + "on_timeout = { value = { by = '${ run.id }' } }\n" + PUBLISH, ["publish"]),
+        (DECLINED.replace("review", "review.nodes.legal") + PUBLISH, ["publish"]),
+        (mapped(DECLINED + PUBLISH), ["g/publish"]),
+        (mapped(DECLINED + GUARDED), []),
+        (DECLINED + GUARDED + "[[sim.runs]]\n[[sim.runs]]", []),
+        (DECLINED + PUBLISH + "when = 'not review.out.approved'", []),
+        (DECLINED + PUBLISH + "env = { OK = '${ review.out.approved }' }", []),
+        (DECLINED.replace("false", "true") + PUBLISH, []),
+        (DECLINED + "[finally.clean]\nrun = 'clean'", []),
+        (REVIEW + "catch = [{ on = ['timeout'], to = 'remind' }]\n[nodes.remind]\nrun = 'x'\n" + PUBLISH, []),
+        (without_sim("unapproved-post.fixed.toml"), []),
+    ],
+    ids=range(14),
+)
+def test_only_steps_that_ignore_an_expired_approval_are_reported(advise, text, steps):
+    assert [advice.step for advice in advise(text) if advice.is_warning] == steps
+
+
+@pytest.mark.parametrize("options", [{"tier": "full"}, {"explore": True, "members": 1}])
+def test_expired_approval_is_reported_in_every_mode(advise, options):
+    assert advise(DECLINED + PUBLISH, **options)[0].rule == "unapproved"
+
+
+def test_warning_has_a_line_replays_and_fails_only_strict(graft, tmp_path):
+    flow = tmp_path / "post.toml"
+    flow.write_text(without_sim("unapproved-post.toml"))
+    command = ("sim", str(flow), "--seeds", "5", "--faults", "no_answer", "--tier", "core", "--json")
+    ended = graft(*command)
+    (advice,) = json.loads(ended.out.splitlines()[-1])["advice"]
+    assert (ended.code, advice["rank"], advice["line"]) == (0, 1, 16)
+    assert 'when = "default(review.out.approved, false)"' in advice["fix"]
+    trace = graft(*shlex.split(advice["command"])[1:]).out
+    assert trace.index("nobody answered") < trace.index("`publish` takes effect")
+    assert graft(*command, "--strict").code == 1
+
+
+def test_retry_advice_is_ranked_by_failures(advise):
+    text = "[nodes.a]\nrun = 'a'\n[nodes.b]\nfor_each = 'range(5)'\nrun = 'b'\n[nodes.c]\nrun = 'c'\nretry = {}"
+    first, second = advise(text, "step_error", 25)
+    assert (first.rule, first.step, first.line, second.step) == ("missing_retry", "b", 3, "a")
+    assert first.runs > second.runs
+
+
+def test_repeats_are_reported_until_the_effect_is_declared(advise):
+    text = "[nodes.mail]\nrun = 'mail'\nretry = {}\n"
+    assert [advice.rule for advice in advise(text, "lost_reply")] == ["may_repeat"]
+    assert not advise(text + "effect = 'idempotent'", "lost_reply")
+
+
+def test_advice_points_into_sub_flows(advise, tmp_path):
+    (tmp_path / "child.toml").write_text("\n\n[nodes.a]\nrun = 'a'")
+    (advice,) = advise("[nodes.sub]\nflow = 'child.toml'", "step_error")
+    assert advice.location.endswith("child.toml:3")
+
+
+def test_advice_points_into_python_flows():
+    (advice,) = simulate(EXAMPLES / "refund/flow.py", seeds=8, faults="step_error,no_answer").play().advice
+    assert advice.file.endswith("flow.py")
+    assert "pay" in advice.source_line
+
+
+def test_queue_of_unknown_latency_gets_a_time_budget(advise):
+    advice = advise(without_sim("narrow-pool.toml"), (), 1)[0]
+    assert (advice.rule, advice.line, advice.is_warning) == ("deadline", 4, False)
+    assert "more than 30.0s: 40 items pass through the pool `encoder` (2 at a time)" in advice.message
+
+
+@pytest.mark.parametrize(
+    ("text", "hint"),
+    [
+        ((GALLERY / "narrow-pool.toml").read_text(), r"needs about 1[45]m.*40 items.*`encoder` \(2 at.*toml:4"),
+        (
+            "timeout = '1m'\n[resources]\napi.rate = '2/m'\n[nodes.a]\n"
+            "for_each = 'range(8)'\nrun = 'a'\nuses = { api = 1 }",
+            r"needs about 3m.*8 items.*pool `api`",
+        ),
+        (
+            "[nodes.g]\ntimeout = '1m'\n[nodes.g.nodes.a]\nfor_each = 'range(8)'\nmax_parallel = 1\nrun = 'a'\n"
+            "[sim.mock.'g/a']\nlatency = '20s'",
+            r"`g` needs.*`max_parallel`.*toml:2",
+        ),
+        ("[nodes.a]\nrun = 'a'\ntimeout = '1s'\n[sim.mock.a]\nlatency = '9s'", r"`a` can outlast.*toml:3"),
+    ],
+    ids=["pool", "rate", "group", "step"],
+)
+def test_missed_deadline_names_its_cause(advise, text, hint):
+    with pytest.raises(AssertionError, match=hint):
+        advise(text, ())
