@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import field, frozen
 
 from graft.sim.flow.exploration import fault_points, named_trial
+from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.world import FlowResult
 from graft.testing.simulation import TestedFlow
 
@@ -68,7 +69,12 @@ def fault_plans(
     from hypothesis import strategies
 
     tested = TestedFlow.of(flow, members, faults, tier, unattended=unattended)
-    names = [fault.name for fault in fault_points(tested.simulator, tested.simulator.profile)]
-    fault_name = strategies.sampled_from(names) if names else strategies.nothing()
-    chosen = strategies.lists(fault_name, max_size=min(max_faults, len(names)), unique=True)
-    return chosen.map(lambda selection: FaultPlan(tuple(selection), tested))
+
+    def plans(profile: RunProfile, *variant: str) -> SearchStrategy[FaultPlan]:
+        names = [fault.name for fault in fault_points(tested.simulator, profile)]
+        fault_name = strategies.sampled_from(names) if names else strategies.nothing()
+        chosen = strategies.lists(fault_name, max_size=min(max_faults, len(names)), unique=True)
+        return chosen.map(lambda selection: FaultPlan((*variant, *selection), tested))
+
+    varied = [plans(run.profile, name) for name, run in tested.simulator.variants.runs.items()]
+    return strategies.one_of(plans(tested.simulator.profile), *varied)

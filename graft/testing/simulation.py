@@ -115,6 +115,7 @@ class simulate:
         explore: Enumerate faults exhaustively instead of drawing them from seeds.
         tier: `"core"` (the default) or `"full"`.
         mocks: A file of recorded mocks, from `graft sim --from RUN --save-mocks FILE`.
+        strict: Also fail on coverage gaps, such as a step that never ran.
     """
 
     flow: NamedFlow
@@ -125,6 +126,7 @@ class simulate:
     explore: bool = field(default=False, kw_only=True)
     tier: str | None = field(default=None, kw_only=True)
     mocks: str | Path | None = field(default=None, kw_only=True)
+    strict: bool = field(default=False, kw_only=True)
     _is_used: bool = field(default=False, init=False)
 
     def __del__(self) -> None:
@@ -176,6 +178,8 @@ class simulate:
         missing = simulator.coverage_gaps(sweep)
         for finding in simulator.baseline.findings:  # the seeds need not include a fault-free run
             raise tested.failure(simulator.baseline, finding, explore=self.explore)
+        if self.strict:
+            missing += [gap.text for gap in simulator.coverage_report(sweep).gaps]
         assert not missing, "\n".join(missing)
         sweep.advice = advise(
             tested.declared, tested.simulator, sweep, partial(tested.replay_command, explore=self.explore)

@@ -42,6 +42,7 @@ FAULTY = {
     "short-timeout": "calm",
     "two-letters": "always",
     "two-migrations": "always",
+    "two-releases": "repeated",
     "two-schedules": "always",
     "unapproved-post": "always",
     "wrong-refund": "wrong_undo",
@@ -75,7 +76,8 @@ def test_gallery_bug_is_found_and_shrunk(name: str) -> None:
     assert [each.rule for each in result.findings] == [FAULTY[name]]
     small = sim.shrink(result, result.findings[0])
     assert len(small.struck) <= 2
-    again = sim.run_seed(result.trial.seed, frozenset(small.struck))
+    variant = [small.trial.variant.name] if small.trial.variant else []
+    again = sim.run_seed(result.trial.seed, frozenset([*variant, *small.struck]))
     assert (again.findings, again.trace_hash) == (small.findings, small.trace_hash)
 
 

@@ -53,7 +53,8 @@ def replay_command(
     words = ["graft", "sim", flow, *(["--explore"] if explore else ["--seed", str(result.trial.seed)])]
     if result.trial.only is not None:
         others = sorted(result.trial.only.difference(result.struck))
-        words += ["--only", ",".join([*result.struck, *others]) or "none"]
+        variant = [] if result.trial.variant is None else [result.trial.variant.name]
+        words += ["--only", ",".join([*variant, *result.struck, *others]) or "none"]
     words += ["--tier", tier] if tier else []
     words += ["--unattended"] if unattended else []
     words += ["--members", str(members)] if members else []

@@ -9,8 +9,10 @@ flow reaches that point.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+from collections.abc import Generator, Iterable, Iterator
 from typing import Final
+
+from attrs import frozen
 
 from graft.errors import UsageError
 from graft.plan.sim_settings import LOST_REPLY, NO_ANSWER, Mock, fault_kinds
@@ -18,6 +20,7 @@ from graft.sim.faults import Fault
 from graft.sim.flow.faults import DURATIONS, MS, OPERATIONS, PERMANENT, STEP_FAULTS, RunProfile
 from graft.sim.flow.steps import known_name, step_name
 from graft.sim.flow.sweep import Coverage, FlowSimulator, open_trial_runner
+from graft.sim.flow.variants import Variant
 from graft.sim.flow.world import FlowResult, FlowTrial
 
 KINDS: Final = ("crash", "step_error", LOST_REPLY, NO_ANSWER)
@@ -29,28 +32,53 @@ FAILURES: Final = "step_failures"
 PAIRS: Final = "pairs"
 
 
+@frozen(eq=False)
+class _Path:
+    """The single faults to try with one set of mock values. `ranks` orders those that are also paired."""
+
+    variant: Variant | None
+    faults: list[Fault]
+    ranks: dict[str, int]
+
+    def pairs(self, first: Fault, candidates: list[Fault]) -> list[FlowTrial]:
+        later = [fault for fault in candidates if self.ranks.get(fault.name, len(self.ranks)) > self.ranks[first.name]]
+        return [_trial([first, second], self.variant) for second in later]
+
+
+def _paths(simulator: FlowSimulator) -> Iterator[_Path]:
+    """Yield the default path and then the variants. One that reaches no new step gets only single step failures."""
+    explored = set[str]()
+    variants = [(run.variant, run.profile) for run in simulator.variants.runs.values()]
+    for variant, profile in [(None, simulator.profile), *variants]:
+        points, steps = fault_points(simulator, profile), {*map(step_name, (*profile.steps, *profile.asked))}
+        if variant is not None and steps <= explored:
+            last_items = {(step_name(fault.step), fault.kind): fault for fault in points if fault.step}
+            yield _Path(variant, list(last_items.values()), {})
+            continue
+        explored |= steps
+        ranks = {fault.name: rank for rank, fault in enumerate(points)} if len(profile.steps) <= MAX_STEPS else {}
+        yield _Path(variant, points + _operation_crashes(simulator, profile), ranks)
+
+
 def explore(simulator: FlowSimulator, coverage: dict[str, Coverage], jobs: int) -> Generator[FlowResult]:
     """Yield the results of all single faults and then all pairs, updating `coverage`.
 
     Raises `UsageError` for fault kinds that cannot be enumerated.
     """
-    points = fault_points(simulator, simulator.profile)
-    ranks = {fault.name: rank for rank, fault in enumerate(points)}
-    points += _operation_crashes(simulator)
-    for fault in points:
-        coverage.setdefault(_group(fault), Coverage()).there_are += 1
+    paths = list(_paths(simulator))
+    for path in paths:
+        for fault in path.faults:
+            coverage.setdefault(_group(fault), Coverage()).there_are += 1
     pairs: list[FlowTrial] = []
     with open_trial_runner(simulator, jobs) as play:
-        for first, result in zip(points, play(_trial([fault]) for fault in points), strict=True):
-            _count(coverage[_group(first)], result)
-            if result.struck and first.name in ranks and len(simulator.profile.steps) <= MAX_STEPS:
-                later = (
-                    fault
-                    for fault in fault_points(simulator, result.course)
-                    if ranks.get(fault.name, len(ranks)) > ranks[first.name]
-                )
-                pairs += [_trial([first, second]) for second in later]
-            yield result
+        yield from play(_trial([], path.variant) for path in paths if len(paths) > 1)
+        for path in paths:
+            results = play([_trial([fault], path.variant) for fault in path.faults])
+            for first, result in zip(path.faults, results, strict=True):
+                _count(coverage[_group(first)], result)
+                if result.struck and first.name in path.ranks:
+                    pairs += path.pairs(first, fault_points(simulator, result.course))
+                yield result
         if pairs:
             coverage[PAIRS] = Coverage(len(pairs))
         for result in play(pairs):
@@ -59,19 +87,21 @@ def explore(simulator: FlowSimulator, coverage: dict[str, Coverage], jobs: int) 
 
 
 def named_trial(simulator: FlowSimulator, names: Iterable[str]) -> FlowTrial:
-    """Return the trial with the named faults. Raises `UsageError` for an unknown name."""
-    faults = [_parse_fault(name, simulator.scenario.cluster.members) for name in names]
+    """Return the trial with the named faults and variant. Raises `UsageError` for an unknown name."""
+    chosen, variants = frozenset(names), simulator.variants
+    faults = [_parse_fault(name, simulator.scenario.cluster.members) for name in sorted(chosen - variants.runs.keys())]
     steps = simulator.scenario.simulation.results
     for fault in faults:
         if fault.step and known_name(fault.step, steps) not in steps:
             raise UsageError(f"unknown fault `{fault.name}`", hint=f"the flow has no step `{fault.step}`")
-    return _trial(faults)
+    run = variants.named(chosen)
+    return _trial(faults, None if run is None else run.variant)
 
 
-def _trial(faults: Iterable[Fault]) -> FlowTrial:
+def _trial(faults: Iterable[Fault], variant: Variant | None) -> FlowTrial:
     """Build a trial with the faults sorted by name, and without random mock failures."""
     ordered = tuple(sorted(faults, key=lambda fault: fault.name))
-    return FlowTrial(0, ordered, frozenset(fault.name for fault in ordered))
+    return FlowTrial(0, ordered, frozenset(fault.name for fault in ordered), variant)
 
 
 def _count(covered: Coverage, result: FlowResult) -> None:
@@ -98,11 +128,11 @@ def fault_points(simulator: FlowSimulator, profile: RunProfile) -> list[Fault]:
     return points
 
 
-def _operation_crashes(simulator: FlowSimulator) -> list[Fault]:
+def _operation_crashes(simulator: FlowSimulator, profile: RunProfile) -> list[Fault]:
     """Return a crash before every write, send and apply of every member."""
     if "crash" not in simulator.kinds:
         return []
-    counts = simulator.profile.acts
+    counts = profile.acts
     return [
         _crash_before(member, f"{operation}{number}")
         for member, operation in counts

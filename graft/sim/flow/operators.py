@@ -86,6 +86,7 @@ class Operators:
             return self._steps.result(name, _empty_lookup)
         mock = self._simulation.mocks.get(name)
         mocked = {} if mock is None or mock.returns is None else self._steps.result(name, _empty_lookup)
+        mocked = self._steps.varied.get(name, "", mocked)
         missing = [field for field in action.fields if field.name not in mocked and field.default is None]
         return {
             field.name: param_example(field, self._steps.typed_field(name, field.name)) for field in missing

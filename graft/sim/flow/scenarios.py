@@ -36,12 +36,17 @@ def prepare_scenario(plan: Plan, simulation: Simulation, setup: ClusterSetup | N
     )
     for name in sorted(usage.keys() & simulation.python_results.keys()):
         usage[name].declare(simulation.python_results[name])
-    starts = tuple(
-        _start(founded.graph, run_id(number), evolve(run, params={**simulation.params, **run.params}), usage[PARAMS])
-        for number, run in enumerate(simulation.runs or (RunSpec(),), 1)
-    )
+    starts = run_starts(founded.graph, simulation, usage[PARAMS])
     planned = planned_steps(plan)
     return Scenario(founded, simulation, planned, usage, starts, models, gated=gated_steps(planned))
+
+
+def run_starts(graph: PlanGraph, simulation: Simulation, usage: ValueUsage) -> tuple[RunStart, ...]:
+    """Return the runs to start. Raises `UsageError` if their params are invalid."""
+    return tuple(
+        _start(graph, run_id(number), evolve(run, params={**simulation.params, **run.params}), usage)
+        for number, run in enumerate(simulation.runs or (RunSpec(),), 1)
+    )
 
 
 def _start(graph: PlanGraph, id: str, run: RunSpec, usage: ValueUsage) -> RunStart:

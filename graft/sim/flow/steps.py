@@ -35,6 +35,7 @@ from graft.sim.flow.models import Declined, ServiceModels, StepEffect
 from graft.sim.flow.recorded_values import mocked_latency_us, recorded_value
 from graft.sim.flow.runs import display_path
 from graft.sim.flow.value_usage import ValueUsage
+from graft.sim.flow.variants import VariedResults
 from graft.sim.rng import SplitMix, stream
 from graft.statuses import OutcomeStatus
 from graft.worker.assignment import Assignment, CacheHit, Outcome
@@ -191,6 +192,7 @@ class MockWorker:
         self.running: dict[tuple[str, StepKey, int], MockAttempt] = {}
         self._frozen: dict[AttemptHost, list[partial[None]]] = {}  # calls that wait for the thaw
         self.called = set[str]()  # the steps that ran real code
+        self.varied = VariedResults()
         self.cluster: FlowCluster
         self.observer: StepObserver
 
@@ -409,7 +411,7 @@ class MockWorker:
             example = recorded_value(mock.recorded, key.partition(":")[2])
             answer = example if answer is None else answer
         if answer is None:
-            return example
+            return self.varied.get(name, key, example)
         merged = example | answer if isinstance(example, dict) and isinstance(answer, dict) else answer
         return example if problems(type_, merged) else merged
 

@@ -7,14 +7,14 @@ import signal
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import cached_property, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from attrs import Factory, define, evolve, frozen
 
 from graft.errors import UsageError
-from graft.plan import Plan
+from graft.plan import Plan, hooks
 from graft.plan.sim_settings import (
     FAULT_CLASSES,
     FAULTS,
@@ -35,15 +35,13 @@ from graft.sim.flow.scenarios import draw_trial, prepare_scenario, run_baseline
 from graft.sim.flow.steps import known_name, step_name
 from graft.sim.flow.symptoms import Symptom
 from graft.sim.flow.vacuity import invariant_gaps
+from graft.sim.flow.variant_search import SLOW, Variants
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, mocked_failure, run_trial
 from graft.sim.shrinking import Shrinker
 from graft.system import tune_memory
 
 if TYPE_CHECKING:
     from concurrent.futures import Future, ProcessPoolExecutor
-
-SLOW = ("timeout", "heartbeat", "lost_member", "shortage")
-"""Baseline errors that indicate a problem in the flow. Other errors are blamed on the mocked results."""
 
 REPLAYED: Final = 50
 """From each group of this many runs, the one with the most fault kinds is rerun in the full tier."""
@@ -92,18 +90,27 @@ class FlowSimulator:
     def profile(self) -> RunProfile:
         return self.baseline.course
 
+    @cached_property
+    def variants(self) -> Variants:
+        """The alternative mock values. Trials carry their variant, so pool workers never search."""
+        return Variants(self.scenario, self.baseline)
+
     def run_seed(self, seed: int, only: frozenset[str] | None = None) -> FlowResult:
-        """Run one seed, optionally restricted to the faults named in `only`."""
+        """Run one seed, optionally restricted to the faults and the variant named in `only`."""
         return self.replay(self.trial(seed, only))
 
     def trial(self, seed: int, only: frozenset[str] | None = None) -> FlowTrial:
-        return draw_trial(seed, self.profile, self.kinds, only)
+        run = self.variants.for_seed(seed) if only is None else self.variants.named(only)
+        if run is None:
+            return draw_trial(seed, self.profile, self.kinds, only)
+        faults = None if only is None else only - {run.variant.name}
+        return evolve(draw_trial(seed, run.profile, self.kinds, faults), variant=run.variant)
 
     def has_fault(self, trial: FlowTrial, name: str) -> bool:
-        """Return whether the trial has the named fault or mock failure, such as `charge#2`."""
+        """Return whether the trial has the named fault, variant or mock failure, such as `charge#2`."""
         match = _ATTEMPT.fullmatch(name)
         if match is None:
-            return name in trial.names
+            return name in trial.names or name in self.variants.runs
         simulation = self.scenario.simulation
         mock = simulation.mocks.get(known_name(match[1], simulation.results), Mock())
         return bool(mocked_failure(mock, trial.seed, match[1], int(match[2])))
@@ -150,6 +157,8 @@ class FlowSimulator:
             covered.merge(sweep.coverage)
         nodes = {name: step.node for name, step in self.scenario.planned.items()}
         gaps: list[Gap] = [*invariant_gaps(self.scenario.simulation, nodes, covered)]
+        gaps += self.variants.gaps(covered)
+        nodes |= {hooks.step_name(hook.name): hook for hook in self.scenario.cluster.graph.plan.hooks}
         return report_coverage(nodes, covered, gaps)
 
     def reproduce(self, trial: FlowTrial, finding: Finding, *, is_short: bool = True) -> tuple[FlowResult, Finding]:
@@ -233,8 +242,10 @@ class FlowSweep:
             self.first_with.setdefault(symptom, result.trial)
         self.seen |= result.seen
         for finding in result.findings:
-            if finding.key in self.found:
-                self.found[finding.key].runs += 1
+            if (known := self.found.get(finding.key)) is not None:
+                known.runs += 1
+                if known.first.variant is not None and result.trial.variant is None:  # the variant is not the cause
+                    known.finding, known.first, known.struck = finding, result.trial, result.struck
             else:
                 self.found[finding.key] = SweepFinding(finding, result.trial, result.struck)
 

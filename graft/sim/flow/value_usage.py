@@ -19,7 +19,7 @@ from graft.expressions.trees import operation_of
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import FlowAction, ValueAction
 from graft.plan.python_types import MAX_POSITIONS, PythonType, parse_python_type, part_type
-from graft.plan.types import Type
+from graft.plan.types import Type, is_number
 
 PARAMS: Final = "params"
 NUMBERS: Final = frozenset({"-", "/", "//", "**"})
@@ -114,6 +114,8 @@ def infer_usage(plan: Plan) -> dict[str, ValueUsage]:
     """Return the usage of `params` and of each step's result, by the step's name in `[sim]`."""
     reader, params = _Reader(plan.blocks), ValueUsage()
     reader.read_block(0, "", {PARAMS: params})
+    for param in plan.root.params:  # so that a result compared with a numeric param is a number
+        params.field(param.name).known().is_number |= is_number(param.type)
     return reader.usages | {PARAMS: params}
 
 
@@ -143,7 +145,7 @@ class _Reader:
         local_names = {**names, f"{node.name}.out": result}  # a map item sees its own result
         if node.for_each is not None:
             local_names[node.for_each.name] = _read(node.for_each.items, names).item()
-        for tree in _trees(node):
+        for tree in expressions_in(node):
             _read(tree, local_names)
         if isinstance(node.action, ValueAction):
             _value(node.action.value, local_names).unify(result)
@@ -251,7 +253,7 @@ def _record_argument(value: ValueUsage, expected: Type, function: str) -> None:
         value.known().is_number |= expected in ("int", "float")
 
 
-def _trees(record: Any) -> Iterator[Tree]:
+def expressions_in(record: Any) -> Iterator[Tree]:
     """Yield every expression in a node."""
     if attrs.has(type(record)):
         for field in attrs.fields(type(record)):
@@ -260,7 +262,7 @@ def _trees(record: Any) -> Iterator[Tree]:
                 parts = value if str(field.type).startswith("tuple") else (value,)
                 yield from (part for part in parts if isinstance(part, tuple))  # cache keys also contain strings
             else:
-                yield from _trees(value)
+                yield from expressions_in(value)
     elif isinstance(record, tuple):
         for item in record:
-            yield from _trees(item)
+            yield from expressions_in(item)

@@ -36,6 +36,7 @@ from graft.sim.flow.runs import RunStart, SimulatedRun, display_path, display_ru
 from graft.sim.flow.steps import ERRORS, PREEMPTION, MockAttempt, MockWorker, error_message, known_name
 from graft.sim.flow.symptoms import Symptom, SymptomLog
 from graft.sim.flow.value_usage import ValueUsage
+from graft.sim.flow.variants import Variant, VariedResults
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
 from graft.statuses import ANSWERS, FINAL, LOST_MEMBER
@@ -69,10 +70,15 @@ class FlowTrial:
     seed: int
     faults: tuple[Fault, ...] = ()
     only: frozenset[str] | None = None
+    variant: Variant | None = None  # None for the default mock values
 
     @property
     def names(self) -> tuple[str, ...]:
         return tuple(fault.name for fault in self.faults)
+
+    @property
+    def fails_on_purpose(self) -> bool:
+        return self.variant is not None and self.variant.fails
 
     def takes(self, what: str) -> bool:
         return self.only is None or what in self.only
@@ -159,14 +165,14 @@ class FlowWorld:
         plan = founded.graph.plan
         self.cluster = FlowCluster(founded.members, plan, trial.seed, self.executors, self._observe, founded.setup)
         self.steps.cluster = self.operators.cluster = self.cluster
-        self.steps.observer = self
+        self.steps.observer, self.steps.varied = self, VariedResults(trial.variant)
         self.trace: list[TraceLine] = []
         facts, line = self._fact, self.trace.__len__
         self.checker = InvariantChecker(
             simulation, scenario.planned, self.steps.effects, world, scenario.programs, facts, line
         )
         self.fired, self.injected = Counter[str](), list[str]()
-        self.runs = [SimulatedRun(start) for start in scenario.starts]
+        self.runs = [SimulatedRun(start) for start in (trial.variant or scenario).starts]
         self.asked: list[str] = []
         self._failed = set[str]()  # steps whose failure is already in the trace
         self._jobs: dict[str, None] = {}  # the paths of external steps
@@ -437,6 +443,8 @@ class FlowWorld:
             return
         self.started_us = cluster.now_us
         cluster.before_operation = self._before_operation
+        if self.trial.variant is not None:
+            self.log(f"mocked values: {self.trial.variant.text}")
         self._start(self.runs[0])
         cluster.heap.after(POLL_US, self._poll)
 
@@ -463,7 +471,7 @@ class FlowWorld:
         """Detect completion or deadlock, and skip idle time."""
         if all(run.is_finished for run in self.runs) and not self.steps.running and not self._has_hooks():
             self.is_finished = True
-            self.checker.check_final(self.runs, is_fault_free=not self.injected)
+            self.checker.check_final(self.runs, is_fault_free=not self.injected and not self.trial.fails_on_purpose)
             return
         self.cluster.heap.after(POLL_US, self._poll)
         if not self.run or self._active_faults or not self._is_quiescent():
