@@ -161,10 +161,8 @@ def _has_invalid_inputs(step: Step) -> bool:
 def _invalid_inputs_hint(name: str, message: str) -> str:
     if not name.endswith(".undo") or "has no result" not in message:
         return "a retry evaluates the same expression again; use `default(x, …)` for values that may be missing"
-    return (
-        "an undo also runs if its step's response was lost, and then there is no result: send "
-        f"{key_template(name.removesuffix('.undo'))} instead, or use `default(x, …)`"
-    )
+    key = key_template(name.removesuffix(".undo"))
+    return f"send {key} instead: an undo also runs after a lost response, when its step has no result"
 
 
 def _empty_lookup(name: str) -> Any:
