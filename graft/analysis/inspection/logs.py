@@ -41,7 +41,7 @@ def _encode(value: object) -> str:
 def _decode(cursor: str, kind: Any) -> Any:
     try:
         return msgspec.msgpack.decode(urlsafe_b64decode(cursor + "=="), type=kind)
-    except (ValueError, msgspec.DecodeError):
+    except ValueError:
         raise UsageError("the log cursor is invalid", hint="pass a cursor from an earlier response") from None
 
 

@@ -36,6 +36,7 @@ from graft.statuses import FINAL, PERSON
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
+    from graft_dsl import Compiled
 
 
 @click.command("resume")
@@ -264,14 +265,12 @@ def upgrade(
     Unchanged steps keep their results or keep running. Changed steps that have started are rerun, along with their
     dependents. The run can be active, paused, waiting or finished. Exit codes and Ctrl-C work as in `graft run`.
     """
-    if is_deployed := is_deployed_name(target):
-        from graft.cli.options.deployed_flow import load_current
-
-        compiled = load_current(location, target)
-        if no_bundle:
-            raise UsageError("--no-bundle needs a flow file, not the name of a deployed flow")
-    else:
-        compiled = compile_flow(target, allow_outside=allow_outside)
+    is_deployed = is_deployed_name(target)
+    compiled = (
+        _load_deployed(location, target, no_bundle)
+        if is_deployed
+        else compile_flow(target, allow_outside=allow_outside)
+    )
     compiled = evolve(compiled, plan=choose_executor(compiled.plan, executor))
     with Interrupts() as interrupts:
         if plan_only:
@@ -318,3 +317,12 @@ def upgrade(
             )
 
         return run_with_service(location, interrupts, body)
+
+
+def _load_deployed(location: Location, name: str, no_bundle: bool) -> Compiled:
+    from graft.cli.options.deployed_flow import load_current
+
+    compiled = load_current(location, name)
+    if no_bundle:
+        raise UsageError("--no-bundle needs a flow file, not the name of a deployed flow")
+    return compiled

@@ -1,10 +1,7 @@
 """The steps of a flow that has something to show in every view of the run page."""
 
-import time
 
-
-def extract(table, batches, delay):
-    time.sleep(delay)
+def extract(table, batches):
     for batch in range(batches):
         print(f"\x1b[32mread\x1b[0m {table} batch {batch:04} (500 rows)")
     return {"rows": batches * 500, "snapshot": 9007199254740993}
@@ -14,12 +11,10 @@ def list_stores(count):
     return [f"store-{number:03}" for number in range(count)]
 
 
-def aggregate(store, delay):
-    time.sleep(delay)
+def aggregate(store):
     return {"store": store, "cents": 1200}
 
 
-def load(table, rows, delay):
+def load(table, rows):
     print(f"loading {rows} rows into {table}")
-    time.sleep(delay)
     raise ConnectionError(f"{table} is locked by another session")
