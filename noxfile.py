@@ -240,6 +240,13 @@ def simulate_flows(session: nox.Session) -> None:
 
 
 @nox.session
+def mutate_flows(session: nox.Session) -> None:
+    """Count the harmful mutants of the examples that `graft sim` finds; `-- trip` selects an example."""
+    _sync(session)
+    session.run("python", "-m", "tests.flow_mutation", *(session.posargs or ["--jobs", "2"]))
+
+
+@nox.session
 def fresh_seeds(session: nox.Session) -> None:
     """Run the simulators and the property tests with random seeds. CI uses fixed ones."""
     _sync(session, "--extra=test")

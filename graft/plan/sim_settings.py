@@ -203,6 +203,7 @@ MEASURES: Final[dict[str, StepMeasure]] = {
     "order": StepMeasure(
         ("STEP", "OTHER"), "bool", "whether the first step had its effect before the second one, if that had any"
     ),
+    "peak": StepMeasure(("STEP",), "int", "the largest number of attempts that ever ran concurrently"),
     "overlap": StepMeasure(
         ("STEP", KEY),
         "bool",

@@ -12,6 +12,7 @@ from graft.plan.actions import TASK_KINDS, WaitAction
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.approval_gates import may_write
 from graft.sim.flow.deadlines import untested_deadlines
+from graft.sim.flow.ignored_waits import ignored_waits
 from graft.sim.flow.invariants import has_lasting_effect
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep
 from graft.sim.flow.symptoms import Symptom
@@ -26,7 +27,10 @@ RerunCommand = Callable[[FlowResult], str]
 def rank_advice(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand) -> list[Advice]:
     """Return advice in order of harm, and within a rule by the number of affected runs."""
     scenario, ranked = simulator.scenario, list(_unapproved(simulator, sweep, rerun))
+    waits = list(ignored_waits(scenario.planned))
+    ranked += (advice for advice in waits if advice.is_warning)
     for suggestions in (
+        (advice for advice in waits if not advice.is_warning),
         untested_deadlines(scenario, simulator.baseline),
         _repeated_effects(scenario, sweep),
         _missing_retries(scenario, sweep),

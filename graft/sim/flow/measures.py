@@ -77,6 +77,8 @@ class StepMeasures:
                 return self.effects(step)
             case "attempts", [step]:
                 return self.attempts(step)
+            case "peak", [step]:
+                return self._ledger.peaks[step]
             case "order", [first, second]:
                 return self.is_in_order(first, second)
             case "status", [step]:

@@ -25,7 +25,6 @@ from graft.plan.actions import evaluated_fields
 from graft.plan.added_nodes import NextNode, encode_next
 from graft.plan.error_types import NOTIFY_UNDELIVERED, PREEMPTED
 from graft.plan.sim_settings import LOST_REPLY, Mock, Simulation
-from graft.plan.state import validate_update
 from graft.plan.types import problems
 from graft.sim.flow.cache_keys import cache_key
 from graft.sim.flow.cluster import FlowCluster
@@ -36,6 +35,7 @@ from graft.sim.flow.recorded_values import mocked_latency_us, recorded_value
 from graft.sim.flow.runs import display_path
 from graft.sim.flow.value_usage import ValueUsage
 from graft.sim.flow.variants import VariedResults
+from graft.sim.flow.worker_rules import false_check, rejected_result, rejected_update, skipped
 from graft.sim.rng import SplitMix, stream
 from graft.statuses import OutcomeStatus
 from graft.worker.assignment import Assignment, CacheHit, Outcome
@@ -119,6 +119,7 @@ class EffectLedger:
         self.all: list[SideEffect] = []
         self.attempt_counts = Counter[str]()
         self.nodes: dict[str, Node] = {}
+        self.peaks = Counter[str]()  # the most concurrent attempts, by step name
         self.overlaps = set[str]()
         self.overlap_keys: dict[str, dict[str, Any]] = {}
 
@@ -269,6 +270,11 @@ class MockWorker:
 
     def _note_overlaps(self, attempt: MockAttempt) -> None:
         """Record overlaps with other running attempts, ignoring those on suspended members."""
+        if not self._simulation.invariants:
+            return
+        others = [other for other in self.running.values() if other is not attempt and not other.process.is_paused]
+        peaks = self.effects.peaks
+        peaks[attempt.name] = max(peaks[attempt.name], 1 + sum(other.name == attempt.name for other in others))
         for question in self._simulation.overlaps:
             if question.step != attempt.name:
                 continue
@@ -278,7 +284,6 @@ class MockWorker:
             except ExpressionError as error:
                 raise UsageError(f"the key of `{name}` cannot be evaluated: {error.message}") from None
             self.effects.overlap_keys.setdefault(name, {})[attempt.path] = attempt.keys[name]
-            others = [other for other in self.running.values() if other is not attempt and not other.process.is_paused]
             if any(name in other.keys and other.keys[name] == attempt.keys[name] for other in others):
                 self.effects.overlaps.add(name)
 
@@ -342,11 +347,25 @@ class MockWorker:
             value = self._value(attempt)
         except ExpressionError as error:
             return Outcome("failed", error=ErrorRecord("expression", error.message, error.where or ""))
-        if not attempt.error:
-            result, update = msgspec.json.encode(value), self._state_update(attempt)
-            key = attempt.cache_key if update is None else ()  # a cache hit would skip the state update
-            return Outcome("succeeded", result, state=update, adds=self._added(attempt), cache_key=key)
-        return failed(attempt.error, path=attempt.assignment.path)
+        if attempt.error:
+            return skipped(attempt.assignment, attempt.error) or failed(attempt.error, path=attempt.assignment.path)
+        if attempt.assignment.is_check and value is False:
+            return false_check(attempt.assignment, took_effect=self._is_in_effect(attempt.assignment.idempotency_key))
+        return self._completed(attempt, value)
+
+    def _completed(self, attempt: MockAttempt, value: Any) -> Outcome:
+        """Return the outcome of an attempt that produced a result, which the worker may still reject."""
+        mock = self._simulation.mocks.get(attempt.name, Mock())
+        update = None if mock.state is None else self._programs[mock.state](attempt.lookup)
+        if mock.state is None and mock.recorded_state:
+            update = recorded_value(mock.recorded_state, attempt.assignment.path)
+        if rejection := rejected_update(attempt.assignment, update):
+            return rejection
+        if mock.returns is not None and (rejection := rejected_result(attempt.assignment, value)):
+            return rejection
+        state = msgspec.json.encode(update) if update else None
+        key = () if update else attempt.cache_key  # a cache hit would skip the state update
+        return Outcome("succeeded", msgspec.json.encode(value), state=state, adds=self._added(attempt), cache_key=key)
 
     def _settle(self, attempt: MockAttempt, outcome: Outcome) -> None:
         attempt.is_finished = True
@@ -371,17 +390,12 @@ class MockWorker:
         self._inputs(attempt)
         name, key = attempt.name, attempt.assignment.idempotency_key
         if attempt.assignment.is_check:
-            took_effect = any(effect.key == key for effect in self.effects.uncompensated())
+            took_effect = self._is_in_effect(key)
             return self.result(name.rpartition("/")[0], attempt.lookup, key) if took_effect else False
         return self.result(name, attempt.lookup, key)
 
-    def _state_update(self, attempt: MockAttempt) -> bytes | None:
-        """Return the mocked state update, unless a real worker would reject it."""
-        mock, fields = self._simulation.mocks.get(attempt.name, Mock()), attempt.assignment.state
-        update = None if mock.state is None else self._programs[mock.state](attempt.lookup)
-        if mock.state is None and mock.recorded_state:
-            update = recorded_value(mock.recorded_state, attempt.assignment.path)
-        return msgspec.json.encode(update) if update and not validate_update(fields, update) else None
+    def _is_in_effect(self, key: str) -> bool:
+        return any(effect.key == key for effect in self.effects.uncompensated())
 
     def _added(self, attempt: MockAttempt) -> bytes | None:
         """Encode the steps that the mock adds dynamically."""

@@ -108,7 +108,7 @@ class Bounds:
                 return (low + other_low, high + other_high) if operator == "+" else (low - other_high, high - other_low)
             case ("var", variable):
                 function, arguments = measure_call(variable)
-                if function in ("count", "effects", "attempts"):
+                if function in ("count", "effects", "attempts", "peak"):
                     return 0, self._maximum(function, arguments[0])
         return ANYTHING
 

@@ -593,7 +593,12 @@ _PREDICTIONS: Final = {
     LOST_REPLY: "take effect, but its reply will be lost",
     PREEMPTION: "take effect, and then be preempted",
 }
-_ATTEMPT_VERBS: Final = {"succeeded": "succeeds", "cancelled": "is stopped", "lost": "is lost with its process"}
+_ATTEMPT_VERBS: Final = {
+    "succeeded": "succeeds",
+    "skipped": "skips itself",
+    "cancelled": "is stopped",
+    "lost": "is lost with its process",
+}
 _RUN_VERBS: Final = {
     "cancelling": "is stopping",
     "succeeded": "succeeds",

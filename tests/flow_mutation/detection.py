@@ -1,0 +1,74 @@
+"""What `graft sim` reports for an example and its mutants."""
+
+from __future__ import annotations
+
+import shutil
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, NamedTuple
+
+from graft.errors import InvalidFlow, UsageError
+from graft.sdk.simulation import SimulationOptions, simulate
+from tests.flow_mutation.mutants import Document, Example
+
+ERROR, FINDING, WARNING, SUGGESTION = "error", "finding", "warning", "suggestion"
+ALARMS = (FINDING, WARNING)
+"""The levels that count as detection. A mutant that cannot be compiled or simulated does not count."""
+
+
+class Report(NamedTuple):
+    level: str
+    rule: str
+    subject: str
+
+
+class _Collector:
+    """A `Reporter` that collects findings and advice."""
+
+    def __init__(self) -> None:
+        self.reports = set[Report]()
+
+    def counterexample(self, tier: Any, finding: Any, *_: Any) -> None:
+        self.reports.add(Report(FINDING, finding.rule, finding.subject))
+
+    def finished(self, tier: Any, summary: Any) -> None:
+        for advice in () if summary is None else summary.advice:
+            self.reports.add(Report(WARNING if advice.is_warning else SUGGESTION, advice.rule, advice.step))
+
+    def _ignore(self, *_: Any) -> None:
+        pass
+
+    tier_ready = progress = passed = _ignore
+
+
+def _simulate(flow: str, seeds: int) -> set[Report]:
+    collector = _Collector()
+    try:
+        simulate(flow, SimulationOptions(range(seeds)), collector)
+    except (InvalidFlow, UsageError) as error:
+        return {Report(ERROR, type(error).__name__, error.message.partition("\n")[0])}
+    return collector.reports
+
+
+def simulate_copy(example: Example, files: dict[str, str], seeds: int) -> set[Report]:
+    """Simulate an example with some files replaced. It gets a new process, because modules are imported only once."""
+    context = get_context("forkserver")
+    context.set_forkserver_preload([__name__, "graft.sim.full.tier"])
+    with TemporaryDirectory() as directory, ProcessPoolExecutor(1, context) as pool:
+        shutil.copytree(example.directory, directory, dirs_exist_ok=True, ignore=shutil.ignore_patterns(".*", "out"))
+        for name, text in files.items():
+            Path(directory, name).write_text(text)
+        return pool.submit(_simulate, str(Path(directory, example.file)), seeds).result()
+
+
+def merged(document: Document, additions: Document) -> Document:
+    """Merge tables recursively, and concatenate lists."""
+    result = dict(document)
+    for key, value in additions.items():
+        if isinstance(value, dict):
+            result[key] = merged(document.get(key, {}), value)
+        else:
+            result[key] = [*document.get(key, ()), *value] if isinstance(value, list) else value
+    return result
