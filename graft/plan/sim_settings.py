@@ -14,6 +14,7 @@ from attrs import evolve, field, frozen
 
 from graft.errors import UsageError
 from graft.plan.python_types import PythonType
+from graft.plan.sim_environment import TaskEnvironment
 from graft.plan.trees import Tree, Type
 from graft.statuses import STATUSES
 
@@ -170,6 +171,11 @@ class Simulation:
     python_results: Mapping[str, PythonType] = field(factory=dict, hash=False)  # the Python types behind `results`
     unattended: bool = False
     min_slots: int = 0  # in the whole cluster
+    environment: TaskEnvironment = field(factory=TaskEnvironment)
+
+    @property
+    def real_steps(self) -> list[str]:
+        return [name for name, mock in self.mocks.items() if mock.real]
 
     def with_overrides(self, members: int | None, faults: Sequence[str], *, unattended: bool = False) -> Simulation:
         """Return a copy with the member count and the faults overridden, unless None or empty."""

@@ -1,7 +1,7 @@
 """The driver of `graft sim`: compile, run without faults, sweep seeds, then shrink and report counterexamples.
 
 A sweep uses the fast core tier. Unless a tier was chosen, the seeds that injected the most kinds of fault are then
-rerun in the full tier.
+rerun in the full tier. A flow with real tasks uses the full tier throughout.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from graft.sim.flow.exploration import explore, named_trial
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import BLOCK, FlowSimulator, FlowSweep, run_seeds
 from graft.sim.flow.world import FlowResult, FlowTrial
-from graft.sim.tiers import CORE, FULL, make_tier
+from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
 from graft.targets.importer import source_of
 
 if TYPE_CHECKING:
@@ -207,6 +207,7 @@ def _declares_real_tasks(flow: str) -> bool:
 
 def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
     compiled = compile_flow(flow, allow_outside=options.allow_outside)
+    options = evolve(options, tier=choose_tier(options.tier, compiled.simulation))
     first = TierRuns.of(compiled, options)
     reporter.tier_ready(first)
     if (trial := options.single_trial(first.simulator)) is not None:

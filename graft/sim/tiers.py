@@ -5,11 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from graft.plan.sim_settings import Simulation
 from graft.sim.flow.cluster import HeapTier, Tier
 
 CORE: Final = "core"
 FULL: Final = "full"
 TIERS: Final = (CORE, FULL)
+
+
+def choose_tier(requested: str | None, simulation: Simulation) -> str | None:
+    """Return the tier for all seeds, or None to leave it open. Only the full tier calls real tasks."""
+    return requested or (FULL if simulation.real_steps else None)
 
 
 def make_tier(name: str) -> Callable[[], Tier]:

@@ -24,7 +24,7 @@ from graft.sim.flow.exploration import explore
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep, run_seeds
 from graft.sim.flow.world import FlowResult
-from graft.sim.tiers import CORE, make_tier
+from graft.sim.tiers import CORE, choose_tier, make_tier
 
 if TYPE_CHECKING:
     from graft_dsl.declarations import FlowDecl
@@ -61,6 +61,7 @@ class TestedFlow:
         simulation = compiled.simulation.with_overrides(members, faults, unattended=unattended)
         if mocks is not None:
             simulation = apply_mocks(compiled.plan, simulation, load_mocks(mocks))
+        tier = choose_tier(tier, simulation)
         simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(tier or CORE))
         simulator.check_results()
         return cls(str(flow), members, tuple(faults), tier, simulator, compiled.declared, mocks)
@@ -113,7 +114,7 @@ class simulate:
         members: The cluster size, overriding the flow's `[sim]` table.
         unattended: Simulate without an operator to rescue parked or uncertain steps.
         explore: Enumerate faults exhaustively instead of drawing them from seeds.
-        tier: `"core"` (the default) or `"full"`.
+        tier: `"core"` or `"full"`. The default is `"core"`, unless the flow has real tasks.
         mocks: A file of recorded mocks, from `graft sim --from RUN --save-mocks FILE`.
         strict: Also fail on coverage gaps, such as a step that never ran.
     """

@@ -19,6 +19,7 @@ from graft.sim.flow.invariants import RULES
 from graft.sim.flow.scenarios import draw_trial
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep, run_seeds
 from graft.sim.flow.world import FlowResult, FlowTrial, FlowWorld
+from graft.sim.tiers import CORE, choose_tier, make_tier
 from graft.testing import simulate
 from graft.testing.simulation import TestedFlow
 from graft_dsl import compile_file
@@ -27,6 +28,7 @@ GALLERY = Path(__file__).resolve().parents[2] / "examples" / "sim-gallery"
 FAULTY = {
     "billed-early": "at_end",
     "double-charge": "repeated",
+    "double-load": "not_idempotent",
     "hasty-deadline": "cut_short",
     "hidden-charge": "always",
     "kept-lock": "at_end",
@@ -54,7 +56,9 @@ CLEAN = 15  # seeds per correct flow
 
 def simulator(path: Path) -> FlowSimulator:
     compiled = compile_file(path)
-    return FlowSimulator.of(compiled.plan, compiled.simulation)
+    return FlowSimulator.of(
+        compiled.plan, compiled.simulation, make_tier(choose_tier(None, compiled.simulation) or CORE)
+    )
 
 
 def written(tmp_path: Path, text: str) -> FlowSimulator:

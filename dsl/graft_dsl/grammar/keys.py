@@ -155,7 +155,7 @@ MOCK = Fields(
         ),
         "errors": KeySpec(ListOf(ErrorType(), min_length=1), "the errors of the first attempts, in order"),
         "may_stay": KeySpec(Bool(), "allow the step's effect to remain after the run fails"),
-        "real": KeySpec(Bool(), "with `--tier full`, call the real function on a virtual clock"),
+        "real": KeySpec(Bool(), "call the real function in a sandbox, and check that a retry changes nothing"),
         "model": KeySpec(
             OneOf(tuple(MODELS), or_class=True), "a model of the external system, which invariants can inspect"
         ),
@@ -173,6 +173,14 @@ SIM_RUN = Fields(
     },
     example='{ after = "2s", params = { env = "prod" } }',
 )
+SIM_ROUTE = Fields(
+    {
+        "model": KeySpec(OneOf(tuple(MODELS), or_class=True), "the model that handles each request"),
+        "recording": KeySpec(Text("a path", plain=True), "a HAR file with the responses, relative to the flow"),
+        "app": KeySpec(Text(plain=True), "an ASGI app, as `module:name`"),
+    },
+    example='{ model = "payments" }',
+)
 SIM = Fields(
     {
         "members": KeySpec(Integer(1, 7), "the cluster size (default: 3)"),
@@ -181,6 +189,12 @@ SIM = Fields(
         "runs": KeySpec(ListOf(SIM_RUN, min_length=1), "concurrent runs to simulate (default: one)"),
         "mock": KeySpec(TableOf(MOCK, "name of a step"), "mock behavior, by step"),
         "invariant": KeySpec(ListOf(INVARIANT), "the invariants to check"),
+        "http": KeySpec(
+            TableOf(SIM_ROUTE, "URL prefix"), "the `model`, `recording` or `app` that answers real tasks, by URL prefix"
+        ),
+        "setup": KeySpec(Text(plain=True), "a `module:function` that prepares each run for its real tasks"),
+        "snapshot": KeySpec(Text(plain=True), "a `module:function` that returns state that a retry must not change"),
+        "ignore": KeySpec(ListOf(Text(plain=True)), "glob patterns for the state that a real task's retry may change"),
     },
     example="{ members = 5 }",
 )

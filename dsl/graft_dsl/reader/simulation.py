@@ -41,6 +41,7 @@ from graft_dsl.diagnostics import At
 from graft_dsl.expressions import ExpressionScope, check, parse_key
 from graft_dsl.grammar.keys import SIM
 from graft_dsl.kinds.commands import tree
+from graft_dsl.reader.sim_environment import build_environment, check_environment, routed_models
 from graft_dsl.reader.values import INVALID, ValueReader
 from graft_dsl.suggest import quoted
 
@@ -65,8 +66,8 @@ def read_simulation(values: ValueReader, flow: FlowDecl, value: Any) -> None:
 
 
 def _count_models(sim: dict[str, Any]) -> int:
-    mocks = sim.get("mock")
-    return sum(isinstance(mock, dict) and "model" in mock for mock in mocks.values()) if isinstance(mocks, dict) else 0
+    tables = [table for key in ("mock", "http") if isinstance(table := sim.get(key), dict)]
+    return sum(isinstance(entry, dict) and "model" in entry for table in tables for entry in table.values())
 
 
 SIM_EXAMPLE = """always = "effects('charge') <= 1\""""
@@ -123,6 +124,7 @@ def check_simulation(flow: FlowDecl) -> None:
         return
     for name, mock in flow.sim.get("mock", {}).items():
         _check_mock(flow, typing, steps, name, mock)
+    check_environment(flow)
     flow.sim["overlaps"] = {}
     for invariant in flow.sim.get("invariant", ()):
         for expr in invariant.values():
@@ -225,7 +227,7 @@ def _world_type(flow: FlowDecl, expr: Expr) -> Any:
     if not flow.sim["knows_models"]:
         return "any"  # an invalid model was already reported
     used = dict.fromkeys(mock["model"] for mock in flow.sim.get("mock", {}).values() if "model" in mock)
-    types = {world_name(model): _model_type(model) for model in used}
+    types = {world_name(model): _model_type(model) for model in (*used, *routed_models(flow))}
     for subtree in walk(expr.parsed.tree):
         if subtree[:2] == ("attr", ("var", "world")) and subtree[2] in MODELS.keys() - types.keys():
             message, span = f"no step has the model {quoted(subtree[2])}", expr.parsed.span(subtree)
@@ -313,6 +315,7 @@ def build_simulation(flow: FlowDecl) -> Simulation:
         runs=tuple(RunSpec(entry["params"], entry.get("after", 0)) for entry in sim.get("runs", ())),
         overlaps=tuple(sim.get("overlaps", {}).values()),
         base=str(flow.base),
+        environment=build_environment(flow),
         python_results={name: step.node.python_result for name, step in steps.items()},
     )
 

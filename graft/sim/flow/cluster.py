@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from heapq import heappop, heappush
 from types import MappingProxyType
 from typing import Any, Final, Protocol
@@ -98,6 +99,9 @@ class Tier(Protocol):
 
     def create_member(self, cluster: FlowCluster, id: str, store: SimulatedStore, rng: SplitMix) -> FlowMember: ...
 
+    def supervise(self, world: Any) -> AbstractContextManager[None]:
+        """Enclose the run of a `FlowWorld` with the tier's own preparation and checks."""
+
     def run(self, cluster: FlowCluster, begin: Callable[[], None], is_over: Callable[[], bool]) -> None:
         """Call `begin` to start the members, then run events until `is_over` or the event budget is exhausted."""
 
@@ -110,6 +114,9 @@ class HeapTier:
 
     def create_member(self, cluster: FlowCluster, id: str, store: SimulatedStore, rng: SplitMix) -> FlowMember:
         return FlowProcess(cluster, id, store, rng)
+
+    def supervise(self, world: Any) -> AbstractContextManager[None]:
+        return nullcontext()
 
     def run(self, cluster: FlowCluster, begin: Callable[[], None], is_over: Callable[[], bool]) -> None:
         begin()

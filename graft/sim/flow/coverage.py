@@ -43,6 +43,7 @@ class FlowCoverage:
 
     ran: set[str] = Factory(set)
     real: set[str] = Factory(set)  # the steps whose own code was called
+    retried: set[str] = Factory(set)  # the real steps that were called again after a lost result
     outcomes: set[tuple[str, str, bool]] = Factory(set)  # (step, WHEN or UNTIL, value)
     sizes: set[tuple[str, int]] = Factory(set)  # (map, number of items)
     caught: set[tuple[str, str]] = Factory(set)  # (failed step, catch target)
@@ -52,6 +53,7 @@ class FlowCoverage:
     def merge(self, other: FlowCoverage) -> None:
         self.ran |= other.ran
         self.real |= other.real
+        self.retried |= other.retried
         self.outcomes |= other.outcomes
         self.sizes |= other.sizes
         self.caught |= other.caught

@@ -55,6 +55,9 @@ class CoverageRecorder:
         if (step := values.step(*key)) is not None and step.child != NONE:
             self._covered.sizes.add((name, values.scope(key[0], step.child).total))
 
+    def add_retried(self, names: Iterable[str]) -> None:
+        self._covered.retried.update(names)
+
     def finish(self, tasks: Iterable[str], real: Iterable[str]) -> FlowCoverage:
         """Return the coverage, given the tasks that started and those that ran real code."""
         covered = self._covered

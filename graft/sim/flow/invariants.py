@@ -32,6 +32,7 @@ from graft.sim.flow.vacuity import CALLED, CONTENDED, witnesses
 RULES: Final[dict[str, str]] = {
     "repeated": "a step took effect twice but is not declared idempotent",
     "once": 'a step with `effect = "once"` took effect twice',
+    "not_idempotent": "a retry of a task with `real = true` changed its files, databases or services, or raised",
     "left_behind": "a failed run was compensated, except for a step without an `undo`",
     "wrong_undo": "an undo does not identify the effect that it compensates to a built-in model",
     "cut_short": "a deadline expired during a retry, and is shorter than the step's total backoff",

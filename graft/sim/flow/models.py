@@ -195,6 +195,7 @@ def _undo_fields(effect: StepEffect) -> list[Field]:
 def load_models(simulation: Simulation) -> dict[str, Callable[[], ServiceModel]]:
     """Return a factory for each model that the mocks use. Raises `UsageError` if one cannot be loaded."""
     names = dict.fromkeys(mock.model for mock in simulation.mocks.values() if mock.model)
+    names |= dict.fromkeys(route.model for route in simulation.environment.routes if route.model)
     return {
         name: BUILTIN_MODELS[name] if name in BUILTIN_MODELS else _load(name, Path(simulation.base)) for name in names
     }
@@ -246,9 +247,9 @@ class ServiceModels:
         """Return the name of a step's model, or "". An undo defaults to the model of its step."""
         return self._step_models.get(step) or self._step_models.get(step.removesuffix(".undo"), "")
 
-    def handle(self, effect: StepEffect) -> None:
-        """Pass an effect to its model, which may raise `Declined`."""
-        name = self.model_of(effect.step)
+    def handle(self, effect: StepEffect, model: str = "") -> None:
+        """Pass an effect to a model, by default that of its step. May raise `Declined`."""
+        name = model or self.model_of(effect.step)
         self.called.add(world_name(name))
         targets = self._targets.get(name)
         if targets is not None and effect.undoes:

@@ -31,6 +31,7 @@ from graft.sim.flow.coverage import CoverageReport, FlowCoverage, Gap, report_co
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.mock_values import is_unconstrained
+from graft.sim.flow.real_steps import real_step_gaps, with_lost_result
 from graft.sim.flow.scenarios import draw_trial, prepare_scenario, run_baseline
 from graft.sim.flow.steps import known_name, step_name
 from graft.sim.flow.symptoms import Symptom
@@ -102,9 +103,13 @@ class FlowSimulator:
     def trial(self, seed: int, only: frozenset[str] | None = None) -> FlowTrial:
         run = self.variants.for_seed(seed) if only is None else self.variants.named(only)
         if run is None:
-            return draw_trial(seed, self.profile, self.kinds, only)
+            return self._draw(seed, self.profile, only)
         faults = None if only is None else only - {run.variant.name}
-        return evolve(draw_trial(seed, run.profile, self.kinds, faults), variant=run.variant)
+        return evolve(self._draw(seed, run.profile, faults), variant=run.variant)
+
+    def _draw(self, seed: int, profile: RunProfile, only: frozenset[str] | None) -> FlowTrial:
+        trial = draw_trial(seed, profile, self.kinds, only)
+        return with_lost_result(trial, self.scenario.simulation, profile, self.kinds)
 
     def has_fault(self, trial: FlowTrial, name: str) -> bool:
         """Return whether the trial has the named fault, variant or mock failure, such as `charge#2`."""
@@ -159,6 +164,7 @@ class FlowSimulator:
         gaps: list[Gap] = [*invariant_gaps(self.scenario.simulation, nodes, covered)]
         gaps += self.variants.gaps(covered)
         nodes |= {hooks.step_name(hook.name): hook for hook in self.scenario.cluster.graph.plan.hooks}
+        gaps += real_step_gaps(self.scenario, covered)
         return report_coverage(nodes, covered, gaps)
 
     def reproduce(self, trial: FlowTrial, finding: Finding, *, is_short: bool = True) -> tuple[FlowResult, Finding]:

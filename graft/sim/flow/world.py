@@ -297,6 +297,9 @@ class FlowWorld:
             self._failed.add(attempt.path)
         self._injection_point(attempt.process.id)
 
+    def note_retried(self, names: Iterator[str]) -> None:
+        self._coverage.add_retried(names)
+
     def cache_hit(self, attempt: MockAttempt, source: str) -> None:
         self.log(f"`{attempt.path}` does not run: its result is {source}", attempt.process.id)
         self._injection_point(attempt.process.id)
@@ -405,7 +408,8 @@ class FlowWorld:
 
     def simulate(self) -> FlowResult:
         try:
-            self.cluster.tier.run(self.cluster, self._start_members, lambda: self.is_finished)
+            with self.cluster.tier.supervise(self):
+                self.cluster.tier.run(self.cluster, self._start_members, lambda: self.is_finished)
             for process in self.cluster.processes.values():
                 invariants.check(process.orchestrator.engine.state)
         except UsageError:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -21,7 +21,7 @@ from graft.sim.full.sandbox import Sandbox
 from graft.sim.full.scratch import ScratchView
 from graft.sim.patches import patched
 from graft.targets import importer
-from graft.targets.importer import TargetProblem, import_module
+from graft.targets.importer import TargetProblem, import_module, import_target
 
 _ROOT: Final = "_GRAFT_SIM_IMPORTS"  # tells spawned processes the directory
 
@@ -48,6 +48,21 @@ def importing(target: str) -> Iterator[ScratchView | None]:
     sys.path[:] = [os.path.abspath(entry) if os.path.isdir(entry or ".") else entry for entry in sys.path]
     with Sandbox(_view(os.environ[_ROOT], os.getpid())) as sandbox, sandbox.confine(target, None) as view:
         yield view
+
+
+def import_callable(target: str, base: Path) -> Callable[..., Any]:
+    """Import a function or app that `[sim]` names. Raises `UsageError`."""
+    base = base.resolve()
+    with importing(target):
+        try:
+            function: Callable[..., Any] = import_target(target, base)
+        except TargetProblem as problem:
+            raise UsageError(problem.message, hint=problem.hint or None) from None
+        except Exception as error:
+            raise UsageError(f"`{target}` cannot be imported: {type(error).__name__}: {error}") from error
+    if not callable(function):
+        raise UsageError(f"`{target}` in [sim] is not callable")
+    return function
 
 
 def _import_to_compile(target: str, name: str, base: Path) -> Any:

@@ -40,11 +40,11 @@ from graft.service.local import LocalService
 from graft.sim.disk import DiskImage
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.process import ELECTION_SECONDS
+from graft.sim.full.environment import RunEnvironment
 from graft.sim.full.files import ProcessFiles
 from graft.sim.full.guards import AdapterBypassed
 from graft.sim.full.raft_monitor import RaftMonitor, is_first, watch_of
 from graft.sim.full.real_tasks import call_function
-from graft.sim.full.sandbox import Sandbox
 from graft.sim.full.threads import SimulatedThreads, SlowDisk
 from graft.sim.heap import MICRO
 from graft.sim.patches import patched
@@ -87,7 +87,7 @@ class SharedContext:
     ledger: SharedLedger
     settings: ClusterSettings
     referenced: set[str]
-    sandbox: Sandbox
+    environment: RunEnvironment | None  # if the flow has real tasks
 
 
 class TrioProcess:
@@ -398,12 +398,13 @@ class TrioProcess:
 
     async def _call(self, attempt: RunningAttempt, action: PythonAction, external: _ExternalAttempt) -> Any:
         assert external.called is not None
+        assert self._shared.environment is not None
         base, done = external.called
         attempt.assignment = replace(attempt.assignment, base=base)
         value: Any = None
         with external.scope:
             try:
-                value = await call_function(attempt, action, self._shared.sandbox)
+                value = await call_function(attempt, action, self._shared.environment, self.id)
             except AdapterBypassed as error:
                 self._shared.abort(error)
             except (Exception, asyncio.CancelledError) as error:  # noqa: ASYNC103 - the step's own error, not Trio's

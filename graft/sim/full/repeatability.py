@@ -19,9 +19,9 @@ from graft.plan.actions import PythonAction
 from graft.plan.sim_settings import Simulation
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.full import process
+from graft.sim.full.environment import RunEnvironment
 from graft.sim.full.guards import not_simulated
 from graft.sim.full.real_tasks import call_function
-from graft.sim.full.sandbox import Sandbox
 from graft.sim.full.tier import TrioTier
 from graft.sim.patches import patched
 from graft.worker.attempt import RunningAttempt
@@ -66,8 +66,9 @@ def _results(plan: Plan, simulation: Simulation) -> list[tuple[str, bytes]]:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent handles Ctrl-C
     results: list[tuple[str, bytes]] = []
 
-    async def call(attempt: RunningAttempt, action: PythonAction, sandbox: Sandbox) -> Any:
-        value, assignment = await call_function(attempt, action, sandbox), attempt.assignment
+    async def call(attempt: RunningAttempt, action: PythonAction, environment: RunEnvironment, member: str) -> Any:
+        value, assignment = await call_function(attempt, action, environment, member), attempt.assignment
+        sandbox = environment.sandbox
         with suppress(StepFailure):  # the worker reports a result that is not valid
             assert sandbox.view is not None
             result = encode_result(value, None, assignment.max_result_bytes)

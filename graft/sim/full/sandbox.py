@@ -19,25 +19,26 @@ import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import ExitStack, chdir, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, chdir, contextmanager, suppress
 from contextvars import ContextVar
 from functools import cache, partial
 from pathlib import Path
 from traceback import walk_stack
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from attrs import frozen
 
 from graft.errors import UsageError
 from graft.sim.full.audit_rules import RULES
 from graft.sim.full.guards import LIBRARIES, not_simulated
+from graft.sim.full.http.messages import Sender
 from graft.sim.full.scratch import ScratchView
 from graft.sim.patches import Replacement, patched
 
 JOIN_SECONDS: Final = 1.0  # background work that takes longer is still blocked, but not reported
 HINT: Final = (
     "the operation was blocked: a real task may write only to relative paths and `tempfile`, "
-    "and may use neither the network nor subprocesses"
+    "and may use neither the network nor subprocesses; route HTTP requests with [sim.http]"
 )
 
 
@@ -67,15 +68,21 @@ class Sandbox(ExitStack):
             yield
 
     @contextmanager
-    def confine(self, step: str, project: Path | None) -> Iterator[ScratchView]:
-        """Confine the block, and the tasks and threads that it starts."""
+    def confine(self, step: str, project: Path | None, send: Sender | None = None) -> Iterator[ScratchView]:
+        """Confine the block, and the tasks and threads that it starts. `send` answers their HTTP requests."""
         self.view = self.view or self._set_up()
         for connection in _module_connections(project) if project else ():
             with suppress(sqlite3.Error):  # it is closed, or belongs to another thread
                 file = connection.execute("pragma database_list").fetchone()
                 _watch_sql(connection, file["file"] if isinstance(file, dict) else file[2], self.view)
-        with _confined(_Confinement(self, self.view, step)):
+        with _confined(_Confinement(self, self.view, step, send)):
             yield self.view
+
+    def block(self, step: str, operation: str, hint: str) -> NoReturn:
+        """Record a violation by the calling code, and raise `OperationBlocked` in it."""
+        message = f"{_call_site()} {operation}"
+        self.violation = self.violation or not_simulated(step, message, hint)
+        raise OperationBlocked(message)
 
     def _set_up(self) -> ScratchView:
         _install_hook()
@@ -104,14 +111,13 @@ class _Confinement:
     sandbox: Sandbox
     view: ScratchView
     step: str
+    send: Sender | None
 
     def check(self, event: str, args: tuple[Any, ...]) -> None:
         with self.sandbox.lock, _confined(None):  # the rules use files themselves
             operation = RULES[event](self.view, *args)
         if operation is not None and not (self.sandbox.import_view and _is_library_import()):
-            message = f"{_call_site()} {operation}"
-            self.sandbox.violation = self.sandbox.violation or not_simulated(self.step, message, HINT)
-            raise OperationBlocked(message)
+            self.sandbox.block(self.step, operation, HINT)
 
 
 _context: Final[ContextVar[_Confinement | None]] = ContextVar("confinement", default=None)
@@ -124,6 +130,17 @@ def _confined(confinement: _Confinement | None) -> Iterator[None]:
         yield
     finally:
         _context.reset(token)
+
+
+def unconfined() -> AbstractContextManager[None]:
+    """Exempt the simulator's own file operations."""
+    return _confined(None)
+
+
+def current_sender() -> Sender | None:
+    """Return the function that answers the current task's HTTP requests, or None outside a task."""
+    confinement = _context.get()
+    return None if confinement is None else confinement.send
 
 
 @cache

@@ -27,6 +27,7 @@ class ScratchView:
         self.cwd.mkdir(parents=True)
         self.temporary.mkdir()
         self._inherited: set[Path] = set()
+        self.linked: set[Path] = set()  # the paths that mirror real entries, even if since changed
         self._link_entries(original, self.cwd)
         for real, mirrored in zip(original.parents, self.cwd.parents, strict=False):  # for `../data.csv`
             with suppress(OSError):
@@ -76,6 +77,10 @@ class ScratchView:
         """Return the path that a task would use outside the simulation."""
         return os.path.normpath(path).rpartition(f"/{MIRROR}")[2]
 
+    def hide_location(self, text: str) -> str:
+        """Remove the view's random directory from the paths in a string."""
+        return text.replace(str(self._mirror), "").replace(str(self.root), "")
+
     def _is_link_out(self, location: Path) -> bool:
         is_link = self.is_writable(location) and location.is_symlink()
         return is_link and not self.is_writable(Path(os.path.realpath(location)))
@@ -97,6 +102,7 @@ class ScratchView:
             if entry != self.root:
                 with suppress(FileExistsError):
                     (destination / entry.name).symlink_to(entry)
+                    self.linked.add(destination / entry.name)
 
 
 def _resolve_parent(path: Path) -> Path:

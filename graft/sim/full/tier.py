@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
@@ -13,8 +14,11 @@ from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import FlowMember
 from graft.sim.flow.process import ELECTION_SECONDS
 from graft.sim.flow.runs import FIRST
+from graft.sim.flow.world import FlowTrial, FlowWorld, Scenario
 from graft.sim.full.client import replacements, watch_run
+from graft.sim.full.environment import RunEnvironment
 from graft.sim.full.guards import guard_adapters
+from graft.sim.full.idempotency import IdempotencyCheck
 from graft.sim.full.injectors import INJECTORS
 from graft.sim.full.loop import HeapEvents, Stalled, TaskShuffler, VirtualClock, deterministic_trio
 from graft.sim.full.process import ClusterSettings, SharedContext, TrioProcess
@@ -49,6 +53,8 @@ class TrioTier:
         self._settings = ClusterSettings()
         self._referenced = set[str]()
         self._sandbox = Sandbox()
+        self._environment: RunEnvironment | None = None
+        self._is_reference = False  # the run only supplies state to compare with
         self._is_watched = False  # until the client has seen the run finish
         self._finished = trio.Event()
         self._error: Exception | None = None
@@ -65,12 +71,33 @@ class TrioTier:
             self._ledger,
             self._settings,
             self._referenced,
-            self._sandbox,
+            self._environment,
         )
         process = self._processes[id] = TrioProcess(shared, id, image, self._processes.get(id), rng)
         if self._finished.is_set():
             process.crash()  # a restart during shutdown would never be stopped
         return process
+
+    @contextmanager
+    def supervise(self, world: FlowWorld) -> Iterator[None]:
+        """Provide the environment of real tasks, and check their idempotency after the run."""
+        if world.scenario.simulation.real_steps:
+            self._environment = RunEnvironment(world, self._sandbox)
+        yield
+        if self._environment is not None and not self._is_reference:
+            world.note_retried(call.name for call in self._environment.calls if call.follows_success)
+            for finding in IdempotencyCheck(self._environment, partial(self._run_reference, world.scenario)).findings():
+                world.checker.add(finding)
+
+    @staticmethod
+    def _run_reference(scenario: Scenario, trial: FlowTrial) -> RunEnvironment:
+        world = FlowWorld(scenario, trial)
+        tier = world.cluster.tier
+        assert isinstance(tier, TrioTier)
+        tier._is_reference = True
+        world.simulate()
+        assert tier._environment is not None
+        return tier._environment
 
     def run(self, cluster: FlowCluster, begin: Callable[[], None], is_over: Callable[[], bool]) -> None:
         """Run the simulation, counting each loop iteration as an event. Raises `Stalled` or `UsageError`."""
@@ -97,6 +124,8 @@ class TrioTier:
                 trio.run(self._run, begin, start_load, clock=clock)
             except BaseExceptionGroup as group:
                 raise _first(group) from None
+            if (tasks := self._environment) and (self._is_reference or any(call.previous for call in tasks.calls)):
+                tasks.final = tasks.capture()
         if self._error is not None:
             raise self._error
 
