@@ -96,7 +96,9 @@ def _add_explanation(fields: Element, finding: Finding, result: FlowResult) -> N
     if numbers := cause_lines(trace):
         events = add(_add_field(fields, "Key events"), "ol")
         for line in (trace[number] for number in numbers):
-            event = add_prose(events, "li", f"{line.who}: {line.text}" if line.who else line.text)
+            event = add_prose(
+                events, "li", f"member {line.who}: {line.text}" if line.who and "`" not in line.text else line.text
+            )
             if line.fault:
                 _add_badge(event, "injected", "warning")
             if line.detail:

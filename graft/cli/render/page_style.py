@@ -64,7 +64,7 @@ pre, .fix { padding: 6px 10px; border-radius: var(--radius); background: var(--s
 .fix { background: var(--accent-soft) }
 .command { user-select: all }
 .muted, dt, th { color: var(--muted); font-weight: 400 }
-.detail { color: var(--danger) }
+.detail { margin: 0 0 4px; color: var(--danger) }
 .card { border: 1px solid var(--border); border-radius: var(--radius-large); background: var(--surface);
   box-shadow: var(--shadow); overflow: clip }
 .card > * + * { border-top: 1px solid var(--border) }

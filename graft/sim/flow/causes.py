@@ -29,13 +29,13 @@ def is_operator_action(line: TraceLine) -> bool:
 
 
 def cause_lines(trace: Sequence[TraceLine]) -> list[int]:
-    """Return the indexes of the faults, error messages and operator actions, omitting repeats.
+    """Return the indexes of the varied mocks, faults, error messages and operator actions, omitting repeats.
 
     If there are too many, the first and the last are returned.
     """
     first: dict[tuple[str, str], int] = {}
     for number, line in enumerate(trace):
-        if line.fault or line.detail or is_operator_action(line):
+        if line.fault or line.detail or is_operator_action(line) or line.text.startswith("mocked values: "):
             first.setdefault((line.fault or line.text, line.detail), number)
     numbers, half = list(first.values()), MAX_CAUSES // 2
     return numbers if len(numbers) <= MAX_CAUSES else numbers[:half] + numbers[-half:]

@@ -32,7 +32,8 @@ def relevant_lines(trace: Sequence[TraceLine], topic: str) -> list[int]:
         occurrences[line.text] += 1
         if number not in selected and (line.fault or is_operator_action(line) or steps & _quoted_steps(line.text)):
             candidates.append((-occurrences[line.text], number))
-    return sorted([*selected, *(number for _, number in nlargest(MAX_LINES - len(selected), candidates))])
+    selected.update(number for _, number in nlargest(MAX_LINES - len(selected), candidates))
+    return sorted(selected | {number + 1 for number in selected if number + 2 in selected})  # never elide just one line
 
 
 def _quoted_steps(text: str) -> set[str]:

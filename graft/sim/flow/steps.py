@@ -492,4 +492,4 @@ def failed(error: str, title: str = "", *, path: str = "") -> Outcome:
 
 def error_message(error: ErrorRecord | None) -> str:
     """Return the message to show in a trace. An injected error has only a placeholder, which is omitted."""
-    return "" if error is None or error == failed(error.type).error else error.title
+    return "" if error is None or error == failed(error.type, path=error.node).error else error.title

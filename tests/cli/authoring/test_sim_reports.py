@@ -1,0 +1,128 @@
+"""Causes, coverage and advice appear in every report format of `graft sim`."""
+
+import json
+import re
+import shlex
+from html import unescape
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from graft.sim.flow.counterexamples import MAX_LINES, relevant_lines
+from graft.sim.flow.world import TraceLine
+from graft.testing import simulate
+
+GALLERY = Path(__file__).resolve().parents[3] / "examples" / "sim-gallery"
+SWEEP = ("--seeds", "4", "--tier", "core")
+
+UNDO_READS_RESULT = """
+[nodes.book]
+http   = { method = "POST", url = "https://hotel.example/bookings" }
+effect = "idempotent"
+undo   = { http = { method = "DELETE", url = "https://hotel.example/bookings/${ book.out.id }" } }
+"""
+
+UNREACHED = """
+[nodes.scan]
+run = "scan"
+[nodes.copy]
+for_each = [1, 2, 3]
+run = "copy"
+[nodes.alert]
+when = "scan.out == 'infected'"
+run  = "alert"
+[sim.mock.scan]
+returns = "clean"
+"""
+
+
+def reports(graft, source, *options, code):
+    """Return the text of the terminal, JSON, JUnit and HTML reports, without backticks."""
+    Path("flow.toml").write_text(source)
+    ended = graft("sim", "flow.toml", *options, "--junit", "sim.xml", "--html", "sim.html")
+    assert (ended.code, ended.err) == (code, "")
+    visible = re.sub(r"(?s)<details.*?</details>|<[^>]*>", "", Path("sim.html").read_text())
+    texts = ended.out, graft("sim", "flow.toml", *options, "--json").out, "".join(suite().itertext()), unescape(visible)
+    return [text.replace("`", "") for text in texts]
+
+
+def suite():
+    return ElementTree.parse("sim.xml").getroot()
+
+
+def test_error_message_and_fix(graft):
+    for text in reports(graft, UNDO_READS_RESULT, "--explore", "--only", "book:lost_reply", code=1):
+        assert "so it has no result in book.out" in text
+        assert "book.key" in text
+        assert "\n                    no response" not in text, "injected errors need no message"
+    with pytest.raises(AssertionError, match=r"fails: expression\n +it was failed, so it has no result"):
+        simulate("flow.toml", seeds=3, faults=["lost_reply"]).play()
+
+
+def test_values_and_operator_actions(graft):
+    source = (
+        "[nodes.pay]\nrun = 'pay'\neffect = 'once'\n[[sim.invariant]]\nat_end = \"attempts('pay') == count('pay')\""
+    )
+    terminal, lines, *files = reports(graft, source, "--explore", "--members", "1", "--only", "a@1", code=1)
+    for text in (terminal, *files):
+        assert re.search(r"attempts\('pay'\) = 2\s+count\('pay'\) = 1", text)
+        assert "an operator resolves pay" in text
+    finding = json.loads(lines)
+    assert finding["values"] == {"attempts('pay')": "2", "count('pay')": "1"}
+    assert finding["story"][finding["causes"][-1]]["text"].startswith("an operator resolves pay")
+
+
+@pytest.mark.parametrize("mode", [SWEEP, ("--explore", "--faults", "lost_reply"), ("--seed", "0", "--only", "none")])
+def test_pass_lists_its_gaps(graft, mode):
+    for text in reports(graft, UNREACHED, *mode, code=0):
+        assert "alert never ran" in text
+        assert re.search(r'copy 3|"copy": ?\[3\]', text)
+        assert not re.search("held in every run|survived", text)
+    assert (suite().get("failures"), suite().get("skipped")) == ("0", "1")
+
+
+def test_strict_fails_gaps(graft):
+    terminal, *_ = reports(graft, UNREACHED, *SWEEP, "--strict", code=1)
+    assert terminal.endswith("no violations, but 1 coverage gap (not allowed with --strict)\n")
+    assert (suite().get("failures"), suite().get("skipped")) == ("1", "0")
+
+
+@pytest.mark.parametrize(("options", "code", "tag"), [((), 0, "skipped"), (("--strict",), 1, "failure")])
+def test_warning_has_its_location(graft, options, code, tag):
+    source = (GALLERY / "unapproved-post.toml").read_text().partition("[[sim")[0]
+    terminal, lines, *files = reports(graft, source, *SWEEP, "--faults", "no_answer", *options, code=code)
+    advice = json.loads(lines)["advice"][0]
+    for text in (terminal, *files):
+        assert advice["message"] in text
+        assert f"flow.toml:{advice['line']}" in text
+        assert "violations, but 1 warning" in text
+    assert suite().find(f"testcase[@name='{advice['rule']}: {advice['step']}']/{tag}") is not None
+    assert "not triggered" not in graft(*shlex.split(advice["command"])[1:]).out
+
+
+@pytest.mark.parametrize(
+    ("flow", "options", "fix"),
+    [
+        ("pool-deadlock", (), "enlarge the pool"),
+        ("two-schedules", (), "concurrency"),
+        ("no-answer", ("--explore", "--faults", "no_answer"), "`timeout`"),
+        ("hidden-charge", ("--seed", "1"), "may still have taken effect"),
+    ],
+)
+def test_finding_suggests_a_fix(graft, flow, options, fix):
+    ended = graft("sim", str(GALLERY / f"{flow}.toml"), *options, "--json")
+    assert fix in json.loads(ended.out.splitlines()[0])["help"]
+
+
+def test_abbreviated_trace_keeps_early_causes():
+    noise = [TraceLine(0, "a", "starts `other`")] * 5
+    causes = [
+        TraceLine(0, "a", "crashes", fault="1"),
+        TraceLine(0, "a", "`load` fails: expression", detail="division by zero"),
+        TraceLine(0, "", "an operator retries `load`"),
+        TraceLine(0, "a", "`pay[2]` takes effect"),
+    ]
+    trace = [*noise, *causes, *[TraceLine(0, "a", "starts `pay[1]` again")] * 50]
+    shown = relevant_lines(trace, "invariant violated: count('pay') == 0")
+    assert (shown[:5], shown[-1], len(shown)) == ([0, 5, 6, 7, 8], len(trace) - 1, MAX_LINES)
