@@ -21,12 +21,13 @@ from graft.formatting import join_names
 from graft.plan import Plan
 from graft.plan.actions import TASK_KINDS, WaitAction
 from graft.plan.sim_settings import Mock, Simulation, mock_table
-from graft.plan.types import optional, problems
+from graft.plan.types import Type, optional, problems
 from graft.sdk.files import read_text, replace_file
 from graft.sim.flow.invariants import planned_steps
 from graft.sim.flow.steps import known_name, step_name
 
 YEAR_MS: Final = 365 * 86_400_000
+MAX_RESULT_BYTES: Final = 4 << 20  # per node; simulated results are never spilled, so they must fit in a log entry
 RECORD_AGAIN: Final = "record it again with `graft sim FLOW --from RUN --save-mocks FILE`"
 
 
@@ -81,10 +82,7 @@ def apply_mocks(plan: Plan, simulation: Simulation, recorded: RecordedMocks) -> 
         results = {
             path: step.result for path, step in steps.items() if step.result is not UNSET and mock.returns is None
         }
-        for path, result in results.items():
-            if errors := problems(expected, result):
-                hint = f"record a newer run, or set {mock_table(name)} returns = …"
-                raise UsageError(f"the recorded result of `{path}` does not match its type: {errors[0]}", hint=hint)
+        _check_results(name, expected, results)
         if isinstance(action, WaitAction) and not action.signal:
             results = {path: _validated_form(action, path, result) for path, result in results.items()}
         mocks[name] = replace(
@@ -118,6 +116,15 @@ def recording_notes(plan: Plan, simulation: Simulation, recorded: RecordedMocks)
     for text, names in notes.items():
         if names:
             yield f"{text} {join_names(sorted(names))}"
+
+
+def _check_results(name: str, expected: Type, results: dict[str, Any]) -> None:
+    hint = f"record another run, or set {mock_table(name)} returns = …"
+    if len(msgspec.json.encode(results)) > MAX_RESULT_BYTES:
+        raise UsageError(f"the recorded results of `{name}` exceed {MAX_RESULT_BYTES >> 20} MiB", hint=hint)
+    for path, result in results.items():
+        if errors := problems(expected, result):
+            raise UsageError(f"the recorded result of `{path}` does not match its type: {errors[0]}", hint=hint)
 
 
 def _validated_form(action: WaitAction, path: str, form: dict[str, Any]) -> dict[str, Any]:

@@ -116,7 +116,7 @@ class simulate:
         explore: Enumerate faults exhaustively instead of drawing them from seeds.
         tier: `"core"` or `"full"`. The default is `"core"`, unless the flow has real tasks.
         mocks: A file of recorded mocks, from `graft sim --from RUN --save-mocks FILE`.
-        strict: Also fail on coverage gaps, such as a step that never ran.
+        strict: Also fail on warnings and coverage gaps, such as a step that never ran.
     """
 
     flow: NamedFlow
@@ -179,12 +179,13 @@ class simulate:
         missing = simulator.coverage_gaps(sweep)
         for finding in simulator.baseline.findings:  # the seeds need not include a fault-free run
             raise tested.failure(simulator.baseline, finding, explore=self.explore)
-        if self.strict:
-            missing += [gap.text for gap in simulator.coverage_report(sweep).gaps]
-        assert not missing, "\n".join(missing)
         sweep.advice = advise(
             tested.declared, tested.simulator, sweep, partial(tested.replay_command, explore=self.explore)
         )
+        if self.strict:
+            missing += [f"{advice.location}: {advice.message}" for advice in sweep.advice if advice.is_warning]
+            missing += [gap.text for gap in simulator.coverage_report(sweep).gaps]
+        assert not missing, "\n".join(missing)
         return sweep
 
 

@@ -24,7 +24,9 @@ from attrs import fields
 from trio._core import _run
 
 from graft import raft
+from graft.engine_driver.result_limits import ResultLimits
 from graft.errors import UsageError
+from graft.plan.spilled import MAX_JSON_BYTES
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.full.guards import in_step, not_simulated
 from graft.sim.full.process import process_of
@@ -204,6 +206,8 @@ def deterministic_trio(
             (trio.to_thread, "run_sync", threads.run_sync),
             (trio.lowlevel, "start_thread_soon", threads.start_soon),
             (trio.from_thread, "check_cancelled", lambda: None),
+            (ResultLimits, "may_spill", False),  # as in the core tier: a simulated thread cannot wait for blobs
+            (ResultLimits, "max_bytes", MAX_JSON_BYTES),
             (raft, "Raft", MonitoredCore),
         ]
     )

@@ -75,6 +75,11 @@ def test_warning_has_a_line_replays_and_fails_only_strict(graft, tmp_path):
     assert graft(*command, "--strict").code == 1
 
 
+def test_strict_test_fails_on_a_warning(advise):
+    with pytest.raises(AssertionError, match="runs although the approval"):
+        advise(DECLINED + PUBLISH, strict=True)
+
+
 def test_retry_advice_is_ranked_by_failures(advise):
     text = "[nodes.a]\nrun = 'a'\n[nodes.b]\nfor_each = 'range(5)'\nrun = 'b'\n[nodes.c]\nrun = 'c'\nretry = {}"
     first, second = advise(text, "step_error", 25)

@@ -93,6 +93,13 @@ def test_unrecorded_item_borrows_from_a_sibling(tmp_path, tier):
     assert outputs(*write(tmp_path), tier=tier) == {"a": [7, 7], "total": 4}
 
 
+@pytest.mark.parametrize("tier", ["core", "full"])
+def test_result_beyond_the_inline_limit(tmp_path, tier):
+    text = "nodes.a = { run = 'a', output = 'lines' }\nnodes.b = { for_each = 'a.out', value = '${ len(item) }' }\n"
+    files = write(tmp_path, text + "outputs.b = '${ b.out }'", steps={"a": {"result": ["x" * 2_000_000] * 2}})
+    assert outputs(*files, tier=tier) == {"b": [2_000_000] * 2}
+
+
 def test_explicit_mock_wins_with_a_note(graft, tmp_path):
     flow, file = write(tmp_path, SUM + "sim.mock.a.returns = 3")
     assert outputs(flow, file)["a"] == [3, 3]
@@ -103,6 +110,7 @@ def test_explicit_mock_wins_with_a_note(graft, tmp_path):
     ("changes", "message"),
     [
         ({"flow": "other"}, "of the flow `other`"),
+        ({"steps": {"a[0]": {"result": "x" * (4 << 20)}}}, "exceed 4 MiB"),
         ({"version": 2}, "not a valid mocks file"),
         ({"steps": {"a[0]": {"duration_ms": -1}}}, "duration_ms"),
         ({"steps": {"a[0]": {"result": "seven"}}}, "does not match its type"),
