@@ -83,7 +83,7 @@ def _shrink(simulator: FlowSimulator, trial: FlowTrial, symptom: Symptom) -> Flo
 def _repeated_effects(scenario: Scenario, sweep: FlowSweep) -> Iterator[Advice]:
     """Report repeated commands and functions. The built-in invariants cover steps with certain side effects."""
     for name, runs in sorted(sweep.repeated.items(), key=lambda entry: (-entry[1], entry[0])):
-        if (step := scenario.planned.get(name)) is None:
+        if (step := scenario.planned.get(name)) is None or name in sweep.coverage.retried:  # its repeat was tested
             continue
         node = step.node
         if may_write(node) and not has_lasting_effect(node) and node.kind != "http" and node.cache is None:

@@ -50,7 +50,10 @@ ALTERNATIVES: Final = (
     "the clock, `sleep` and `to_thread` of Trio and asyncio are simulated; pass other values as arguments"
 )
 
-LIBRARIES: Final = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
+LIBRARIES: Final = tuple(
+    {sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")}
+    | {entry for entry in sys.path if entry.endswith(("/site-packages", "/dist-packages"))}  # user and system packages
+)
 
 in_step: Final[ContextVar[str]] = ContextVar("in_step", default="")
 """The path of the step whose code is running, or ""."""
