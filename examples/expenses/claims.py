@@ -1,7 +1,7 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from graft import approval, flow, task, template
+from graft import Context, approval, flow, task, template
 
 LEDGER = Path(__file__).parent / "out" / "ledger"
 
@@ -18,25 +18,29 @@ class Payment:
     cents: int
 
 
-def book(action: str, claim: Claim) -> None:
+def book(action: str, claim: Claim, key: str) -> None:
+    """Add an entry to the ledger, unless an earlier attempt with this key already has."""
+    entry = f"{action} {claim.employee} {claim.cents} {key}\n"
     LEDGER.parent.mkdir(exist_ok=True)
-    with LEDGER.open("a") as ledger:
-        print(action, claim.employee, claim.cents, file=ledger)
+    with LEDGER.open("a+") as ledger:
+        ledger.seek(0)
+        if entry not in ledger.readlines():
+            ledger.write(entry)
 
 
-@task
-def reserve(claim: Claim) -> None:
-    book("reserved", claim)
+@task(effect="idempotent")
+def reserve(ctx: Context, claim: Claim) -> None:
+    book("reserved", claim, ctx.idempotency_key)
 
 
-@task
-def release(claim: Claim) -> None:
-    book("released", claim)
+@task(effect="idempotent")
+def release(ctx: Context, claim: Claim) -> None:
+    book("released", claim, ctx.idempotency_key)
 
 
 @task(effect="once")
-def pay(claim: Claim) -> Payment:
-    book("paid", claim)
+def pay(ctx: Context, claim: Claim) -> Payment:
+    book("paid", claim, ctx.idempotency_key)
     return Payment(claim.employee, claim.cents)
 
 

@@ -45,5 +45,5 @@ def test_claims_survive_a_kill(installed, tmp_path):
         assert client.post("ada/approve").status_code == 409
         assert client.post("bob/reject").status_code == 202
         until_sync(lambda: client.get("bob").json()["status"] == "failed")
-    ledger = (tmp_path / "out/ledger").read_text().splitlines()
+    ledger = [line.rpartition(" ")[0] for line in (tmp_path / "out/ledger").read_text().splitlines()]
     assert ledger == ["reserved ada 42", "reserved bob 42", "paid ada 42", "released bob 42"]
