@@ -112,6 +112,7 @@ class TierRuns:
     simulator: FlowSimulator
     compiled: Compiled
     sweep: FlowSweep = Factory(FlowSweep)
+    run_warnings: list[Advice] = Factory(list)  # those that a single run reproduces
 
     @classmethod
     def of(cls, compiled: Compiled, options: SimulationOptions) -> TierRuns:
@@ -212,7 +213,7 @@ def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
     reporter.tier_ready(first)
     if (trial := options.single_trial(first.simulator)) is not None:
         result = first.simulator.replay(trial)
-        return _report_run(first, result, result.findings, reporter)
+        return _report_run(flow, first, result, result.findings, reporter)
     tiers = [first]
     if options.has_both_tiers and not first.simulator.baseline.findings:
         tiers.append(TierRuns.of(compiled, evolve(options, tier=FULL)))
@@ -221,7 +222,7 @@ def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
         tier.simulator.check_results()
         baseline = tier.simulator.baseline
         if baseline.findings:  # the flow fails even without faults
-            return _report_run(tier, baseline, baseline.findings[:1], reporter)
+            return _report_run(flow, tier, baseline, baseline.findings[:1], reporter)
     if tiers[-1].has_real_tasks:
         from graft.sim.full.repeatability import check_repeatable  # only this tier needs Trio
 
@@ -230,14 +231,17 @@ def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
     return _sweep(flow, tiers, options, reporter)
 
 
-def _report_run(tier: TierRuns, result: FlowResult, findings: Sequence[Finding], reporter: Reporter) -> int:
+def _report_run(flow: str, tier: TierRuns, result: FlowResult, findings: Sequence[Finding], reporter: Reporter) -> int:
+    tier.sweep.add(result)
+    if any(symptom.kind == "expired" for symptom in result.symptoms):
+        advice = advise(tier.compiled.declared, tier.simulator, tier.sweep, partial(tier.options.rerun_command, flow))
+        tier.run_warnings.extend(entry for entry in advice if entry.is_warning and entry.command)
     for finding in findings:
         reporter.counterexample(tier, tier.explain(finding, result), result, 1, 1)
     if not findings:
         reporter.passed(tier, result)
-    tier.sweep.add(result)
     reporter.finished(tier, None)
-    fails_strict = tier.options.strict and tier.simulator.coverage_report(tier.sweep).gaps
+    fails_strict = tier.options.strict and (tier.run_warnings or tier.simulator.coverage_report(tier.sweep).gaps)
     return exit_codes.FAILED if findings or fails_strict else exit_codes.SUCCEEDED
 
 

@@ -131,7 +131,7 @@ def test_misspelled_status_is_rejected(prepare):
             "always empty",
         ),
         (CHARGE, "run.status == 'succeeded' or count('charge') == 0", "`run.status == 'succeeded'` was always true"),
-        (MAPPED, "not overlap('charge', 'item')", "two runs or items with the same `item`"),
+        (MAPPED, "not overlap('charge', 'item')", "two concurrent runs or items with the same `item`"),
         (MAPPED, "not overlap('charge')", ""),
     ],
 )

@@ -24,10 +24,11 @@ class Assessment:
     found: int = 0
     summary: SweepSummary | None = None
     is_strict: bool = False
+    run_warnings: Sequence[Advice] = ()
 
     @property
     def advice(self) -> Sequence[Advice]:
-        return () if self.summary is None else self.summary.advice
+        return self.run_warnings if self.summary is None else self.summary.advice
 
     @property
     def warnings(self) -> list[Advice]:

@@ -8,6 +8,7 @@ from typing import Final
 
 from attrs import evolve
 
+from graft.expressions.trees import node_text
 from graft.plan.actions import TASK_KINDS, WaitAction
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.approval_gates import may_write
@@ -57,11 +58,13 @@ def _unapproved(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand)
         if any(symptom._replace(step=prefix + need) in bypasses for need in node.needs):
             continue  # fix its dependency first
         assert isinstance(approval.action, WaitAction)
-        verdict = f"{approval.name}.out.approved"
+        verdict = f"{node_text(approval.name)}.out.approved"
         if approval.action.on_timeout != "value" or approval.when is not None:
             verdict = f"default({verdict}, false)"
         is_visible = symptom.step.startswith(symptom.approval.removesuffix(approval.name)) and not approval.layers
         guard = f'add when = "{verdict}"' if is_visible else "add a `when` that tests `approved`"
+        if node.when is not None:
+            guard = f"make its `when` also require `{verdict if is_visible else 'approved'}`"
         yield Advice(
             "unapproved",
             symptom.step,

@@ -18,6 +18,7 @@ from graft.plan import Plan
 from graft.plan.sim_settings import RunSpec, Simulation
 from graft.sim.flow.approval_gates import gated_steps
 from graft.sim.flow.cluster import ClusterSetup, bootstrap_cluster
+from graft.sim.flow.contention import slow_latencies_us
 from graft.sim.flow.faults import RunProfile, draw_faults
 from graft.sim.flow.invariants import planned_steps
 from graft.sim.flow.mock_values import param_example
@@ -38,7 +39,8 @@ def prepare_scenario(plan: Plan, simulation: Simulation, setup: ClusterSetup | N
         usage[name].declare(simulation.python_results[name])
     starts = run_starts(founded.graph, simulation, usage[PARAMS])
     planned = planned_steps(plan)
-    return Scenario(founded, simulation, planned, usage, starts, models, gated=gated_steps(planned))
+    slow_us = slow_latencies_us(plan, simulation, planned)
+    return Scenario(founded, simulation, planned, usage, starts, models, gated=gated_steps(planned), slow_us=slow_us)
 
 
 def run_starts(graph: PlanGraph, simulation: Simulation, usage: ValueUsage) -> tuple[RunStart, ...]:

@@ -194,6 +194,8 @@ class MockWorker:
         self._frozen: dict[AttemptHost, list[partial[None]]] = {}  # calls that wait for the thaw
         self.called = set[str]()  # the steps that ran real code
         self.varied = VariedResults()
+        self.slow_us: Mapping[str, int] = {}  # see `contention`
+        self._slowed = set[tuple[str, str]]()  # each run has one slow attempt per step name
         self.cluster: FlowCluster
         self.observer: StepObserver
 
@@ -236,7 +238,7 @@ class MockWorker:
     def _simulate(self, attempt: MockAttempt, mock: Mock, *, has_effect: bool) -> None:
         node = attempt.assignment.node
         rng = stream(self._seed, "step", attempt.path, attempt.number)
-        duration_us = self._latency(mock, attempt.assignment.path, rng, node.timeout_ms)
+        duration_us = self._latency(mock, attempt, rng, node.timeout_ms)
         effect_us = duration_us * rng.between(300, 950) // 1000
         limit = None if node.timeout_ms is None else node.timeout_ms * 1000
         if limit is not None and limit < duration_us:
@@ -287,12 +289,14 @@ class MockWorker:
             if any(name in other.keys and other.keys[name] == attempt.keys[name] for other in others):
                 self.effects.overlaps.add(name)
 
-    @staticmethod
-    def _latency(mock: Mock, path: str, rng: SplitMix, timeout_ms: int | None) -> int:
+    def _latency(self, mock: Mock, attempt: MockAttempt, rng: SplitMix, timeout_ms: int | None) -> int:
         """Draw the mocked latency, or else a default that is within the timeout."""
-        if (mocked_us := mocked_latency_us(mock, path, rng)) is not None:
+        if (mocked_us := mocked_latency_us(mock, attempt.assignment.path, rng)) is not None:
             return mocked_us
         duration_us = 1_000 + rng.exponential(LATENCY_US)
+        if attempt.name in self.slow_us and (step := (attempt.assignment.run_id, attempt.name)) not in self._slowed:
+            self._slowed.add(step)
+            duration_us = max(duration_us, self.slow_us[attempt.name])
         return duration_us if timeout_ms is None else min(duration_us, timeout_ms * 500)
 
     def _take_effect(self, attempt: MockAttempt) -> None:

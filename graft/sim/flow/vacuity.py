@@ -73,7 +73,7 @@ def _part_conditions(tree: Tree) -> Iterator[tuple[Tree, str]]:
         case ("var", variable) if variable.startswith("overlap "):
             _, step, *key = variable.split(" ", 2)
             same = f" with the same `{key[0]}`" if key else ""
-            yield ("var", CONTENDED + variable), f"`{step}` never ran in two runs or items{same}"
+            yield ("var", CONTENDED + variable), f"`{step}` never ran in two concurrent runs or items{same}"
         case ("attr", ("var", "world"), model):
             yield ("var", CALLED + model), f"the model `{model}` was never called"
         case ("listcomp", _, ((_, items, _), *_)) if free_vars(items) and all(

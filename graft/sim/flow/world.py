@@ -16,6 +16,7 @@ from attrs import Factory, frozen
 from graft.engine import Applied, Happened, invariants
 from graft.engine.records import NONE, Run
 from graft.engine.scheduler.admission import EXISTS
+from graft.engine_driver.state.reasons import display_title
 from graft.errors import AbsentValue, UsageError
 from graft.expressions import ProgramCache
 from graft.ids import StepKey
@@ -61,6 +62,7 @@ class Scenario:
     programs: ProgramCache = Factory(ProgramCache)
     known: KnownSteps = NOTHING_KNOWN
     gated: Mapping[str, frozenset[str]] = Factory(dict)  # the steps that each approval holds back
+    slow_us: Mapping[str, int] = Factory(dict)  # the duration of a slow attempt, by step name
 
 
 @frozen
@@ -166,6 +168,7 @@ class FlowWorld:
         self.cluster = FlowCluster(founded.members, plan, trial.seed, self.executors, self._observe, founded.setup)
         self.steps.cluster = self.operators.cluster = self.cluster
         self.steps.observer, self.steps.varied = self, VariedResults(trial.variant)
+        self.steps.slow_us = scenario.slow_us if trial.seed % 3 == 1 else {}  # never in the baseline
         self.trace: list[TraceLine] = []
         facts, line = self._fact, self.trace.__len__
         self.checker = InvariantChecker(
@@ -466,6 +469,8 @@ class FlowWorld:
             self.log(f"{self._run_label(run)} is rejected: {refused}")
             self.runs.remove(run)
             return
+        if all(other.is_finished for other in self.runs[: self.runs.index(run)]):
+            self.steps.effects.overlap_keys.clear()  # runs that never meet do not exercise `overlap`
         run.no = applied.result
         if len(self.scenario.starts) > 1:
             self.log(f"{self._run_label(run)} is created")
@@ -589,7 +594,10 @@ def mocked_failure(mock: Mock, seed: int, path: str, number: int) -> str:
 
 def _summarize_error(error: ErrorRecord) -> str:
     """Summarize the step errors that caused a run's error."""
-    leaves = [f"{leaf.type}: {leaf.title}{f' ({leaf.node})' if leaf.node else ''}" for leaf in error.leaves()]
+    leaves = [
+        f"{leaf.type}: {display_title(leaf.type, leaf.title)}{f' ({leaf.node})' if leaf.node else ''}"
+        for leaf in error.leaves()
+    ]
     return "; ".join(leaves[:2])
 
 

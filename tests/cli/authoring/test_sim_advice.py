@@ -72,7 +72,14 @@ def test_warning_has_a_line_replays_and_fails_only_strict(graft, tmp_path):
     assert 'when = "default(review.out.approved, false)"' in advice["fix"]
     trace = graft(*shlex.split(advice["command"])[1:]).out
     assert trace.index("nobody answered") < trace.index("`publish` takes effect")
+    assert f"warning: {advice['message']}" in trace
     assert graft(*command, "--strict").code == 1
+
+
+def test_suggested_guard_works_for_a_name_with_a_dash(advise):
+    flow = (DECLINED + PUBLISH).replace("review", "sign-off")
+    guard = advise(flow)[0].fix.removeprefix("add ").partition(";")[0]
+    assert not any(advice.is_warning for advice in advise(flow + guard))
 
 
 def test_strict_test_fails_on_a_warning(advise):

@@ -212,7 +212,9 @@ class SimulationReport:
         self._clear_progress()
         options, scene, runs = self._options, tier.simulator.scenario, [run for _, run in self._runs]
         coverage = tier.simulator.coverage_report(tier.sweep) if summary is None else summary.coverage
-        assessment = Assessment(coverage, sum(run.finding is not None for run in runs), summary, options.strict)
+        assessment = Assessment(
+            coverage, sum(run.finding is not None for run in runs), summary, options.strict, tier.run_warnings
+        )
         if not options.as_json:
             out("\n".join(summary_lines(assessment, self._printer.paint, width(sys.stdout))))
         elif summary is not None:
@@ -230,7 +232,8 @@ class SimulationReport:
 
 
 def _run_coverage(tier: TierRuns, result: FlowResult) -> dict[str, Any]:
-    """Return the JSON coverage of one run."""
+    """Return the JSON coverage and warnings of one run."""
     sweep = FlowSweep()
     sweep.add(result)
-    return {"coverage": tier.simulator.coverage_report(sweep).record()}
+    advice = {"advice": [warning.record() for warning in tier.run_warnings]} if tier.run_warnings else {}
+    return {"coverage": tier.simulator.coverage_report(sweep).record(), **advice}
