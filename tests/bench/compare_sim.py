@@ -15,9 +15,16 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-FLOWS: Final = ("hello", "almanac", "sim-gallery/lost-refund.fixed.toml", "sim-gallery/billed-early.fixed.toml")
+FLOWS: Final = (
+    "hello",
+    "almanac",
+    "orders",
+    "sim-gallery/lost-refund.fixed.toml",
+    "sim-gallery/billed-early.fixed.toml",
+)
 PROGRAM: Final = """
 import os, sys, time
+sys.path.insert(0, os.path.abspath("dsl"))
 import graft
 from graft.testing import simulate
 assert graft.__file__.startswith(os.getcwd()), graft.__file__
@@ -36,7 +43,7 @@ def seeds_per_second(checkout: Path, flow: Path, seeds: int) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("release", type=Path, help="a checkout of the release")
-    parser.add_argument("--seeds", type=int, default=200)
+    parser.add_argument("--seeds", type=int, default=500)
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     release = options.release.resolve()

@@ -129,14 +129,14 @@ def test_untested_sizes_are_gaps():
 
 def test_recovery_paths_are_gaps_until_a_fault_reaches_them():
     sim = simulator(
-        "[nodes.m]\nfor_each = [1, 2]\nrun = 'm'\nundo = { run = 'u' }\n"
+        "[nodes.m]\nfor_each = [1, 2]\nrun = 'm'\neffect = 'idempotent'\nundo = { run = 'u' }\n"
         + FETCH
         + "needs = ['m']\ncatch = [{ on = ['http.402'], to = 'declined' }]\n[nodes.declined]\nrun = 'd'\n"
         "[on.failure]\nrun = 'page'\n[sim.mock.a]\nfails = { 'http.402' = 0.4, 'http.500' = 0.4 }"
     )
     gaps = {(gap.kind, gap.subject) for gap in fault_free(sim).gaps}
     assert gaps == {("undo", "m.undo"), ("catch", "a"), ("step", "on.failure")}
-    report = report_of(sim, run_seeds(sim, range(10), 1))
+    report = report_of(sim, run_seeds(sim, range(16), 1))
     assert (report.gaps, report.map_sizes) == ((), {"m": (2,)})
 
 
@@ -177,3 +177,10 @@ def test_gaps_fail_only_a_strict_simulation():
     with pytest.raises(AssertionError, match="`publish` never ran"):
         simulate(RELEASES, seeds=[0], strict=True).play()
     simulate(RELEASES.with_suffix(".fixed.toml"), explore=True, faults=["lost_reply"], strict=True).play()
+
+
+def test_a_sub_flow_is_steered_through_its_params(tmp_path):
+    (tmp_path / "inner.toml").write_text("graft = 1\n[params]\nn = { type = 'int' }\n" + guarded("params.n > 9"))
+    (tmp_path / "flow.toml").write_text(FETCH + "[nodes.sub]\nflow = 'inner.toml'\nwith = { n = '${ a.out.n }' }")
+    (condition,) = fault_free(TestedFlow.of(tmp_path / "flow.toml", 1, (), None).simulator).conditions
+    assert (condition.step, condition.outcomes) == ("sub/b", (True, False))
