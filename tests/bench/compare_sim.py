@@ -2,7 +2,8 @@
 
     python -m tests.bench.compare_sim CHECKOUT
 
-Both versions simulate the release's examples, alternately. The time includes the search for variants.
+Both versions simulate the release's examples at the same time, so that other load affects them equally.
+The time includes the search for variants.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ import argparse
 import statistics
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -49,9 +52,9 @@ def main() -> None:
     release = options.release.resolve()
     for name in FLOWS:
         flow = release / "examples" / name
-        rounds = [
-            [seeds_per_second(tree, flow, options.seeds) for tree in (release, ROOT)] for _ in range(options.rounds)
-        ]
+        measure = partial(seeds_per_second, flow=flow, seeds=options.seeds)
+        with ThreadPoolExecutor(2) as pool:
+            rounds = [list(pool.map(measure, (release, ROOT))) for _ in range(options.rounds)]
         before, after = map(statistics.median, zip(*rounds, strict=True))
         print(f"{name:40} release {before:6.1f}/s  now {after:6.1f}/s  ratio {after / before:.2f}", flush=True)
 
