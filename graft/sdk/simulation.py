@@ -25,7 +25,7 @@ from graft.sdk.files import read_text, replace_file
 from graft.sdk.flows import ALLOW_OUTSIDE, compile_flow
 from graft.sdk.python_flows import python_target
 from graft.sdk.recorded_mocks import RecordedMocks, apply_mocks
-from graft.sdk.simulation_advice import advise, explain_finding
+from graft.sdk.simulation_advice import advise, explain_coverage, explain_errors, explain_finding
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.counterexamples import replay_command
 from graft.sim.flow.coverage import CoverageReport
@@ -208,6 +208,11 @@ def _declares_real_tasks(flow: str) -> bool:
 
 def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
     compiled = compile_flow(flow, allow_outside=options.allow_outside)
+    with explain_errors(compiled.declared):
+        return _simulate_compiled(flow, compiled, options, reporter)
+
+
+def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions, reporter: Reporter) -> int:
     options = evolve(options, tier=choose_tier(options.tier, compiled.simulation))
     first = TierRuns.of(compiled, options)
     reporter.tier_ready(first)
@@ -260,6 +265,7 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
                 reporter.counterexample(tier, tier.explain(finding, result), result, failure.runs, tier.sweep.seeds)
                 reported.add(finding.key)
     coverage = first.simulator.coverage_report(*(tier.sweep for tier in tiers))
+    coverage = explain_coverage(first.compiled.declared, coverage)
     advice = advise(first.compiled.declared, first.simulator, first.sweep, partial(first.options.rerun_command, flow))
     reruns = tiers[1].sweep if len(tiers) > 1 else None
     reporter.finished(first, SweepSummary(first.sweep, missing, len(reported), reruns, coverage, advice))

@@ -1,13 +1,18 @@
-"""Source locations for the advice and findings of a simulation."""
+"""Source locations and syntax for the advice and findings of a simulation."""
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
 
+from graft.errors import UsageError
+from graft.sdk.simulation_hints import hint_for_file
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.advice_rules import RerunCommand, rank_advice
+from graft.sim.flow.coverage import CoverageReport
 from graft.sim.flow.deadlines import missed_deadline
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep
@@ -26,7 +31,8 @@ def advise(flow: FlowDecl, simulator: FlowSimulator, sweep: FlowSweep, rerun: Re
     located = []
     for advice in rank_advice(simulator, sweep, rerun):
         source = _locate(flow, advice.step, advice.key)
-        located.append(evolve(advice, file=source.file, line=source.line, source_line=source.source_line))
+        fix = hint_for_file(advice.fix, source.file)
+        located.append(evolve(advice, fix=fix, file=source.file, line=source.line, source_line=source.source_line))
     return located
 
 
@@ -37,8 +43,24 @@ def explain_finding(flow: FlowDecl, scenario: Scenario, finding: Finding, result
     elif finding.rule == "calm" and (advice := _timeout_advice(scenario, result)) is not None:
         hint, source = f"{advice.message}; {advice.fix}", _locate(flow, advice.step, "timeout")
     else:
-        return finding
-    return evolve(finding, hint=f"{hint} ({source.file}:{source.line})")
+        return evolve(finding, hint=hint_for_file(finding.hint, flow.source.name))
+    return evolve(finding, hint=f"{hint_for_file(hint, source.file)} ({source.file}:{source.line})")
+
+
+def explain_coverage(flow: FlowDecl, report: CoverageReport) -> CoverageReport:
+    """Return the report with its hints in the flow's syntax."""
+    gaps = tuple(evolve(gap, hint=hint_for_file(gap.hint, flow.source.name)) for gap in report.gaps)
+    return evolve(report, gaps=gaps)
+
+
+@contextmanager
+def explain_errors(flow: FlowDecl) -> Generator[None]:
+    """Rewrite the hint of a `UsageError` in the flow's syntax."""
+    try:
+        yield
+    except UsageError as error:
+        error.hint = error.hint and hint_for_file(error.hint, flow.source.name)
+        raise
 
 
 def _timeout_advice(scenario: Scenario, result: FlowResult) -> Advice | None:

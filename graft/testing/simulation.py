@@ -18,7 +18,7 @@ from graft.errors import UsageError
 from graft.sdk.flows import compile_flow
 from graft.sdk.mocked_flows import NamedFlow
 from graft.sdk.recorded_mocks import apply_mocks, load_mocks
-from graft.sdk.simulation_advice import advise, explain_finding
+from graft.sdk.simulation_advice import advise, explain_errors, explain_finding
 from graft.sim.flow.counterexamples import format_counterexample, replay_command
 from graft.sim.flow.exploration import explore
 from graft.sim.flow.invariants import Finding
@@ -62,8 +62,9 @@ class TestedFlow:
         if mocks is not None:
             simulation = apply_mocks(compiled.plan, simulation, load_mocks(mocks))
         tier = choose_tier(tier, simulation)
-        simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(tier or CORE))
-        simulator.check_results()
+        with explain_errors(compiled.declared):
+            simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(tier or CORE))
+            simulator.check_results()
         return cls(str(flow), members, tuple(faults), tier, simulator, compiled.declared, mocks)
 
     def failure(self, result: FlowResult, finding: Finding, *, explore: bool) -> AssertionError:

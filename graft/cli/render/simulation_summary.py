@@ -125,7 +125,8 @@ def statistics_lines(summary: SweepSummary, paint: Paint) -> Iterator[str]:
     sweep = summary.sweep
     ends = paint_line(status_counts(sorted(sweep.statuses.items())), paint)
     rate = sweep.seeds / sweep.seconds if sweep.seconds else 0
-    yield f"{counted(sweep.seeds, 'run')} in {sweep.seconds:.1f} s, {rate:.0f} per second; outcomes: {ends}"
+    digits = 2 if rate < 1 else 0
+    yield f"{counted(sweep.seeds, 'run')} in {sweep.seconds:.1f} s, {rate:.{digits}f} per second; outcomes: {ends}"
     yield f"injected faults: {_fault_counts(sweep)}"
     if sweep.helped:
         yield f"needed manual intervention: {join_names(sorted(sweep.helped))}"

@@ -130,7 +130,8 @@ def _step_gaps(nodes: Mapping[str, Node], covered: FlowCoverage) -> Iterator[Gap
         if name in covered.ran or (parent and parent not in covered.ran):
             continue
         if name.endswith(SUFFIX):
-            yield Gap("undo", name, f"the undo of `{parent}` never ran", "run more seeds, or make a later step fail")
+            hint = "run more seeds, or make a later step fail with --faults step_error"
+            yield Gap("undo", name, f"the undo of `{parent}` never ran", hint)
         elif parent and nodes[parent].check is node:
             hint = f"run more seeds, or set {mock_table(parent)} fails = {{ lost_reply = 0.1 }}"
             yield Gap("step", name, f"the check of `{parent}` never ran", hint)

@@ -134,6 +134,8 @@ class FlowSimulator:
             name for name in dict.fromkeys(map(step_name, baseline.course.steps)) if is_unconstrained(results.get(name))
         ]
         advice = f"set their results: {mock_table(unknown[0] if unknown else 'STEP')} returns = …"
+        if baseline.coverage.real and re.match(r"python\.TypeError: (argument|cannot restore) ", baseline.error):
+            advice += f"; a value such as a DataFrame must come from a real task: {mock_table('STEP')} real = true"
         if " in `params." in baseline.error:
             advice = "set the params: [sim] params = { NAME = … }"
         raise UsageError(

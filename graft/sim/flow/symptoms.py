@@ -40,6 +40,9 @@ class SymptomLog:
         elif status == "succeeded":
             self._verdicts.setdefault(path, "approved")
 
+    def has_expired(self, path: str) -> bool:
+        return self._verdicts.get(path) == "expired"
+
     def run_failed(self, error: ErrorRecord) -> None:
         for leaf in error.leaves():
             if leaf.type == "timeout":

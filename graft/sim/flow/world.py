@@ -337,7 +337,8 @@ class FlowWorld:
             elif status == "backing_off":
                 self.log(f"`{path}` will be retried")
             elif status == "succeeded" and path in self.asked:
-                self.log(f"`{path}` is answered")
+                outcome = "times out and uses its default" if self._symptoms.has_expired(path) else "is answered"
+                self.log(f"`{path}` {outcome}")
             elif status in _TRACED_STATUSES and ordinal != NONE and path not in self._failed:
                 self.log(f"`{path}` is {status.replace('_', ' ')}{f': {reason}' if reason else ''}")
 
