@@ -41,3 +41,10 @@ def test_serialized_runs_are_clean(sweep):
 def test_runs_that_never_meet_are_a_gap(sweep, options):
     with pytest.raises(AssertionError, match="never ran in two concurrent runs"):
         sweep(after="2m", **options)
+
+
+def test_unset_param_in_a_concurrency_key_is_a_gap(sweep):
+    settings = "params.commit = { type = 'string' }\nconcurrency = { limit = 1, key = '${ params.commit }' }"
+    with pytest.raises(AssertionError, match=r"reads `params\.commit`, which was the same in every run"):
+        sweep(settings)
+    assert sweep(settings, mock="params.commit = 'abc'").seeds == 3

@@ -123,7 +123,9 @@ class Values:
             return decode_stored(data)
         step = self.step(run, scope, ordinal)
         if step is None or step.status != "succeeded":
-            raise AbsentValue("it has no result" if step is None else f"it was {step.status}, so it has no result")
+            if step is None:
+                raise AbsentValue("it has no result")
+            raise AbsentValue(f"it {'' if step.status == 'failed' else 'was '}{step.status}, so it has no result")
         if step.answer and (data := self._view.answer(run, step.answer)) is not None:
             return decode_stored(data)
         return None if step.child == NONE else self._collect_results(self.scope(run, step.child))

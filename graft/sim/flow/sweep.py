@@ -27,6 +27,7 @@ from graft.plan.sim_settings import (
 )
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.cluster import ClusterSetup, HeapTier, Tier
+from graft.sim.flow.contention import key_gaps
 from graft.sim.flow.coverage import CoverageReport, FlowCoverage, Gap, report_coverage
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.invariants import Finding
@@ -164,6 +165,7 @@ class FlowSimulator:
             covered.merge(sweep.coverage)
         nodes = {name: step.node for name, step in self.scenario.planned.items()}
         gaps: list[Gap] = [*invariant_gaps(self.scenario.simulation, nodes, covered)]
+        gaps += key_gaps(self.scenario.cluster.graph.plan, self.scenario.simulation, self.scenario.planned)
         gaps += self.variants.gaps(covered)
         nodes |= {hooks.step_name(hook.name): hook for hook in self.scenario.cluster.graph.plan.hooks}
         gaps += real_step_gaps(self.scenario, covered)

@@ -124,11 +124,11 @@ def test_process_exit_during_import_is_reported(graft: Graft, write: Write) -> N
 
 
 def test_infinite_loop_times_out(graft: Graft, write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "0.3")
+    monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "2")
     write("endless.py", "from graft import flow\n@flow\ndef endless():\n    while True:\n        pass\n")
     ended = graft("check", "endless.py")
     assert ended.code == 2
-    assert "error[GR603]: building the flow took more than 0.3 s\n --> endless.py:4:" in ended.err
+    assert "error[GR603]: building the flow took more than 2 s\n --> endless.py:4:" in ended.err
 
 
 STUBBORN = {

@@ -56,7 +56,7 @@ def test_error_message_and_fix(graft):
         assert "so it has no result in book.out" in text
         assert "book.key" in text
         assert "\n                    no response" not in text, "injected errors need no message"
-    with pytest.raises(AssertionError, match=r"fails: expression\n +it was failed, so it has no result"):
+    with pytest.raises(AssertionError, match=r"fails: expression\n +it failed, so it has no result"):
         simulate("flow.toml", seeds=3, faults=["lost_reply"]).play()
 
 
