@@ -3,8 +3,8 @@
     python -m tests.flow_mutation --jobs 2       all examples
     python -m tests.flow_mutation trip           only this one
 
-Each mutant is simulated with the example's own `[sim]`, and a harmful survivor again with `requirements.toml`. The exit
-code is 1 if a correct example raises an alarm, or if the survivors differ from `[undetected]` in `labels.toml`.
+Each harmful mutant is simulated with the example's own `[sim]`, and a survivor again with `requirements.toml`. The
+exit code is 1 if a correct example raises an alarm, or if the survivors differ from `[undetected]` in `labels.toml`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from attrs import frozen
 from graft_dsl.toml.writer import to_toml
 from tests.flow_mutation.detection import ALARMS, SUGGESTION, Report, merged, simulate_copy
 from tests.flow_mutation.mutants import LABELS, REQUIREMENTS, Document, Example, examples, mutants
+
+LAST_ROUND_FACTOR = 5  # the remaining survivors get this many times more seeds
 
 
 @frozen
@@ -38,6 +40,10 @@ class Result:
 
 def has_alarm(reports: set[Report]) -> bool:
     return any(report.level in ALARMS for report in reports)
+
+
+def survivors(reports: dict[str, set[Report]]) -> list[str]:
+    return [name for name in reports if not has_alarm(reports[name])]
 
 
 def describe(reports: set[Report]) -> str:
@@ -65,29 +71,29 @@ def measure(example: Example, seeds: int, problems: list[str]) -> list[Result]:
     if unlabelled := operators.keys() - LABELS["harmful"].keys() - LABELS["harmless"].keys():
         problems.append(f"add these mutants to labels.toml before simulating them: {sorted(unlabelled)}")
         return []
+    operators = {name: operator for name, operator in operators.items() if name in LABELS["harmful"]}
     shipped, specified = new_reports(example, document, operators, seeds, problems), {}
-    survivors = [name for name in operators if name in LABELS["harmful"] and not has_alarm(shipped[name])]
-    if survivors and example.name in REQUIREMENTS:
+    latest = shipped
+    if survivors(shipped) and example.name in REQUIREMENTS:
         document = merged(document, {"sim": REQUIREMENTS[example.name]})
-        specified = new_reports(example, document, survivors, seeds, problems)
+        latest = specified = new_reports(example, document, survivors(shipped), seeds, problems)
+    if survivors(latest):
+        latest.update(new_reports(example, document, survivors(latest), seeds * LAST_ROUND_FACTOR, problems))
     return [Result(name, operator, shipped[name], specified.get(name, set())) for name, operator in operators.items()]
 
 
 def print_totals(results: Sequence[Result]) -> None:
-    harmful = [result for result in results if result.name in LABELS["harmful"]]
     print("\nremoved  harmful  found as shipped  with requirements")
     for operator in ("undo", "key", "needs", "limit", "all"):
-        group = [result for result in harmful if operator in (result.operator, "all")]
+        group = [result for result in results if operator in (result.operator, "all")]
         shipped, found = sum(has_alarm(result.shipped) for result in group), sum(result.is_found for result in group)
         print(f"{operator:7}  {len(group):7}  {shipped:16}  {found:17}")
-    harmless = [result for result in results if result not in harmful]
-    print(f"{sum(result.is_found for result in harmless)} of {len(harmless)} harmless mutants raised an alarm")
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.flow_mutation", description="Simulate mutated examples.")
     parser.add_argument("names", metavar="EXAMPLE", nargs="*", help="only these examples")
-    parser.add_argument("--seeds", metavar="N", type=int, default=100, help="seeds per mutant")
+    parser.add_argument("--seeds", metavar="N", type=int, default=30, help="seeds per mutant")
     parser.add_argument("--jobs", metavar="N", type=int, default=1, help="processes")
     options, known = parser.parse_args(), {example.name: example for example in examples()}
     if unknown := set(options.names) - known.keys():
@@ -97,9 +103,9 @@ def main() -> int:
         for batch in pool.map(partial(measure, seeds=options.seeds, problems=problems), chosen):
             results += batch
             for result in batch:
-                verdict = "harmless" if result.name in LABELS["harmless"] else "found" if result.is_found else "missed"
+                verdict = "found" if result.is_found else "missed"
                 added = f" | with requirements: {describe(result.specified)}" if result.specified else ""
-                print(f"{verdict:8}  {result.name}: {describe(result.shipped)}{added}", flush=True)
+                print(f"{verdict:6}  {result.name}: {describe(result.shipped)}{added}", flush=True)
                 if (verdict == "missed") != (result.name in LABELS["undetected"]):
                     problems.append(f"{result.name} was {verdict}, which contradicts [undetected] in labels.toml")
     print_totals(results)

@@ -24,11 +24,20 @@ class Report(NamedTuple):
     subject: str
 
 
+class _Found(Exception):
+    """Stops a sweep at its first finding."""
+
+
 class _Collector:
-    """A `Reporter` that collects findings and advice."""
+    """A `Reporter` that collects the first findings, or else the advice."""
 
     def __init__(self) -> None:
         self.reports = set[Report]()
+
+    def progress(self, tier: Any, total: int) -> None:
+        if tier.sweep.found:
+            self.reports |= {Report(FINDING, *key) for key in tier.sweep.found}
+            raise _Found
 
     def counterexample(self, tier: Any, finding: Any, *_: Any) -> None:
         self.reports.add(Report(FINDING, finding.rule, finding.subject))
@@ -40,13 +49,15 @@ class _Collector:
     def _ignore(self, *_: Any) -> None:
         pass
 
-    tier_ready = progress = passed = _ignore
+    tier_ready = passed = _ignore
 
 
 def _simulate(flow: str, seeds: int) -> set[Report]:
     collector = _Collector()
     try:
         simulate(flow, SimulationOptions(range(seeds)), collector)
+    except _Found:
+        pass
     except (InvalidFlow, UsageError) as error:
         return {Report(ERROR, type(error).__name__, error.message.partition("\n")[0])}
     return collector.reports
@@ -55,7 +66,7 @@ def _simulate(flow: str, seeds: int) -> set[Report]:
 def simulate_copy(example: Example, files: dict[str, str], seeds: int) -> set[Report]:
     """Simulate an example with some files replaced. It gets a new process, because modules are imported only once."""
     context = get_context("forkserver")
-    context.set_forkserver_preload([__name__, "graft.sim.full.tier"])
+    context.set_forkserver_preload([__name__, "graft.sim.full.tier", "graft_dsl.compiler"])
     with TemporaryDirectory() as directory, ProcessPoolExecutor(1, context) as pool:
         shutil.copytree(example.directory, directory, dirs_exist_ok=True, ignore=shutil.ignore_patterns(".*", "out"))
         for name, text in files.items():

@@ -24,10 +24,10 @@ def ignored_waits(planned: Mapping[str, PlannedStep]) -> Iterator[Advice]:
         scopes = [name[:end] for end, character in enumerate(name) if character == "/"]
         is_gate = any(_has_dependents(planned, scope) for scope in scopes)
         if concurrent := _concurrent_writers(planned, name):
-            message = f"`{concurrent[0]}` runs without waiting for `{name}`, which no step depends on"
+            message = f"`{concurrent[-1]}` runs without waiting for `{name}`, which no step depends on"
             fix = f'add "{wait.name}" to the `needs` of the steps that it should hold back (in Python, use `.after`)'
             yield Advice(
-                "ignored_wait", concurrent[0], message, fix, key="needs", is_warning=is_approval and not is_gate
+                "ignored_wait", concurrent[-1], message, fix, key="needs", is_warning=is_approval and not is_gate
             )
 
 
