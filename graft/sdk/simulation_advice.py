@@ -19,7 +19,7 @@ from graft.sim.flow.sweep import FlowSimulator, FlowSweep
 from graft.sim.flow.world import FlowResult, Scenario
 
 if TYPE_CHECKING:
-    from graft_dsl.declarations import FlowDecl
+    from graft_dsl.declarations import FlowDecl as FlowDecl  # for `graft.testing`
     from graft_dsl.diagnostics import SourcePlace
 
 SETTINGS: Final = {"repeated": "effect", "once": "retry", "left_behind": "undo", "cut_short": "retry"}

@@ -27,7 +27,7 @@ from graft.sim.flow.world import FlowResult
 from graft.sim.tiers import CORE, choose_tier, make_tier
 
 if TYPE_CHECKING:
-    from graft_dsl.declarations import FlowDecl
+    from graft.sdk.simulation_advice import FlowDecl
 
 
 @frozen(eq=False)

@@ -184,3 +184,8 @@ def test_a_sub_flow_is_steered_through_its_params(tmp_path):
     (tmp_path / "flow.toml").write_text(FETCH + "[nodes.sub]\nflow = 'inner.toml'\nwith = { n = '${ a.out.n }' }")
     (condition,) = fault_free(TestedFlow.of(tmp_path / "flow.toml", 1, (), None).simulator).conditions
     assert (condition.step, condition.outcomes) == ("sub/b", (True, False))
+
+
+def test_single_member_survives_a_torn_write(tmp_path):
+    (tmp_path / "flow.toml").write_text("[nodes.a]\nrun = 'make'\n[nodes.b]\nneeds = ['a']\nrun = 'make'\n")
+    assert simulate(tmp_path / "flow.toml", seeds=20, members=1, faults="torn_write").play().seeds == 20

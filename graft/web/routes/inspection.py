@@ -73,7 +73,7 @@ async def get_step(call: Call, reader: RunReader, run_id: str, path: StepPath, a
     return await _coalesce(call, lambda: read_step(reader, run_id, path, at))
 
 
-async def download_output(reader: RunReader, run_id: str, path: StepPath) -> Response:
+async def download_output(reader: RunReader, run_id: str, path: StepPath) -> Response:  # noqa: ASYNC124 - awaited
     """Download the complete result of a step as JSON."""
 
     async def chunks() -> AsyncGenerator[bytes, None]:

@@ -113,7 +113,7 @@ async def _send_async_httpx(httpx: Any, send: Sender, transport: Any, request: A
     return response
 
 
-async def _connect_aiohttp(send: Sender, connector: Any, request: Any, *_: Any) -> Any:
+async def _connect_aiohttp(send: Sender, connector: Any, request: Any, *_: Any) -> Any:  # noqa: ASYNC124 - awaited
     protocol = connector._factory()
     protocol.connection_made(_MemoryTransport(send, str(request.url), protocol))
     return protocol
