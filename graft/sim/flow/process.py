@@ -164,7 +164,7 @@ class FlowProcess:
     def _write(self, transaction: Transaction) -> None:
         self.cluster.before_operation(self.id, "write")
         is_torn = self.tears_next_write and bool(transaction.batch.entries)
-        if is_torn and len(self.cluster.processes) == 1:
+        if is_torn and len(self.cluster.founders) == 1:
             raise PowerOff  # the real log discards a torn frame; only a member with peers can survive corruption too
         self.store.commit(transaction.batch)
         if is_torn:
