@@ -142,6 +142,7 @@ REJECTION_REASONS: Final[dict[str, RejectionReason]] = {
     "too_large": RejectionReason("the request exceeds the size limit"),
     "too_many_streams": RejectionReason("the connection has reached its limit of concurrent requests"),
     "store_full": RejectionReason("the store is nearly full, so new work is rejected"),
+    "no_secret": RejectionReason("the member cannot read the secret of a webhook trigger"),
     "invalid": RejectionReason("the request is invalid"),
     "unsupported": RejectionReason("not every member supports this version"),
     "version_too_old": RejectionReason("this requires a newer cluster version: see `graft member finalize-upgrade`"),

@@ -53,7 +53,7 @@ def load_mocks(file: str | Path) -> RecordedMocks:
     """Read a mocks file. Raises UsageError."""
     try:
         return msgspec.json.decode(read_text(Path(file)), type=RecordedMocks)
-    except (msgspec.DecodeError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise UsageError(f"{file} is not a valid mocks file: {error}", hint=RECORD_AGAIN) from None
 
 

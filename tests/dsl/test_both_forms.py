@@ -70,6 +70,7 @@ def test_toml_and_python_compile_to_the_same_plan(directory: Path, monkeypatch: 
     in_toml, in_python = compile_file(Path("flow.toml"), python=signature), compile_python("flow.py")
     assert in_python.plan == in_toml.plan
     assert (in_python.schedules, in_python.retention) == (in_toml.schedules, in_toml.retention)
+    assert in_python.triggers == in_toml.triggers
     assert plan_hash(in_python.plan) == plan_hash(in_toml.plan)
 
 

@@ -61,7 +61,7 @@ class Request:
         text = self.body.decode(errors="backslashreplace")
         try:
             return msgspec.json.decode(text)
-        except msgspec.DecodeError:
+        except ValueError:
             is_form = "urlencoded" in self.headers.get("content-type", "") and "=" in text
             return dict(parse_qsl(text, keep_blank_values=True)) if is_form else text
 

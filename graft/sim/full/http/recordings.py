@@ -70,7 +70,7 @@ class Recording:
         try:
             entries = msgspec.json.decode(file.read_text("utf-8-sig"), type=_Archive).log.entries
             self._exchanges = [(entry.request.decode(), entry.response.decode()) for entry in entries]
-        except (OSError, ValueError, msgspec.DecodeError) as error:
+        except (OSError, ValueError) as error:
             hint = "`recording` names a HAR file, relative to the flow"
             raise UsageError(f"the recording {file} cannot be read: {error}", hint=hint) from None
 

@@ -40,7 +40,15 @@ HOOKS = {"failure": {"run": 'echo "$WHY"', "env": {"WHY": expression("run.error.
 DAILY = {"cron": "@daily", "catch_up": "last", "params": {"day": expression("schedule.date")}}
 
 
-@flow(name="the-rest", labels={"team": "shop"}, state=STATE, on=HOOKS, schedules=[DAILY], retention={"age": "30d"})
+@flow(
+    name="the-rest",
+    labels={"team": "shop"},
+    state=STATE,
+    on=HOOKS,
+    schedules=[DAILY],
+    triggers=[{"flow": "ingest"}],
+    retention={"age": "30d"},
+)
 def rest(
     rows: Annotated[list, Param(type="list[record[id: string]]")] = [],
     name: Annotated[str, Param(values=["ada", "bob"])] = "ada",
