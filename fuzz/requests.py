@@ -25,6 +25,7 @@ from graft.errors import GraftError
 from graft.ids import LOCAL_MEMBER, StepKey
 from graft.plan import ErrorRecord, encode
 from graft.plan.schedules import encode_schedule
+from graft.plan.triggers import encode_trigger
 from graft.raft_driver import Founding
 from graft.raft_driver.syncer import Syncer
 from graft.service.grpc_adapter import workflow_handlers
@@ -56,6 +57,8 @@ broken = { type = "bool", default = false }
 name = "nightly"
 cron = "0 3 * * *"
 params = { n = 1 }
+[[triggers]]
+flow = "upstream"
 [nodes.each]
 value = "${ item }"
 for_each = "${ range(params.n) }"
@@ -97,6 +100,12 @@ def _compiled() -> Compiled:
     return compile_text(FLOW)
 
 
+def _deploy_request() -> pb.DeployRequest:
+    flow = _compiled()
+    schedules, triggers = map(encode_schedule, flow.schedules), map(encode_trigger, flow.triggers)
+    return pb.DeployRequest(plan=encode(flow.plan), base="/", schedules=schedules, triggers=triggers)
+
+
 def valid_requests() -> Iterator[tuple[str, Any]]:
     """Yield (method name, request) pairs that the member accepts."""
     plan, schedules = encode(_compiled().plan), list(map(encode_schedule, _compiled().schedules))
@@ -108,6 +117,16 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "TriggerSchedule", pb.TriggerScheduleRequest(schedule="f:nightly", run_id="new")
     yield "BackfillSchedule", pb.BackfillRequest(schedule="f:nightly", parallel=2)
     yield "SaveReceipt", pb.ReceiptRequest(key="k", receipt={"fingerprint": "f", "request_id": "1"})
+    yield "DeployFlow", _deploy_request()
+    yield "Deployment", pb.DeploymentRequest(name="f", version=1)
+    yield "ActivateVersion", pb.ActivateVersionRequest(name="f", version=1, reason="why")
+    yield "RemoveDeployment", pb.RemoveDeploymentRequest(name="f")
+    yield "CreateToken", pb.CreateTokenRequest(id="0" * 32, name="ci", roles=["author"], lifetime_seconds=60)
+    yield "RevokeTokens", pb.RevokeTokensRequest(ids=["0" * 32])
+    yield "Inspect", pb.InspectRequest(outline={"run_id": "live", "path": "each"})
+    yield "Inspect", pb.InspectRequest(items={"run_id": "live", "path": "each", "limit": 10})
+    yield "Inspect", pb.InspectRequest(events={"run_id": "failed", "limit": 10})
+    yield "SliceLogs", pb.LogSliceRequest(query={"run_id": "failed", "limit": 10, "max_files": 10})
     yield "RemoveSchedules", pb.RemoveSchedulesRequest(schedules=["f:nightly"])
     yield "Remove", pb.RemoveRequest(run_ids=["failed"], reason="why")
     yield "Uncache", pb.UncacheRequest(node="work")
@@ -131,7 +150,7 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "Get", pb.GetRequest(run_id="live", around="each[1]")
     for name in ("Summary", "Progress", "Events", "Watch", "Logs", "Artifacts"):
         yield name, REQUEST_METHODS[name].request(run_id="failed")
-    for name in ("Resources", "Inbox", "Cached", "Schedules"):
+    for name in ("Resources", "Inbox", "Cached", "Schedules", "Deployments", "Tokens"):
         yield name, REQUEST_METHODS[name].request()
 
 
@@ -164,6 +183,8 @@ async def _send(method: str, request: Any) -> GraftError | None:
         if method == "Resume":
             await runs.pause("live")
         handlers = workflow_handlers(LocalService(runs))
+        if method in ("Deployment", "Deployments", "ActivateVersion", "RemoveDeployment"):
+            await handlers["DeployFlow"](_deploy_request(), CALLER)
         try:
             await _read_response(handlers[method](request, CALLER))
         except GraftError as error:
@@ -197,6 +218,7 @@ async def _read_response(response: Any) -> None:
 async def _check_readable(handlers: Any) -> None:
     """Check that the request left the member's state readable."""
     await handlers["Schedules"](pb.SchedulesRequest(), CALLER)
+    await handlers["Deployments"](pb.DeploymentsRequest(), CALLER)
     await handlers["Inbox"](pb.InboxRequest(), CALLER)
     for run in (await handlers["List"](pb.ListRequest(), CALLER)).runs:
         await handlers["Get"](pb.GetRequest(run_id=run.run_id), CALLER)
