@@ -266,11 +266,7 @@ def upgrade(
     dependents. The run can be active, paused, waiting or finished. Exit codes and Ctrl-C work as in `graft run`.
     """
     is_deployed = is_deployed_name(target)
-    compiled = (
-        _load_deployed(location, target, no_bundle)
-        if is_deployed
-        else compile_flow(target, allow_outside=allow_outside)
-    )
+    compiled = _load_target(location, target, allow_outside=allow_outside, no_bundle=no_bundle)
     compiled = evolve(compiled, plan=choose_executor(compiled.plan, executor))
     with Interrupts() as interrupts:
         if plan_only:
@@ -319,7 +315,10 @@ def upgrade(
         return run_with_service(location, interrupts, body)
 
 
-def _load_deployed(location: Location, name: str, no_bundle: bool) -> Compiled:
+def _load_target(location: Location, name: str, *, allow_outside: bool, no_bundle: bool) -> Compiled:
+    """Compile a flow file, or load the current version of a deployed flow."""
+    if not is_deployed_name(name):
+        return compile_flow(name, allow_outside=allow_outside)
     from graft.cli.options.deployed_flow import load_current
 
     compiled = load_current(location, name)
