@@ -45,7 +45,7 @@ BREACHES = [
 @pytest.fixture
 def tree(tmp_path: Path) -> Path:
     """A copy of both packages and of the configuration."""
-    ignore = shutil.ignore_patterns("__pycache__")
+    ignore = shutil.ignore_patterns("__pycache__", "node_modules")
     for package in ("graft", "dsl"):
         shutil.copytree(ROOT / package, tmp_path / package, ignore=ignore)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)

@@ -24,8 +24,11 @@ async def connects():
     await asyncio.open_connection("127.0.0.1", 0)
 
 async def queries():
-    import aiosqlite
-    async with aiosqlite.connect(":memory:") as database:
+    import aiosqlite, sqlite3
+    class Closing(sqlite3.Connection):  # the simulator aborts this task before it can close the database
+        def __del__(self):
+            self.close()
+    async with aiosqlite.connect(":memory:", factory=Closing, check_same_thread=False) as database:
         await database.execute("select 1")
 """
 
