@@ -1,4 +1,4 @@
-"""What a member provides to the web front end, which is a higher layer and is therefore passed in."""
+"""The interface from a member to the web front end, which is a higher layer and is therefore passed in."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What schedules and triggers share: both are lists of rules that start the flow with params."""
+"""Common code for schedules and triggers, which are lists of rules that start the flow with params."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a process tells its job runner."""
+"""Messages from a process to its job runner."""
 
 from __future__ import annotations
 

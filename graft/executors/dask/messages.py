@@ -22,7 +22,7 @@ MEMORY: Final = "graft-memory"
 
 @frozen
 class JobSpec:
-    """What a worker needs to run a job. `environment` replaces the worker's variables unless it is None."""
+    """The inputs of a job on a worker. `environment` replaces the worker's variables unless it is None."""
 
     owner: str
     key: str

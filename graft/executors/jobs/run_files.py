@@ -45,7 +45,7 @@ CLOCK_LAG_NS = 10_000_000  # of file timestamps
 
 @frozen
 class RunOrigin:
-    """What a job needs to know about its run, in addition to the assignment."""
+    """The run context of a job, in addition to the assignment."""
 
     base: str  # as in the run's record
     plan: Plan

@@ -1,4 +1,4 @@
-"""What simulated runs exercised, and the gaps that remain.
+"""Coverage of simulated runs, and the gaps that remain.
 
 Each run yields a `FlowCoverage`. These merge by union, across seeds, processes and tiers. `report_coverage` compares
 the total with the plan.
@@ -76,7 +76,7 @@ class ConditionCoverage:
 
 @frozen
 class CoverageReport:
-    """What a simulation tested. Steps are in plan order, and include undos and checks."""
+    """The coverage of a simulation. Steps are in plan order, and include undos and checks."""
 
     ran: tuple[str, ...] = ()
     never_ran: tuple[str, ...] = ()
