@@ -10,6 +10,7 @@ import ipaddress
 from collections.abc import Iterator
 
 from graft.config.conversion import Violation
+from graft.config.namespaces import check_namespaces
 from graft.config.settings import Settings
 from graft.config.units import format_size
 from graft.plan.actions import TASK_KINDS
@@ -31,7 +32,12 @@ def contradictions(settings: Settings) -> list[Violation]:
 
 def independent_violations(settings: Settings) -> list[Violation]:
     """Return the violations that can be detected even if other settings are invalid."""
-    return [*_check_founders(settings), *_check_slots(settings), *_check_devices(settings)]
+    return [
+        *_check_founders(settings),
+        *_check_slots(settings),
+        *_check_devices(settings),
+        *check_namespaces(settings.namespaces),
+    ]
 
 
 def unfit_for_serving(settings: Settings) -> list[Violation]:

@@ -549,3 +549,6 @@ class Settings:
         "[executors](../how-to/executors.md).",
     )
     web: WebSettings = section(WebSettings, "The web UI and the HTTP API.")
+    namespaces: Mapping[str, Any] = setting(
+        {}, "Quotas and isolation by namespace, as `[namespaces.NAME]` tables. They must be the same on all members."
+    )
