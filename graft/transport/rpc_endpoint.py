@@ -59,10 +59,10 @@ class RpcEndpoint:
 
     def ask(self, target: str, kind: str, body: bytes, take: Callable[[RpcReply], None]) -> int:
         """Send a request and return its number. The callback runs inside `receive`, if a reply ever arrives."""
-        self._number += 1
-        self._pending[self._number] = _Pending(target, take)
-        self._send(RpcRequest(self._member, target, self._incarnation, self._number, kind, body))
-        return self._number
+        number = self._number = self._number + 1
+        self._pending[number] = _Pending(target, take)
+        self._send(RpcRequest(self._member, target, self._incarnation, number, kind, body))  # may re-enter `ask`
+        return number
 
     def _no_answer(self, target: str, number: int) -> RpcReply:
         return RpcReply(target, self._member, self._incarnation, number, refused="no_answer")
@@ -73,9 +73,9 @@ class RpcEndpoint:
         self._send(RpcRequest(self._member, target, self._incarnation, self._number, kind, body))
 
     def give_up(self, number: int) -> None:
-        """Complete a pending request with a `no_answer` rejection."""
-        pending = self._pending.pop(number)
-        pending.take(self._no_answer(pending.target, number))
+        """Complete a request with a `no_answer` rejection, if it is still pending."""
+        if pending := self._pending.pop(number, None):
+            pending.take(self._no_answer(pending.target, number))
 
     def give_up_on(self, target: str) -> None:
         """Complete all pending requests to `target` with a `no_answer` rejection."""
