@@ -144,7 +144,7 @@ def decode_json(data: bytes, subject: str) -> Any:
         raise StepFailure("output_schema", f"{subject} is JSON that nests deeper than {MAX_JSON_DEPTH} levels")
     try:
         return msgspec.json.decode(data)
-    except ValueError as error:  # msgspec 0.23 changed the subclass raised for invalid UTF-8
+    except ValueError as error:  # includes invalid UTF-8
         try:
             reason, position = _locate_syntax_error(data.decode(), str(error))
         except UnicodeDecodeError as error:
