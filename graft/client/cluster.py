@@ -20,6 +20,8 @@ from graft.client.operations import remove_member
 from graft.client.starts import StartRequests
 from graft.client.streams import open_background_nursery
 from graft.client.trio_thread import TrioThread
+from graft.namespaces import DEFAULT_NAMESPACE
+from graft.security.grants import check_namespace
 from graft.transport.limits import Limits
 from graft.transport.proto import graft_pb2 as pb
 
@@ -43,7 +45,9 @@ class ClusterClient:
         call_seconds: float = CALL_SECONDS,
         limits: Limits | None = None,
         read: Literal["linearizable", "lease", "stale"] = "linearizable",
+        namespace: str = DEFAULT_NAMESPACE,
     ) -> None:
+        self.namespace = check_namespace(namespace)
         self._read = pb.Read.Value(read.upper())
         self._addresses = parse_addresses(addresses)
         self._security = security
@@ -52,7 +56,7 @@ class ClusterClient:
         self._stack = AsyncExitStack()
         self._open: ClientCalls | None = None
         self._thread: TrioThread | None = None  # under asyncio
-        self._starts = StartRequests()
+        self._starts = StartRequests(namespace)
         self._environment = b""  # of a local command; see `SocketClient`
 
     async def __aenter__(self) -> Self:
@@ -87,7 +91,14 @@ class ClusterClient:
         return self._open
 
     def _new_link(self, addresses: Sequence[str], nursery: trio.Nursery, patience_seconds: float) -> Link:
-        return Link(addresses, nursery, security=self._security, limits=self._limits, patience_seconds=patience_seconds)
+        return Link(
+            addresses,
+            nursery,
+            security=self._security,
+            limits=self._limits,
+            patience_seconds=patience_seconds,
+            namespace=self.namespace,
+        )
 
     async def status(self) -> ClusterStatus:
         """Return the state of the cluster, as the connected member sees it."""

@@ -14,6 +14,7 @@ from attrs import define
 
 from graft.client.address_errors import AddressErrors
 from graft.errors import Denied, GraftError, Rejected, Unreachable
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.statuses import TRANSIENT_REASONS
 from graft.transport.channel import Channel, open_channel
 from graft.transport.limits import Limits
@@ -58,8 +59,9 @@ class Link:
         security: ClientSecurity | None,
         limits: Limits,
         patience_seconds: float,
+        namespace: str = DEFAULT_NAMESPACE,
     ) -> None:
-        self.addresses = tuple(addresses)
+        self.addresses, self.namespace = tuple(addresses), namespace
         self._nursery = nursery
         self._security, self._limits = security, limits
         self._patience_seconds = patience_seconds
@@ -119,7 +121,9 @@ class Link:
     async def _run_channel(self, address: str, *, task_status: Any) -> None:  # noqa: ASYNC114 - not started by a context manager
         started = False
         try:
-            async with open_channel(address, security=self._security, limits=self._limits) as channel:
+            async with open_channel(
+                address, security=self._security, limits=self._limits, namespace=self.namespace
+            ) as channel:
                 retired = trio.Event()
                 task_status.started(_OpenChannel(channel, address, retired))
                 started = True

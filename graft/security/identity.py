@@ -1,7 +1,7 @@
 """Identities from subjectAltName URIs of the form `graft://CLUSTER/ROLE/NAME`.
 
 A certificate grants several roles by listing several URIs with the same cluster and name. The subject and DNS names are
-ignored.
+ignored. ROLE may name a namespace, as in `author@team` (see `graft.security.grants`).
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from typing import Any
 from attrs import frozen
 
 from graft.errors import Denied
-from graft.security.roles import ROLES
+from graft.security.grants import is_grant
 
 _WORD = r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,253}[A-Za-z0-9])?"
-_NAME = re.compile(rf"graft://({_WORD})/([a-z]+)/({_WORD})")
+_NAME = re.compile(rf"graft://({_WORD})/([a-z0-9@-]+)/({_WORD})")
 
 
 @frozen
@@ -33,7 +33,7 @@ class Identity:
 def san_uri(cluster: str, role: str, name: str) -> str:
     """Build an identity URI. Raises ValueError if a component is invalid."""
     uri = f"graft://{cluster}/{role}/{name}"
-    if _NAME.fullmatch(uri) is None or role not in ROLES:
+    if _NAME.fullmatch(uri) is None or not is_grant(role):
         raise ValueError(f"invalid certificate name: {uri}")
     return uri
 
@@ -47,7 +47,7 @@ def identify(certificate: Mapping[str, Any] | None, cluster: str) -> Identity:
         raise Denied("the peer presented no certificate", reason="no_certificate")
     uris = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
     claims = [match.groups() for uri in uris if (match := _NAME.fullmatch(uri))]
-    claims = [(issued_for, role, name) for issued_for, role, name in claims if role in ROLES]
+    claims = [(issued_for, role, name) for issued_for, role, name in claims if is_grant(role)]
     names = {(issued_for, name) for issued_for, _, name in claims}
     if len(names) != 1:
         template = "graft://CLUSTER/ROLE/NAME"

@@ -19,6 +19,7 @@ from grpclib.metadata import Deadline
 from grpclib.server import Stream
 
 from graft.errors import GraftError
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.observability.audit import Audit, AuditRecord
 from graft.security.roles import ROLES
 from graft.transport.bridge import Bridge, ToAsyncio, ToTrio, unwrap
@@ -27,7 +28,7 @@ from graft.transport.grpclib_adapter import can_send_trailers, has_sent_message,
 from graft.transport.health import Health
 from graft.transport.http2 import Headers
 from graft.transport.limits import Limits
-from graft.transport.methods import METHODS, PACKAGE, allowed_roles, may_call
+from graft.transport.methods import METHODS, PACKAGE, allowed_roles, describe_requirement, may_call
 from graft.transport.statuses import TRAILER, encode_error, error_to_status, status_message
 
 log = logging.getLogger(__name__)
@@ -46,7 +47,7 @@ class Caller:
     """The client of a call.
 
     Over plaintext and Unix sockets, `identity` is empty and all roles are granted. `user` is the OS user of a Unix
-    socket peer.
+    socket peer. `roles` holds all of the caller's grants, and `namespace` is the one that this call names.
     """
 
     identity: str
@@ -56,6 +57,7 @@ class Caller:
     expires_at: float = float("inf")  # certificate expiry, in Unix seconds
     user: str = ""
     pid: int = 0  # Unix socket peers only; 0 if unknown
+    namespace: str = DEFAULT_NAMESPACE
 
     @property
     def display_name(self) -> str:
@@ -120,7 +122,7 @@ class CallDispatcher:
         """Add authorization to a native grpclib handler."""
 
         async def guarded(stream: Any) -> None:
-            self.authorize(method, http2_stream(stream).connection.caller)
+            self.authorize(method, http2_stream(stream).caller)
             await handler.func(stream)
 
         return handler._replace(func=guarded)
@@ -130,9 +132,10 @@ class CallDispatcher:
         name = caller.identity or caller.address
         if self.wall() > caller.expires_at:
             text, reason, status = f"the certificate of {name} has expired", "expired", Status.UNAUTHENTICATED
-        elif not may_call(method, caller.roles):
-            roles, needed = ", ".join(sorted(caller.roles)), " or ".join(sorted(allowed_roles(method)))
-            text = f"{name} ({roles}) may not call {method}" + (f", which requires the role {needed}" if needed else "")
+        elif not may_call(method, caller.roles, caller.namespace):
+            text = f"{name} ({', '.join(sorted(caller.roles))}) may not call {method}"
+            if allowed_roles(method):
+                text += f", which requires {describe_requirement(method, caller.roles, caller.namespace)}"
             reason, status = "role", Status.PERMISSION_DENIED
         else:
             return
@@ -146,7 +149,7 @@ class CallDispatcher:
 
         async def handle(stream: Stream[Any, Any]) -> None:
             h2_stream = http2_stream(stream)
-            caller = h2_stream.connection.caller
+            caller = h2_stream.caller
             call = Call(
                 method, caller, h2_stream, asyncio.current_task(), trio.current_time(), cardinality.server_streaming
             )

@@ -16,6 +16,7 @@ from h2.exceptions import H2Error
 
 from graft.errors import Denied, GraftError, Rejected, Unreachable, UsageError
 from graft.interfaces import Entropy
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.security.tls import ClientSecurity
 from graft.system import SystemEntropy
 from graft.transport.alerts import alert_name, alert_to_error, decode_rejection
@@ -42,6 +43,7 @@ async def open_channel(
     security: ClientSecurity | None = None,
     limits: Limits | None = None,
     entropy: Entropy | None = None,
+    namespace: str = DEFAULT_NAMESPACE,
 ) -> AsyncIterator[Channel]:
     """Open a channel to `host:port` or `unix:/path`. It connects on the first call.
 
@@ -53,7 +55,7 @@ async def open_channel(
         raise UsageError(str(error)) from None
     failure: Exception | None = None  # re-raised outside the nursery, to avoid an exception group
     async with trio.open_nursery() as nursery:
-        channel = Channel(address, nursery, security, limits or Limits(), entropy or SystemEntropy())
+        channel = Channel(address, nursery, security, limits or Limits(), entropy or SystemEntropy(), namespace)
         try:
             yield channel
         except Exception as error:
@@ -78,8 +80,9 @@ class Channel:
         security: ClientSecurity | None,
         limits: Limits,
         entropy: Entropy,
+        namespace: str,
     ) -> None:
-        self.address = address
+        self.address, self._namespace = address, namespace
         self.peer = ""
         self._nursery, self._security, self._limits = nursery, security, limits
         self._entropy = entropy
@@ -112,7 +115,7 @@ class Channel:
 
     async def _unary(self, spec: Method, request: Any, seconds: float) -> Any:
         assert self._protocol is not None
-        with closing(ClientCall(self._protocol, self.address, spec, seconds)) as call:
+        with closing(ClientCall(self._protocol, self.address, spec, seconds, self._namespace)) as call:
             await call.send(request)
             try:
                 reply = await anext(call, None)
@@ -142,7 +145,7 @@ class Channel:
         await self.ensure_connected()
         self._check_stream_limit()
         assert self._protocol is not None
-        call = ClientCall(self._protocol, self.address, spec, timeout)
+        call = ClientCall(self._protocol, self.address, spec, timeout, self._namespace)
         self._nursery.start_soon(call.send, request)
         self._streams += 1
         try:
@@ -161,7 +164,7 @@ class Channel:
         self._streams += 1
         stream: PeerStream | None = None
         try:
-            stream = PeerStream.open(self._protocol, f"{service}/{method}")
+            stream = PeerStream.open(self._protocol, f"{service}/{method}", self._namespace)
             yield stream
             if stream.closed.is_set():
                 raise StreamClosed(stream.close_reason)

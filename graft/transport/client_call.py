@@ -25,6 +25,7 @@ from graft.transport.bridge import QUEUE_CAPACITY, unwrap
 from graft.transport.compatibility import ReplyCodec, missing_method
 from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, Signal, request_headers
 from graft.transport.methods import Method
+from graft.transport.namespacing import add_namespace
 from graft.transport.statuses import status_to_error
 
 CODEC: Final = ReplyCodec()
@@ -46,7 +47,10 @@ class ClientCall:
     so a slow reader applies backpressure to the server.
     """
 
-    def __init__(self, protocol: GraftProtocol, address: str, method: Method, seconds: float | None) -> None:
+    def __init__(
+        self, protocol: GraftProtocol, address: str, method: Method, seconds: float | None, namespace: str
+    ) -> None:
+        self._namespace = namespace
         self._protocol, self._connection = protocol, protocol.connection
         self._address, self._method, self._seconds = address, method, seconds
         self._deadline = math.inf if seconds is None else trio.current_time() + seconds
@@ -83,7 +87,7 @@ class ClientCall:
             "https" if connection.transport.get_extra_info("ssl_object") else "http",
             "localhost" if self._address.startswith("unix:") else self._address,
         )
-        headers += [("grpc-encoding", "gzip"), ACCEPT_ENCODING]
+        headers = [*add_namespace(headers, self._namespace), ("grpc-encoding", "gzip"), ACCEPT_ENCODING]
         if self._seconds is not None:
             headers.append(("grpc-timeout", encode_timeout(self._seconds)))
         while True:

@@ -11,7 +11,9 @@ from attrs import frozen
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
-from graft.security.roles import CALLERS
+from graft.namespaces import DEFAULT_NAMESPACE
+from graft.security.grants import role_of, roles_in
+from graft.security.roles import CALLERS, ROLES
 from graft.transport.proto import graft_pb2
 
 PACKAGE: Final = "graft.v1"
@@ -56,6 +58,10 @@ METHODS: Final[dict[str, Method]] = {
 }
 STANDARD_METHODS: Final = ("Health/Check", "Health/Watch", "ServerReflection/ServerReflectionInfo")
 """Standard read-only gRPC methods, open to every role."""
+DISCOVERY_METHODS: Final = frozenset({*STANDARD_METHODS, "Cluster/Status", "Cluster/Members"})
+"""The methods that clients need to find members, which a role in any namespace permits."""
+TOKEN_METHODS: Final = frozenset({"Workflows/Tokens", "Workflows/CreateToken", "Workflows/RevokeTokens"})
+"""The only methods that distinguish a namespace's operator from its authors."""
 LARGE_FILE: Final = "File"
 """A pseudo-method for authorizing `file_stream` transfers."""
 
@@ -69,5 +75,22 @@ def allowed_roles(method: str) -> frozenset[str]:
     return METHODS[method].callers if method in METHODS else CALLERS["NOBODY"]
 
 
-def may_call(method: str, roles: frozenset[str]) -> bool:
-    return not roles.isdisjoint(allowed_roles(method))
+def is_namespaced(method: str) -> bool:
+    """Return whether a method acts on one namespace. An operator's method acts on the cluster unless it is listed."""
+    return method in TOKEN_METHODS or (method.startswith("Workflows/") and "author" in allowed_roles(method))
+
+
+def may_call(method: str, grants: frozenset[str], namespace: str = DEFAULT_NAMESPACE) -> bool:
+    """Return whether `grants` permit a call of `method` in `namespace`."""
+    allowed = allowed_roles(method)
+    if is_namespaced(method):
+        return not allowed.isdisjoint(roles_in(grants, namespace))
+    return not allowed.isdisjoint(map(role_of, grants) if method in DISCOVERY_METHODS else grants)
+
+
+def describe_requirement(method: str, grants: frozenset[str], namespace: str) -> str:
+    """Describe what a denied caller lacks. Namespaces are mentioned only to those who use them."""
+    roles = "the role " + " or ".join(sorted(allowed_roles(method)))
+    if namespace == DEFAULT_NAMESPACE and grants <= ROLES:
+        return roles
+    return f"{roles} in the namespace {namespace}" if is_namespaced(method) else f"{roles} for the whole cluster"

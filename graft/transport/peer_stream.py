@@ -17,8 +17,10 @@ from grpclib.metadata import encode_grpc_message
 from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.transport.framing import HEADER, inflate
 from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, GraftStream, Headers, Signal, request_headers
+from graft.transport.namespacing import add_namespace
 
 Receiver = Callable[[bytes], None]
 
@@ -58,7 +60,7 @@ class PeerStream:
         protocol.direct[self._id] = self._feed
 
     @classmethod
-    def open(cls, protocol: GraftProtocol, method: str) -> PeerStream:
+    def open(cls, protocol: GraftProtocol, method: str, namespace: str = DEFAULT_NAMESPACE) -> PeerStream:
         """Open an outgoing stream. Raises H2Error at the stream limit, or StreamClosed if the connection is closed."""
         connection = protocol.connection
         if connection.is_closing():  # grpclib has dropped its transport
@@ -66,7 +68,7 @@ class PeerStream:
         stream = connection.create_stream()
         h2 = connection.h2
         id = h2.get_next_available_stream_id()
-        h2.send_headers(id, request_headers(method))
+        h2.send_headers(id, add_namespace(request_headers(method), namespace))
         stream.init_stream(id, connection)
         peer_stream = cls(protocol, stream, protocol.processor.register(stream))
         connection.flush()

@@ -21,17 +21,19 @@ from ipaddress import ip_address
 from typing import Any
 
 import trio
-from attrs import frozen
+from attrs import evolve, frozen
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 
 from graft.errors import Denied, GraftError, UsageError
+from graft.namespaces import NAMESPACE
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
 from graft.platform.sockets import MAX_SOCKET_PATH
 from graft.security.identity import identify
 from graft.security.tls import FILES, ServerSecurity
+from graft.transport import namespacing
 from graft.transport.alerts import encode_rejection
 from graft.transport.bridge import Bridge
 from graft.transport.calls import (
@@ -406,8 +408,13 @@ class _Handler(ServerHandler):
         values = dict(headers)
         stream.accepts_gzip = "gzip" in values.get("grpc-accept-encoding", "")
         stream.encoding = values.get("grpc-encoding", "gzip")
-        stream.connection.caller = self.caller
+        stream.caller = self.caller
         release_stream = partial(self._release, release_stream)
+        if (namespace := values.get(namespacing.HEADER)) is not None:
+            if not NAMESPACE.fullmatch(namespace):
+                return _reject_stream(stream, Status.INVALID_ARGUMENT, "invalid namespace", release_stream)
+            stream.caller, headers = evolve(self.caller, namespace=namespace), namespacing.remove_suffix(headers)
+            values = dict(headers)
         path = values.get(":path", "")
         if server.is_stopping:
             return _reject_stream(stream, Status.UNAVAILABLE, "the server is stopping", release_stream)
@@ -419,7 +426,7 @@ class _Handler(ServerHandler):
         method = path.removeprefix(f"/{PACKAGE}.")
         if lane is not None or (method in METHODS and METHODS[method].is_concurrent):
             try:
-                server._calls.authorize(method, self.caller)  # audited even if the client has already reset the stream
+                server._calls.authorize(method, stream.caller)  # audited even if the client has reset the stream
             except GRPCError as error:
                 return _reject_stream(stream, error.status, error.message or "", release_stream)
         if lane is not None and server._peers is not None:
