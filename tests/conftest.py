@@ -5,6 +5,7 @@ The root of the repository goes to the *end* of sys.path: an installed wheel win
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 import tomllib
@@ -45,3 +46,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         for item in items:
             if item.path in files:
                 item.add_marker(marker)
+
+
+def pytest_collection_finish() -> None:
+    """Keep the imported libraries and the collected tests out of every later garbage collection."""
+    gc.freeze()

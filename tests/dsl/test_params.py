@@ -61,11 +61,11 @@ def test_a_pattern_has_to_match_the_whole_value(plan: Plan, value: str) -> None:
     assert "does not match the pattern" in problems(plan, name=value)[0]
 
 
-@pytest.mark.slow
-def test_unsafe_pattern_in_an_old_plan_is_reported(plan: Plan) -> None:
+def test_unsafe_pattern_in_an_old_plan_is_reported(plan: Plan, monkeypatch) -> None:
     """Plans compiled before patterns were bounded may contain patterns that are now rejected."""
     old = evolve(plan.root.params[0], pattern=r"(?=x)(a+)+\1")
     assert "cannot be used" in limit_problems(old, "a" * 50)[0]
+    monkeypatch.setattr("graft.plan.patterns.MAX_WORK", 200_000)
     slow = evolve(plan.root.params[0], pattern="(a|b)*a(a|b){400}", max=None)
     assert "too long" in limit_problems(slow, "".join(Random(7).choices("ab", k=60_000)))[0]
 

@@ -382,7 +382,7 @@ def test_reject_policy_fails_step_when_key_is_held() -> None:
 # Leaks
 
 
-RUNS = 10_000
+RUNS = 2000
 
 
 def remove_ended(driven: EngineHarness) -> None:

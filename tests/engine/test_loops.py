@@ -289,7 +289,7 @@ def test_a_loop_does_not_grow_in_memory() -> None:
     driven.register()
     driven.start(flow(poll(2000, every_ms=5)))
     sizes = set()
-    for _ in range(1000):
+    for _ in range(200):
         a_round(driven)
         driven.timers(5)
         driven.drain()

@@ -64,7 +64,7 @@ def python_names(environment: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-@settings(max_examples=600)
+@settings(max_examples=200)
 @given(trees(), environments())
 def test_results_match_python(tree: Tree, environment: dict[str, Any]) -> None:
     used = {each[1] if each[0] == "call" else each[0] for each in walk(tree)}

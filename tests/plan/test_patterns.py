@@ -139,8 +139,8 @@ def test_repeated_empty_groups_are_not_expanded() -> None:
     assert [pattern.matches(value) for value in ("a", "")] == [True, False]
 
 
-@pytest.mark.slow
-def test_the_work_for_one_value_is_bounded() -> None:
+def test_the_work_for_one_value_is_bounded(monkeypatch) -> None:
+    monkeypatch.setattr("graft.plan.patterns.MAX_WORK", 200_000)
     pattern = compile_pattern("(a|b)*a(a|b){400}")
     value = "".join(Random(7).choices("ab", k=60_000))
     with pytest.raises(MatchLimitExceeded):
