@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from graft.errors import UsageError
+
 DEFAULT_NAMESPACE: Final = "default"
 NAMESPACE: Final = re.compile(r"[a-z][a-z0-9-]{0,31}")
 SEPARATOR: Final = "^"  # valid in file names, but not in the ids and names that users choose
@@ -20,11 +22,35 @@ def qualify(namespace: str, name: str) -> str:
 
 
 def namespace_of(name: str) -> str:
-    """Return the namespace of a stored name, such as a run id."""
+    """Return the namespace of a stored name, such as a run id, or of a key that starts with one."""
     namespace, separator, _ = name.partition(SEPARATOR)
-    return namespace if separator else DEFAULT_NAMESPACE
+    return namespace if separator and NAMESPACE.fullmatch(namespace) else DEFAULT_NAMESPACE
 
 
 def unqualified(name: str) -> str:
     """Return a stored name without its namespace."""
-    return name.split(SEPARATOR, 1)[-1]
+    return name.removeprefix(qualify(namespace_of(name), ""))
+
+
+def belongs_to(namespace: str | None, name: str) -> bool:
+    """Return whether a stored name is in a namespace. None matches every namespace."""
+    return namespace is None or namespace_of(name) == namespace
+
+
+def stored_name(namespace: str, name: str) -> str:
+    """Qualify a caller's name unless it is empty or qualified. Raises UsageError if it names another namespace."""
+    other = namespace_of(name)
+    if other == DEFAULT_NAMESPACE:
+        return name and qualify(namespace, name)
+    if other != namespace:
+        hint = f"use --namespace {other}, or set GRAFT_NAMESPACE"
+        raise UsageError(f"{name[:80]} is outside the namespace {namespace}", hint=hint)
+    return name
+
+
+def validate_namespace(name: str) -> str:
+    """Return `name`, or raise UsageError if it is invalid."""
+    if not NAMESPACE.fullmatch(name):
+        hint = "use 1 to 32 lower-case letters, digits and hyphens, starting with a letter"
+        raise UsageError(f"{name[:80]!r} is not a valid namespace", hint=hint)
+    return name

@@ -22,6 +22,7 @@ from graft.engine.records import Deployment
 from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.errors import PlanError
+from graft.namespaces import unqualified
 from graft.plan.schedules import check_names, decode_schedule
 from graft.plan.triggers import check_triggers, decode_trigger
 
@@ -33,12 +34,12 @@ UNKNOWN_VERSION: Final = "there is no such version"
 
 def deploy(s: State, command: DeployFlow) -> int | str:
     """Return the number of the activated version, or a rejection reason. Unchanged content adds no version."""
-    flow = s.plans[command.plan].plan.name
+    flow = s.plans[command.plan].plan.stored_name
     deployment = s.deployments.get(flow) or Deployment(name=flow)
     if command.revision != deployment.revision:
         return STALE
     try:
-        check_names(map(decode_schedule, command.schedules), flow)
+        check_names(map(decode_schedule, command.schedules), unqualified(flow))
         check_triggers(map(decode_trigger, command.triggers), flow)
     except PlanError as error:
         return str(error)

@@ -173,7 +173,7 @@ class Engine:
         self.state.write("plans", bytes.fromhex(hash), command.plan)
         pools.declare(self.state, pools.declared(self.state.plans[hash]).items())
         if command.retention is not None:
-            removal.set_retention(self.state, plan.name, command.retention)
+            removal.set_retention(self.state, plan.stored_name, command.retention)
         self._result = hash
         return None
 
@@ -192,7 +192,7 @@ class Engine:
             return TOO_MANY_RUNS
         if command.backfill:
             overlap = Concurrency(limit=command.backfill, when_full="queue", max_queue=None)
-        if rejection := admission.check_admission(s, graph.plan.name, command, overlap):
+        if rejection := admission.check_admission(s, graph.plan.stored_name, command, overlap):
             return rejection
         # The pools may have been dropped with the last run that used them.
         pools.declare(s, [pool for pool in pools.declared(graph).items() if pool[0] not in s.pools])
@@ -372,7 +372,7 @@ class Engine:
         s = self.state
         if command.plan not in s.plans:
             return NO_PLAN
-        is_deployed = s.plans[command.plan].plan.name in s.deployments
+        is_deployed = s.plans[command.plan].plan.stored_name in s.deployments
         return deployments.OWNS_SCHEDULES if is_deployed else schedules.declare(s, command)
 
     def _deploy(self, command: DeployFlow) -> str | None:

@@ -8,6 +8,7 @@ from typing import Final, Literal, NamedTuple
 from attrs import evolve, field, frozen
 
 from graft.engine.records import NONE, Scope
+from graft.namespaces import qualify
 from graft.plan import Block, Concurrency, Node, Plan, Tree, decode, plan_hash
 from graft.plan.actions import ValueAction, evaluated_fields
 from graft.plan.amounts import Amounts
@@ -144,8 +145,8 @@ def _check_graph(check: Node, parent: BlockGraph) -> BlockGraph:
 
 
 def _paths(plan: Plan) -> list[tuple[str, ...]]:
-    """Return the names of the enclosing flow and groups for each block."""
-    paths: list[tuple[str, ...]] = [(block.name,) for block in plan.blocks]
+    """Return the names of the enclosing flow and groups for each block. Pools, keys and caches are named after them."""
+    paths: list[tuple[str, ...]] = [(qualify(plan.namespace, block.name),) for block in plan.blocks]
     for i, block in enumerate(plan.blocks):  # parents precede their children
         for node in (*block.nodes, *block.finals):
             opened = node.action.opens()
@@ -156,7 +157,7 @@ def _paths(plan: Plan) -> list[tuple[str, ...]]:
 
 def pool_name(flow: str, name: str) -> str:
     """Return a pool's full name. Pools are private to their flow unless they belong to the cluster."""
-    return name if name.startswith(CLUSTER_PREFIX) else f"{flow}/{name}"
+    return name if name.startswith(CLUSTER_PREFIX) and "/" not in name else f"{flow}/{name}"
 
 
 def _line(node: Node, flow: str) -> QueueLine:

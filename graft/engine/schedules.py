@@ -17,6 +17,7 @@ from graft.engine.scheduler.admission import EXISTS
 from graft.engine.scheduler.concurrency import GO, WAIT
 from graft.engine.state import State
 from graft.errors import PlanError
+from graft.namespaces import qualify
 from graft.plan import Concurrency
 from graft.plan.schedules import check_names, decode_schedule
 
@@ -39,19 +40,20 @@ OVERLAPS: Final[dict[str, Concurrency]] = {
 
 
 def declare(s: State, command: SetSchedules) -> str | None:
-    flow = s.plans[command.plan].plan.name
+    plan = s.plans[command.plan].plan
+    flow = plan.stored_name
     try:
         declarations = [decode_schedule(rule) for rule in command.schedules]
-        check_names(declarations, flow)
+        check_names(declarations, plan.name)
     except PlanError as error:
         return str(error)
-    names = {declared.name for declared in declarations}
+    names = [qualify(plan.namespace, declared.name) for declared in declarations]
     for name in sorted(name for name, stored in s.schedules.items() if stored.flow == flow and name not in names):
         s.delete(s.schedules[name])
-    for declared, rule in zip(declarations, command.schedules, strict=True):
-        schedule = s.schedules.get(declared.name)
+    for name, declared, rule in zip(names, declarations, command.schedules, strict=True):
+        schedule = s.schedules.get(name)
         if schedule is None:
-            schedule = Schedule(name=declared.name, flow=flow)
+            schedule = Schedule(name=name, flow=flow)
             s.add(schedule)
         s.edit(schedule)
         if schedule.rule != rule:

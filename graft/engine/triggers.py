@@ -19,6 +19,7 @@ from graft.engine.records import Run, id_key
 from graft.engine.state import State
 from graft.engine.trigger_commands import FireTrigger, ReportTrigger, UpdateReceipts
 from graft.engine.trigger_records import Completion, Trigger, TriggerFiring
+from graft.namespaces import namespace_of, unqualified
 from graft.plan.triggers import decode_trigger
 
 MAX_PAST: Final = 20  # firings remembered per trigger
@@ -90,7 +91,9 @@ def run_finished(s: State, run: Run) -> None:
     chain = (*run.upstream, run.name)
     for name, trigger in sorted(s.triggers.items()):
         declared = decode_trigger(trigger.rule)
-        if (declared.kind, declared.source) != ("flow", run.name) or run.status not in declared.statuses:
+        if namespace_of(name) != namespace_of(run.id):
+            continue
+        if (declared.kind, declared.source) != ("flow", unqualified(run.name)) or run.status not in declared.statuses:
             continue
         if trigger.flow in chain:
             _record(s, trigger, run.id, IGNORED, "", f"trigger loop: {' -> '.join((*chain, trigger.flow))}")

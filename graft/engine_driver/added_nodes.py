@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from attrs import evolve
+
 from graft.engine.graph import plan_graph
 from graft.engine.records import NONE, Scope
 from graft.engine_driver.state.values import Values
@@ -30,7 +32,8 @@ def added_plan(values: Values, scope: Scope, adds: bytes) -> bytes:
     plan = (
         embed_plan(added, flow) if isinstance(added, Plan) else plan_of_next(flow, _resolve_requests(enclosing, added))
     )
-    plan = with_executor(plan, values.plan(scope.run).plan.executor)
+    parent = values.plan(scope.run).plan
+    plan = evolve(with_executor(plan, parent.executor), namespace=parent.namespace)
     try:
         plan_graph(plan, "")
     except Exception as error:  # user code may have corrupted the sending process

@@ -11,6 +11,7 @@ from typing import Literal
 
 from attrs import field, frozen
 
+from graft.namespaces import DEFAULT_NAMESPACE, qualify
 from graft.plan.actions import Action
 from graft.plan.amounts import Amounts
 from graft.plan.caching import Cache
@@ -214,6 +215,12 @@ class Plan:
     labels: tuple[tuple[str, str], ...] = field(default=())
     hooks: tuple[Node, ...] = ()
     executor: str = ""  # from `--executor`; already applied to the nodes, and inherited by added nodes and upgrades
+    namespace: str = DEFAULT_NAMESPACE  # set by the service, so each namespace stores the plan under another hash
+
+    @property
+    def stored_name(self) -> str:
+        """The flow's name, qualified with its namespace."""
+        return qualify(self.namespace, self.name)
 
     @property
     def root(self) -> Block:

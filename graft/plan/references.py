@@ -6,7 +6,9 @@ from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 
 from graft.errors import PlanError
+from graft.namespaces import SEPARATOR
 from graft.plan.codec import decode
+from graft.plan.pools import CLUSTER_PREFIX
 from graft.plan.records import Block, Node, Plan
 
 
@@ -14,7 +16,16 @@ def decode_and_validate(data: bytes) -> Plan:
     """Decode and validate a plan. Raises PlanError or PlanFormatUnknown."""
     plan = decode(data)
     check_references(plan)
+    check_confined(plan)
     return plan
+
+
+def check_confined(plan: Plan) -> None:
+    """Raise PlanError if a plan has a name that could refer to something outside its namespace."""
+    names = [name for name in (plan.name, *(block.name for block in plan.blocks)) if SEPARATOR in name]
+    names += [pool.name for block in plan.blocks for pool in block.resources if pool.name.startswith(CLUSTER_PREFIX)]
+    if names:
+        raise PlanError(f"not a plan: the name {names[0][:80]} is reserved")
 
 
 def check_references(plan: Plan) -> None:

@@ -9,6 +9,7 @@ from graft.engine.deployed_versions import DeployedVersion
 from graft.engine.records import Deployment
 from graft.engine_driver.state.view import StateView, missing_error
 from graft.errors import UnknownFlow
+from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan import Plan
 from graft.plan.retention import RunRetention
 from graft.plan.schedules import decode_schedule
@@ -53,7 +54,8 @@ def find_deployment(view: StateView, name: str) -> Deployment:
     """Return a deployment, or raise UnknownFlow."""
     deployment = view.deployment(name)
     if deployment is None:
-        similar = get_close_matches(name[:200], [other.name for other in view.deployments()], n=1)
+        names = [unqualified(other.name) for other in view.deployments() if belongs_to(namespace_of(name), other.name)]
+        similar = get_close_matches(unqualified(name)[:200], names, n=1)
         hint = f"did you mean {similar[0]}?" if similar else "`graft flows` lists them, and `graft deploy` adds one"
         raise UnknownFlow(f"there is no deployed flow {name[:80]}", hint=hint)
     return deployment

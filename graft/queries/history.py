@@ -34,6 +34,7 @@ from graft.engine_driver.state.values import Values
 from graft.engine_driver.state.view import StateView
 from graft.errors import StoreCorrupt, UnknownRun
 from graft.interfaces import BlobStore, Reader
+from graft.namespaces import belongs_to
 from graft.plan import Node
 from graft.queries.artifacts import list_artifacts
 from graft.queries.brief_events import brief_events
@@ -78,7 +79,10 @@ Mark = Callable[[RunSummary], RunSummary]
 
 
 class RunReader:
-    """Read-only queries over runs. Without `waits`, the reasons for queueing are omitted."""
+    """Read-only queries over runs. Without `waits`, the reasons for queueing are omitted.
+
+    Names are stored names (`graft.namespaces`), and listings cover all namespaces unless they are given one.
+    """
 
     def __init__(self, view: StateView, values: Values, paths: Paths, waits: WaitInspector | None = None) -> None:
         self._view, self._values, self._paths, self._waits = view, values, paths, waits
@@ -89,14 +93,25 @@ class RunReader:
         self.expired_by = 0  # wall ms: waits that expired by then are shown as timed out before that is recorded
 
     def runs(
-        self, limit: int | None = None, *, prefix: str = "", name: str = "", hooks: bool = False
+        self,
+        limit: int | None = None,
+        *,
+        prefix: str = "",
+        name: str = "",
+        hooks: bool = False,
+        namespace: str | None = None,
     ) -> list[RunSummary]:
         """List runs, newest first, filtered by id `prefix` and flow `name`. `hooks` includes hook runs."""
-        runs = self._view.runs(prefix=prefix, name=name, hooks=hooks)
+        runs = self._view.runs(prefix=prefix, name=name, hooks=hooks, namespace=namespace)
         return [self._summary(run) for run in islice(runs, limit)]
 
     async def found(
-        self, query: RunQuery, now: int, below: int | None = None, mark: Mark = lambda summary: summary
+        self,
+        query: RunQuery,
+        now: int,
+        below: int | None = None,
+        mark: Mark = lambda summary: summary,
+        namespace: str | None = None,
     ) -> AsyncGenerator[tuple[int, RunSummary | None], None]:
         """Yield `(number, summary)` for each run examined, newest first. The summary is None if it does not match.
 
@@ -116,7 +131,7 @@ class RunReader:
                 heads = self._view.heads_of(page.numbers)
             low = page.low
             for count, head in enumerate(heads, 1):
-                run = self._view.run(head.no) if run_filter.may_match(head) else None
+                run = self._view.run(head.no) if run_filter.may_match(head) and belongs_to(namespace, head.id) else None
                 summary = None if run is None else mark(self._summary(run))
                 if run is not None and summary is not None:
                     candidate = CandidateRun(summary, partial(run_details, self._view, run), now)
@@ -133,9 +148,10 @@ class RunReader:
         if self.checkpoint is not None:
             await self.checkpoint()
 
-    def live_runs(self) -> list[RunSummary]:
+    def live_runs(self, namespace: str | None = None) -> list[RunSummary]:
         """List unfinished runs, newest first."""
-        return [self._summary(self._values.run(no)) for no in reversed(self._view.live_runs())]
+        runs = map(self._values.run, reversed(self._view.live_runs()))
+        return [self._summary(run) for run in runs if belongs_to(namespace, run.id)]
 
     def _summary(self, run: Run) -> RunSummary:
         if run.status in FINAL:
@@ -191,14 +207,16 @@ class RunReader:
 
         return Inspector(self._view, self._values, self._waits, self._summary, self._checkpoint)
 
-    def resources(self) -> list[ResourceView]:
+    def resources(self, namespace: str | None = None) -> list[ResourceView]:
         """List pools, concurrency keys and machine resources."""
-        return [] if self._waits is None else list(self._waits.resources())
+        return [] if self._waits is None else list(self._waits.resources(namespace))
 
-    def inbox(self, now: int = 0) -> list[InboxItem]:
+    def inbox(self, now: int = 0, namespace: str | None = None) -> list[InboxItem]:
         """List the steps that await user action, oldest first, omitting those that expired by `now` (wall ms)."""
         waits = inbox_items(self._view, self._values, self._paths, self._inbox_candidates(), self.address_of)
-        items = [item for item in waits if item.until is None or item.until > now]
+        items = [
+            item for item in waits if (item.until is None or item.until > now) and belongs_to(namespace, item.run_id)
+        ]
         return sorted(items, key=lambda item: (item.since, item.run_id, item.path))[:MAX_INBOX]
 
     def tokens(self, now: int) -> list[TokenView]:
@@ -222,9 +240,9 @@ class RunReader:
 
         return deployment_view(self._view, name, version)
 
-    def cached(self, node: str = "", limit: int = MAX_CACHED) -> list[CachedView]:
+    def cached(self, node: str = "", limit: int = MAX_CACHED, namespace: str | None = None) -> list[CachedView]:
         """List cached results, newest first, optionally for one flow, group or `FLOW/NODE`."""
-        return cached_views(self._view, node, limit)
+        return cached_views(self._view, node, limit, namespace)
 
     def last_event_at(self) -> int:
         """Return the time of the last recorded event, in wall-clock milliseconds."""

@@ -15,6 +15,7 @@ from graft.engine_driver.state.view import RunHead, StateView
 from graft.errors import ExpressionError, UsageError
 from graft.expressions import Tree, compile_tree, walk
 from graft.ids import HOOK_MARK
+from graft.namespaces import unqualified
 from graft.plan.codec import frozen as without_lists
 from graft.plan.spilled import decode_stored, is_spilled
 
@@ -77,7 +78,8 @@ def _hash_term(fact: str) -> str:
 
 def index_terms(run: Run, details: RunDetails) -> set[str]:
     """Return the index terms of a finished run: its words and its comparable fields."""
-    fields = {"status": run.status, "name": run.name, "schedule": run.schedule, "error.type": details.error_type}
+    flow, schedule = unqualified(run.name), unqualified(run.schedule)
+    fields = {"status": run.status, "name": flow, "schedule": schedule, "error.type": details.error_type}
     fields |= {f"params.{name}": value for name, value in details.params.items()}
     fields |= {f"labels.{name}": value for name, value in details.labels.items()}
     facts = {term for name, value in fields.items() if (term := _equality_term(name, value)) is not None}
@@ -123,7 +125,7 @@ class RunFilter:
         if query.search and not self._words:
             raise UsageError("nothing to search for: --search takes words")
         self.terms = set(self._words)  # index terms that every finished match has
-        if query.name and (term := _equality_term("name", query.name)) is not None:
+        if query.name and (term := _equality_term("name", unqualified(query.name))) is not None:
             self.terms.add(term)
         self._program, self._referenced = None, dict[str, frozenset[str]]()
         if query.where is not None:

@@ -15,9 +15,10 @@ from graft.engine.records import NONE, Pool, Run, Step
 from graft.engine.scheduler.concurrency import limit_of
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.pool_ledger import wait_ms
-from graft.engine.scheduler.pools import declared, is_as_declared
+from graft.engine.scheduler.pools import declared, is_as_declared, is_cluster_pool
 from graft.engine_driver.state.paths import Paths
 from graft.ids import StepKey
+from graft.namespaces import belongs_to, namespace_of
 from graft.plan.pools import render_rate
 
 MAX_NAMED: Final = 3
@@ -97,7 +98,10 @@ class WaitInspector:
 
     def _name(self, owner: StepKey, current_run: int = 0) -> str:
         run, _, ordinal = owner
-        run_id = self.engine.state.runs[run].id
+        runs = self.engine.state.runs
+        run_id = runs[run].id
+        if current_run in runs and namespace_of(run_id) != namespace_of(runs[current_run].id):
+            return "a step in another namespace"
         if ordinal == NONE:
             return f"run {run_id}" if current_run else run_id
         path = self._paths.path(*owner)
@@ -105,33 +109,41 @@ class WaitInspector:
 
     # Usage
 
-    def resources(self) -> Iterator[ResourceView]:
-        """Yield all pools, then the keys and machine resources in use, each sorted by name."""
-        yield from self._pools()
-        yield from self._keys()
-        yield from self._machines()
+    def resources(self, namespace: str | None = None) -> Iterator[ResourceView]:
+        """Yield all pools, then the keys and machine resources in use, each sorted by name.
 
-    def _pools(self) -> Iterator[ResourceView]:
+        A namespace sees the total usage of cluster pools and machines, but only its own holders.
+        """
+        yield from self._pools(namespace)
+        yield from self._keys(namespace)
+        yield from self._machines(namespace)
+
+    def _pools(self, namespace: str | None) -> Iterator[ResourceView]:
         s = self.engine.state
         waiting: dict[str, int] = {}
         for line in s.queue.lines():
             for name, _ in line.uses:
                 waiting[name] = waiting.get(name, 0) + len(s.queue.steps_in(line))
         for name, pool in sorted(s.pools.items()):
-            holders = tuple(map(self._name, sorted(s.pool_ledger.holders.get(name, ()))[:MAX_HOLDERS]))
+            if not is_cluster_pool(name) and not belongs_to(namespace, name):
+                continue
+            holders = self._holders(s.pool_ledger.holders.get(name, ()), namespace)
             rate = render_rate(pool.count, pool.per_ms)
             used = s.pool_ledger.used(name)
             yield ResourceView("pool", name, pool.limit or None, used, waiting.get(name, 0), rate, holders)
 
-    def _keys(self) -> Iterator[ResourceView]:
+    def _keys(self, namespace: str | None) -> Iterator[ResourceView]:
         s = self.engine.state
         for name in sorted({*s.keys.holders, *s.keys.queue.lines()}):
             owners, queued = sorted(s.keys.holders.get(name, ())), s.keys.waiting(name)
-            limit = limit_of(s, name, (*owners, *queued)[-1])
-            names = tuple(map(self._name, owners[:MAX_HOLDERS]))
+            last = (*owners, *queued)[-1]
+            if not belongs_to(namespace, s.runs[last[0]].id):
+                continue
+            limit = limit_of(s, name, last)
+            names = self._holders(owners, namespace)
             yield ResourceView("key", name, limit, len(owners), len(queued), holders=names)
 
-    def _machines(self) -> Iterator[ResourceView]:
+    def _machines(self, namespace: str | None) -> Iterator[ResourceView]:
         s = self.engine.state
         queued = [(line, len(s.queue.steps_in(line))) for line in s.queue.lines() if line.requirements.needs]
         for member in sorted(s.members):
@@ -146,8 +158,12 @@ class WaitInspector:
                     if name in dict(line.requirements.needs)
                     and member in choose(line.requirements, s.members, s.meta.config).members
                 )
-                names = tuple(map(self._name, sorted(holders)[:MAX_HOLDERS]))
+                names = self._holders(holders, namespace)
                 yield ResourceView("machine", f"{member}/{name}", capacity.get(name, 0), used, waiting, holders=names)
+
+    def _holders(self, owners: Iterable[Owner], namespace: str | None) -> tuple[str, ...]:
+        visible = sorted(owner for owner in owners if belongs_to(namespace, self.engine.state.runs[owner[0]].id))
+        return tuple(map(self._name, visible[:MAX_HOLDERS]))
 
     def is_declared(self, graph: PlanGraph) -> bool:
         """Return whether the pools match `graph`. Another version of the flow may have redefined them."""

@@ -9,8 +9,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from attrs import evolve
+
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.clock import now_ms
+from graft.current_namespace import current_namespace
 from graft.errors import GraftError
 from graft.sdk.data_directory import has_owner, stopped_at
 from graft.service.reader import StateReader
@@ -31,7 +34,7 @@ class StoredRuns(StateReader):
     """A `RunReader` that blocks instead of suspending. It calls `on_idle` before it sleeps between polls."""
 
     def __init__(self, data: str, history: RunReader, on_idle: Callable[[], None] = lambda: None) -> None:
-        super().__init__(history, now_ms)
+        super().__init__(history, now_ms, current_namespace())
         self._data, self._on_idle = data, on_idle
 
     def _stopped_at(self) -> int | None:
@@ -56,9 +59,9 @@ class StoredRuns(StateReader):
     async def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
         while True:
             is_active = self._is_active(run_id)  # before the read, so that no event is missed
-            for event in self._history.events(run_id, after, brief=brief):
+            for event in self._history.events(self._stored(run_id), after, brief=brief):
                 after = event.seq
-                yield event
+                yield self._local(event)
             if not is_active:
                 return
             await self._sleep()
@@ -72,6 +75,7 @@ class StoredRuns(StateReader):
         from graft.worker.logs.archive import archived_lines, decode_chunks
         from graft.worker.logs.store import LogStore
 
+        run_id = self._stored(run_id)
         store = LogStore(Path(self._data) / LOGS)
         chunks, origin = decode_chunks(self._history.log_chunks(run_id)), store.origin()
         foreign = [chunk for chunk in chunks if chunk.origin != origin]
@@ -102,6 +106,7 @@ class StoredRuns(StateReader):
         from graft.worker.logs.slices import read_slice
         from graft.worker.logs.store import LogStore
 
+        query = evolve(query, run_id=self._stored(query.run_id))
         store = LogStore(Path(self._data) / LOGS)
         chunks, origin = decode_chunks(self._history.log_chunks(query.run_id)), store.origin()
         foreign = [chunk for chunk in chunks if chunk.origin != origin]

@@ -51,7 +51,7 @@ class DeploymentOperations:
         retention = request.retention.keep, request.retention.age_ms
         await self._plans.ensure_registered(plan, self._plans.hash_of(plan), None)
         while True:
-            deployment = host.view.deployment(plan.name)
+            deployment = host.view.deployment(plan.stored_name)
             revision = 0 if deployment is None else deployment.revision
             command = DeployFlow(self._plans.hash_of(plan), revision, *content, retention, note, **host.stamp())
             applied = await self._plans.submit_with_plan(plan, command, None)

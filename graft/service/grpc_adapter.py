@@ -35,6 +35,7 @@ from graft.plan import Plan, plan_hash
 from graft.plan.retention import RunRetention
 from graft.plan.schedules import decode_schedule
 from graft.plan.triggers import decode_trigger
+from graft.security.grants import roles_in
 from graft.service.local import LocalService
 from graft.transport.calls import Caller
 from graft.transport.compatibility import check_get_request
@@ -107,7 +108,7 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
     async def prepare(request: Any, caller: Caller) -> LocalService:
         if (read := getattr(request, "read", pb.STALE)) != pb.STALE:
             await service.read_barrier(lease=read == pb.LEASE)
-        return service.for_caller(caller.display_name, caller.roles)
+        return service.for_caller(caller.display_name, roles_in(caller.roles, caller.namespace), caller.namespace)
 
     return {name: _handler(f"Workflows/{name}", prepare, call) for name, call in table.items()}
 
@@ -169,11 +170,11 @@ class _StartHandlers:
     """The start handlers, which cache decoded plans so that clients can send just the hash."""
 
     def __init__(self) -> None:
-        self._plans: OrderedDict[str, Plan] = OrderedDict()
+        self._plans: OrderedDict[tuple[str, str], Plan] = OrderedDict()  # by namespace and hash
 
     async def start(self, service: LocalService, request: pb.StartRequest) -> str:
         start = Start(
-            self._plan(request),  # before any checkpoint: the next request in a stream may rely on the cache
+            self._plan(service.namespace, request),  # before any checkpoint, for the next request in a stream
             decode_params(request.params),
             base=request.base,
             run_id=request.run_id or None,
@@ -192,21 +193,22 @@ class _StartHandlers:
     async def start_in_stream(self, service: LocalService, request: pb.StartRequest) -> pb.StartReply:
         """Return an error in the reply, so that it does not end the stream."""
         try:
-            return pb.StartReply(run_id=await self.start(service, request))
+            run_id = await self.start(service, request)
+            return pb.StartReply(run_id=request.run_id or run_id)  # as sent, since the client matches replies by it
         except GraftError as error:
             return pb.StartReply(run_id=request.run_id, error=encode_error(error))
 
-    def _plan(self, request: pb.StartRequest) -> Plan:
-        if request.plan_hash in self._plans:
-            self._plans.move_to_end(request.plan_hash)
-            return self._plans[request.plan_hash]
+    def _plan(self, namespace: str, request: pb.StartRequest) -> Plan:
+        if (key := (namespace, request.plan_hash)) in self._plans:
+            self._plans.move_to_end(key)
+            return self._plans[key]
         if not request.plan:
             raise Rejected(f"this member has no plan {short_hash(request.plan_hash)}", reason="unknown_plan")
         plan = decode_untrusted_plan(request.plan)
         hash = plan_hash(plan)
         if request.plan_hash and request.plan_hash != hash:
             raise UsageError(f"expected a plan with the hash {short_hash(request.plan_hash)}, got {short_hash(hash)}")
-        self._plans[hash] = plan
+        self._plans[namespace, hash] = plan
         if len(self._plans) > PLAN_CACHE_SIZE:
             self._plans.popitem(last=False)
         return plan

@@ -27,10 +27,12 @@ from graft.api.validation import check_nodes, validate_base, validate_params, va
 from graft.blobs import BlobDirectory
 from graft.engine_driver.state.paths import split_item
 from graft.errors import RunConflict, UsageError
+from graft.namespaces import DEFAULT_NAMESPACE, unqualified, validate_namespace
 from graft.plan.spilled import MAX_ENTRY_BYTES, spill
 from graft.security.roles import CALLERS, ROLES
 from graft.service.attribution import format_attribution
 from graft.service.bundles import Bundles, Replicate, no_replication
+from graft.service.confinement import localize_stream
 from graft.service.reader import StateReader
 from graft.service.runs import Runs
 from graft.worker.logs.archive import LogChunk, archived_lines, blob_hashes, decode_chunks
@@ -103,6 +105,7 @@ class LocalService(StateReader):
         runs: The member's runs.
         member: The name to attach to log lines.
         user: The caller's name, for the run history. See also `for_caller`.
+        namespace: The namespace to which requests are confined.
         read_barrier: Brings this member up to date.
         fetch: Copies a stored file from another member.
         replicate: Copies stored files to a majority of the voters.
@@ -118,13 +121,14 @@ class LocalService(StateReader):
         *,
         member: str = "",
         user: str = "",
+        namespace: str = DEFAULT_NAMESPACE,
         read_barrier: ReadBarrier = _no_barrier,
         fetch: Fetch = no_fetch,
         replicate: Replicate = no_replication,
         check_plan: PlanCheck = _accept_any_plan,
         watch_batch_seconds: float = 0.0,
     ) -> None:
-        super().__init__(runs, lambda: runs.wall_time())
+        super().__init__(runs, lambda: runs.wall_time(), namespace)
         self._runs, self._member, self._fetch = runs, member, fetch
         self._user, self._roles = user, ROLES
         self._check_plan = check_plan
@@ -132,21 +136,22 @@ class LocalService(StateReader):
         self.read_barrier = read_barrier
         self.bundles = Bundles(runs, fetch, replicate)
 
-    def for_caller(self, user: str, roles: frozenset[str]) -> Self:
-        """Return a view of this service for a caller that a transport has authenticated."""
+    def for_caller(self, user: str, roles: frozenset[str], namespace: str = DEFAULT_NAMESPACE) -> Self:
+        """Return a view of this service for an authenticated caller who has `roles` in `namespace`."""
         service = copy.copy(self)
         service._user, service._roles = user, roles
+        service.namespace = validate_namespace(namespace)
         return service
 
     # Reads
 
     def cursor_of(self, run_id: str) -> int:
         """Return the `scan` cursor that selects the runs older than `run_id`."""
-        return self._runs.number_of(run_id)
+        return self._runs.number_of(self._stored(run_id))
 
     async def stored_step(self, run_id: str, path: str) -> StepResult:
         """Like `step`, with references in place of spilled values, so that it fits in a response."""
-        step = self._runs.step_result(run_id, path)
+        step = self._runs.step_result(self._stored(run_id), path)
         if step.out is None or len(step.out) <= MAX_ENTRY_BYTES or not self._runs.may_spill:
             return step
         return evolve(step, out=await trio.to_thread.run_sync(spill, step.out, self.bundles.store_value))  # of a map
@@ -155,13 +160,14 @@ class LocalService(StateReader):
         return [self._runs.offer]
 
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
-        return self._runs.progress(run_id)
+        return self._runs.progress(self._stored(run_id))
 
     async def inbox(self) -> Sequence[InboxItem]:
         return visible_inbox(await super().inbox(), self._roles)
 
     def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
-        return self._runs.watch(run_id, after, gather_seconds=self._watch_batch_seconds, brief=brief)
+        events = self._runs.watch(self._stored(run_id), after, gather_seconds=self._watch_batch_seconds, brief=brief)
+        return localize_stream(self.namespace, events)
 
     async def file(self, sha256: str, offset: int = 0, *, fetch: bool = True) -> AsyncGenerator[bytes, None]:
         """Yield a stored file from `offset` on. With `fetch`, get it from another member if necessary."""
@@ -177,6 +183,7 @@ class LocalService(StateReader):
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
     ) -> AsyncGenerator[LogLine, None]:
         """Yield the lines of the attempts that ran on this member. A sole member adds those of former members."""
+        run_id = self._stored(run_id)
         store = LogStore(self._runs.log_directory)
         lines = await self._archived(run_id, path, self._serves_logs_of)
         is_merged = not follow and (path is not None or len(store.paths(run_id)) <= MAX_MERGED_LOGS)
@@ -203,7 +210,7 @@ class LocalService(StateReader):
         self, run_id: str, path: str | None, except_members: Collection[str]
     ) -> AsyncGenerator[LogLine, None]:
         """Yield the archived lines of the members that a client cannot read from."""
-        lines = await self._archived(run_id, path, lambda member: member not in except_members)
+        lines = await self._archived(self._stored(run_id), path, lambda member: member not in except_members)
         while batch := await _next_batch(lines):
             for line in batch:
                 yield line
@@ -227,6 +234,7 @@ class LocalService(StateReader):
         """Return one slice, of the lines that `logs` or `archived_logs` would yield."""
         from graft.worker.logs.slices import read_slice
 
+        query = evolve(query, run_id=self._stored(query.run_id))
         others, store = query.archived_except, LogStore(self._runs.log_directory)
         selects = (lambda member: member not in others) if others else self._serves_logs_of
         chunks = await self._archived_chunks(query.run_id, selects)
@@ -241,20 +249,28 @@ class LocalService(StateReader):
         await self.read_barrier(lease=False)
         return self._runs
 
+    def _confine(self, plan: Plan) -> Plan:
+        return self._runs.confine(plan, self.namespace)
+
+    def _new_run_id(self, run_id: str | None) -> str | None:
+        """Validate and qualify the id that a caller chose, if any."""
+        return self._stored(validate_run_id(unqualified(self._stored(run_id)))) if run_id else None
+
     async def _accept_base(self, base: Path | str) -> None:
         await self.bundles.ensure_durable(validate_base(str(base)))
 
     async def start_run(self, start: Start, plan_hash: str | None = None) -> str:
         """Validate and start a run. Pass `plan_hash`, if it is known, to avoid encoding the plan."""
-        if start.run_id:
-            validate_run_id(start.run_id)
+        run_id, plan = self._new_run_id(start.run_id), self._confine(start.plan)
+        plan_hash = plan_hash if plan is start.plan else None
         check_nodes(start.plan, [*(split_item(path)[0] for path in start.given), *start.excluded])
-        start = evolve(start, params=validate_params(start.plan, start.params))
+        params = validate_params(plan, start.params)
+        start = evolve(start, plan=plan, params=params, run_id=run_id, schedule=self._stored(start.schedule))
         await self._accept_base(start.base)
         await self._check_plan(start.plan, start.base, start.run_id or "")
         if self._runs.may_spill and is_oversized(start):
             start = await trio.to_thread.run_sync(spill_start, start, self.bundles.store_value)
-        return await self._runs.start_run(start, plan_hash)
+        return self._local(await self._runs.start_run(start, plan_hash))
 
     async def deliver_webhook(self, delivery: Delivery) -> Firing:
         """See `graft.service.triggers.webhooks.deliver`. Await `read_barrier` first."""
@@ -265,6 +281,7 @@ class LocalService(StateReader):
 
     async def submit(self, operation: Operation) -> None:
         runs, user, roles = await self._current_runs(), self._user, self._roles
+        operation = evolve(operation, run_id=self._stored(operation.run_id))
         match operation:
             case operations.Resume(run_id):
                 self._check_flow_directory(run_id)
@@ -273,6 +290,7 @@ class LocalService(StateReader):
                 self._check_flow_directory(run_id)
                 await runs.retry(run_id, path, reason, by=user)
             case operations.Upgrade(run_id, plan, base, keep, reason, data):
+                plan = self._confine(plan)
                 await self._accept_base(base)
                 await self._check_plan(plan, base, run_id)
                 await runs.upgrade(run_id, plan, base, keep, reason, data=data, by=user, roles=roles)
@@ -309,7 +327,7 @@ class LocalService(StateReader):
 
     async def remove(self, run_ids: Sequence[str], reason: str = "") -> Sequence[str]:
         runs = await self._current_runs()
-        return await runs.remove(run_ids, reason, by=self._user)
+        return self._local(await runs.remove([*map(self._stored, run_ids)], reason, by=self._user))
 
     @property
     def token_operations(self) -> TokenOperations:
@@ -331,17 +349,18 @@ class LocalService(StateReader):
         await runs.token_operations.revoke(ids, self._user)
 
     async def save_receipt(self, key: str, receipt: Receipt, *, release: bool = False) -> Receipt:
-        return await self._runs.receipts.save(key, receipt, release=release, by=self._user)
+        return await self._runs.receipts.save(key, receipt, release=release, by=self._user, namespace=self.namespace)
 
     async def uncache(self, node: str = "") -> int:
         runs = await self._current_runs()
-        return await runs.uncache(node)
+        return await runs.uncache(self._stored(node), self.namespace)
 
     async def send_files(self, contents: BundleContents) -> SentBundle:
         return await self.bundles.copy_files(contents)
 
     async def deploy(self, request: Deploy, reason: str = "") -> int:
         runs, note = await self._current_runs(), format_attribution(self._user, reason)
+        request = evolve(request, plan=self._confine(request.plan))
         runs.deployment_operations.validate(request)
         await self._accept_base(request.base)
         await self._accept_base(request.source)
@@ -350,11 +369,11 @@ class LocalService(StateReader):
 
     async def activate_version(self, name: str, version: int, reason: str = "") -> None:
         runs = await self._current_runs()
-        await runs.deployment_operations.activate(name, version, format_attribution(self._user, reason))
+        await runs.deployment_operations.activate(self._stored(name), version, format_attribution(self._user, reason))
 
     async def remove_deployment(self, name: str) -> None:
         runs = await self._current_runs()
-        await runs.deployment_operations.remove(name)
+        await runs.deployment_operations.remove(self._stored(name))
 
     async def set_schedules(
         self,
@@ -364,7 +383,7 @@ class LocalService(StateReader):
         base: Path | str = "",
         retention: RunRetention | None = None,
     ) -> Sequence[str]:
-        schedules = validate_schedules(plan, schedules)
+        plan, schedules = self._confine(plan), validate_schedules(plan, schedules)
         await self._accept_base(base)
         runs = await self._current_runs()
         await self._check_plan(plan, base, "")
@@ -373,16 +392,16 @@ class LocalService(StateReader):
 
     async def remove_schedules(self, names: Sequence[str]) -> Sequence[str]:
         runs = await self._current_runs()
-        return await runs.schedule_acts.remove(names)
+        return self._local(await runs.schedule_acts.remove([*map(self._stored, names)]))
 
     async def pause_schedule(self, name: str, reason: str = "", *, undo: bool = False) -> None:
         runs = await self._current_runs()
-        await runs.schedule_acts.pause(name, reason, undo=undo, by=self._user)
+        await runs.schedule_acts.pause(self._stored(name), reason, undo=undo, by=self._user)
 
     async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
         runs = await self._current_runs()
-        return await runs.schedule_acts.backfill(name, times, parallel)
+        return self._local(await runs.schedule_acts.backfill(self._stored(name), times, parallel))
 
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
         runs = await self._current_runs()
-        return await runs.schedule_acts.trigger(name, validate_run_id(run_id) if run_id else None)
+        return self._local(await runs.schedule_acts.trigger(self._stored(name), self._new_run_id(run_id)))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from attrs import evolve
+
 from graft.engine.commands import RegisterPlan, SetSchedules, StartRun, UpgradeRun
 from graft.engine.deployment_commands import DeployFlow
 from graft.engine.effects import Applied
@@ -26,6 +28,14 @@ class PlanRegistry:
         self._host = host
         # By `id()`; each entry keeps its plan alive.
         self._plans = LruCache[int, tuple[Plan, bytes, str]](PLAN_CACHE_SIZE)
+        self._confined = LruCache[tuple[int, str], tuple[Plan, Plan]](PLAN_CACHE_SIZE)
+
+    def confine(self, plan: Plan, namespace: str) -> Plan:
+        """Return the plan as a namespace stores it. The copy is cached, so that its encoding is too."""
+        if plan.namespace == namespace:
+            return plan
+        key = id(plan), namespace
+        return (self._confined.get(key) or self._confined.put(key, (plan, evolve(plan, namespace=namespace))))[1]
 
     def hash_of(self, plan: Plan) -> str:
         return self._encoded(plan)[1]
@@ -50,7 +60,11 @@ class PlanRegistry:
         if not is_known:
             host.view.cache_plan(plan_graph(plan, hash))
             is_known = host.view.get("plans", bytes.fromhex(hash)) is not None
-        return is_known and self._are_pools_current(plan, hash) and self._new_retention(plan.name, retention) is None
+        return (
+            is_known
+            and self._are_pools_current(plan, hash)
+            and self._new_retention(plan.stored_name, retention) is None
+        )
 
     def _are_pools_current(self, plan: Plan, hash: str) -> bool:
         if not any(block.resources for block in plan.blocks):
@@ -65,7 +79,7 @@ class PlanRegistry:
         return None if requested is None or requested == current else (requested.keep, requested.age_ms)
 
     async def register(self, plan: Plan, retention: RunRetention | None) -> None:
-        change = self._new_retention(plan.name, retention)
+        change = self._new_retention(plan.stored_name, retention)
         await self._host.submitter.request(RegisterPlan(self._encoded(plan)[0], change, **self._host.stamp()))
 
     async def submit_with_plan(

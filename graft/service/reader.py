@@ -13,6 +13,8 @@ from attrs import evolve
 
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.spilled_values import load_run, load_step, load_value
+from graft.namespaces import DEFAULT_NAMESPACE, belongs_to, stored_name
+from graft.service.confinement import localize
 from graft.statuses import FINAL, INTERRUPTED
 
 if TYPE_CHECKING:
@@ -41,10 +43,20 @@ R = TypeVar("R", "RunSummary", "RunView")
 
 
 class StateReader(ABC):
-    """The methods of `RunReader` that need only the replicated state. `now` returns Unix time in milliseconds."""
+    """The methods of `RunReader` that need only the replicated state. `now` returns Unix time in milliseconds.
 
-    def __init__(self, history: RunReader, now: Callable[[], int]) -> None:
+    It is confined to `namespace`: every name in a request must pass through `_stored`.
+    """
+
+    def __init__(self, history: RunReader, now: Callable[[], int], namespace: str = DEFAULT_NAMESPACE) -> None:
         self._history, self._now = history, now
+        self.namespace = namespace
+
+    def _stored(self, name: str) -> str:
+        return stored_name(self.namespace, name)
+
+    def _local(self, response: T) -> T:
+        return localize(self.namespace, response)
 
     def _stopped_at(self) -> int | None:
         """Return when the engine stopped, or None while it is running.
@@ -57,7 +69,9 @@ class StateReader(ABC):
         self, limit: int | None = None, *, prefix: str = "", name: str = "", hooks: bool = False
     ) -> Sequence[RunSummary]:
         stopped_at = self._stopped_at()
-        return [_mark(stopped_at, run) for run in self._history.runs(limit, prefix=prefix, name=name, hooks=hooks)]
+        prefix, name = self._stored(prefix), self._stored(name)
+        runs = self._history.runs(limit, prefix=prefix, name=name, hooks=hooks, namespace=self.namespace)
+        return [_mark(stopped_at, run) for run in self._local(runs)]
 
     async def find(self, query: RunQuery, limit: int | None = None) -> AsyncGenerator[RunSummary, None]:
         remaining = sys.maxsize if limit is None else limit
@@ -80,78 +94,84 @@ class StateReader(ABC):
     def scan(self, query: RunQuery, below: int | None = None) -> AsyncGenerator[tuple[int, RunSummary | None], None]:
         """Yield the number of each examined run, with its summary if it matches. Numbers are cursors for `below`."""
         stopped_at = self._stopped_at()
-        return self._history.found(query, self._now(), below, lambda run: _mark(stopped_at, run))
+        query = evolve(query, prefix=self._stored(query.prefix), name=self._stored(query.name))
+        return self._history.found(
+            query, self._now(), below, lambda run: _mark(stopped_at, self._local(run)), self.namespace
+        )
 
     async def live(self) -> Sequence[RunSummary]:
         stopped_at = self._stopped_at()
-        return [_mark(stopped_at, run) for run in self._history.live_runs()]
+        return [_mark(stopped_at, run) for run in self._local(self._history.live_runs(self.namespace))]
 
     async def summary(self, run_id: str) -> RunSummary:
-        return _mark(self._stopped_at(), self._history.summary(run_id))
+        return _mark(self._stopped_at(), self._local(self._history.summary(self._stored(run_id))))
 
     def is_finished(self, run_id: str) -> bool:
-        return self._history.status(run_id) in FINAL
+        return self._history.status(self._stored(run_id)) in FINAL
 
     async def get(self, run_id: str, *, around: str = "", brief: bool = False, summarize: bool = False) -> RunView:
         return await load_run(self.stored_run(run_id, around, brief=brief), None if summarize else self.file)
 
     def stored_run(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
         """Like `get`, with references in place of spilled values."""
-        return _mark(self._stopped_at(), self._history.run_view(run_id, around, brief=brief))
+        return _mark(self._stopped_at(), self._local(self._history.run_view(self._stored(run_id), around, brief=brief)))
 
     async def inspect(self, query: Inspection[T]) -> T:
         from graft.api.inspection import OutlineQuery
 
-        stopped_at, result = self._stopped_at(), await self._history.inspect(query)
+        stored = evolve(cast("Any", query), run_id=self._stored(query.run_id))
+        stopped_at, result = self._stopped_at(), self._local(await self._history.inspect(stored))
         if isinstance(query, OutlineQuery):
             view = _mark(stopped_at, result.view) if query.at is None else result.view
             result = evolve(result, view=await load_run(view, None))
         return cast("T", result)
 
     async def step(self, run_id: str, path: str, *, summarize: bool = False) -> StepResult:
-        return await load_step(self._history.step_result(run_id, path), None if summarize else self.file)
+        return await load_step(self._history.step_result(self._stored(run_id), path), None if summarize else self.file)
 
     async def output(self, run_id: str, path: str) -> Any:
-        return await load_value(self._history.stored_output(run_id, path), self.file)
+        return await load_value(self._history.stored_output(self._stored(run_id), path), self.file)
 
     @abstractmethod
     def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
         """Yield the contents of a stored file."""
 
     async def map_items(self, run_id: str, path: str) -> MapView | None:
-        return self._history.map_items(run_id, path)
+        return self._history.map_items(self._stored(run_id), path)
 
     async def events(self, run_id: str, after: int = 0, *, step: str = "") -> Iterable[EventView]:
         if step:
-            return [event for event in self._history.step_events(run_id, step) if event.seq > after]
-        return self._history.events(run_id, after)
+            events = self._history.step_events(self._stored(run_id), step)
+            return [self._local(event) for event in events if event.seq > after]
+        return map(self._local, self._history.events(self._stored(run_id), after))
 
     async def event_pages(self, run_id: str) -> AsyncGenerator[Iterable[EventView], None]:
-        yield self._history.events(run_id)
+        yield await self.events(run_id)
 
     async def artifacts(self, run_id: str) -> Sequence[ArtifactView]:
-        return self._history.artifacts(run_id)
+        return self._history.artifacts(self._stored(run_id))
 
     async def inbox(self) -> Sequence[InboxItem]:
-        return self._history.inbox(self._now())
+        return self._local(self._history.inbox(self._now(), self.namespace))
 
     async def resources(self) -> Sequence[ResourceView]:
-        return self._history.resources()
+        return self._local(self._history.resources(self.namespace))
 
     async def tokens(self) -> Sequence[TokenView]:
         return self._history.tokens(self._now())
 
     async def schedules(self) -> Sequence[ScheduleView]:
-        return self._history.schedules(self._now())
+        schedules = self._history.schedules(self._now())
+        return [self._local(schedule) for schedule in schedules if belongs_to(self.namespace, schedule.name)]
 
     async def deployments(self) -> Sequence[DeploymentSummary]:
-        return self._history.deployments()
+        return [self._local(flow) for flow in self._history.deployments() if belongs_to(self.namespace, flow.name)]
 
     async def deployment(self, name: str, version: int = 0) -> DeploymentView:
-        return self._history.deployment(name, version)
+        return self._local(self._history.deployment(self._stored(name), version))
 
     async def cached(self, node: str = "") -> Sequence[CachedView]:
-        return self._history.cached(node)
+        return self._local(self._history.cached(self._stored(node), namespace=self.namespace))
 
     async def topology(self) -> tuple[str, Sequence[MemberView]]:
         return "", ()

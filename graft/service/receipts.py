@@ -9,6 +9,7 @@ from graft.api.receipts import MAX_RESPONSE_BYTES, Receipt
 from graft.engine.receipt_commands import SaveReceipt
 from graft.engine_driver.host import Host
 from graft.errors import Rejected, UsageError
+from graft.namespaces import qualify
 
 MAX_ID_CHARS: Final = 64
 
@@ -19,14 +20,15 @@ class Receipts:
     def __init__(self, host: Host) -> None:
         self._host = host
 
-    async def save(self, key: str, receipt: Receipt, *, release: bool, by: str) -> Receipt:
-        """Implement `Service.save_receipt`. Each caller has separate keys, which are stored as hashes."""
+    async def save(self, key: str, receipt: Receipt, *, release: bool, by: str, namespace: str) -> Receipt:
+        """Implement `Service.save_receipt`. Keys are separate for each caller and namespace, and stored as hashes."""
         if (
             len(receipt.response) > MAX_RESPONSE_BYTES
             or max(len(receipt.fingerprint), len(receipt.request_id)) > MAX_ID_CHARS
         ):
             raise UsageError("the receipt is too large")
-        host, name = self._host, blake2b(f"{len(by)}:{by}{key}".encode(), digest_size=16).hexdigest()
+        scoped = qualify(namespace, f"{len(by)}:{by}{key}")
+        host, name = self._host, blake2b(scoped.encode(), digest_size=16).hexdigest()
         command = SaveReceipt(name, receipt.fingerprint, receipt.request_id, receipt.response, release, **host.stamp())
         await host.submitter.request(command)
         if release:

@@ -97,6 +97,7 @@ class Runs(RunReader):
         self._host = host
         self.log_directory, self.blobs = host.environment.log_directory, host.environment.blobs
         self._plans = PlanRegistry(host)
+        self.confine = self._plans.confine
         self.receipts = Receipts(host)
         self._id_suffixes = _id_suffixes()
         self._answers = AnswerValidator(host.values, host.paths)
@@ -174,7 +175,7 @@ class Runs(RunReader):
         host, plan = self._host, start.plan
         ordinals = plan_graph(plan, hash).blocks[0].ordinals if start.given or start.excluded else {}
         nodes, items = _split_results(plan, start.given)
-        run_id = start.run_id or new_run_id(plan.name, host.environment.clock.wall(), next(self._id_suffixes))
+        run_id = start.run_id or new_run_id(plan.stored_name, host.environment.clock.wall(), next(self._id_suffixes))
         params = msgspec.json.encode(self._values.encrypt_params(run_id, plan.root, start.params))
         graph = host.engine.state.plans.get(hash) if host.driver.version >= DECIDED_SINCE else None
         return StartRun(
@@ -507,9 +508,9 @@ class Runs(RunReader):
             observer.runs_removed(f"removed {description} ({', '.join(run.id for run in runs)})", by)
         return [run.id for run in runs]
 
-    async def uncache(self, node: str = "") -> int:
+    async def uncache(self, node: str = "", namespace: str | None = None) -> int:
         """Delete the cached results that `cached(node)` selects, and return their number."""
-        results = [(key, result.created_at) for key, result in results_of(self._view, node)]
+        results = [(key, result.created_at) for key, result in results_of(self._view, node, namespace)]
         count = 0
         for offset in range(0, len(results), DELETE_BATCH_SIZE):
             command = ForgetResults(tuple(results[offset : offset + DELETE_BATCH_SIZE]), **self._host.stamp())

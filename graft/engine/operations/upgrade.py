@@ -58,8 +58,8 @@ def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
 
 def _check_plan(s: State, run: Run, graph: PlanGraph) -> str | None:
     old, new = s.plans[run.plan].plan.root, graph.plan.root
-    if graph.plan.name != run.name:
-        return f"it is a run of the flow {run.name}, and not of {graph.plan.name}"
+    if graph.plan.stored_name != run.name:
+        return f"it is a run of the flow {run.name}, and not of {graph.plan.stored_name}"
     if len(run.previous_plans) >= MAX_PLANS:
         return f"it has had {MAX_PLANS} other plans already"
     if old.concurrency != new.concurrency and (run.concurrency_key or run.status == "queued"):

@@ -26,7 +26,9 @@ WAITING_FOR_KEY = "waits for its turn: the key `{}` is taken"
 
 def add(s: State, id: str, graph: PlanGraph, base: str) -> Run:
     """Create a run without starting it. `id` must be unused."""
-    run = Run(no=s.meta.next_run, id=id, name=graph.plan.name, plan=graph.hash, base=base, started_wall=s.meta.clock)
+    run = Run(
+        no=s.meta.next_run, id=id, name=graph.plan.stored_name, plan=graph.hash, base=base, started_wall=s.meta.clock
+    )
     s.meta.next_run += 1
     s.add(run)
     s.claim_id(id_key(id), run.no)

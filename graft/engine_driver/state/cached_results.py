@@ -14,6 +14,7 @@ from graft.engine.state import State
 from graft.engine.undo import is_under_undo
 from graft.engine_driver.state.view import StateView
 from graft.ids import KeyParts, StepKey
+from graft.namespaces import belongs_to
 from graft.plan import Node
 from graft.plan.quantities import DURATION_UNITS
 from graft.worker.assignment import CacheHit, CacheLookup
@@ -59,17 +60,17 @@ def _format_age(milliseconds: int) -> str:
     return f"{milliseconds // DURATION_UNITS[unit]}{unit}"
 
 
-def cached_views(view: StateView, node: str, limit: int) -> list[CachedView]:
+def cached_views(view: StateView, node: str, limit: int, namespace: str | None = None) -> list[CachedView]:
     """List the cached results under `node`, newest first. It names a node, group or flow; "" matches all."""
     offset = view.meta().clock_offset
-    views = [_to_view(result, offset) for _, result in results_of(view, node)]
+    views = [_to_view(result, offset) for _, result in results_of(view, node, namespace)]
     return sorted(views, key=lambda result: (-result.made_at, result.node, result.path))[:limit]
 
 
-def results_of(view: StateView, node: str) -> Iterator[tuple[bytes, CachedResult]]:
+def results_of(view: StateView, node: str, namespace: str | None = None) -> Iterator[tuple[bytes, CachedResult]]:
     """Yield the storage keys and cached results under `node`, in no particular order."""
     for key, result in view.cached_results():
-        if not node or f"{result.node}/".startswith(f"{node}/"):
+        if (not node or f"{result.node}/".startswith(f"{node}/")) and belongs_to(namespace, result.node):
             yield key, result
 
 

@@ -22,6 +22,7 @@ from graft.engine_driver.state.map_items import MapItems
 from graft.engine_driver.state.paths import Paths
 from graft.engine_driver.state.view import StateView, missing_error
 from graft.errors import AbsentValue
+from graft.namespaces import unqualified
 from graft.plan import Block, ErrorRecord, Param
 from graft.plan.spilled import decode_stored
 from graft.plan.state import initial
@@ -213,7 +214,7 @@ class Values:
         error = scope.errors[0] if scope.errors else None
         return {
             "id": run.id,
-            "name": run.name,
+            "name": unqualified(run.name),
             "generation": run.generation,
             "started_at": started,
             "status": scope.outcome or "running",

@@ -46,6 +46,7 @@ from graft.engine_driver.state.bounded_cache import LruCache
 from graft.errors import StoreCorrupt
 from graft.ids import HOOK_MARK, StepKey, hook_id, short_hash
 from graft.interfaces import Reader
+from graft.namespaces import belongs_to
 from graft.plan import decode
 from graft.statuses import FINAL
 
@@ -237,13 +238,16 @@ class StateView:
         numbers = range(max(1, run.hooks + 1 - limit), run.hooks + 1)
         return [hook for number in numbers if (hook := self.run_by_id(hook_id(run.id, number))) is not None]
 
-    def runs(self, *, prefix: str = "", name: str = "", hooks: bool = False) -> Iterator[Run]:
+    def runs(
+        self, *, prefix: str = "", name: str = "", hooks: bool = False, namespace: str | None = None
+    ) -> Iterator[Run]:
         """Yield the runs that match an id prefix and a flow name, newest first, optionally including hooks."""
         for _, data in self.pages("runs", reverse=True):
             head = _decode_head(data)
             if not head.id.startswith(prefix) or name not in ("", head.name) or (HOOK_MARK in head.id and not hooks):
                 continue
-            yield self._decoded("runs", data)
+            if belongs_to(namespace, head.id):
+                yield self._decoded("runs", data)
 
     def live_runs(self) -> list[int]:
         return [int.from_bytes(key, "big") for key, mark in self.scan("live") if mark != REMOVED]

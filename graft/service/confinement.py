@@ -1,0 +1,64 @@
+"""Translation between a caller's names and stored names (`graft.namespaces`).
+
+Requests are qualified and responses are unqualified, so front ends work the same way in every namespace.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Any, Final, TypeVar
+
+from attrs import evolve
+
+from graft.namespaces import DEFAULT_NAMESPACE, unqualified
+from graft.plan import Plan
+
+T = TypeVar("T")
+
+_RUN: Final = ("run_id", "name", "schedule")
+QUALIFIED_FIELDS: Final = {
+    "AddedNodes": ("plan",),
+    "CachedView": ("node", "run_id"),
+    "Deploy": ("plan",),
+    "DeploymentSummary": ("name",),
+    "DeploymentView": ("summary", "content", "triggers"),
+    "EventSlice": ("events",),
+    "EventView": ("run_id",),
+    "FiringView": ("run_id",),
+    "InboxItem": ("run_id", "name"),
+    "ItemsSucceeded": ("run_id",),
+    "MomentView": ("run_id",),
+    "ResourceView": ("name", "holders"),
+    "RunOutline": ("view",),
+    "RunSummary": _RUN,
+    "RunView": (*_RUN, "plan", "hooks", "added"),
+    "ScheduleView": ("name", "flow", "past"),
+    "TriggerView": ("firings",),
+}
+"""The fields of each response record that hold stored names. Classes are listed by name to avoid importing them."""
+
+
+def localize(namespace: str, response: T) -> T:
+    """Remove the namespace from a name, a response record, or a sequence of them."""
+    return response if namespace == DEFAULT_NAMESPACE else _localize(response)
+
+
+def localize_stream(namespace: str, responses: AsyncGenerator[T, None]) -> AsyncGenerator[T, None]:
+    async def localized() -> AsyncGenerator[T, None]:
+        async with aclosing(responses):
+            async for response in responses:
+                yield _localize(response)  # noqa: ASYNC119 - closed by its caller
+
+    return responses if namespace == DEFAULT_NAMESPACE else localized()
+
+
+def _localize(value: Any) -> Any:
+    if isinstance(value, str):
+        return unqualified(value)
+    if isinstance(value, (list, tuple)):
+        return type(value)(map(_localize, value))
+    if isinstance(value, Plan):
+        return evolve(value, namespace=DEFAULT_NAMESPACE)
+    fields = QUALIFIED_FIELDS.get(type(value).__name__)
+    return evolve(value, **{name: _localize(getattr(value, name)) for name in fields}) if fields else value
