@@ -1,15 +1,14 @@
-import os
 
 import pytest
 
 from tests.executors.slurm.servers import is_available, open_slurm
+from tests.support.programs import report_missing
 
 
 @pytest.fixture(scope="module")
 def slurm_servers():
     if not is_available():
-        report = pytest.fail if os.environ.get("GRAFT_TEST_SERVERS") == "required" else pytest.skip
-        report("needs root and Slurm: run .ci/install-slurm")
+        report_missing("Slurm (which needs root)", "slurm")
     with open_slurm() as slurm:
         yield slurm
 
