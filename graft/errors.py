@@ -12,7 +12,7 @@
     |   +-- PlanFormatUnknown
     +-- StorageError
     |   +-- StoreHeld, StoreReadOnly, StoreFull
-    |   +-- StoreCorrupt, StoreFormatUnknown, SyncFailed
+    |   +-- StoreCorrupt, StoreFormatUnknown, SyncFailed, KeyUnavailable
     +-- DiscoveryError
     |   +-- DiscoveryUnfit
     +-- Rejected
@@ -141,6 +141,10 @@ class StoreCorrupt(StorageError):
 
 class StoreFormatUnknown(StorageError):
     """The store was written by a newer version of Graft."""
+
+
+class KeyUnavailable(StorageError):
+    """The master key for encrypted data is missing or wrong, or its provider cannot be reached."""
 
 
 class SyncFailed(StorageError):

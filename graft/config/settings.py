@@ -16,6 +16,7 @@ from typing import Any
 from attrs import frozen
 
 from graft.aliases import renamed_argument
+from graft.config.encryption import EncryptionSettings
 from graft.config.fields import (
     BYTES,
     Seconds,
@@ -552,3 +553,4 @@ class Settings:
     namespaces: Mapping[str, Any] = setting(
         {}, "Quotas and isolation by namespace, as `[namespaces.NAME]` tables. They must be the same on all members."
     )
+    encryption: EncryptionSettings = section(EncryptionSettings, "Encryption at rest.")

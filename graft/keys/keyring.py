@@ -1,0 +1,155 @@
+"""A data directory's keyring: its data keys, stored in `keys.json` wrapped by the master key.
+
+Only the directory's owner writes the file, by atomic replacement. Keys are never removed, and a key is durable before
+it is used, so a crash during a rotation loses nothing. Other processes reload the file when they meet an unknown key.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+from threading import RLock
+from typing import Annotated
+
+import msgspec
+
+from graft.config.encryption import EncryptionSettings
+from graft.errors import KeyUnavailable, StorageError
+from graft.files import read_file, sync_directory
+from graft.keys import KEYRING_FILE, settings_from_environment
+from graft.keys.cipher import Cipher, derive, key_id
+from graft.keys.envelopes import Envelopes
+from graft.keys.master import unwrap, wrap
+from graft.platform.disks import sync_file
+
+
+class StoredKey(msgspec.Struct, frozen=True):
+    """A wrapped data key. `created_at` is in milliseconds since the Unix epoch."""
+
+    id: str
+    created_at: int
+    wrapped: str
+
+
+class _Document(msgspec.Struct, frozen=True):
+    keys: Annotated[list[StoredKey], msgspec.Meta(min_length=1)]  # the last one is active
+
+
+_decode_document = msgspec.json.Decoder(_Document).decode
+_unlocked: dict[Path, Keyring] = {}
+
+
+class Keyring:
+    """The unwrapped data keys of a directory. Methods are thread-safe.
+
+    Attributes:
+        envelopes: The cipher for data that must be readable without this directory.
+        stored: The wrapped keys, oldest first.
+    """
+
+    def __init__(self, data: Path, settings: EncryptionSettings | None) -> None:
+        self._data, self._settings = data.absolute(), settings
+        self._keys: list[bytes] = []
+        self._ciphers: dict[str, Cipher] = {}
+        self._file_lock = RLock()  # held while calling the provider
+        self._keys_lock = RLock()  # never held while blocking
+        self.envelopes = Envelopes(settings)
+        self.stored: list[StoredKey] = []
+
+    def cipher(self, purpose: str) -> Cipher:
+        """Return the cipher for one kind of data. It has dedicated keys, and follows rotations."""
+        with self._keys_lock:
+            if purpose not in self._ciphers:
+                self._ciphers[purpose] = Cipher(self._derive(purpose), self.reload)
+            return self._ciphers[purpose]
+
+    def stable_key(self, purpose: str) -> bytes:
+        """Return a key that rotation does not change, for keyed hashes."""
+        return derive(self._keys[0], b"stable " + purpose.encode())
+
+    def _derive(self, purpose: str) -> dict[bytes, bytes]:
+        return {key_id(key): derive(key, b"cipher " + purpose.encode()) for key in self._keys}
+
+    def reload(self) -> None:
+        """Unwrap the stored keys if they have changed. Raises KeyUnavailable."""
+        with self._file_lock:
+            stored = read_keys(self._data)
+            if stored == self.stored:
+                return
+            try:
+                keys = unwrap(self._settings, [key.wrapped for key in stored])
+            except KeyUnavailable as error:
+                raise KeyUnavailable(f"cannot decrypt {self._data}: {error.message}", hint=error.hint) from None
+            self._install(stored, keys)
+
+    def rotate(self) -> None:
+        """Add a data key, and wrap all of them with the current master key. Raises StorageError.
+
+        The caller must own the directory.
+        """
+        with self._file_lock:
+            keys = [*self._keys, os.urandom(32)]
+            times = [*(key.created_at for key in self.stored), time.time_ns() // 1_000_000]
+            wrapped = wrap(self._settings or EncryptionSettings(), keys)
+            stored = [
+                StoredKey(key_id(key).hex(), at, text) for key, at, text in zip(keys, times, wrapped, strict=True)
+            ]
+            _write_keys(self._data, stored)
+            self._install(stored, keys)
+
+    def _install(self, stored: list[StoredKey], keys: list[bytes]) -> None:
+        with self._keys_lock:
+            self.stored, self._keys = stored, keys
+            for purpose, cipher in self._ciphers.items():
+                cipher.update(self._derive(purpose))
+            for key in keys:
+                self.envelopes.add(key)
+            self.envelopes.activate(keys[-1], stored[-1].wrapped)
+
+
+def open_keyring(data: Path, settings: EncryptionSettings | None, *, create: bool = False) -> Keyring:
+    """Unlock a directory's keyring for this process. Only its owner may `create` one. Raises StorageError."""
+    keyring = Keyring(data, settings)
+    if create and not (data / KEYRING_FILE).exists():
+        keyring.rotate()
+    else:
+        keyring.reload()
+    _unlocked[data.resolve()] = keyring
+    return keyring
+
+
+def unlocked_keyring(data: Path) -> Keyring:
+    """Return the keyring that this process has unlocked, or unlock it with the settings in the environment."""
+    keyring = _unlocked.get(data.resolve())
+    if keyring is None or keyring.stored[0].id != read_keys(data)[0].id:  # the directory may have been replaced
+        return open_keyring(data, settings_from_environment())
+    return keyring
+
+
+def read_keys(data: Path) -> list[StoredKey]:
+    """Return a directory's wrapped keys, oldest first. Raises KeyUnavailable."""
+    file = data / KEYRING_FILE
+    try:
+        return _decode_document(read_file(file)).keys
+    except (OSError, ValueError, RecursionError) as error:
+        raise KeyUnavailable(
+            f"the keyring {file} cannot be read: {getattr(error, 'strerror', error)}",
+            hint="put the file back, or restore a backup; nothing was changed",
+        ) from None
+
+
+def _write_keys(data: Path, keys: list[StoredKey]) -> None:
+    new = data / f"{KEYRING_FILE}.new"
+    try:
+        new.unlink(missing_ok=True)
+        with open(new, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+            file.write(msgspec.json.format(msgspec.json.encode(_Document(keys))) + b"\n")
+            file.flush()
+            if os.geteuid() == 0 and (owner := data.stat()).st_uid != 0:  # do not lock a service account out
+                os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
+            sync_file(file.fileno())
+        os.replace(new, data / KEYRING_FILE)
+        sync_directory(data)
+    except OSError as error:
+        raise StorageError(f"{new} cannot be written: {error.strerror}", hint="the keys are unchanged") from None
