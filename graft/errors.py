@@ -167,12 +167,22 @@ class Rejected(GraftError):
     Attributes:
         reason: A stable identifier, such as `overloaded`, `too_large` or `stopping`.
         leader: The current leader, if known.
+        retry_after: The seconds to wait before a retry, if the reason is `rate_limited`.
     """
 
-    def __init__(self, message: str, *, reason: str, hint: str | None = None, leader: str | None = None) -> None:
+    def __init__(
+        self,
+        message: str,
+        *,
+        reason: str,
+        hint: str | None = None,
+        leader: str | None = None,
+        retry_after: int | None = None,
+    ) -> None:
         super().__init__(message, hint=hint)
         self.reason = reason
         self.leader = leader
+        self.retry_after = retry_after
 
 
 MAJORITY = "a majority of voters must be up and able to reach each other; see `graft status`"

@@ -138,6 +138,7 @@ REJECTION_REASONS: Final[dict[str, RejectionReason]] = {
     "stopping": RejectionReason("the process is stopping", is_transient=True),
     "stopped": RejectionReason("this member has stopped", is_transient=True),
     "overloaded": RejectionReason("too many requests are pending", is_transient=True),
+    "rate_limited": RejectionReason("the caller has exceeded its rate limit"),
     "timed_out": RejectionReason("the leader did not respond in time"),
     "too_large": RejectionReason("the request exceeds the size limit"),
     "too_many_streams": RejectionReason("the connection has reached its limit of concurrent requests"),

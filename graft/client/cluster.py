@@ -56,7 +56,7 @@ class ClusterClient:
         self._stack = AsyncExitStack()
         self._open: ClientCalls | None = None
         self._thread: TrioThread | None = None  # under asyncio
-        self._starts = StartRequests(namespace)
+        self._starts = StartRequests()
         self._environment = b""  # of a local command; see `SocketClient`
 
     async def __aenter__(self) -> Self:

@@ -16,8 +16,10 @@ from graft.client.address_errors import AddressErrors
 from graft.errors import Denied, GraftError, Rejected, Unreachable
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.statuses import TRANSIENT_REASONS
+from graft.system import SystemEntropy
 from graft.transport.channel import Channel, open_channel
 from graft.transport.limits import Limits
+from graft.transport.rate_limits import RATE_LIMITED
 
 if TYPE_CHECKING:
     from graft.security.tls import ClientSecurity
@@ -37,6 +39,15 @@ def is_transient(error: GraftError) -> bool:
     if isinstance(error, Denied):  # the certificate may have been renewed since this connection was opened
         return error.reason == "unauthenticated"
     return isinstance(error, Unreachable) or (isinstance(error, Rejected) and error.reason in TRANSIENT_REASONS)
+
+
+def _rate_limit_delay(error: GraftError, deadline: float) -> float | None:
+    """Return how long to wait before retrying on the same member, or None if waiting until `deadline` cannot help."""
+    if not (isinstance(error, Rejected) and error.reason == RATE_LIMITED):
+        return None
+    seconds, remaining = error.retry_after or 1, deadline - trio.current_time()
+    jitter = SystemEntropy().u64() / 2**64
+    return min(remaining, seconds * (1 + jitter)) if seconds <= remaining else None
 
 
 @define(eq=False)
@@ -94,6 +105,9 @@ class Link:
             except GraftError as error:
                 if isinstance(error, Denied) and error.reason in FATAL:
                     raise Unreachable(error.message, address=self.address, sent=False, hint=error.hint) from None
+                if (delay := _rate_limit_delay(error, deadline)) is not None:
+                    await trio.sleep(delay)  # noqa: ASYNC120 - cancellation takes precedence
+                    continue
                 if not is_transient(error):
                     raise
                 address = self.address if channel is None else channel.address

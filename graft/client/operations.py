@@ -16,11 +16,12 @@ from graft.api.operations import Cancel, Operation, Pause, Resume, Retry, Unpaus
 from graft.api.runs import RunSummary
 from graft.api.wire import unpack
 from graft.client.calls import ClientCalls
-from graft.errors import RunConflict, UnknownRun, Unreachable, UsageError
+from graft.errors import Rejected, RunConflict, UnknownRun, Unreachable, UsageError
 from graft.plan import encode
 from graft.statuses import PERSON
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
+from graft.transport.rate_limits import RATE_LIMITED
 
 
 def _encode(operation: Operation) -> pb.ActRequest:
@@ -75,6 +76,9 @@ async def submit(calls: ClientCalls, operation: Operation) -> None:
             conflict = error
         except Unreachable as error:
             was_sent = is_retry or error.sent
+            raise
+        except Rejected as error:
+            was_sent = is_retry or error.reason != RATE_LIMITED
             raise
         if not (is_retry and await is_done(channel)):
             raise conflict

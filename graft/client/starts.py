@@ -26,7 +26,6 @@ from graft.client.link import is_transient
 from graft.client.start_stream import StartStream
 from graft.client.value_uploads import upload_start
 from graft.errors import GraftError, Rejected, Unreachable
-from graft.namespaces import DEFAULT_NAMESPACE, SEPARATOR, qualify
 from graft.plan import Plan, encode
 from graft.plan.codec import hash_of_encoded
 from graft.plan.retention import RunRetention
@@ -60,8 +59,7 @@ def retention_message(retention: RunRetention | None) -> pb.Retention | None:
 class StartRequests:
     """The start logic of one client, which encodes and sends each plan only once where possible."""
 
-    def __init__(self, namespace: str = DEFAULT_NAMESPACE) -> None:
-        self._namespace = namespace
+    def __init__(self) -> None:
         self._plans: dict[int, tuple[Plan, bytes, str]] = {}
         self._sent: set[str] = set()  # hashes of the plans that a member has accepted
         self._stream: StartStream | None = None
@@ -78,12 +76,11 @@ class StartRequests:
 
     def request(self, start: Start) -> pb.StartRequest:
         encoded, hash = self.encode_plan(start.plan)
-        run_id = start.run_id or generate_run_id(start.plan.name)
         return pb.StartRequest(
             plan=encoded,
             plan_hash=hash,
             params=msgspec.json.encode(dict(start.params)),
-            run_id=run_id if SEPARATOR in run_id else qualify(self._namespace, run_id),
+            run_id=start.run_id or generate_run_id(start.plan.name),
             base=str(start.base),
             given={name: msgspec.json.encode(value) for name, value in start.given.items()},
             excluded=sorted(start.excluded),

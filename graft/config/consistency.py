@@ -129,7 +129,7 @@ def _check_oidc(settings: Settings) -> Iterator[Violation]:
     if bool(oidc.issuer) != bool(oidc.client_id):
         given, missing = ("issuer", "client_id") if oidc.issuer else ("client_id", "issuer")
         yield Violation(("web", "oidc", given), f"expected `web.oidc.{missing}` to be set as well")
-    if oidc.issuer and not (oidc.operator_groups or oidc.author_groups or oidc.viewer_groups):
+    if oidc.issuer and not (oidc.operator_groups or oidc.author_groups or oidc.viewer_groups or oidc.grants):
         message = "expected `operator_groups`, `author_groups` or `viewer_groups` to be set as well"
         yield Violation(("web", "oidc", "issuer"), message, "a user without a role cannot sign in")
 

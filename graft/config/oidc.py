@@ -7,10 +7,14 @@ from collections.abc import Collection
 from attrs import frozen
 
 from graft.config.fields import SecretText, every, matches, setting
+from graft.namespaces import NAMESPACE
 
 is_provider_url = matches(
     r"((https://[^\s/?#@]+|http://(localhost|127\.0\.0\.1|\[::1\])(:\d+)?)(/[^\s#]*)?)?",
     "an https URL such as https://login.example.org (http only on loopback)",
+)
+_is_group_grant = matches(
+    rf"(operator|author|viewer)@{NAMESPACE.pattern}=.+", "ROLE@NAMESPACE=GROUP, such as author@team=developers"
 )
 
 
@@ -32,8 +36,13 @@ class OidcSettings:
     operator_groups: tuple[str, ...] = setting((), "The groups that have the `operator` role.")
     author_groups: tuple[str, ...] = setting((), "The groups that have the `author` role.")
     viewer_groups: tuple[str, ...] = setting((), "The groups that have the `viewer` role. `*` matches every user.")
+    grants: tuple[str, ...] = setting(
+        (), "Roles in namespaces, each as `ROLE@NAMESPACE=GROUP`.", check=every(_is_group_grant)
+    )
 
     def roles_for(self, groups: Collection[str]) -> frozenset[str]:
-        """Return the roles of a user who is in `groups`."""
+        """Return the grants of a user who is in `groups`."""
         grants = {"operator": self.operator_groups, "author": self.author_groups, "viewer": self.viewer_groups}
-        return frozenset(role for role, granted in grants.items() if not {"*", *groups}.isdisjoint(granted))
+        pairs = [(role, group) for role, granted in grants.items() for group in granted]
+        pairs += [entry.partition("=")[::2] for entry in self.grants]
+        return frozenset(grant for grant, group in pairs if group == "*" or group in groups)

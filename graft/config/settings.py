@@ -33,6 +33,7 @@ from graft.config.fields import (
     subset_of,
 )
 from graft.config.oidc import OidcSettings
+from graft.config.rate_limits import RateLimitSettings
 from graft.plan.actions import SLOTS
 from graft.plan.amounts import MAX_CPUS
 from graft.plan.pools import parse_rate
@@ -550,6 +551,7 @@ class Settings:
         "[executors](../how-to/executors.md).",
     )
     web: WebSettings = section(WebSettings, "The web UI and the HTTP API.")
+    rate_limits: RateLimitSettings = section(RateLimitSettings, "Request rates by identity.")
     namespaces: Mapping[str, Any] = setting(
         {}, "Quotas and isolation by namespace, as `[namespaces.NAME]` tables. They must be the same on all members."
     )

@@ -22,6 +22,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from graft.errors import UsageError
 from graft.files import read_file
+from graft.security.grants import check_namespace
 from graft.security.identity import san_uri
 from graft.security.tls import TlsFiles
 
@@ -34,7 +35,7 @@ BACKDATED = datetime.timedelta(hours=1)  # allows for clock skew
 
 @frozen
 class DevCertificates:
-    """The generated files: `members` by id and `clients` by role."""
+    """The generated files: `members` by id and `clients` by name."""
 
     authority: Path
     members: Mapping[str, TlsFiles]
@@ -47,6 +48,7 @@ def generate_dev_certificates(
     members: Sequence[str],
     hosts: Sequence[str] = (),
     *,
+    namespaces: Sequence[str] = (),
     days: int = DAYS,
     now: datetime.datetime | None = None,
 ) -> DevCertificates:
@@ -54,18 +56,20 @@ def generate_dev_certificates(
 
     Writes `NAME.crt` and an owner-only `NAME.key` to `directory`, replacing existing ones. The CA (`ca.crt`, `ca.key`)
     is reused if present, so members can be added later. Member certificates are valid for loopback, the member's name
-    and `hosts`.
+    and `hosts`. Each of `namespaces` gets three more clients, named `NAMESPACE-ROLE`.
 
     Raises:
         UsageError: If a name or host is invalid, or the existing CA is unusable.
         OSError: If the files cannot be written.
     """
     now = now or datetime.datetime.now(datetime.UTC)
-    if reserved := sorted({"ca", *CLIENTS} & set(members)):
+    clients = {role: role for role in CLIENTS}
+    clients |= {f"{space}-{role}": f"{role}@{space}" for space in map(check_namespace, namespaces) for role in CLIENTS}
+    if reserved := sorted({"ca", *clients} & set(members)):
         raise UsageError(
             f"a member cannot be called {', '.join(reserved)}: the name is reserved for another certificate"
         )
-    names = [("member", member) for member in members] + [(role, role) for role in CLIENTS]
+    names = [("member", member) for member in members] + [(grant, name) for name, grant in clients.items()]
     try:
         uris = {name: san_uri(cluster, role, name) for role, name in names}
     except ValueError as error:
@@ -83,7 +87,7 @@ def generate_dev_certificates(
     return DevCertificates(
         directory / "ca.crt",
         {member: files[member] for member in members},
-        {role: files[role] for role in CLIENTS},
+        {name: files[name] for name in clients},
     )
 
 

@@ -33,8 +33,17 @@ def scope_of(grant: str) -> str | None:
 
 
 def roles_in(grants: Collection[str], namespace: str) -> frozenset[str]:
-    """Return the roles that `grants` give in a namespace."""
-    return frozenset(role_of(grant) for grant in grants if scope_of(grant) in (None, namespace))
+    """Return the roles that `grants` give in a namespace.
+
+    The namespace's own operator counts as an author, so `operator` in the result always means the cluster's.
+    """
+    applicable = (grant for grant in grants if scope_of(grant) in (None, namespace))
+    return frozenset("author" if grant.startswith("operator@") else role_of(grant) for grant in applicable)
+
+
+def grant_in(namespace: str, role: str) -> str:
+    """Return the shortest grant that gives a role in one namespace only."""
+    return role if scope_of(role) == namespace else f"{role}@{namespace}"
 
 
 def granted_namespaces(grants: Collection[str]) -> list[str]:

@@ -8,19 +8,20 @@ import math
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
+from functools import partial
 from typing import Any
 
 import trio
-from attrs import define, frozen
+from attrs import Factory, define, frozen
 from grpclib.const import Cardinality, Handler, Status
 from grpclib.exceptions import GRPCError
 from grpclib.health.v1 import health_pb2
 from grpclib.metadata import Deadline
 from grpclib.server import Stream
 
-from graft.errors import GraftError
+from graft.errors import GraftError, Rejected
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.observability.audit import Audit, AuditRecord
+from graft.observability.audit import Audit, AuditRecord, RepeatFilter
 from graft.security.roles import ROLES
 from graft.transport.bridge import Bridge, ToAsyncio, ToTrio, unwrap
 from graft.transport.framing import send_many
@@ -29,6 +30,7 @@ from graft.transport.health import Health
 from graft.transport.http2 import Headers
 from graft.transport.limits import Limits
 from graft.transport.methods import METHODS, PACKAGE, allowed_roles, describe_requirement, may_call
+from graft.transport.rate_limits import RATE_LIMITED, RateLimiter
 from graft.transport.statuses import TRAILER, encode_error, error_to_status, status_message
 
 log = logging.getLogger(__name__)
@@ -64,6 +66,13 @@ class Caller:
         """The name to record in a run's history, or "" if unknown."""
         return self.identity or self.user
 
+    @property
+    def rate_limit_key(self) -> str:
+        """The certificate's name, or the host of a plaintext client. Members and Unix socket peers have none."""
+        if self.identity:
+            return "" if "member" in self.roles else self.identity
+        return "" if self.address.startswith("unix:") else self.address.rpartition(":")[0]
+
 
 def anonymous_caller(address: str, user: str = "", pid: int = 0) -> Caller:
     return Caller("", ROLES, address, user=user, pid=pid)
@@ -98,6 +107,8 @@ class CallDispatcher:
     audit: Audit
     wall: Callable[[], float]  # seconds since the Unix epoch
     running: set[Call]
+    _limiter: RateLimiter = Factory(lambda self: RateLimiter(self.limits.rates), takes_self=True)
+    _repeats: RepeatFilter = Factory(RepeatFilter)
 
     def mapping(self, services: Services, health: Health) -> dict[str, Handler]:
         """Return the grpclib handlers by request path."""
@@ -142,6 +153,18 @@ class CallDispatcher:
         self.audit(AuditRecord(reason, text, caller.address, caller.identity, tuple(sorted(caller.roles)), method))
         raise GRPCError(status, text)
 
+    def _check_rate(self, method: str, caller: Caller) -> None:
+        """Count a call, or raise Rejected. Health checks are free."""
+        if method not in METHODS or not (key := caller.rate_limit_key):
+            return
+        try:
+            self._limiter.check(key, trio.current_time())
+        except Rejected as error:
+            if not self._repeats.is_repeat((key, error.reason), trio.current_time()):
+                roles = tuple(sorted(caller.roles))
+                self.audit(AuditRecord(error.reason, error.message, caller.address, caller.identity, roles, method))
+            raise
+
     def _handler(
         self, method: str, function: Callable[..., Any], cardinality: Cardinality, request: type, reply: type
     ) -> Handler:
@@ -157,6 +180,7 @@ class CallDispatcher:
             if method in METHODS and METHODS[method].is_incompressible:
                 h2_stream.accepts_gzip = False
             try:
+                self._check_rate(method, caller)
                 self.authorize(method, caller)
                 await serve(stream, call, function, cardinality.client_streaming)
             except Exception as error:
@@ -223,7 +247,7 @@ class CallDispatcher:
         request, reader = await self._request(stream, call, streaming)
         replies: ToAsyncio[Any] = ToAsyncio(self.loop)
         is_concurrent = call.method in METHODS and METHODS[call.method].is_concurrent
-        produce = _produce_concurrently if is_concurrent else _produce
+        produce: Any = partial(_produce_concurrently, self._limiter) if is_concurrent else _produce
         producer = self.bridge.start(produce, function, request, call.caller, replies)
         producer.add_done_callback(lambda done: replies.close())
         try:
@@ -241,10 +265,13 @@ class CallDispatcher:
                 reader.cancel()
 
 
-def _error_reply(method: str, error: BaseException) -> tuple[Status, str, dict[str, bytes]]:
+def _error_reply(method: str, error: BaseException) -> tuple[Status, str, dict[str, bytes | str]]:
     """Return the status, message and metadata to send for `error`."""
     if isinstance(error, GraftError):
-        return error_to_status(error), status_message(error.message), {TRAILER: encode_error(error)}
+        metadata: dict[str, bytes | str] = {TRAILER: encode_error(error)}
+        if isinstance(error, Rejected) and error.reason == RATE_LIMITED:
+            metadata["retry-after"] = str(error.retry_after)
+        return error_to_status(error), status_message(error.message), metadata
     # Do not expose the traceback to the client.
     log.error("%s failed", method, exc_info=error)
     return Status.INTERNAL, f"{method} failed; see the server's log", {}
@@ -278,9 +305,13 @@ async def _produce(function: StreamHandler, request: Any, caller: Caller, replie
 
 
 async def _produce_concurrently(
-    handler: UnaryHandler, requests: ToTrio[Any], caller: Caller, replies: ToAsyncio[Any]
+    limiter: RateLimiter, handler: UnaryHandler, requests: ToTrio[Any], caller: Caller, replies: ToAsyncio[Any]
 ) -> None:
-    """Handle each request in its own task. Handlers start in arrival order, and the first error fails the stream."""
+    """Handle each request in its own task. Handlers start in arrival order, and the first error fails the stream.
+
+    Requests beyond the caller's rate limit are delayed, since rejecting one would make the client resend the others.
+    """
+    key = caller.rate_limit_key
     slots = trio.Semaphore(MAX_CONCURRENT_REQUESTS)
     pending: deque[Any] = deque()  # not a task argument, because Trio may start tasks in any order
 
@@ -291,6 +322,8 @@ async def _produce_concurrently(
     try:
         async with trio.open_nursery() as nursery:
             async for request in requests:
+                while key and (delay := limiter.try_acquire(key, trio.current_time())):  # noqa: ASYNC110 - not a poll
+                    await trio.sleep(delay)
                 try:
                     slots.acquire_nowait()  # no checkpoint, so that a burst of requests shares a write batch
                 except trio.WouldBlock:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from attrs import frozen
 
+from graft.transport.rate_limits import RatePolicy
+
 KIB, MIB = 1024, 1024 * 1024
 
 
@@ -25,6 +27,7 @@ class Limits:
     max_connections: int = 1024  # per server
     max_calls: int = 256
     idle_timeout_seconds: float = 300.0
+    rates: RatePolicy | None = None  # per server
 
     max_unready: int = 256  # connections per server that are still handshaking; the oldest is evicted
     max_server_calls: int = 4096  # concurrent calls per server

@@ -12,7 +12,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.security.grants import role_of, roles_in
+from graft.security.grants import grant_in, role_of, roles_in
 from graft.security.roles import CALLERS, ROLES
 from graft.transport.proto import graft_pb2
 
@@ -83,6 +83,8 @@ def is_namespaced(method: str) -> bool:
 def may_call(method: str, grants: frozenset[str], namespace: str = DEFAULT_NAMESPACE) -> bool:
     """Return whether `grants` permit a call of `method` in `namespace`."""
     allowed = allowed_roles(method)
+    if method in TOKEN_METHODS and grant_in(namespace, "operator") in grants:
+        return True
     if is_namespaced(method):
         return not allowed.isdisjoint(roles_in(grants, namespace))
     return not allowed.isdisjoint(map(role_of, grants) if method in DISCOVERY_METHODS else grants)

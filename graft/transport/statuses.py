@@ -41,10 +41,11 @@ REASONS: dict[str, Status] = {  # by `Rejected.reason`
     errors.NoRoom.REASON: Status.RESOURCE_EXHAUSTED,
     "version_too_old": Status.FAILED_PRECONDITION,
     "overloaded": Status.RESOURCE_EXHAUSTED,
+    "rate_limited": Status.RESOURCE_EXHAUSTED,
     "too_large": Status.INVALID_ARGUMENT,
     "invalid": Status.INVALID_ARGUMENT,
 }
-FIELDS = ("reason", "leader", "where", "address", "sent", "pid")
+FIELDS = ("reason", "leader", "where", "address", "sent", "pid", "retry_after")
 
 _CLASSES: dict[str, type[GraftError]] = {
     name: cls for name, cls in vars(errors).items() if isinstance(cls, type) and issubclass(cls, GraftError)

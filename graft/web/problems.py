@@ -12,6 +12,7 @@ from starlette.responses import Response
 
 from graft import errors
 from graft.errors import GraftError
+from graft.transport.rate_limits import RATE_LIMITED
 
 PROBLEM_JSON: Final = "application/problem+json"
 MAX_DETAIL_CHARS: Final = 4096
@@ -36,6 +37,7 @@ REJECTIONS: Final = {  # by `Rejected.reason`; any other is 503
     errors.NoRoom.REASON: 507,
     errors.TOO_OLD: 409,
     "overloaded": 429,
+    RATE_LIMITED: 429,
     "too_large": 413,
     "invalid": 400,
 }
@@ -78,4 +80,6 @@ def to_problem(error: GraftError) -> Problem:
 def problem_response(error: GraftError, headers: Mapping[str, str] | None = None) -> Response:
     problem = to_problem(error)
     headers = {**HEADERS.get(problem.status, {}), **(headers or {})}
+    if isinstance(error, errors.Rejected) and error.reason == RATE_LIMITED:
+        headers["Retry-After"] = str(error.retry_after)
     return Response(json.dumps(asdict(problem)), problem.status, headers, PROBLEM_JSON)

@@ -16,7 +16,7 @@ from graft.transport.http.server import open_http
 from graft.web.app import create_app
 from graft.web.assets import Assets
 from graft.web.auth.access import Access
-from graft.web.auth.gate import Gate, authenticate
+from graft.web.auth.gate import Gate, Limiters, authenticate
 from graft.web.backend import Backend
 from graft.web.routing import all_routes
 from graft.worker.processes.open_files import raise_file_limit
@@ -34,11 +34,13 @@ async def open_web(
     *,
     audit: Audit = log_audit_record,
     https: HttpsSecurity | None = None,
+    limiters: Limiters | None = None,
 ) -> AsyncIterator[str]:
     """Serve on `listen`, and yield the URL. See `open_http` for `setting` and errors."""
 
     def build() -> ASGIApp:
-        return Gate(create_app(backend, authenticate, nursery, audit=audit, fallback=Assets()), access, audit)
+        app = create_app(backend, authenticate, nursery, audit=audit, fallback=Assets())
+        return Gate(app, access, audit, limiters or Limiters())
 
     raise_file_limit()
     async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""The middleware that every request passes: Host, Origin and CSRF checks, authentication and security headers."""
+"""The middleware that every request passes: Host, Origin and CSRF checks, authentication, rate limits and headers."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from starlette.datastructures import MutableHeaders
 from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from graft.errors import GraftError
+from graft.errors import GraftError, Rejected
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
+from graft.transport.rate_limits import RateLimiter
 from graft.web.auth.access import Access, Identity, bearer_token, matches_secret
 from graft.web.auth.site import SAFE_METHODS
 from graft.web.backend import Caller
@@ -42,12 +43,21 @@ async def authenticate(request: Request) -> Caller | None:  # noqa: ASYNC124 - `
 
 
 @frozen
+class Limiters:
+    """The rate limiters for API requests, by user or else by address, and for sign-in attempts, by address."""
+
+    requests: RateLimiter = Factory(RateLimiter)
+    sign_ins: RateLimiter = Factory(RateLimiter)
+
+
+@frozen
 class Gate:
     """An ASGI application that protects `app`. Pass `authenticate` to `create_app` to use its result."""
 
     app: ASGIApp
     access: Access
     audit: Audit = log_audit_record
+    limiters: Limiters = Factory(Limiters)
     _repeats: RepeatFilter = Factory(RepeatFilter)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -74,6 +84,17 @@ class Gate:
         if not self._repeats.is_repeat((address, reason), trio.current_time()):
             self.audit(AuditRecord(reason, text, address))
 
+    def count_sign_in(self, request: Request) -> None:
+        """Count an attempt to sign in, or raise Rejected."""
+        self._check_rate(self.limiters.sign_ins, request)
+
+    def _check_rate(self, limiter: RateLimiter, request: Request, user: str = "") -> None:
+        try:
+            limiter.check(user or (request.client.host if request.client else "this client"), trio.current_time())
+        except Rejected as error:
+            self.record_denial(request, error.reason, error.message)
+            raise
+
     async def _admit(self, request: Request) -> Identity | None:
         """Check a request, set its `root_path`, and return its caller. Pages and assets need none."""
         self.access.site.check_host(request)
@@ -85,6 +106,7 @@ class Gate:
         if not path.startswith(f"{root}/api/"):
             return None
         identity = await self.access.identify(request)
+        self._check_rate(self.limiters.requests, request, identity.caller.user if identity else "")
         if identity is None and bearer_token(request):
             self.record_denial(request, "token", "the API token is unknown, expired or revoked")
         elif identity is not None and identity.session and request.method not in SAFE_METHODS:

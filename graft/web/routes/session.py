@@ -75,6 +75,7 @@ async def sign_in(call: Call, body: SignIn) -> Response:
     """Exchange an API token for a session cookie. Revoking the token ends the session."""
     if not isinstance(access := _access(call), MemberAccess):
         raise not_found("this server has no token login", hint="open the sign-in link that `graft ui` printed")
+    call.request.scope[GATE].count_sign_in(call.request)
     if (token := await verify_secret(access.find_token, call.request, body.token.strip())) is None:
         message = "the API token is unknown, expired or revoked"
         call.request.scope[GATE].record_denial(call.request, "token", message)
@@ -121,6 +122,7 @@ async def start_oidc_login(
 async def finish_oidc_login(call: Call) -> Response:
     """Complete a login. Register this URL with the provider as the redirect URI."""
     (access, provider), query = _oidc(call), call.request.query_params
+    call.request.scope[GATE].count_sign_in(call.request)
     verifier, _, page = access.site.cookie(call.request, LOGIN_COOKIE).partition(".")
     login = Login(_redirect_uri(call, access), verifier)
     try:

@@ -28,10 +28,23 @@ def command() -> None:
     metavar="HOST",
     help="An extra host name or IP address for the member certificates. May be repeated.",
 )
+@click.option(
+    "--namespace",
+    "namespaces",
+    multiple=True,
+    metavar="NAME",
+    help="Also write a client certificate for each role in this namespace. May be repeated.",
+)
 @click.option("--days", type=click.IntRange(1, 36_500), default=365, show_default=True, help="Validity in days.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def dev(
-    directory: str, cluster: str, members: tuple[str, ...], hosts: tuple[str, ...], days: int, as_json: bool
+    directory: str,
+    cluster: str,
+    members: tuple[str, ...],
+    hosts: tuple[str, ...],
+    namespaces: tuple[str, ...],
+    days: int,
+    as_json: bool,
 ) -> None:
     """Write a certificate authority, member certificates and one client certificate per role to DIR.
 
@@ -41,7 +54,7 @@ def dev(
 
     names = members or ("n1", "n2", "n3")
     try:
-        pki = generate_dev_certificates(Path(directory), cluster, names, hosts, days=days)
+        pki = generate_dev_certificates(Path(directory), cluster, names, hosts, namespaces=namespaces, days=days)
     except OSError as error:
         raise UsageError(f"{error.filename or directory} cannot be written: {error.strerror or error}") from error
     if as_json:
