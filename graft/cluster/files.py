@@ -392,7 +392,7 @@ class ReplicatingWorker:
                 try:
                     await spread()
                 except StorageError as error:
-                    outcome = _without_files(assignment, outcome, error)
+                    outcome = without_files(assignment, outcome, error)
         del self._transfers[assignment.key, assignment.token]
         was_cancelled = scope.deadline < inf
         if scope.cancelled_caught or (outcome.lacks and was_cancelled):  # it never started
@@ -425,7 +425,7 @@ def _input_blobs(assignment: Assignment) -> set[str]:
     return hashes
 
 
-def _without_files(assignment: Assignment, outcome: Outcome, error: StorageError) -> Outcome:
+def without_files(assignment: Assignment, outcome: Outcome, error: StorageError) -> Outcome:
     """Return the outcome of an attempt whose files cannot be stored. An earlier failure keeps its own error."""
     if outcome.status != "succeeded":
         return msgspec.structs.replace(outcome, artifacts=None)

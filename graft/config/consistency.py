@@ -10,7 +10,7 @@ import ipaddress
 from collections.abc import Iterator
 
 from graft.config.conversion import Violation
-from graft.config.namespaces import check_namespaces
+from graft.config.namespaces import check_namespaces, namespace_settings
 from graft.config.settings import Settings
 from graft.config.units import format_size
 from graft.plan.actions import TASK_KINDS
@@ -26,6 +26,7 @@ def contradictions(settings: Settings) -> list[Violation]:
         *_check_webhooks(settings),
         *_check_web(settings),
         *_check_oidc(settings),
+        *_check_worker_users(settings),
         *independent_violations(settings),
     ]
 
@@ -132,6 +133,14 @@ def _check_oidc(settings: Settings) -> Iterator[Violation]:
     if oidc.issuer and not (oidc.operator_groups or oidc.author_groups or oidc.viewer_groups or oidc.grants):
         message = "expected `operator_groups`, `author_groups` or `viewer_groups` to be set as well"
         yield Violation(("web", "oidc", "issuer"), message, "a user without a role cannot sign in")
+
+
+def _check_worker_users(settings: Settings) -> Iterator[Violation]:
+    for name, namespace in namespace_settings(settings.namespaces).items():
+        if namespace.worker_user and not settings.resources.worker_user:
+            message = "expected `resources.worker_user` to be set as well"
+            reason = "the steps of other namespaces would have the member's privileges"
+            yield Violation(("namespaces", name, "worker_user"), message, reason)
 
 
 def _check_founders(settings: Settings) -> Iterator[Violation]:

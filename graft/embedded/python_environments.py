@@ -38,12 +38,14 @@ from graft.environments.declarations import (
 from graft.environments.flow_base import base_directory, base_file
 from graft.errors import UsageError
 from graft.ids import StepKey
+from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
 from graft.plan import ErrorRecord
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.hosts.caller_hosts import CallerHosts
+from graft.worker.settings import HostSettings
 
 if TYPE_CHECKING:
     from graft.environments.selection import PythonEnvironment
@@ -118,10 +120,13 @@ class PythonEnvironments:
         route = self._routes[run.no] = _Route(version, f"{run.base}/{run.name}", caller, caller, caller)
         if is_switched_off(os.environb if caller is None else caller.variables):
             return route
+        namespace = namespace_of(run.id)
+        if not self._hosts.settings.policy(namespace).runs_locally:
+            return route
         if (declaration := self._declaration(run, assignment)) is not None:
-            route.is_ready, key = False, (run.base, repr(declaration.header), id(caller))
+            route.is_ready, key = False, (namespace, run.base, repr(declaration.header), id(caller))
             if key not in self._selecting:
-                self._hosts.nursery.start_soon(self._prepare, key, declaration, caller)
+                self._hosts.nursery.start_soon(self._prepare, key, namespace, declaration, caller)
             self._selecting.setdefault(key, []).append(route)
         return route
 
@@ -131,12 +136,14 @@ class PythonEnvironments:
             return find_in_bundle(top, top / bundled[1], bundled[0])
         return find_declaration(Path(base_directory(run.base)), base_file(run.base))
 
-    async def _prepare(self, key: object, declaration: Declaration, caller: CallerEnvironment | None) -> None:
+    async def _prepare(
+        self, key: object, namespace: str, declaration: Declaration, caller: CallerEnvironment | None
+    ) -> None:
         """Complete the routes that wait for a selection, and start their attempts."""
-        origin = caller or self._default_environment()
+        origin, settings = caller or self._default_environment(namespace), self._hosts.settings.for_namespace(namespace)
         is_member = self._is_server and caller is None and os.environ.get(SWITCH) != AUTOMATIC
         try:
-            selected = await self._select_for(declaration, origin, is_member=is_member)
+            selected = await self._select_for(declaration, origin, settings, is_member=is_member)
         except UsageError as error:
             for route in self._selecting[key]:
                 route.error = error
@@ -157,30 +164,32 @@ class PythonEnvironments:
         for identity in [identity for identity, (route, _, _) in self._waiting.items() if route.is_ready]:
             self._dispatch(*self._waiting.pop(identity))
 
-    def _default_environment(self) -> CallerEnvironment:
+    def _default_environment(self, namespace: str) -> CallerEnvironment:
         from graft.worker.hosts.environment import host_environment
 
-        own, settings = CallerEnvironment.capture(), self._hosts.settings
+        own, settings = CallerEnvironment.capture(), self._hosts.settings.for_namespace(namespace)
         if not self._is_server:
             return own
         variables = host_environment(os.environ, settings.pass_environment, settings.environment, None)
         return replace(own, variables=variables)
 
     async def _select_for(
-        self, declaration: Declaration, origin: CallerEnvironment, *, is_member: bool
+        self, declaration: Declaration, origin: CallerEnvironment, settings: HostSettings, *, is_member: bool
     ) -> PythonEnvironment:
         """Select an environment. Raises UsageError only if a build fails that a member's operator has enabled."""
         from graft.environments.selection import fallback_environment
 
-        may_build = not is_member or self._hosts.settings.builds_environments
+        may_build = not is_member or settings.builds_environments
         try:
-            return await self._select(declaration, origin, may_build)
+            return await self._select(declaration, origin, settings, may_build)
         except UsageError as error:
             if is_member and may_build:
                 raise
             return fallback_environment(error, os.fsdecode(origin.interpreter))
 
-    async def _select(self, declaration: Declaration, origin: CallerEnvironment, may_build: bool) -> PythonEnvironment:
+    async def _select(
+        self, declaration: Declaration, origin: CallerEnvironment, settings: HostSettings, may_build: bool
+    ) -> PythonEnvironment:
         from graft.environments.installed import Unsatisfied
         from graft.environments.selection import current_environment, select_environment
 
@@ -193,12 +202,14 @@ class PythonEnvironments:
         try:
             async with self._builds:
                 with trio.move_on_after(BUILD_SECONDS):
-                    return await self._select_in_subprocess(declaration, origin)
+                    return await self._select_in_subprocess(declaration, origin, settings)
         except (OSError, ValueError) as error:
             reason = str(error)
         raise UsageError(f"cannot build the Python environment for {declaration.source}", hint=reason)
 
-    async def _select_in_subprocess(self, declaration: Declaration, origin: CallerEnvironment) -> PythonEnvironment:
+    async def _select_in_subprocess(
+        self, declaration: Declaration, origin: CallerEnvironment, settings: HostSettings
+    ) -> PythonEnvironment:
         from graft.environments.__main__ import Response
         from graft.environments.store import DIRECTORY_VARIABLE
         from graft.worker.hosts.environment import resolve_user
@@ -207,11 +218,12 @@ class PythonEnvironments:
         variables = {name: value for name, value in os.environ.items() if name.startswith(prefixes)}
         variables |= {os.fsdecode(name): os.fsdecode(value) for name, value in origin.variables.items()}
         options: dict[str, Any] = {"env": variables, "cwd": origin.host_directory(), "start_new_session": True}
-        if user := resolve_user(self._hosts.settings.user, self._hosts.settings.group):
-            variables.update(user.variables)
-            options |= {"user": user.uid, "group": user.gid, "extra_groups": user.groups, "cwd": "/"}
+        command = origin.host_command("graft.environments")
+        if user := resolve_user(settings.user, settings.group):
+            variables |= {**user.variables, **settings.environment}
+            command, options["cwd"] = user.command(command), "/"
         result = await trio.run_process(
-            origin.host_command("graft.environments"),
+            command,
             stdin=msgspec.json.encode(declaration),
             capture_stdout=True,
             capture_stderr=True,
@@ -244,7 +256,7 @@ class PythonEnvironments:
         if assignment.job is None:
             self._worker_for(route, assignment, environment).start(assignment, settle)
             return
-        route.for_jobs = route.for_jobs or self._default_environment()
+        route.for_jobs = route.for_jobs or self._default_environment(namespace_of(assignment.run_id))
         local = partial(self._worker_for, route, assignment, environment)
         is_local = route.caller is not None or not self._is_server
         self._jobs.runner().start(assignment, settle, environment or route.for_jobs, local, is_local=is_local)
@@ -255,6 +267,8 @@ class PythonEnvironments:
         if environment is None and assignment.workspace.bundle and isinstance(assignment.node.action, PythonAction):
             environment = self._own  # only a worker host can give a bundle its own working directory and modules
         if environment is None:
+            if self._is_server and (namespace := namespace_of(assignment.run_id)) != DEFAULT_NAMESPACE:
+                return self._hosts.configured_worker(namespace)
             return self._worker
         return self._hosts.worker_for(root_run_id(assignment.run_id), route.flow, environment)
 

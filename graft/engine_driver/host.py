@@ -9,7 +9,7 @@ expressions and fires timers, between `begin_term` and `end_term`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import Any, Final, Protocol
@@ -131,6 +131,7 @@ class Host:
         self.submitter: Submitter = _LocalSubmitter(self)
         self.admission_check: Callable[[Command], Rejected | None] = lambda command: None
         self.snapshots_installed = 0
+        self.namespace_variables: dict[str, Mapping[str, str]] = {}  # the secrets that an operator has configured
         self.job_runner: JobRunner | None = None
         self._worker: AttemptRunner | None = None
         self._slots: int | None = None  # the limit last sent to the worker

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -40,16 +40,23 @@ STAGING_PREFIX: Final = ".new-"
 class WorkspaceWorker:
     """A worker that adds the run's workspace to each assignment. Satisfies `AttemptRunner`.
 
-    `directory` is the data directory.
+    `directory` is the data directory. `owner_of` maps a run id to a path that belongs to the user of its steps.
     """
 
     def __init__(
-        self, worker: AttemptRunner, host: Host, directory: Path, nursery: trio.Nursery, fetch: Fetch = no_fetch
+        self,
+        worker: AttemptRunner,
+        host: Host,
+        directory: Path,
+        nursery: trio.Nursery,
+        fetch: Fetch = no_fetch,
+        owner_of: Callable[[str], Path] | None = None,
     ) -> None:
         assert host.environment.blobs is not None, "bundles require a blob store"
         self._worker, self._host, self._nursery, self._fetch = worker, host, nursery, fetch
         self._blobs: BlobStore = host.environment.blobs
         self._root, self._boot = directory.resolve(), boot_id()[:8]
+        self._owner_of = owner_of or (lambda run_id: self._root / FILES)
         self._directories = RunDirectories(host, self._root, nursery)
         self._waiting: dict[tuple[StepKey, int], trio.CancelScope] = {}
 
@@ -89,7 +96,7 @@ class WorkspaceWorker:
         problem: GraftError | None = None
         with self._waiting[assignment.key, assignment.token] as scope:
             try:
-                await self._ensure_unpacked(paths, bundle)
+                await self._ensure_unpacked(paths, bundle, self._owner_of(assignment.run_id))
             except GraftError as error:
                 problem = error
         del self._waiting[assignment.key, assignment.token]
@@ -107,7 +114,7 @@ class WorkspaceWorker:
                 Outcome("lost", error=ErrorRecord("shortage", title, "", assignment.path, assignment.attempt)),
             )
 
-    async def _ensure_unpacked(self, paths: RunPaths, bundle: str) -> None:
+    async def _ensure_unpacked(self, paths: RunPaths, bundle: str, owner: Path) -> None:
         async with paths.unpacking:
             if bundle in paths.unpacked:
                 return
@@ -118,7 +125,7 @@ class WorkspaceWorker:
                 missing = await trio.to_thread.run_sync(lambda: [name for name in hashes if not self._blobs.has(name)])
                 if missing and await fetch_all(self._blobs, self._fetch, missing):
                     raise StoreCorrupt("some of its files are not on any reachable member")
-                await trio.to_thread.run_sync(unpack, self._blobs, files, target, self._root / FILES)
+                await trio.to_thread.run_sync(unpack, self._blobs, files, target, owner)
             paths.unpacked[bundle] = await trio.to_thread.run_sync(_open_for_steps, target.parent)
 
     # Delegation to the wrapped worker
@@ -190,6 +197,6 @@ def _chown_tree(staging: Path, owner: os.stat_result) -> None:
     for directory, _, names in os.walk(staging, topdown=False):
         for path in (*(os.path.join(directory, name) for name in names), directory):
             if path == directory:
-                os.chmod(path, 0o755)
+                os.chmod(path, 0o700 if path == str(staging) and not is_ours else 0o755)
             if not is_ours:
                 os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -10,7 +11,7 @@ from attrs import evolve
 from graft.errors import DiscoveryUnfit, GraftError, StoreCorrupt, UsageError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from graft.config import Loaded, Settings
     from graft.config.conversion import Violation
@@ -36,15 +37,31 @@ def check_member_executors(settings: Settings) -> Iterator[Violation]:
 
 
 def check_worker_user(settings: Settings) -> Iterator[Violation]:
-    """Check that the worker user exists. Permission to switch to it depends on who starts the member."""
+    """Check that the worker users exist. Permission to switch to them depends on who starts the member."""
     from graft.config.conversion import Violation
+    from graft.config.namespaces import namespace_settings
     from graft.worker.hosts.environment import find_user
 
-    try:
-        if settings.resources.worker_user:
-            find_user(settings.resources.worker_user)
-    except KeyError as error:
-        yield Violation(("resources", "worker_user"), error.args[0])
+    users: dict[tuple[str, ...], str] = {("resources",): settings.resources.worker_user}
+    users |= {("namespaces", name): own.worker_user for name, own in namespace_settings(settings.namespaces).items()}
+    for table, user in users.items():
+        try:
+            if user:
+                find_user(user)
+        except KeyError as error:
+            yield Violation((*table, "worker_user"), error.args[0])
+
+
+def check_isolation(root: Path, config_files: Sequence[str]) -> list[str]:
+    """Return warnings about the set-up of the member that uses `root`. Raises InvalidConfig."""
+    from graft.config import load
+    from graft.queries.history import FILES
+    from graft.server.isolation.diagnosis import NO_WORKER_USER, isolation_warnings
+
+    if config_files or "GRAFT_STORAGE__DIRECTORY" in os.environ:
+        settings = load(config_files, environ=os.environ, flags={"storage.directory": str(root)}).settings
+        return list(isolation_warnings(settings, config_files))
+    return [NO_WORKER_USER] if (root / "member.json").exists() and not any(root.glob(f"{FILES}-*")) else []
 
 
 def check_certificates(loaded: Loaded) -> None:

@@ -13,6 +13,7 @@ from graft import raft
 from graft.cluster.lease_times import LeaseTimes
 from graft.config import Settings
 from graft.config.binding import fill
+from graft.config.namespaces import namespace_settings
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.records import ClusterConfig
 from graft.engine_driver.environment import Offer, machine_capacity
@@ -23,7 +24,7 @@ from graft.queries.history import FILES, LOGS
 from graft.security.tls import TlsFiles
 from graft.transport.limits import Limits
 from graft.worker import HostSettings
-from graft.worker.settings import WorkerSettings
+from graft.worker.settings import NamespacePolicy, WorkerSettings
 
 SOCKET: Final = "socket"
 MAX_LEASE_GRACE: Final = 0.5  # seconds for steps to exit before the process supervisor kills them
@@ -121,4 +122,8 @@ def host_settings(settings: Settings, directory: Path) -> HostSettings:
         user=resources.worker_user or None,
         pass_environment=resources.worker_environment,
         builds_environments=resources.build_environments,
+        namespaces={
+            name: NamespacePolicy(own.worker_user, own.environment, own.executors)
+            for name, own in namespace_settings(settings.namespaces).items()
+        },
     )

@@ -10,24 +10,31 @@ from typing import Any
 import trio
 from attrs import frozen
 
+from graft.config.namespaces import namespace_settings
 from graft.embedded.run_environments import RunEnvironments
 from graft.engine_driver.host import Host
 from graft.environments.flow_base import base_directory
+from graft.errors import UsageError
 from graft.plan import Plan
 from graft.plan.executors import EXECUTOR_NAME, external_executors
 
 
 @frozen
 class ExecutorCheck:
-    """A `PlanCheck`. `configured` is the `executors` setting of this member."""
+    """A `PlanCheck`. `configured` and `namespaces` are this member's `executors` and `namespaces` settings."""
 
     host: Host
     environments: RunEnvironments
     configured: Mapping[str, Any]
+    namespaces: Mapping[str, Any]
 
     async def __call__(self, plan: Plan, base: Path | str, run_id: str) -> None:
         if not (names := external_executors(plan)):
             return
+        own = namespace_settings(self.namespaces).get(namespace := plan.namespace)
+        if own and own.executors and (forbidden := names.keys() - own.executors):
+            message = f"the namespace {namespace} may not use the executor `{min(forbidden)}`"
+            raise UsageError(message, hint=f"it may use {', '.join(own.executors)}")
         from graft.executors.definitions import check_executors, unknown_executor
 
         if (caller := self.environments.caller_of(run_id)) is not None:

@@ -25,6 +25,7 @@ from graft.cluster.member import ClusterMember
 from graft.cluster.operators import ClusterOperators
 from graft.cluster.shared_files import SharedFiles
 from graft.config import Settings
+from graft.config.namespaces import namespace_settings
 from graft.embedded.environment_handlers import with_environments
 from graft.embedded.jobs.service import open_jobs
 from graft.embedded.jobs.settings import JobSettings
@@ -35,6 +36,7 @@ from graft.interfaces import Clock, Store
 from graft.maintenance.backup import Backups
 from graft.maintenance.blob_collector import FileCollector
 from graft.maintenance.workspaces import WorkspaceWorker
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.observability.audit import REMOVED, TOKENS_CHANGED, Audit, AuditRecord
 from graft.platform.clocks import boottime
 from graft.queries.history import FILES, LOGS
@@ -59,6 +61,7 @@ from graft.server.configuration import (
 )
 from graft.server.executor_check import ExecutorCheck
 from graft.server.identity import ensure_identity, save_identity
+from graft.server.isolation.worker import Confinement
 from graft.server.join_handler import JoinHandler
 from graft.server.lifecycle import MemberProcess
 from graft.server.prober import Peers, Prober, Profile
@@ -73,7 +76,7 @@ from graft.transport.peers import PeerHub
 from graft.transport.server import open_server
 from graft.worker import HostedWorker, open_hosted_worker
 from graft.worker.hosts.caller_hosts import open_caller_hosts
-from graft.worker.hosts.environment import CONFIGURED_ENVIRONMENT, resolve_user
+from graft.worker.hosts.environment import CONFIGURED_ENVIRONMENT
 
 FETCH_TIMEOUT_SECONDS: Final = 5.0  # how long a client waits while a file is fetched from peers
 
@@ -108,7 +111,7 @@ async def open_member_process(
     probe is sent. Raises the same errors as `Factory.open`.
     """
     directory = Path(settings.storage.directory)
-    resolve_user(settings.resources.worker_user or None, None)  # validate the user before contacting peers
+    Confinement(host_settings(settings, directory), directory)  # validate the users before contacting peers
     objects = open_objects(settings.storage.files) if settings.storage.files else None
     check_web(settings, web)
     if settings.webhooks.listen:
@@ -182,8 +185,10 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
             parts.hub.set_address(id, address)
     BlobDirectory(parts.directory / FILES).clear_leftovers()
     hosting = host_settings(settings, parts.directory)
+    confinement = Confinement(hosting, parts.directory)
+    confinement.prepare()
     async with (
-        open_hosted_worker(hosting) as worker,
+        open_hosted_worker(hosting.for_namespace(DEFAULT_NAMESPACE)) as worker,
         open_caller_hosts(hosting) as hosts,
         trio.open_nursery() as nursery,
         AsyncExitStack() as stack,
@@ -207,10 +212,9 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         web_host = _install_handlers(parts, member, prober, files, collector, environments)
         async with trio.open_nursery() as starting:
             starting.start_soon(log_waiting, member, prober.foreign_members, tell)
-            carrying = ReplicatingWorker(environments, files, nursery)
-            await nursery.start(
-                member.run, WorkspaceWorker(carrying, member.host, parts.directory, nursery, files.fetch)
-            )
+            carrying = ReplicatingWorker(confinement.wrap(environments, nursery), files, nursery)
+            runner = WorkspaceWorker(carrying, member.host, parts.directory, nursery, files.fetch, confinement.blobs_of)
+            await nursery.start(member.run, runner)
             starting.cancel_scope.cancel()
         nursery.start_soon(files.run)  # noqa: ASYNC113 - no need to wait for start-up
         nursery.start_soon(collector.run)  # noqa: ASYNC113
@@ -295,6 +299,9 @@ def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:
         max_result_bytes=settings.engine.max_result_size,
     )
     member.host.max_waiting_bytes = settings.engine.result_buffer
+    member.host.namespace_variables = {
+        name: own.environment for name, own in namespace_settings(settings.namespaces).items()
+    }
     member.pruner.default = run_retention(settings)
     member.indexer.directory = parts.directory
     member.host.values.sealer = SecretCipher(settings.security.secrets_key.reveal(), parts.directory / KEY_FILE)
@@ -356,7 +363,7 @@ def _install_handlers(
         read_barrier=member.runs.fresh,
         fetch=partial(files.fetch, seconds=FETCH_TIMEOUT_SECONDS),
         replicate=files.replicate,
-        check_plan=ExecutorCheck(member.host, environments, serving.settings.executors),
+        check_plan=ExecutorCheck(member.host, environments, serving.settings.executors, serving.settings.namespaces),
     )
     serving.dispatch.handlers |= {
         "Cluster": {**cluster_handlers(operators), **probing},

@@ -6,7 +6,11 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from attrs import field, frozen, validators
+from attrs import evolve, field, frozen, validators
+
+from graft.namespaces import DEFAULT_NAMESPACE
+
+LOCAL = "local"  # among the executors of a namespace: the member itself
 
 
 @frozen
@@ -27,16 +31,43 @@ class WorkerSettings:
 
 
 @frozen
+class NamespacePolicy:
+    """Where and as whom the steps of a namespace run."""
+
+    user: str = ""
+    environment: Mapping[str, str] = field(factory=dict, repr=False)
+    executors: tuple[str, ...] = ()  # empty allows all
+
+    @property
+    def runs_locally(self) -> bool:
+        return not self.executors or LOCAL in self.executors
+
+
+@frozen
 class HostSettings:
     """Settings of worker hosts. `worker` applies to the `Worker` in each host, so its limits are per host."""
 
     worker: WorkerSettings = field(factory=WorkerSettings)
     hosts: int = field(default=2, validator=validators.ge(1))
     attempts_per_host: int = field(default=1024, validator=validators.ge(1))  # in flight; others wait in the member
-    user: str | None = None  # name or UID; requires root
+    user: str | None = None  # name or UID; see `graft.platform.privileges`
     group: str | None = None  # name or GID; defaults to the user's group
     environment: Mapping[str, str] = field(factory=dict)  # extra variables for hosts and their steps
     pass_environment: tuple[str, ...] = ()  # variables inherited from the member; `*` is a wildcard
     builds_environments: bool = False  # install the Python dependencies that flows declare
     hang_seconds: float = 0.5  # a host that is unresponsive for this long gets no new attempts
     lease_grace_ms: int = 500  # between lease expiry and SIGKILL
+    namespaces: Mapping[str, NamespacePolicy] = field(factory=dict)
+
+    def policy(self, namespace: str) -> NamespacePolicy:
+        return self.namespaces.get(namespace) or NamespacePolicy()
+
+    def for_namespace(self, namespace: str) -> HostSettings:
+        """Return the settings for a namespace's hosts. The passed variables are secrets of the default namespace."""
+        policy = self.policy(namespace)
+        return evolve(
+            self,
+            user=policy.user or self.user,
+            environment={**self.environment, **policy.environment},
+            pass_environment=self.pass_environment if namespace == DEFAULT_NAMESPACE else (),
+        )

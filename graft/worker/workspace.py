@@ -26,6 +26,7 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
     follows_reuse: bool = False  # the result of an earlier step came from the cache or from another run
     packages: str = ""  # a digest of the Python environment that the flow declares
     warning: str = ""  # for the step's log: why that environment is not used
+    is_confined: bool = False  # the member has privileges that the run lacks, so it must not read files for its jobs
 
     @property
     def ledger(self) -> str:

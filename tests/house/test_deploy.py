@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -12,7 +13,9 @@ from typing import Any
 import pytest
 
 from graft.config import Settings, load, unfit_for_serving
+from graft.platform.privileges import CAPABILITIES
 from graft.server.lifecycle import ARCHIVE_SECONDS, DEREGISTER_SECONDS, HAND_OVER_SECONDS, RELEASE_SECONDS
+from tests.support.programs import find_program
 
 yaml = pytest.importorskip("yaml")
 ROOT = Path(__file__).resolve().parents[2]
@@ -47,7 +50,8 @@ def test_compose_services_have_valid_settings() -> None:
         assert settings.node_id == name
         assert settings.discovery.initial_set() == tuple(services)
         assert settings.transport.advertise_address == f"{name}:{settings.transport.listen_port}"
-        assert f"--member {name}" in certs["command"]
+        assert settings.resources.worker_user
+        assert (service["cap_drop"], service["cap_add"]) == (["ALL"], list(CAPABILITIES))
         assert settings.security.cert_file.endswith(f"/{name}.crt")
         mounts = dict(each.split(":")[:2] for each in service["volumes"])
         assert mounts.keys() <= compose["volumes"].keys()
@@ -57,11 +61,27 @@ def test_compose_services_have_valid_settings() -> None:
         assert float(service["stop_grace_period"].rstrip("s")) > STOP_SECONDS
 
 
+def test_compose_gives_each_member_only_its_own_key(tmp_path: Path) -> None:
+    command = [find_program("docker-compose"), "-f", DEPLOY / "compose" / "compose.yaml", "config"]
+    variables = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}", "DOCKER_HOST": f"unix://{tmp_path}/none"}
+    subprocess.run(command, env=variables, capture_output=True, check=True)
+    services = yaml.safe_load(command[2].read_text())["services"]
+    certs = services.pop("certs")
+    for volume, target in (mount.split(":") for mount in certs["volumes"]):
+        assert target == f"{certs['working_dir']}/{volume}"
+        (tmp_path / volume).mkdir()
+    subprocess.run([word.replace("$$", "$") for word in certs["command"]], cwd=tmp_path, env=variables, check=True)
+    for name, service in services.items():
+        keys = [key for mount in service["volumes"] for key in tmp_path.glob(f"{mount.partition(':')[0]}/*.key")]
+        assert [(key.name, key.stat().st_mode & 0o777) for key in keys] == [(f"{name}.key", 0o600)]
+
+
 def test_systemd_unit_allows_graceful_shutdown() -> None:
     unit = ConfigParser(interpolation=None)
     unit.optionxform = str  # type: ignore[assignment,method-assign]
     unit.read(UNIT)
     service = unit["Service"]
+    assert service["AmbientCapabilities"].split() == [f"CAP_{name}" for name in CAPABILITIES]
     assert service["KillMode"] == "mixed"
     assert float(service["TimeoutStopSec"]) > STOP_SECONDS
     assert service["RestartPreventExitStatus"] == "2"

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from graft.config import Settings, load, unfit_for_serving
+from graft.platform.privileges import CAPABILITIES
 from graft.raft import RaftMember
 from graft.server.bootstrap import FoundCluster, PeerState, Wait, decide
 from graft.server.identity import DirectoryIdentity
@@ -41,7 +42,19 @@ def test_every_pod_has_valid_settings(objects: dict[str, Any], tmp_path: Path) -
         assert settings.node_id == pod
         assert list(settings.discovery.initial_set()) == pods
         assert settings.transport.advertise_address == f"{pod}.{spec['serviceName']}:{settings.transport.listen_port}"
-        assert settings.security.cert_file.endswith(f"/{pod}.crt")
+
+
+def test_steps_are_isolated_and_a_pod_mounts_only_its_own_key(objects: dict[str, Any], tmp_path: Path) -> None:
+    settings = settings_of(objects, "graft-0", tmp_path)
+    (container,) = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    assert settings.resources.worker_user
+    assert container["securityContext"]["capabilities"] == {"drop": ["ALL"], "add": list(CAPABILITIES)}
+    mounts = [mount for mount in container["volumeMounts"] if mount["name"] == "certs"]
+    assert {mount["mountPath"]: mount.get("subPath") or mount["subPathExpr"] for mount in mounts} == {
+        settings.security.ca_file: "ca.crt",
+        settings.security.cert_file: "$(POD_NAME).crt",
+        settings.security.key_file: "$(POD_NAME).key",
+    }
 
 
 def test_manifests_are_consistent(objects: dict[str, Any], tmp_path: Path) -> None:

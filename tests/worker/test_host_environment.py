@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import pwd
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -14,7 +13,6 @@ import graft
 from graft.errors import UsageError
 from graft.worker import HostSettings, open_hosted_worker
 from graft.worker.hosts.environment import HostUser, host_environment, resolve_user
-from graft.worker.settings import WorkerSettings
 
 OURS = {
     "PATH": "/bin",
@@ -72,12 +70,13 @@ async def test_unknown_user_or_group_is_rejected(user: str | None, group: str | 
     assert caught.value.message == message
 
 
-def test_only_root_may_switch_user(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_switching_user_needs_capabilities(monkeypatch: pytest.MonkeyPatch) -> None:
     other = next(entry for entry in pwd.getpwall() if entry.pw_uid not in (0, 65534))
     nobody = pwd.getpwuid(65534)
     monkeypatch.setattr(os, "geteuid", lambda: nobody.pw_uid)
     monkeypatch.setattr(os, "getegid", lambda: nobody.pw_gid)
-    with pytest.raises(UsageError, match=f"cannot run as {other.pw_name}.*only root may change its user"):
+    monkeypatch.setattr("graft.worker.hosts.environment.missing_capabilities", lambda: ["KILL"])
+    with pytest.raises(UsageError, match=f"cannot run as {other.pw_name}.*lacks CAP_KILL"):
         resolve_user(other.pw_name, None)
     assert resolve_user(nobody.pw_name, None) is None, "that is who we are"
     assert resolve_user(None, None) is None
@@ -85,44 +84,9 @@ def test_only_root_may_switch_user(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_becoming_another_user_is_permanent() -> None:
-    code = """
-import os
-from graft.worker.hosts.environment import switch_user, resolve_user
-who = resolve_user("nobody", None)
-switch_user(who)
-print(*os.getresuid(), *os.getresgid(), *os.getgroups())
-for back in (os.seteuid, os.setegid, os.setgid):
-    try:
-        back(0)
-    except PermissionError:
-        continue
-    raise SystemExit("it could go back")
-"""
-    root = str(Path(graft.__file__).parent.parent)
-    done = subprocess.run([sys.executable, "-c", code], env=os.environ | {"PYTHONPATH": root}, capture_output=True)
-    entry = pwd.getpwnam("nobody")
+    user = resolve_user("nobody", None)
+    done = subprocess.run(
+        user.command(["/bin/sh", "-c", "id -u; id -ru; id -g; id -rg; id -G"]), capture_output=True, cwd="/"
+    )
     assert (done.returncode, done.stderr) == (0, b"")
-    uid, gid = entry.pw_uid, entry.pw_gid
-    assert done.stdout.decode().split() == list(map(str, [uid] * 3 + [gid] * 3 + os.getgrouplist("nobody", gid)))
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-async def test_step_user_can_access_only_its_directories(tmp_path: Path) -> None:
-    data = tmp_path / "data"
-    data.mkdir(mode=0o700)
-    for each in (tmp_path, *tmp_path.parents):
-        if each.name.startswith(("pytest-", "popen-", "test_")):
-            each.chmod(0o755)
-    settings = HostSettings(WorkerSettings(data / "logs", data / "files"), user="nobody")
-    async with open_hosted_worker(settings):
-        pass
-    nobody = pwd.getpwnam("nobody")
-
-    def succeeds(command: str, group: int) -> bool:
-        as_who = {"user": nobody.pw_uid, "group": group, "extra_groups": []}
-        done = subprocess.run(command, shell=True, cwd=tmp_path, capture_output=True, **as_who)  # type: ignore[call-overload]
-        return bool(done.returncode == 0)
-
-    assert succeeds("touch data/logs/a data/files/a", nobody.pw_gid)
-    assert not succeeds("ls data", nobody.pw_gid)
-    assert not succeeds("ls data/logs", 12345)
+    assert list(map(int, done.stdout.split())) == [user.uid, user.uid, user.gid, user.gid, *user.groups]

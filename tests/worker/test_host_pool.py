@@ -10,7 +10,6 @@ import json
 import os
 import random
 import signal
-import subprocess
 import sys
 import time
 import uuid
@@ -352,33 +351,6 @@ async def test_hosts_run_as_the_configured_user_and_group(tmp_path: Path) -> Non
     async with hosts(tmp_path, 1, user="root", group="1") as bench:
         assert json.loads((await bench.run("id -u; id -g")).value or b"") == "0\n1"
         assert bench.log() == ["out 0", "out 1"]
-    assert (tmp_path / "logs").stat().st_gid == 1
-
-
-def _nobody_can_run_us() -> bool:
-    command = [sys.executable, "-P", "-c", "import graft, tests.support.attempts"]
-    environment = {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
-    try:
-        return subprocess.run(command, user="nobody", env=environment, cwd="/", capture_output=True).returncode == 0
-    except OSError:
-        return False
-
-
-async def test_dedicated_user_cannot_read_the_member_key(tmp_path: Path) -> None:
-    if os.geteuid() != 0 or not _nobody_can_run_us():
-        pytest.skip("needs root, and a Python that nobody can read")
-    for directory in (tmp_path, *tmp_path.parents):
-        if directory.stat().st_uid == os.geteuid() and directory.name.startswith(("pytest-", "popen-", "test_")):
-            directory.chmod(0o755)
-    key = tmp_path / "member.key"
-    key.write_text("the key")
-    key.chmod(0o600)
-    async with hosts(tmp_path, 1, user="nobody") as bench:
-        outcome = await bench.run(f"id -un; cat {key}")
-        assert outcome.error is not None
-        assert outcome.error.detail.endswith("Permission denied")
-        assert bench.log()[0] == "out nobody"
-        assert (await begin(bench, "environment_of", pid=os.getpid()).wait()).status == "failed"
 
 
 async def test_death_of_the_guardian(tmp_path: Path) -> None:

@@ -4,6 +4,10 @@ name: graft
 
 x-member: &member
   image: graft
+  user: "0" # Docker grants capabilities to no other user; steps run as graft-steps, without any
+  cap_drop: [ALL]
+  cap_add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID]
+  security_opt: ["no-new-privileges:true"]
   depends_on:
     certs: { condition: service_completed_successfully }
   stop_grace_period: 90s # longer than a graceful shutdown
@@ -20,6 +24,7 @@ x-settings: &settings
   GRAFT_DISCOVERY__FOUNDERS: graft-0,graft-1,graft-2
   GRAFT_TRANSPORT__LISTEN_HOST: 0.0.0.0
   GRAFT_STORAGE__DIRECTORY: /var/lib/graft
+  GRAFT_RESOURCES__WORKER_USER: graft-steps
   GRAFT_SECURITY__CA_FILE: /etc/graft/certs/ca.crt
   GRAFT_OBSERVABILITY__HTTP_LISTEN: 127.0.0.1:7480
 
@@ -29,9 +34,19 @@ services:
     build:
       context: ../../..
       dockerfile: examples/deploy/compose/Dockerfile
-    command: graft certs dev /etc/graft/certs --cluster graft --member graft-0 --member graft-1 --member graft-2
+    user: "0"
+    command: # the keys of the CA and the clients stay in a volume that no member mounts
+      - sh
+      - -ec
+      - |
+        graft certs dev certs --cluster graft --member graft-0 --member graft-1 --member graft-2
+        for n in 0 1 2; do cp -p certs/ca.crt certs/graft-$$n.crt certs/graft-$$n.key certs-$$n; done
+    working_dir: /etc/graft
     volumes:
       - certs:/etc/graft/certs
+      - certs-0:/etc/graft/certs-0
+      - certs-1:/etc/graft/certs-1
+      - certs-2:/etc/graft/certs-2
 
   graft-0:
     <<: *member
@@ -42,7 +57,7 @@ services:
       GRAFT_SECURITY__CERT_FILE: /etc/graft/certs/graft-0.crt
       GRAFT_SECURITY__KEY_FILE: /etc/graft/certs/graft-0.key
     volumes:
-      - certs:/etc/graft/certs:ro
+      - certs-0:/etc/graft/certs:ro
       - data-0:/var/lib/graft
     ports:
       - 127.0.0.1:7400:7400
@@ -56,7 +71,7 @@ services:
       GRAFT_SECURITY__CERT_FILE: /etc/graft/certs/graft-1.crt
       GRAFT_SECURITY__KEY_FILE: /etc/graft/certs/graft-1.key
     volumes:
-      - certs:/etc/graft/certs:ro
+      - certs-1:/etc/graft/certs:ro
       - data-1:/var/lib/graft
 
   graft-2:
@@ -68,11 +83,14 @@ services:
       GRAFT_SECURITY__CERT_FILE: /etc/graft/certs/graft-2.crt
       GRAFT_SECURITY__KEY_FILE: /etc/graft/certs/graft-2.key
     volumes:
-      - certs:/etc/graft/certs:ro
+      - certs-2:/etc/graft/certs:ro
       - data-2:/var/lib/graft
 
 volumes:
   certs:
+  certs-0:
+  certs-1:
+  certs-2:
   data-0:
   data-1:
   data-2:

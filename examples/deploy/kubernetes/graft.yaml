@@ -65,6 +65,9 @@ data:
     [storage]
     directory = "/var/lib/graft"
 
+    [resources]
+    worker_user = "graft-steps"
+
     [security]
     ca_file = "/etc/graft/certs/ca.crt"
 
@@ -88,20 +91,23 @@ spec:
     spec:
       serviceAccountName: graft
       terminationGracePeriodSeconds: 90 # longer than a graceful shutdown
-      securityContext: { runAsNonRoot: true, runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000 }
+      securityContext: { runAsUser: 0, runAsGroup: 0, seccompProfile: { type: RuntimeDefault } }
       containers:
         - name: graft
           image: registry.example.org/graft:1
           args: [graft, serve, --config, /etc/graft/graft.toml]
+          securityContext: # only what it takes to run steps as another user
+            allowPrivilegeEscalation: false
+            capabilities: { drop: [ALL], add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID] }
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: GRAFT_TRANSPORT__ADVERTISE_ADDRESS
               value: $(POD_NAME).graft:7400
             - name: GRAFT_SECURITY__CERT_FILE
-              value: /etc/graft/certs/$(POD_NAME).crt
+              value: /etc/graft/certs/member.crt
             - name: GRAFT_SECURITY__KEY_FILE
-              value: /etc/graft/certs/$(POD_NAME).key
+              value: /etc/graft/certs/member.key
           ports:
             - { name: graft, containerPort: 7400 }
             - { name: http, containerPort: 7480 }
@@ -121,12 +127,14 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/graft }
             - { name: settings, mountPath: /etc/graft/graft.toml, subPath: graft.toml }
-            - { name: certs, mountPath: /etc/graft/certs, readOnly: true }
+            - { name: certs, mountPath: /etc/graft/certs/ca.crt, subPath: ca.crt }
+            - { name: certs, mountPath: /etc/graft/certs/member.crt, subPathExpr: $(POD_NAME).crt }
+            - { name: certs, mountPath: /etc/graft/certs/member.key, subPathExpr: $(POD_NAME).key }
       volumes:
         - name: settings
-          configMap: { name: graft }
+          configMap: { name: graft, defaultMode: 0400 }
         - name: certs
-          secret: { secretName: graft-certs, defaultMode: 0440 }
+          secret: { secretName: graft-certs, defaultMode: 0400 }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

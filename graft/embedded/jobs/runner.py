@@ -205,7 +205,7 @@ class ExternalRunner:
         task.settle(task.assignment, outcome)
 
     async def _cached_outcome(self, task: _Task, local: Callable[[], AttemptRunner]) -> Outcome | None:
-        if task.assignment.node.cache is None or task.attempt.may_run or task.is_cancelled:
+        if task.assignment.recall is None or task.attempt.may_run or task.is_cancelled:
             return None
         send, receive = trio.open_memory_channel[Outcome](1)
         local().start(replace(task.assignment, cache_only=True), lambda _, outcome: send.send_nowait(outcome))

@@ -15,6 +15,7 @@ from graft.blobs import PIECE, BlobDirectory
 from graft.blobs.payloads import BlobPayloads
 from graft.files import check_regular
 from graft.plan.spilled import MARK, load
+from graft.platform.privileges import missing_capabilities
 
 _DIRECTORY_FLAGS: Final = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY | os.O_NOFOLLOW
 
@@ -64,8 +65,8 @@ def open_directory(path: str, *, create: bool = False) -> Iterator[int]:
 
 
 def inherit_owner(name: str, directory: int) -> None:
-    """Give a path that root created to the owner of its directory, who runs the local steps."""
-    if os.geteuid() == 0 and (owner := os.fstat(directory)).st_uid != 0:
+    """Give a path that a privileged member created to the owner of its directory, who runs the local steps."""
+    if (owner := os.fstat(directory)).st_uid not in (0, os.geteuid()) and "CHOWN" not in missing_capabilities():
         os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
 
 

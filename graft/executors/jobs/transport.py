@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -79,9 +78,6 @@ class JobTransport:
         self._runs: dict[object, RunFiles] = {}
         self._attempts: dict[str, _Attempt] = {}
         self._staging, self._collecting = trio.CapacityLimiter(THREADS), trio.CapacityLimiter(THREADS)
-        self._is_privileged = False  # local steps run as another user, so Graft must not read files for them
-        with suppress(OSError):
-            self._is_privileged = blobs is not None and os.geteuid() == 0 and blobs.directory.stat().st_uid != 0
 
     # Staging
 
@@ -94,7 +90,7 @@ class JobTransport:
             encoded = encode_node(node)
             narrowed = replace(assignment, lookup=partial(_look_up, assignment))
             start = wire.make_start(0, 0, names_read(node, has_state=bool(assignment.state)), narrowed, 0.0)
-            declared = resolve_declared(assignment, origin.variables, reads_files=not self._is_privileged)
+            declared = resolve_declared(assignment, origin.variables, reads_files=not assignment.workspace.is_confined)
             start, secrets = split_secrets(start, encoded.decode(), declared)
             variables = secrets.as_variables()
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
@@ -144,16 +140,15 @@ class JobTransport:
 
     def _files(self, start: wire.Start, run: RunFiles, started_at: float, node: Node) -> Files:
         base = start.base.resolve()
-        if not self._is_privileged:
-            start.workspace.make_scratch()
+        start.workspace.make_scratch()
         if self._is_shared:
             return Files(base, run.directory, (), problem="`shared_filesystem` is true, so no copy was sent")
-        if self._is_privileged and not start.workspace.bundle:
-            raise JobRejected("a member with a worker user sends only bundles to jobs: run without --no-bundle")
+        if start.workspace.is_confined and not start.workspace.bundle:
+            raise JobRejected("a member that isolates steps sends only bundles to jobs: run without --no-bundle")
         with run.lock:
             files = replace(run.snapshot(started_at), base=base)
             files = replace(files, problem=files.problem or run.omitted_input(node, start.values))
-        if self._is_shared is None and not self._is_privileged:
+        if self._is_shared is None and not start.workspace.is_confined:
             return replace(files, identity=directory_identity(base, run.directory, start.workspace.scratch))
         if files.problem:
             raise JobRejected(files.problem)

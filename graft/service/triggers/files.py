@@ -16,8 +16,10 @@ import trio
 
 from graft.engine.triggers import receipt_key, receipt_prefix
 from graft.errors import UsageError
+from graft.queries.history import BUNDLES, FILES, LOGS
 from graft.service.triggers.firing import ActiveTrigger, Event
 from graft.service.triggers.receipts import EXPIRY_INTERVAL_SECONDS, expire_receipts
+from graft.worker.workspace import SCRATCH
 
 MAX_FILES: Final = 100_000
 PARTIAL_SUFFIXES: Final = (".tmp", ".temp", ".part", ".partial", ".filepart", ".crdownload", "~")
@@ -72,6 +74,8 @@ class FileSource:
         started_at = host.environment.clock.monotonic()
         try:
             files = list(find_files(declared.source, declared.marker))
+            if (logs := host.environment.log_directory) is not None:
+                files = _without_run_data(files, logs.parent)
         except (OSError, ValueError) as error:
             reason = getattr(error, "strerror", error)
             raise UsageError(f"member {host.member} cannot scan {declared.source}: {reason}") from None
@@ -89,6 +93,14 @@ class FileSource:
         present = await trio.to_thread.run_sync(lambda: {receipt_key(name, file.id) for file in self._first_seen})
         await expire_receipts(self._trigger.host, receipt_prefix(name), renew=present)
         self._next_expiry = trio.current_time() + EXPIRY_INTERVAL_SECONDS
+
+
+def _without_run_data(files: list[FileVersion], data: Path) -> list[FileVersion]:
+    """Omit the files that Graft stores for runs, whose names would reveal the runs and blobs of other namespaces."""
+    stored = re.compile(rf"{re.escape(str(data.resolve()))}/({FILES}(-\d+)?|{LOGS}|{SCRATCH}|{BUNDLES})(/|$)")
+    parents = {os.path.dirname(file.path) for file in files}
+    hidden = {parent for parent in parents if stored.match(os.path.realpath(parent))}
+    return [file for file in files if os.path.dirname(file.path) not in hidden]
 
 
 def _event(file: FileVersion) -> Event:

@@ -17,6 +17,7 @@ from graft.api.validation import read_json
 from graft.engine.triggers import FAILED
 from graft.engine_driver.host import Host
 from graft.errors import Denied, ExpressionError, Rejected, RunConflict, UsageError
+from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
 from graft.plan.tags import escape_input
 from graft.service.triggers.firing import ActiveTrigger, Event, Firing, evaluate
 from graft.worker.failures import StepFailure
@@ -116,7 +117,9 @@ async def _read_secret(trigger: ActiveTrigger) -> bytes:
     if secret is None:
         raise UsageError("the webhook has no secret")
     if secret.source == "env":
-        source, value = f"the environment variable {secret.ref}", os.environ.get(secret.ref, "")
+        source, namespace = f"the environment variable {secret.ref}", namespace_of(trigger.flow)
+        inherited = os.environ.get(secret.ref, "") if namespace == DEFAULT_NAMESPACE else ""
+        value = trigger.host.namespace_variables.get(namespace, {}).get(secret.ref, inherited)
     else:
         source = f"the file {secret.ref}"
         try:

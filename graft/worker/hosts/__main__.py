@@ -12,7 +12,6 @@ import signal
 import socket
 import sys
 
-from graft.worker.hosts.environment import switch_user
 from graft.worker.hosts.wire import FROM_MEMBER, FrameReader, Hello, MemberMessage
 from graft.worker.processes.fork_signals import reset_signals_in_forks
 from graft.worker.processes.stop_signals import STOP_SIGNALS, record_signal
@@ -51,8 +50,6 @@ def main() -> None:
     channel = take_channel()
     frames = FrameReader(FROM_MEMBER)
     hello, pending = read_hello(channel, frames)
-    if hello.user is not None:
-        switch_user(hello.user)
     if hello.umask is not None:
         os.umask(hello.umask)
     sys.path += [entry for entry in hello.import_path if entry not in sys.path]

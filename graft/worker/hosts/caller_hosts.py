@@ -2,6 +2,8 @@
 
 Each command gets a dedicated host, so its steps see freshly imported modules and no state of other runs. To bound
 memory, commands with identical environments share a host once `MAX_DEDICATED` hosts exist.
+
+Namespaces never share a host. On a member, each one besides the default also gets its configured hosts from here.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 from attrs import Factory, define, evolve
 
+from graft.namespaces import namespace_of
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.processes.supervisor_client import SupervisorClient, open_supervisor
 from graft.worker.settings import HostSettings
@@ -27,7 +30,8 @@ IDLE_SECONDS: Final = 60.0  # then a waiting run's host is stopped until its nex
 
 @define(eq=False)
 class _Entry:
-    environment: CallerEnvironment
+    namespace: str
+    environment: CallerEnvironment | None  # None: the configured one
     flow: str
     worker: HostedWorker
     used_at: float = Factory(trio.current_time)
@@ -38,7 +42,7 @@ class CallerHosts:
     """A pool of hosted workers that start on demand. Cancelling `nursery` stops them."""
 
     def __init__(self, settings: HostSettings, supervisor: SupervisorClient, nursery: trio.Nursery) -> None:
-        self.settings, self.nursery = evolve(settings, hosts=1), nursery
+        self.settings, self.nursery = settings, nursery
         self._supervisor = supervisor
         self._entries: list[_Entry] = []
         self._by_run: dict[str, tuple[CallerEnvironment, _Entry]] = {}
@@ -52,25 +56,36 @@ class CallerHosts:
         """Return the worker for a run. Only runs of the same `flow` share one."""
         previous, entry = self._by_run.get(run_id, (None, None))
         if entry is None or previous is not environment:
-            entry = self._shareable(flow, environment) or self._start(flow, environment)
+            namespace = namespace_of(run_id)
+            entry = self._shareable(namespace, flow, environment) or self._start(namespace, flow, environment)
             self._by_run[run_id] = environment, entry
         entry.used_at = trio.current_time()
         return entry.worker
 
-    def _shareable(self, flow: str, environment: CallerEnvironment) -> _Entry | None:
+    def configured_worker(self, namespace: str) -> HostedWorker:
+        """Return the worker with the configured environment of a namespace."""
+        matches = (entry for entry in self._entries if entry.namespace == namespace and entry.environment is None)
+        entry = next(matches, None) or self._start(namespace, "", None)
+        entry.used_at = trio.current_time()
+        return entry.worker
+
+    def _shareable(self, namespace: str, flow: str, environment: CallerEnvironment) -> _Entry | None:
         is_crowded = len(self._entries) >= MAX_DEDICATED
         for entry in reversed(self._entries):
+            if entry.namespace != namespace or entry.environment is None:
+                continue
             may_share = entry.flow == flow and (is_crowded or entry.environment.pid == environment.pid)
             if may_share and entry.environment.equals_apart_from_pid(environment):
                 return entry
         return None
 
-    def _start(self, flow: str, environment: CallerEnvironment) -> _Entry:
+    def _start(self, namespace: str, flow: str, environment: CallerEnvironment | None) -> _Entry:
         from graft.worker.hosts.environment import resolve_user
         from graft.worker.hosts.pool import HostedWorker
 
-        user = resolve_user(self.settings.user, self.settings.group)
-        entry = _Entry(environment, flow, HostedWorker(self.settings, self._supervisor, user, environment))
+        settings = evolve(self.settings.for_namespace(namespace), hosts=1 if environment else self.settings.hosts)
+        user = resolve_user(settings.user, settings.group)
+        entry = _Entry(namespace, environment, flow, HostedWorker(settings, self._supervisor, user, environment))
         entry.worker.lease(self._lease)
         entry.worker.limit_slots(self._slots)
         self._entries.append(entry)
@@ -82,6 +97,7 @@ class CallerHosts:
         """Stop the workers whose runs have finished, or have executed nothing for `IDLE_SECONDS`."""
         now = trio.current_time()
         needed = {entry for run_id, (_, entry) in self._by_run.items() if run_id in live_runs}
+        needed |= {entry for entry in self._entries if entry.environment is None}
         for entry in self._entries:
             if entry.worker.running():
                 entry.used_at = now

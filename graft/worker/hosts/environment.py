@@ -9,7 +9,7 @@ from __future__ import annotations
 import grp
 import os
 import pwd
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -17,6 +17,7 @@ from attrs import frozen
 
 from graft import version
 from graft.errors import UsageError
+from graft.platform.privileges import command_as, missing_capabilities
 
 ALLOWED = (
     "PATH",
@@ -36,6 +37,7 @@ ALLOWED = (
     *("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"),
     *("http_proxy", "https_proxy", "all_proxy", "no_proxy"),
 )
+MAX_UID = 2**31 - 1
 DENIED = ("GRAFT_*",)  # the member's own settings
 CONFIGURED_ENVIRONMENT = (
     "the server's configured environment: basic variables such as PATH and HOME, "
@@ -52,6 +54,14 @@ class HostUser:
     groups: tuple[int, ...]
     variables: Mapping[str, str]  # HOME, USER and the like
 
+    def command(self, command: Sequence[str]) -> tuple[str, ...]:
+        """Return a command line that executes `command` as this user."""
+        return command_as(self.uid, self.gid, self.groups, command)
+
+    def blob_directory(self, store: Path) -> Path:
+        """Return the directory that this user's hosts use instead of the member's blob store."""
+        return store.with_name(f"{store.name}-{self.uid}")
+
 
 def resolve_user(user: str | None, group: str | None) -> HostUser | None:
     """Return the user that hosts must switch to, or None if no switch is needed.
@@ -61,27 +71,36 @@ def resolve_user(user: str | None, group: str | None) -> HostUser | None:
     if user is None and group is None:
         return None
     try:
-        entry = pwd.getpwuid(os.geteuid()) if user is None else find_user(user)
-        gid = entry.pw_gid if group is None else _group(group)
+        target = describe_user(user, group)
     except KeyError as error:
         raise UsageError(f"worker hosts cannot be started: {error.args[0]}") from None
-    if os.geteuid() != 0:
-        if (entry.pw_uid, gid) == (os.geteuid(), os.getegid()):
-            return None
-        raise UsageError(
-            f"worker hosts cannot run as {entry.pw_name} ({entry.pw_uid}:{gid}): only root may change its user",
-            hint=f"start graft as root or as {entry.pw_name}, or unset the worker user",
-        )
+    if not (missing := missing_capabilities()):
+        return target
+    if (target.uid, target.gid) == (os.geteuid(), os.getegid()):
+        return None
+    raise UsageError(
+        f"worker hosts cannot run as {target.variables['USER']} ({target.uid}:{target.gid}): "
+        f"the member lacks {', '.join(f'CAP_{name}' for name in missing)}",
+        hint="grant these capabilities (`AmbientCapabilities` in systemd), start graft as root, or unset `worker_user`",
+    )
+
+
+def describe_user(user: str | None, group: str | None) -> HostUser:
+    """Look up a user and its groups. Raises KeyError with a user-facing message."""
+    entry = find_user(user or str(os.geteuid()))
+    gid = entry.pw_gid if group is None else _group(group)
     groups = tuple(os.getgrouplist(entry.pw_name, gid))
     variables = {"HOME": entry.pw_dir, "USER": entry.pw_name, "LOGNAME": entry.pw_name, "SHELL": entry.pw_shell}
     return HostUser(entry.pw_uid, gid, groups, variables)
 
 
 def find_user(name: str) -> pwd.struct_passwd:
-    """Look up a user by name or UID. Raises KeyError with a user-facing message."""
+    """Look up a user by name or UID. A UID needs no account. Raises KeyError with a user-facing message."""
     try:
         return pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
-    except KeyError:
+    except (KeyError, ValueError):
+        if name.isdecimal() and int(name) <= MAX_UID:
+            return pwd.struct_passwd((name, "", int(name), int(name), "", "/", "/bin/sh"))
         raise KeyError(f"there is no user {name}") from None
 
 
@@ -90,13 +109,6 @@ def _group(name: str) -> int:
         return int(name) if name.isdecimal() else grp.getgrnam(name).gr_gid
     except KeyError:
         raise KeyError(f"there is no group {name}") from None
-
-
-def switch_user(user: HostUser) -> None:
-    """Switch user permanently. The caller must exit on OSError, or steps would run as root."""
-    os.setgroups(user.groups)
-    os.setregid(user.gid, user.gid)
-    os.setreuid(user.uid, user.uid)  # setting the real ID also sets the saved one
 
 
 def host_environment(

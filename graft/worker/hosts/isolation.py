@@ -86,7 +86,7 @@ class IsolatedHosts:
             if host.process.down_reason is None:
                 return host
         path = [entry for entry in sys.path if entry and not is_flow_directory(entry)]
-        greeting = make_hello(self._settings, None, path)
+        greeting = make_hello(self._settings, path)
         try:
             process = await start_host(
                 self._supervisor, with_graft_on_path(os.environ), working_directory(), greeting, is_silent=True

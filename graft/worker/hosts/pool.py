@@ -12,11 +12,9 @@ from __future__ import annotations
 
 import contextlib
 import os
-import stat
 import time
 from collections import deque
 from collections.abc import AsyncIterator
-from pathlib import Path
 
 import attrs
 import trio
@@ -32,6 +30,7 @@ from graft.worker.hosts import wire
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.hosts.environment import HostUser, host_environment, resolve_user
 from graft.worker.hosts.process import (
+    COMMAND,
     HostedAttempt,
     HostProcess,
     lost_outcome,
@@ -44,7 +43,6 @@ from graft.worker.logs.store import LogStore
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorClient, SupervisorLost, open_supervisor
 from graft.worker.python.exceptions import unwrap_group
 from graft.worker.settings import HostSettings
-from graft.worker.workspace import SCRATCH
 
 BUSY_PING_SECONDS = 0.1
 IDLE_PING_SECONDS = 1.0
@@ -370,15 +368,18 @@ class HostedWorker:
 
     async def _start_host(self) -> HostProcess:
         settings, caller, user = self._settings, self._caller, self._user
-        greeting = make_hello(settings.worker, user, umask=None if caller is None else caller.umask)
+        worker, command = settings.worker, COMMAND if caller is None else caller.host_command()
+        if user is not None:
+            worker = attrs.evolve(worker, file_dir=worker.file_dir and user.blob_directory(worker.file_dir))
+            command = user.command(command)
+        greeting = make_hello(worker, umask=None if caller is None else caller.umask)
         if caller is None:
             variables = host_environment(os.environ, settings.pass_environment, settings.environment, user)
-            return await start_host(self._supervisor, variables, working_directory(), greeting)
-        identity = {} if user is None else user.variables
-        variables = caller.variables | {os.fsencode(name): os.fsencode(value) for name, value in identity.items()}
-        return await start_host(
-            self._supervisor, variables, caller.host_directory(), greeting, command=caller.host_command()
-        )
+            return await start_host(self._supervisor, variables, working_directory(), greeting, command=command)
+        added = {**({} if user is None else user.variables), **settings.environment}
+        added.pop("PATH", None)  # the caller's may activate a Python environment
+        variables = caller.variables | {os.fsencode(name): os.fsencode(value) for name, value in added.items()}
+        return await start_host(self._supervisor, variables, caller.host_directory(), greeting, command=command)
 
     def _start_failed(self) -> None:
         """Fail the waiting attempts if a caller's interpreter keeps failing: no operator is there to repair it."""
@@ -492,23 +493,9 @@ async def open_hosted_worker(settings: HostSettings | None = None) -> AsyncItera
         raise error from error.__cause__
 
 
-def _allow_traversal(directory: Path, group: int) -> None:
-    """Let `group` traverse, but not list, the data directory, under which steps write."""
-    mode = directory.stat().st_mode
-    if not mode & 0o001:
-        os.chown(directory, -1, group)
-        directory.chmod(stat.S_IMODE(mode) | 0o010)
-
-
 @contextlib.asynccontextmanager
 async def _open(settings: HostSettings) -> AsyncIterator[HostedWorker]:
     identity = resolve_user(settings.user, settings.group)
-    files = settings.worker.file_dir
-    for directory in (settings.worker.log_dir, files, files and files.with_name(SCRATCH)):
-        if identity is not None and directory is not None:
-            directory.mkdir(parents=True, exist_ok=True)
-            os.chown(directory, identity.uid, identity.gid)
-            _allow_traversal(directory.parent, identity.gid)
     async with open_supervisor() as supervisor, trio.open_nursery() as nursery:
         worker = HostedWorker(settings, supervisor, identity)
         nursery.start_soon(worker.run)  # noqa: ASYNC113 - it waits for attempts anyway

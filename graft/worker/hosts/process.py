@@ -25,7 +25,6 @@ from graft.platform.processes import processes
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import wire
-from graft.worker.hosts.environment import HostUser
 from graft.worker.inputs import names_read
 from graft.worker.processes import process_table
 from graft.worker.processes.supervisor_client import SupervisedProcess, SupervisorClient, SupervisorLost
@@ -360,13 +359,11 @@ def wait_until_gone(tag: str, seconds: float) -> bool:
     return True
 
 
-def make_hello(
-    settings: WorkerSettings, user: HostUser | None, import_path: Sequence[str] = (), umask: int | None = None
-) -> wire.Hello:
+def make_hello(settings: WorkerSettings, import_path: Sequence[str] = (), umask: int | None = None) -> wire.Hello:
     """Build the first message to a host, whose working directory may differ from ours."""
     logs, files = settings.log_dir, settings.file_dir
     settings = attrs.evolve(settings, log_dir=logs and logs.absolute(), file_dir=files and files.absolute())
-    return wire.Hello(settings, user, tuple(import_path), umask)
+    return wire.Hello(settings, tuple(import_path), umask)
 
 
 def working_directory() -> Path:

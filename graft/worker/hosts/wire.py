@@ -36,7 +36,6 @@ from graft.plan.state import MAX_STATE_BYTES, validate_update
 from graft.worker.assignment import Assignment, CacheHit, CacheLookup, Outcome
 from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
 from graft.worker.heartbeat import MAX_TEXT
-from graft.worker.hosts.environment import HostUser
 from graft.worker.processes.supervisor import take_frames, to_frame
 from graft.worker.settings import WorkerSettings
 from graft.worker.workspace import Workspace
@@ -60,7 +59,6 @@ class Hello(Message, frozen=True):
     """The member's first message."""
 
     settings: WorkerSettings
-    user: HostUser | None = None
     import_path: tuple[str, ...] = ()  # appended to `sys.path`
     umask: int | None = None
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from pathlib import Path
 from shlex import quote
@@ -13,7 +14,7 @@ from graft.cli.render.terminal import note, out, out_json, warn
 from graft.errors import InvalidConfig
 from graft.platform.mounts import network_storage_warning
 from graft.safe_text import plain_text
-from graft.sdk.checks import check_directory
+from graft.sdk.checks import check_directory, check_isolation
 from graft.sdk.data_directory import has_owner, require_data_directory
 from graft.sdk.executors import diagnose_executors
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY
@@ -30,9 +31,16 @@ FILES_REPLICATED = "only stored files are affected: delete them, and this member
 
 @click.command("doctor")
 @click.argument("data", metavar="[DIR]", required=False, envvar="GRAFT_DATA", default=DEFAULT_DATA_DIRECTORY)
+@click.option(
+    "--config",
+    "configs",
+    multiple=True,
+    metavar="FILE",
+    help="The member's settings; may be repeated. (env var: GRAFT_CONFIG)",
+)
 @click.option("--accept", is_flag=True, help="If the check passes, skip it at the next start.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def command(data: str, accept: bool, as_json: bool) -> int:
+def command(data: str, configs: tuple[str, ...], accept: bool, as_json: bool) -> int:
     """Check every page, record and stored file in a data directory (default: .graft).
 
     The directory may be in use. Exits with 1 if there is corruption. This command repairs nothing: restore a backup, or
@@ -42,6 +50,8 @@ def command(data: str, accept: bool, as_json: bool) -> int:
     directory). Use --accept to record a successful check now instead.
 
     It also checks the settings, libraries and programs of the current project's executors, without connecting to them.
+    For a member, it warns if steps could reach its keys, its store or another namespace; give --config for a full
+    check. Warnings do not affect the exit code.
     """
     executors = _check_executors()
     if executors and data == DEFAULT_DATA_DIRECTORY and not Path(data).exists():  # nothing has run yet
@@ -51,6 +61,9 @@ def command(data: str, accept: bool, as_json: bool) -> int:
     root = require_data_directory(data)
     if warning := network_storage_warning(root):
         note(f"warning: {warning}")
+    warnings = check_isolation(root, configs or list(filter(None, [os.environ.get("GRAFT_CONFIG")])))
+    for warning in warnings:
+        note(plain_text(f"warning: {warning}"))
     report, files = check_directory(root)
     accepted = accept and not report.damages and _accept(data)
     if as_json:
@@ -59,6 +72,7 @@ def command(data: str, accept: bool, as_json: bool) -> int:
             {"pages": report.pages, "records": report.records, "files": files.count}
             | {"seconds": round(report.seconds, 3), "damages": damages, "accepted": accepted}
             | ({"executors": executors} if executors else {})
+            | ({"warnings": warnings} if warnings else {})
         )
     else:
         for damage in report.damages[:MAX_SHOWN]:

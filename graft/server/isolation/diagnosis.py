@@ -1,0 +1,89 @@
+"""Detection of settings and file modes that let steps act as their member or as another namespace."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from graft import version
+from graft.config import Settings
+from graft.config.namespaces import namespace_settings
+from graft.namespaces import DEFAULT_NAMESPACE
+from graft.storage.directory import Layout
+from graft.worker.hosts.environment import HostUser, describe_user
+
+READ, WRITE, SEARCH = 4, 2, 1
+NO_WORKER_USER: Final = (
+    "steps run as the member's user, so they can use its keys, store and control socket; set `resources.worker_user`"
+)
+
+
+def isolation_warnings(settings: Settings, config_files: Sequence[str] = ()) -> Iterator[str]:
+    """Yield the weaknesses of a member's set-up on this machine. Access control lists are not considered."""
+    if settings.security.plaintext:
+        yield "`security.plaintext` gives full access to every process that can connect, including steps"
+    if "executor" not in settings.resources.roles:
+        return
+    if "*" in settings.resources.worker_environment:
+        yield "`*` in `resources.worker_environment` passes the member's credentials to steps; list the variables"
+    yield from _check_executors(settings)
+    if not (fallback := settings.resources.worker_user):
+        yield NO_WORKER_USER
+        return
+    names = {name: own.worker_user or fallback for name, own in namespace_settings(settings.namespaces).items()}
+    owners: dict[int, str] = {}
+    for namespace, name in ({DEFAULT_NAMESPACE: fallback} | names).items():
+        try:
+            user = describe_user(name, None)
+        except KeyError as error:
+            yield f"the steps of the namespace {namespace} cannot start: {error.args[0]}"
+            continue
+        if (owner := owners.setdefault(user.uid, namespace)) == namespace:
+            yield from (f"the worker user {name} {text}" for text in _check_user(settings, config_files, user))
+        else:
+            yield (
+                f"the namespaces {owner} and {namespace} share the user {name}, so their steps can read each other's "
+                f"secrets and files; set `namespaces.{namespace}.worker_user`"
+            )
+
+
+def _check_executors(settings: Settings) -> Iterator[str]:
+    for name, table in settings.executors.items():
+        if isinstance(table, dict):
+            kind = table.get("type", name)
+            if kind == "slurm" or (kind == "dask" and not table.get("address")):
+                yield f"the executor {name} runs jobs as the member's user; allow it only for trusted namespaces"
+
+
+def _check_user(settings: Settings, config_files: Sequence[str], user: HostUser) -> Iterator[str]:
+    if user.uid == 0:
+        yield "is root; choose an unprivileged user"
+        return
+    data = Path(settings.storage.directory)
+    keys = [Path(file) for file in (settings.security.key_file, settings.web.key_file) if file]
+    if settings.security.ca_file:
+        keys += sorted(Path(settings.security.ca_file).parent.glob("*.key"))
+    for path in dict.fromkeys((*keys, *map(Path, config_files), Layout(data).data)):
+        if _may_access(user, path, READ):
+            yield f"can read {path}; make it private to the member"
+    for path in dict.fromkeys((data, Path(version.__file__).parent, *(key.parent for key in keys))):
+        if _may_access(user, path, WRITE):
+            yield f"can modify {path}; change its owner or mode"
+
+
+def _may_access(user: HostUser, path: Path, access: int) -> bool:
+    with suppress(OSError):
+        path = path.resolve()
+        if access == WRITE and os.statvfs(path).f_flag & os.ST_RDONLY:
+            return False
+        return _permits(user, path, access) and all(_permits(user, parent, SEARCH) for parent in path.parents)
+    return False
+
+
+def _permits(user: HostUser, path: Path, access: int) -> bool:
+    status = path.stat()
+    is_owner = status.st_uid == user.uid  # who can change the mode
+    return is_owner or bool(status.st_mode >> (3 if status.st_gid in user.groups else 0) & access)
