@@ -15,6 +15,9 @@ class MemberObserver:
 
     # All members
 
+    def run_started(self, run_id: str) -> None:
+        """Handle a run that was requested from this member, in the context of that request."""
+
     def run_changed(self, batch: Happened) -> None:
         """Handle new events of a run."""
 

@@ -120,7 +120,7 @@ class Scheduler:
         self._in_flight.discard(name)
 
     def _next_command(self, schedule: Schedule, now: int) -> FireSchedule | None:
-        start = _next_start(schedule.rule, schedule.last_time)
+        start = next_start(schedule.rule, schedule.last_time)
         if start is None or start > now:
             self._poll_within(math.inf if start is None else (start - now) / 1000)
             return None
@@ -155,7 +155,7 @@ def _decode_rule(rule: bytes) -> DeclaredSchedule:
 
 
 @lru_cache(maxsize=4096)
-def _next_start(rule: bytes, after: int) -> int | None:
+def next_start(rule: bytes, after: int) -> int | None:
     """Return the start time for the first scheduled time later than `after`, if there is one."""
     schedule = _decode_rule(rule)
     return next((starts_at(schedule, scheduled_time) for scheduled_time in scheduled_times(schedule, after)), None)

@@ -38,6 +38,12 @@ class Registry:
         self.totals[histogram][labels] += value
         self.buckets[histogram, labels, bisect_left(histogram.bounds, value)] += 1
 
+    def copy(self) -> Registry:
+        copy = Registry()
+        copy.totals.update({metric: values.copy() for metric, values in self.totals.items()})
+        copy.buckets.update(self.buckets)
+        return copy
+
 
 class _NullInstruments:
     def add(self, counter: Counter, amount: float = 1, *labels: str) -> None: ...

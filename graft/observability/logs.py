@@ -12,8 +12,11 @@ import time
 from typing import Final
 
 from graft.config import Settings
+from graft.observability.correlation import request_id
 from graft.safe_text import one_line, plain_text
 
+RUN_LOGGER: Final = "graft.runs"
+RUN_FIELDS: Final = ("namespace", "flow", "run_id", "step", "trace_id", "status", "error_type")  # passed as `extra`
 LIBRARY_LEVELS: Final = {
     "grpclib": logging.ERROR,
     "h2": logging.WARNING,
@@ -30,6 +33,7 @@ def set_up_logging(settings: Settings) -> None:
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(options.log_level.upper())
+    logging.getLogger(RUN_LOGGER).disabled = options.log_format != "json"
     for name, level in LIBRARY_LEVELS.items():
         logging.getLogger(name).setLevel(level)
 
@@ -61,6 +65,9 @@ class _JsonFormatter(logging.Formatter):
             "logger": record.name,
             "text": record.getMessage(),
         }
+        if request := getattr(record, "request_id", request_id.get()):
+            fields["request_id"] = str(request)
+        fields |= {name: str(value) for name in RUN_FIELDS if (value := getattr(record, name, ""))}
         if traceback := _traceback(self, record):
             fields["traceback"] = traceback
         return json.dumps(fields)

@@ -117,4 +117,6 @@ class MemberEndpoints:
         text = MemberCollector(sampled).render()
         if self._serving.member is not None:
             text += collect_metrics(self._serving.member.host).render()
+        by_flow = MemberCollector(*self._serving.monitor.snapshot())
+        text += await trio.to_thread.run_sync(by_flow.render)  # thousands of series would delay Raft's heartbeats
         return Response(text, headers={"Cache-Control": "no-store"}, media_type=CONTENT_TYPE)

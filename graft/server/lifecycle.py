@@ -25,6 +25,7 @@ from graft.server import configuration
 from graft.server.background import LogSink, describe_wait
 from graft.server.dispatch import ServiceRouter
 from graft.server.identity import DirectoryIdentity, data_loss_error, save_identity
+from graft.server.monitoring.monitor import Monitor
 from graft.server.prober import duplicate_error
 from graft.system import SystemEntropy
 from graft.transport.health import Health
@@ -47,6 +48,7 @@ class MemberProcess:
         self.member: ClusterMember | None = None
         self.server: Server | None = None
         self.tls: TlsFiles | None = None
+        self.monitor = Monitor(settings)
         self.archiver: LogArchiver | None = None
         self.files: FileExchange | None = None
         self.http_addresses: tuple[str, ...] = ()  # addresses of the HTTP endpoints

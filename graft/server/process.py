@@ -194,6 +194,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         AsyncExitStack() as stack,
     ):
         member = serving.member = known.member = _make_member(parts, worker)
+        await stack.enter_async_context(serving.monitor.observe(member.host, serving.identity.cluster, nursery))
         nursery.start_soon(serving.warn_daily)
         nursery.start_soon(serving.exit_on_duplicate)
         nursery.start_soon(serving.exit_on_data_loss, parts.directory)
@@ -214,7 +215,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
             starting.start_soon(log_waiting, member, prober.foreign_members, tell)
             carrying = ReplicatingWorker(confinement.wrap(environments, nursery), files, nursery)
             runner = WorkspaceWorker(carrying, member.host, parts.directory, nursery, files.fetch, confinement.blobs_of)
-            await nursery.start(member.run, runner)
+            await nursery.start(member.run, serving.monitor.traced(runner))
             starting.cancel_scope.cancel()
         nursery.start_soon(files.run)  # noqa: ASYNC113 - no need to wait for start-up
         nursery.start_soon(collector.run)  # noqa: ASYNC113

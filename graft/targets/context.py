@@ -42,6 +42,7 @@ class Context:
         item: The current item of a mapped step, otherwise None.
         index: The item's index in a mapped step, the iteration number with `repeat`, otherwise None.
         undoes_key: In an undo, the idempotency key of the step being undone.
+        traceparent: The attempt's W3C trace context, or an empty string if tracing is disabled.
     """
 
     run_id: str
@@ -57,6 +58,7 @@ class Context:
     _seconds_left: Callable[[], float] = lambda: math.inf
     _is_stopped: Callable[[], bool] = lambda: False
     _scratch: Callable[[], str] = Factory(lambda: cache(mkdtemp))
+    traceparent: str = ""
 
     @property
     def scratch(self) -> Path:

@@ -14,6 +14,8 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
+from graft.observability.correlation import request_id
+
 Item = TypeVar("Item")
 
 QUEUE_CAPACITY = 64
@@ -38,7 +40,9 @@ class Bridge:
         scope = trio.CancelScope()
         future.add_done_callback(lambda done: scope.cancel() if done.cancelled() else None)
         # In the loop's context, the function would detect asyncio as the running library.
-        self._context.copy().run(self._nursery.start_soon, self._run, future, scope, function, arguments)
+        context = self._context.copy()
+        context.run(request_id.set, request_id.get())
+        context.run(self._nursery.start_soon, self._run, future, scope, function, arguments)
         return future
 
     async def _run(

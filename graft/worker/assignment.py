@@ -69,6 +69,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     may_tag: bool = True  # every member can read typed values
     limits_payloads: bool = False  # codec payloads count toward `max_result_bytes`
     job: JobHandle | None = None  # set if it runs on an external executor
+    traceparent: str = ""  # its W3C trace context, if tracing is enabled
 
     @property
     def max_inline_bytes(self) -> int:

@@ -13,6 +13,7 @@ import trio
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from graft.observability.correlation import REQUEST_ID_HEADER, start_request
 from graft.transport.http.limits import HttpLimits
 
 log = logging.getLogger("graft.http")
@@ -57,6 +58,7 @@ async def _read_body(receive: Receive, max_bytes: int) -> list[Message]:
 
 
 async def _call(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+    start_request(dict(scope["headers"]).get(REQUEST_ID_HEADER.encode(), b"").decode("latin-1"))
     has_responded = False
 
     async def respond(message: Message) -> None:

@@ -106,6 +106,7 @@ class Start(Message, frozen=True):
     may_tag: bool
     limits_payloads: bool
     cache_only: bool
+    traceparent: str = ""
 
 
 class Cancel(Message, frozen=True):

@@ -170,6 +170,8 @@ async def prepare(attempt: RunningAttempt, action: RunAction | ExecAction) -> Pr
     added = graft_variables(attempt)
     if action.env != EMPTY_TABLE or not is_os_safe("".join(added.values())):
         added = _validate_env(await _evaluate_env(attempt, action.env) | added)
+    if attempt.assignment.traceparent:
+        added.setdefault("TRACEPARENT", attempt.assignment.traceparent)
     stdin = None if action.stdin is None else await _standard_input(attempt, attempt.evaluate(action.stdin))
     cwd = evaluate_path(attempt, action.cwd, "cwd")
     return PreparedCommand(argv, copy_environment(), added, str(attempt.files.locate(cwd)) if cwd else str(base), stdin)

@@ -187,6 +187,10 @@ async def bind_arguments(
 async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:
     bound, context = await bind_arguments(attempt, action, function)
     await _claim_outputs(attempt, function, bound, context)
+    if attempt.assignment.traceparent and attempt.python_step is not None:
+        from graft.worker.python.trace_context import enter_trace
+
+        enter_trace(attempt.python_step, attempt.assignment.traceparent)
     if function.is_async:
         attempt.mark_started()
         return await _run_async(attempt, action, function, partial(function.call, bound, context))
@@ -343,4 +347,5 @@ async def make_context(attempt: RunningAttempt) -> Context:
         seconds_left,
         lambda: attempt.cancel_requested or (step is not None and step.is_abandoned) or not seconds_left(),
         assignment.workspace.make_scratch,
+        assignment.traceparent,
     )

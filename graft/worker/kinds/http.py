@@ -125,6 +125,8 @@ def build_request(
         content = as_text(attempt.evaluate(action.body)).encode("utf-8", "surrogatepass")
     if action.method in KEYED_METHODS and "idempotency-key" not in names:
         headers.append(("Idempotency-Key", header_key(attempt.assignment.idempotency_key)))
+    if attempt.assignment.traceparent and "traceparent" not in names:
+        headers.append(("traceparent", attempt.assignment.traceparent))
     if action.output == "file" and "accept-encoding" not in names:
         headers.append(("Accept-Encoding", "identity"))
     try:
