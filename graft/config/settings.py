@@ -34,6 +34,7 @@ from graft.config.fields import (
 )
 from graft.config.oidc import OidcSettings
 from graft.config.rate_limits import RateLimitSettings
+from graft.config.tracing import TracingSettings
 from graft.plan.actions import SLOTS
 from graft.plan.amounts import MAX_CPUS
 from graft.plan.pools import parse_rate
@@ -482,6 +483,9 @@ class ObservabilitySettings:
         kw_only=True,
     )
     audit_file: str = setting("", "Path of the audit log. Defaults to `audit.log` in the data directory.")
+    max_flow_labels: int = setting(
+        200, "The number of flows that are named in metrics. The rest are `(other)`.", check=at_least(0), kw_only=True
+    )
 
 
 @frozen
@@ -550,6 +554,7 @@ class Settings:
         "Named executors, as `[executors.NAME]` tables. A name must mean the same on all members; see "
         "[executors](../how-to/executors.md).",
     )
+    tracing: TracingSettings = section(TracingSettings, "OpenTelemetry traces.")
     web: WebSettings = section(WebSettings, "The web UI and the HTTP API.")
     rate_limits: RateLimitSettings = section(RateLimitSettings, "Request rates by identity.")
     namespaces: Mapping[str, Any] = setting(

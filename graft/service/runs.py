@@ -169,6 +169,9 @@ class Runs(RunReader):
                 "`graft resources` shows which runs hold the key" if start.plan.root.concurrency is not None else None
             )
             raise RunConflict(f"the run was not started: {plain_reason(applied.refused)}", hint=hint)
+        else:
+            for observer in self._host.observers:
+                observer.run_started(command.run_id)
         return command.run_id
 
     def _start_command(self, start: Start, hash: str) -> StartRun:

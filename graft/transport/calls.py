@@ -22,6 +22,7 @@ from grpclib.server import Stream
 from graft.errors import GraftError, Rejected
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter
+from graft.observability.correlation import REQUEST_ID_HEADER, start_request
 from graft.security.roles import ROLES
 from graft.transport.bridge import Bridge, ToAsyncio, ToTrio, unwrap
 from graft.transport.framing import send_many
@@ -177,6 +178,7 @@ class CallDispatcher:
                 method, caller, h2_stream, asyncio.current_task(), trio.current_time(), cardinality.server_streaming
             )
             self.running.add(call)
+            start_request(stream.metadata and stream.metadata.get(REQUEST_ID_HEADER))
             if method in METHODS and METHODS[method].is_incompressible:
                 h2_stream.accepts_gzip = False
             try:

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from graft.engine.effects import Happened
 from graft.engine_driver.host import AttemptRunner, Host
 from graft.engine_driver.observer import MemberObserver
-from graft.errors import StoreCorrupt
 from graft.ids import StepKey
 from graft.interfaces import Counter, Instruments
 from graft.server.monitoring.events import ends_run, starts_attempt
@@ -99,7 +98,9 @@ class Tracer(MemberObserver):
                 if len(self._batch) >= BATCH_SPANS and not await self._send():
                     return False
                 await trio.lowlevel.checkpoint()
-        except StoreCorrupt:
+        except Exception:  # tracing must not stop the member
+            if host.view.run(number) is not None:
+                log.exception("cannot build the trace of run %s", run.id)
             return False
         return host.view.run(number) is not None
 

@@ -1,0 +1,119 @@
+# Prometheus alert rules for Graft. The target labels `job` and `namespace` (if any) identify a cluster.
+groups:
+  - name: graft-cluster
+    rules:
+      - alert: GraftQuorumLost
+        expr: max by (job, namespace) (graft_raft_leads) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster {{ $labels.job }} has no leader"
+          runbook: docs/how-to/alerts.md#graftquorumlost
+      - alert: GraftMemberDown
+        expr: up == 0 and on (job, instance) max_over_time(graft_info[1d])
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is unreachable"
+          runbook: docs/how-to/alerts.md#graftmemberdown
+      - alert: GraftMemberNotReady
+        expr: graft_ready == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready"
+          runbook: docs/how-to/alerts.md#graftmembernotready
+      - alert: GraftFrequentElections
+        expr: max by (job, namespace) (changes(graft_raft_term[15m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster {{ $labels.job }} keeps changing its leader"
+          runbook: docs/how-to/alerts.md#graftfrequentelections
+      - alert: GraftFollowerLagging
+        expr: graft_raft_follower_lag_entries > 10000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.peer }} is behind the leader"
+          runbook: docs/how-to/alerts.md#graftfollowerlagging
+      - alert: GraftCommitsSlow
+        expr: histogram_quantile(0.99, rate(graft_commit_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Commits on {{ $labels.instance }} are slow"
+          runbook: docs/how-to/alerts.md#graftcommitsslow
+      - alert: GraftStoreNearlyFull
+        expr: graft_store_used_bytes / (graft_store_quota_bytes > 0) > 0.8 or graft_store_free_bytes < 2^30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store of {{ $labels.instance }} is nearly full"
+          runbook: docs/how-to/alerts.md#graftstorenearlyfull
+      - alert: GraftCertificateExpiring
+        expr: graft_certificate_expires_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires soon"
+          runbook: docs/how-to/alerts.md#graftcertificateexpiring
+      - alert: GraftTracesDropped
+        expr: increase(graft_traces_dropped_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is dropping traces"
+          runbook: docs/how-to/alerts.md#grafttracesdropped
+  - name: graft-flows
+    rules:
+      - alert: GraftFlowFailed
+        expr: |
+          time() - max by (job, namespace, flow_namespace, flow) (
+            max_over_time(graft_run_last_finished_timestamp_seconds{status=~"failed|timed_out"}[15m])
+          ) < 900
+        labels: {severity: warning}
+        annotations:
+          summary: "A run of {{ $labels.flow_namespace }}/{{ $labels.flow }} failed"
+          runbook: docs/how-to/alerts.md#graftflowfailed
+      - alert: GraftStepsParked
+        expr: max by (job, namespace, flow_namespace, flow) (graft_steps_blocked{reason="parked"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.flow_namespace }}/{{ $labels.flow }} has parked steps"
+          runbook: docs/how-to/alerts.md#graftstepsparked
+      - alert: GraftStepsUncertain
+        expr: max by (job, namespace, flow_namespace, flow) (graft_steps_blocked{reason="uncertain"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.flow_namespace }}/{{ $labels.flow }} has uncertain steps"
+          runbook: docs/how-to/alerts.md#graftstepsuncertain
+      - alert: GraftStepsUnplaceable
+        expr: max by (job, namespace, flow_namespace, flow) (graft_steps_blocked{reason="unplaceable"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "No member can run a step of {{ $labels.flow_namespace }}/{{ $labels.flow }}"
+          runbook: docs/how-to/alerts.md#graftstepsunplaceable
+      - alert: GraftQueueWaitHigh
+        expr: |
+          histogram_quantile(0.9, sum by (job, namespace, flow_namespace, flow, le) (
+            rate(graft_step_queue_wait_seconds_bucket[15m])
+          )) > 300
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Steps of {{ $labels.flow_namespace }}/{{ $labels.flow }} wait long to start"
+          runbook: docs/how-to/alerts.md#graftqueuewaithigh
+      - alert: GraftScheduleLate
+        expr: min by (job, namespace, flow_namespace, flow) (graft_schedule_late_seconds) > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "A scheduled run of {{ $labels.flow_namespace }}/{{ $labels.flow }} is late"
+          runbook: docs/how-to/alerts.md#graftschedulelate
+      - alert: GraftScheduleSkipped
+        expr: min by (job, namespace, flow_namespace, flow) (graft_schedules_skipped) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A schedule of {{ $labels.flow_namespace }}/{{ $labels.flow }} started no run"
+          runbook: docs/how-to/alerts.md#graftscheduleskipped
