@@ -97,3 +97,13 @@ async def test_schedule_is_late_without_a_scheduler(observed, monkeypatch):
     assert gauges[metrics.SKIPPED] == {FLOW: 0}
     await observed.client.pause_schedule(name)
     assert observed.observer.sample() == {}
+
+
+async def test_flows_with_one_name_are_separated_by_namespace(tmp_path):
+    registry, plan = Registry(), plan_of('graft = 1\nname = "f"\n[nodes.a]\nrun = "true"', tmp_path)
+    async with open_engine(tmp_path) as engine, open_services(engine) as address:
+        engine.host.observers.append(FlowMetrics(engine.host, registry, max_flows=2))
+        for namespace in ("default", "team"):
+            async with Client(address, namespace=namespace) as client:
+                await client.wait(await client.start(plan, base=tmp_path))
+    assert registry.totals[metrics.STEPS] == {(*FLOW, "succeeded"): 1, ("team", "f", "succeeded"): 1}
