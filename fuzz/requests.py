@@ -122,6 +122,8 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "ActivateVersion", pb.ActivateVersionRequest(name="f", version=1, reason="why")
     yield "RemoveDeployment", pb.RemoveDeploymentRequest(name="f")
     yield "CreateToken", pb.CreateTokenRequest(id="0" * 32, name="ci", roles=["author"], lifetime_seconds=60)
+    yield "Audit", pb.AuditRequest(chain="changes", start=1)
+    yield "Quota", pb.QuotaRequest()
     yield "RevokeTokens", pb.RevokeTokensRequest(ids=["0" * 32])
     yield "Inspect", pb.InspectRequest(outline={"run_id": "live", "path": "each"})
     yield "Inspect", pb.InspectRequest(items={"run_id": "live", "path": "each", "limit": 10})

@@ -29,6 +29,7 @@ TABLES: tuple[str, ...] = (
     # Cached results are also in `values`, under run 0.
     "events",  # run, sequence (u64 u64) -> a batch of events
     "keys",  # blake2b-16 of a run id -> run (u64); the keys of answers and questions in `values`; trigger receipts
+    # Audit entries are also in `keys`, by chain and sequence number.
     "members",  # member id (utf-8, at most 255 bytes) -> record
     "live",  # run (u64) -> empty: the unfinished runs, which are loaded at start-up
     "meta",  # name (ascii) -> the engine's own counters and configuration; pools, flows and cached results

@@ -18,12 +18,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
+    from graft.api.audit import AuditPage
     from graft.api.bundle_contents import BundleContents, SentBundle
     from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView
     from graft.api.inspection import Inspection, LogQuery, LogSlice, R
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity, MemberView
     from graft.api.operations import Operation
+    from graft.api.quotas import QuotaView
     from graft.api.receipts import Receipt
     from graft.api.resources import ResourceView
     from graft.api.results import CachedView
@@ -122,6 +124,9 @@ class RunReader(Protocol):
     async def resources(self) -> Sequence[ResourceView]:
         """List the pools and the concurrency keys that are in use."""
 
+    async def audit_page(self, chain: str, start: int = 0) -> AuditPage:
+        """Return the entries of an audit chain from the sequence number `start`. They cover all namespaces."""
+
     async def tokens(self) -> Sequence[TokenView]:
         """List the valid API tokens and browser sessions, oldest first."""
 
@@ -164,6 +169,9 @@ class Service(RunReader, Protocol):
 
     async def remove(self, run_ids: Sequence[str], reason: str = "") -> Sequence[str]:
         """Delete finished runs, and return the ids of those that existed."""
+
+    async def quota(self) -> QuotaView:
+        """Return the usage and quotas of the namespace."""
 
     async def create_token(self, name: str, roles: Sequence[str], lifetime_seconds: float) -> IssuedToken:
         """Create an API token, and return it with its secret."""

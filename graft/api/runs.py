@@ -97,6 +97,7 @@ class RunSummary:
         waiting: The user input that it needs, or None if it can continue by itself.
         schedule: The schedule that started it, if any. `scheduled_for` is the scheduled time.
         is_left: True if it is paused and its process has exited without recording an interruption.
+        started_by: The user who started it, `schedule:NAME` or `trigger:NAME`. Empty for a hook, or if unknown.
     """
 
     run_id: str
@@ -112,6 +113,7 @@ class RunSummary:
     schedule: str = ""
     scheduled_for: int | None = None
     is_left: bool = field(default=False, metadata=LOCAL)
+    started_by: str = ""
 
     @property
     def condition(self) -> str:

@@ -7,10 +7,12 @@ from typing import Any, Final
 import msgspec
 
 from graft.api import inspection
+from graft.api.audit import AuditPage
 from graft.api.codec import Codec, Shape
 from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView, VersionView
 from graft.api.logs import LogLine
 from graft.api.membership import ChangeResult, ClusterStatus, MemberView
+from graft.api.quotas import QuotaView
 from graft.api.receipts import Receipt
 from graft.api.resources import ResourceView
 from graft.api.results import CachedView
@@ -50,6 +52,8 @@ RECORDS: Final[tuple[type, ...]] = (
     *(DeploymentSummary, DeploymentView, VersionView, Deploy, RunRetention),
     *(TriggerView, FiringView),
     CachedView,
+    AuditPage,
+    QuotaView,
 )
 
 

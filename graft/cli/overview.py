@@ -73,6 +73,8 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "dev": "Run a local development cluster.",
         "status": "Show the state of a cluster.",
         "member": "Manage cluster members.",
+        "audit": "List, export or verify the audit log.",
+        "quota": "Show a namespace's usage and quotas.",
         "snapshot": "Take a snapshot on a member.",
         "backup": "Back up a cluster to a file.",
         "restore": "Restore a data directory from a backup.",

@@ -37,6 +37,7 @@ from graft.api.schedules import ScheduleView
 from graft.api.spilled_values import load_run, load_step
 from graft.api.starts import Start
 from graft.api.wire import pack, unpack
+from graft.client.accounting import AccountingClient
 from graft.client.asyncio_support import supports_asyncio
 from graft.client.bundles import SentBundle, send_bundle
 from graft.client.deployments import DeploymentClient
@@ -67,7 +68,7 @@ T = TypeVar("T")
 
 
 @supports_asyncio
-class Client(TokenClient, DeploymentClient):
+class Client(AccountingClient, TokenClient, DeploymentClient):
     """An async connection to a Graft cluster, or to the process that owns a data directory.
 
     Any member accepts any request. If one fails, the client tries the next address, and takes care that no request is

@@ -155,6 +155,7 @@ class ClusterMember:
         self._limits, self._pools = ClusterConfig() if limits is None else limits, pools
         self.space = SpaceMonitor(host, self.rpc)
         self.sweeper, self.pruner = Sweeper(host), Pruner(host)
+        self.runs = ClusterRuns(host)
         duties = (
             self._configure,
             host.lead,
@@ -164,10 +165,10 @@ class ClusterMember:
             self.sweeper.lead,
             self.sweeper.expire_results_periodically,
             self.pruner.lead,
+            self.runs.quotas.lead,
             TriggerWatcher(host).lead,
         )
         self._duties = LeaderTasks(host, clocks.synchronize, duties)
-        self.runs = ClusterRuns(host)
         self.runs.candidates = self.indexer = Indexer(host)
 
     async def _configure(self) -> None:

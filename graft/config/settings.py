@@ -486,6 +486,12 @@ class ObservabilitySettings:
     max_flow_labels: int = setting(
         200, "The number of flows that are named in metrics. The rest are `(other)`.", check=at_least(0), kw_only=True
     )
+    audit_entries: int = setting(
+        0,
+        "Entries for changes that the replicated audit log retains. 0 means one per 16 KiB of `storage.quota`.",
+        check=at_least(0),
+        kw_only=True,
+    )
 
 
 @frozen

@@ -217,6 +217,7 @@ async def _open_engine(
                     nursery.start_soon(TriggerWatcher(host).lead)
                     engine = Embedded(host, space, sweeper, collector)
                     engine.candidates, engine.environments = indexer, environments
+                    nursery.start_soon(run_forever, engine.quotas.lead)  # clears those that `graft serve` left
                     try:
                         yield engine
                     finally:

@@ -14,8 +14,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import astuple
 
+from graft.engine.audit_records import AppendAudit
 from graft.engine.command_base import Command as Command
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
+from graft.engine.quota_records import SetQuota
 from graft.engine.receipt_commands import SaveReceipt
 from graft.engine.records import ClusterConfig, config_from, error_from
 from graft.engine.token_commands import AddToken, RevokeTokens
@@ -86,6 +88,8 @@ class StartRun(Command):
     decided: tuple[Decision, ...] = ()
     leader: str = ""
     backfill: int = 0  # if set, it queues until fewer than this many backfill runs of its schedule are active
+    started_by: str = ""
+    audit: tuple[bytes, int] | None = None  # a record to append if the run is created, and the chain's capacity
 
 
 class RegisterMember(Command):
@@ -532,7 +536,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     ForgetJobs,
     AddLogChunks,
     *(DeployFlow, ActivateVersion, RemoveDeployment),
-    *(AddToken, RevokeTokens),
+    *(AddToken, RevokeTokens, AppendAudit, SetQuota),
     *TRIGGER_COMMANDS,
 )
 CLUSTER_VERSION: Final = 11
@@ -556,7 +560,7 @@ SINCE: Final[dict[type[Command], int]] = {
     SaveReceipt: 11,
     ReportJobs: 11,
     ForgetJobs: 11,
-    **dict.fromkeys((AddToken, RevokeTokens), 11),
+    **dict.fromkeys((AddToken, RevokeTokens, AppendAudit, SetQuota), 11),
     AddLogChunks: 11,
     **dict.fromkeys(TRIGGER_COMMANDS, 11),
     **dict.fromkeys((DeployFlow, ActivateVersion, RemoveDeployment), 11),
@@ -588,6 +592,7 @@ _NEW_FIELDS: Final = {
     "leader": LEADER_SINCE,
     "backfill": BACKFILL_SINCE,
     "undo_inputs": 11,
+    **dict.fromkeys(("started_by", "audit"), SINCE[AppendAudit]),
     "origin": SINCE[ConfirmStopped],
     "executors": SINCE[ReportJobs],
 }
@@ -657,9 +662,9 @@ def _decisions(value: Any) -> Any:
 _RESTORE: Final[dict[str, Callable[[Any], Any]]] = {
     "error": error_from,
     "config": config_from,
-    **dict.fromkeys(("roles", "token_ids"), tuple),
+    **dict.fromkeys(("roles", "token_ids", "records"), tuple),
     "pools": lambda value: tuple(DeclaredPool(**pool) for pool in value),
-    "retention": lambda value: None if value is None else tuple(value),
+    **dict.fromkeys(("retention", "audit"), lambda value: None if value is None else tuple(value)),
     **dict.fromkeys(("decisions", "decided"), _decisions),
     **dict.fromkeys(("given", "given_items", "slots", "resources", "labels"), _pairs),
     "reports": lambda value: tuple(map(JobReport._make, value)),

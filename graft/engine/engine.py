@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Any, Final
 
 from graft.engine import (
+    audit,
     cache,
     deployments,
     dispatch,
@@ -26,6 +27,7 @@ from graft.engine import (
     loops,
     members,
     orphans,
+    quotas,
     receipts,
     schedules,
     scopes,
@@ -35,6 +37,7 @@ from graft.engine import (
     uncertainty,
     write_back,
 )
+from graft.engine.audit_records import CHANGES, AppendAudit
 from graft.engine.cache import Row
 from graft.engine.commands import (
     AddLogChunks,
@@ -78,6 +81,7 @@ from graft.engine.deployment_commands import ActivateVersion, DeployFlow, Remove
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.operations import answers, pause, removal, reopen, upgrade
+from graft.engine.quota_records import SetQuota
 from graft.engine.receipt_commands import SaveReceipt
 from graft.engine.records import NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
 from graft.engine.scheduler import admission, pools, queue_timeout
@@ -199,7 +203,9 @@ class Engine:
         run = admission.add(s, command.run_id, graph, command.base)
         run.request = request_digest(command)
         run.schedule, run.scheduled_time, run.backfill = command.schedule, command.moment, command.backfill
-        run.no_cache, run.home = command.no_cache, command.leader
+        run.no_cache, run.home, run.started_by = command.no_cache, command.leader, command.started_by
+        if command.audit:
+            audit.append(s, CHANGES, *command.audit)
         for ordinal, results in command.given_items:
             s.write_value(run.no, 0, ordinal, REUSED_ITEMS, results)
         admission.start(s, run, command, overlap)
@@ -640,6 +646,8 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     ForgetJobs: _single_section(lambda engine, command: jobs.forget(engine.state, command)),
     AddToken: _single_section(lambda engine, command: tokens.add(engine.state, command)),
     RevokeTokens: _single_section(lambda engine, command: tokens.revoke(engine.state, command)),
+    AppendAudit: _single_section(lambda engine, command: audit.append_batch(engine.state, command)),
+    SetQuota: _single_section(lambda engine, command: quotas.set_quota(engine.state, command)),
     ForgetMember: _forget,
     SetClockOffset: _single_section(Engine._set_clock_offset),
     RemoveRuns: _single_section(Engine._remove),

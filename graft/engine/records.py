@@ -19,7 +19,9 @@ import attrs
 import msgspec
 from attrs import frozen
 
+from graft.engine.audit_records import AuditChain
 from graft.engine.deployed_versions import DeployedVersion, version_from
+from graft.engine.quota_records import Quota
 from graft.engine.record_base import NOT_STORED, meta_key
 from graft.engine.record_base import VERSION as VERSION
 from graft.engine.record_base import Record as Record
@@ -167,6 +169,7 @@ class Run(Record):
     trigger: str = ""  # the trigger that started it
     upstream: tuple[str, ...] = ()  # the flows whose completions led to it, earliest first
     backfill: int = 0  # see `StartRun`
+    started_by: str = ""  # the user, if one started it
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -560,6 +563,8 @@ RECORDS: Final[tuple[type[Record], ...]] = (
     Token,
     Trigger,
     Completion,
+    AuditChain,
+    Quota,
     Meta,
 )
 BY_TABLE: Final[dict[str, type[Record]]] = {record.table: record for record in RECORDS}
@@ -605,6 +610,8 @@ def decode_record(table: str, data: bytes) -> Record:
         record.past = tuple(map(TriggerFiring._make, record.past))
     elif isinstance(record, Completion):
         record.chain = tuple(record.chain)
+    elif isinstance(record, AuditChain):
+        record.batches = tuple((sender, batch) for sender, batch in record.batches)
     elif isinstance(record, Token):
         record.roles = tuple(record.roles)
     elif isinstance(record, Schedule):

@@ -16,11 +16,13 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import astuple
 
+from graft.engine.audit_records import AuditChain
 from graft.engine.commands import FAIR_RULES
 from graft.engine.effects import Change, Effect, Happened, HistoryEvent
 from graft.engine.graph import BlockGraph, PlanGraph, QueueLine, level_in
 from graft.engine.lifecycle import RUN, SCOPE, STEP
 from graft.engine.listeners import Listeners
+from graft.engine.quota_records import Quota
 from graft.engine.records import (
     BY_TABLE,
     DROPPED,
@@ -108,6 +110,8 @@ class State:
         self.completions: dict[str, Completion] = {}
         self.retentions: dict[str, FlowRetention] = {}  # by flow
         self.jobs: dict[str, JobRecord] = {}  # by job key
+        self.audit_chains: dict[str, AuditChain] = {}
+        self.quotas: dict[str, Quota] = {}  # by namespace
         self.hash = 0
 
         # Indexes
@@ -201,6 +205,10 @@ class State:
                 return self.retentions, record.name
             case JobRecord():
                 return self.jobs, record.name
+            case AuditChain():
+                return self.audit_chains, record.name
+            case Quota():
+                return self.quotas, record.name
         raise TypeError(record)
 
     def _index_record(self, record: Record) -> None:

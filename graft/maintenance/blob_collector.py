@@ -168,19 +168,26 @@ def read_roots(
 def _rows(
     store: Reader, table: str, removed: Collection[int], pending: Mapping[bytes, bytes | None]
 ) -> Iterator[tuple[int, bytes]]:
-    start, limit = b"", ROWS
-    while True:
-        rows = store.scan(table, start, limit=limit)
-        yield from (
-            (run_number(key), value) for key, value in rows if key not in pending and run_number(key) not in removed
-        )
-        if len(rows) < limit:
-            break
-        start = rows[-1][0] + b"\0"
-        limit = LARGE_ROWS if ROWS * max(len(value) for _, value in rows) > CHUNK_BYTES else ROWS
+    for key, value in scan_rows(store, table):
+        if key not in pending and run_number(key) not in removed:
+            yield run_number(key), value
     for key, changed in pending.items():
         if changed is not None and run_number(key) not in removed:
             yield run_number(key), changed
+
+
+def scan_rows(
+    store: Reader, table: str, start: bytes = b"", stop: bytes | None = None
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the rows of `Reader.scan`, holding few large ones at a time."""
+    limit = ROWS
+    while True:
+        rows = store.scan(table, start, stop, limit=limit)
+        yield from rows
+        if len(rows) < limit:
+            return
+        start = rows[-1][0] + b"\0"
+        limit = LARGE_ROWS if ROWS * max(len(value) for _, value in rows) > CHUNK_BYTES else ROWS
 
 
 def run_number(key: bytes) -> int:

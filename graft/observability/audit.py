@@ -1,4 +1,4 @@
-"""The audit log: structured records of rejected requests, removed runs and webhook deliveries."""
+"""The audit log: its records, and each member's own file. `graft.service.audit` replicates them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class AuditRecord:
     """An audit event, classified by a stable `reason` code.
 
     `identity` and `roles` are empty for an unauthenticated caller. `method` is `Service/Method`, or empty if the
-    connection itself was rejected.
+    connection itself was rejected. `request` links the two records of a change: before it, and with its outcome.
     """
 
     reason: str
@@ -31,6 +31,10 @@ class AuditRecord:
     identity: str = ""
     roles: tuple[str, ...] = ()
     method: str = ""
+    outcome: str = attrs.Factory(lambda self: SUCCEEDED if self.reason in EVENTS else DENIED, takes_self=True)
+    namespace: str = ""
+    target: str = ""  # names, separated by spaces
+    request: str = ""
 
 
 Audit = Callable[[AuditRecord], None]
@@ -41,6 +45,11 @@ TOKENS_CHANGED: Final = "tokens_changed"  # a token was created, or a token or s
 REMOVED: Final = "removed"  # runs were deleted with their history
 ANSWERED: Final = "answered"  # a webhook delivered a signal
 TRIGGERED: Final = "triggered"  # a webhook started a run
+EVENTS: Final = (TOKENS_CHANGED, SIGNED_IN, REMOVED, ANSWERED, TRIGGERED)
+CALLED: Final = "called"  # an authorized request for a change or a backup
+
+REQUESTED, SUCCEEDED, FAILED, DENIED, UNKNOWN = OUTCOMES = ("requested", "succeeded", "failed", "denied", "unknown")
+MAX_FILE_BYTES: Final = 64 << 20  # of the default file, which shares the store's disk
 
 REPEAT_SECONDS: Final = 60.0
 MAX_TRACKED_KEYS: Final = 1024
@@ -64,10 +73,17 @@ class RepeatFilter:
 
 def log_audit_record(record: AuditRecord) -> None:
     """Write the record to the log only."""
-    if record.reason in (TOKENS_CHANGED, SIGNED_IN, REMOVED, ANSWERED, TRIGGERED):
+    if record.reason == CALLED:
+        log.debug("%s by %s: %s", record.method, record.identity or record.address, record.outcome)
+    elif record.reason in EVENTS:
         log.info("%s", record.text)
     else:
         log.warning("rejected (%s): %s", record.reason, record.text)
+
+
+def json_fields(record: AuditRecord) -> dict[str, object]:
+    """Return the keys of a record that is written now."""
+    return {"at": round(time.time(), 3)} | attrs.asdict(record, recurse=False)
 
 
 def _append(descriptor: int, line: bytes) -> None:
@@ -78,16 +94,21 @@ def _append(descriptor: int, line: bytes) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
-def file_audit_sink(path: Path) -> Audit:
-    """Return a sink that logs each record and appends it to `path` as JSON. Write errors are only logged."""
+def file_audit_sink(path: Path, max_bytes: int = 0) -> Audit:
+    """Return a sink that logs each record and appends it to `path` as JSON. Write errors are only logged.
+
+    If `max_bytes` is set, a file of that size is renamed to `PATH.1`, replacing the previous one.
+    """
 
     def write(record: AuditRecord) -> None:
         log_audit_record(record)
-        line = json.dumps({"at": round(time.time(), 3)} | attrs.asdict(record))
+        line = json.dumps(json_fields(record))
         try:
             descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
             try:
                 _append(descriptor, line.encode() + b"\n")
+                if max_bytes and os.fstat(descriptor).st_size >= max_bytes:
+                    os.replace(path, f"{path}.1")
             finally:
                 os.close(descriptor)
         except OSError as error:

@@ -28,7 +28,7 @@ HASH: Final = re.compile(r"[0-9a-f]{64}")
 
 _NAMED = re.compile(rb'"sha256"\s*:\s*"([0-9a-f]{64})"')
 _KEPT = re.compile(rb'"sha256":"([0-9a-f]{64})","kept":true')
-_SIZE = re.compile(rb'"size":([0-9]{1,18}),"sha256":"[0-9a-f]{64}","kept":true')
+_SIZE = re.compile(rb'"size":([0-9]{1,18}),"sha256":"([0-9a-f]{64})","kept":true')
 
 
 def stored_file(path: str, size: int, sha256: str, mode: int = DEFAULT_MODE) -> dict[str, Any]:
@@ -115,7 +115,12 @@ def stored_hashes(data: bytes) -> list[str]:
 
 def stored_bytes(data: bytes) -> int:
     """Return the total size of the stored files in JSON that Graft encoded, counting duplicates."""
-    return sum(map(int, _SIZE.findall(data))) if b'"kept"' in data else 0
+    return sum(int(size) for size, _ in _SIZE.findall(data)) if b'"kept"' in data else 0
+
+
+def stored_sizes(data: bytes) -> dict[str, int]:
+    """Return the sizes, by hash, of the stored files and values in JSON that Graft encoded."""
+    return {digest.decode(): int(size) for size, digest in _SIZE.findall(data)} if b'"kept"' in data else {}
 
 
 def as_received(type_: Type) -> Type:

@@ -60,6 +60,7 @@ from graft.storage import DiskReader, open_reader
 from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
+    from graft.api.audit import AuditPage
     from graft.api.deployments import DeploymentSummary, DeploymentView
     from graft.api.inspection import Inspection
     from graft.api.tokens import TokenView
@@ -218,6 +219,11 @@ class RunReader:
             item for item in waits if (item.until is None or item.until > now) and belongs_to(namespace, item.run_id)
         ]
         return sorted(items, key=lambda item: (item.since, item.run_id, item.path))[:MAX_INBOX]
+
+    def audit_page(self, chain: str, start: int = 0) -> AuditPage:
+        from graft.queries.audit import audit_page
+
+        return audit_page(self._view, chain, start)
 
     def tokens(self, now: int) -> list[TokenView]:
         from graft.queries.tokens import token_view

@@ -29,6 +29,7 @@ from graft.engine_driver.state.view import StateView
 from graft.environments.flow_base import base_directory
 from graft.errors import StoreCorrupt
 from graft.ids import StepKey
+from graft.namespaces import unqualified
 from graft.plan import Node, plan_hash
 from graft.plan.artifacts import is_file
 from graft.plan.migration import as_written
@@ -109,7 +110,14 @@ def summary(run: Run, waiting: str | None = None) -> RunSummary:
         waiting=waiting,
         schedule=run.schedule,
         scheduled_for=run.scheduled_time or None,
+        started_by=run.started_by or _automatic_starter(run),
     )
+
+
+def _automatic_starter(run: Run) -> str:
+    if run.trigger:
+        return f"trigger:{unqualified(run.trigger)}"
+    return f"schedule:{unqualified(run.schedule)}" if run.schedule_lock and not run.backfill else ""
 
 
 QueueReason = Callable[[Step], str]

@@ -14,7 +14,7 @@ import trio
 from graft import exit_codes
 from graft.config import Loaded, Settings, reload
 from graft.errors import GraftError, StorageError, UsageError
-from graft.observability.audit import AUDIT_FILE, file_audit_sink
+from graft.observability.audit import AUDIT_FILE, MAX_FILE_BYTES, Audit, file_audit_sink
 from graft.observability.logs import set_up_logging
 from graft.server.cluster import Factory
 from graft.server.web import OpenWeb
@@ -80,9 +80,7 @@ class _ServerState:
 
     def __init__(self, loaded: Loaded, web: OpenWeb | None = None) -> None:
         self.loaded = loaded
-        self.factory = Factory(
-            loaded.settings, tell=log.log, audit=file_audit_sink(audit_file(loaded.settings)), web=web
-        )
+        self.factory = Factory(loaded.settings, tell=log.log, audit=_audit_sink(loaded.settings), web=web)
         self.running = 0  # steps running at the time of a forced stop
         self.reloading = trio.Lock()
 
@@ -139,6 +137,11 @@ async def _reload(state: _ServerState) -> None:
         if deferred:
             log.warning("changes that take effect at the next start: %s", ", ".join(deferred))
         set_up_logging(loaded.settings)
+
+
+def _audit_sink(settings: Settings) -> Audit:
+    """Return the sink for the audit file. Rotating a custom one is left to the operator."""
+    return file_audit_sink(audit_file(settings), 0 if settings.observability.audit_file else MAX_FILE_BYTES)
 
 
 def audit_file(settings: Settings) -> Path:

@@ -27,6 +27,7 @@ from graft.server.dispatch import ServiceRouter
 from graft.server.identity import DirectoryIdentity, data_loss_error, save_identity
 from graft.server.monitoring.monitor import Monitor
 from graft.server.prober import duplicate_error
+from graft.service.audit.trail import AuditTrail
 from graft.system import SystemEntropy
 from graft.transport.health import Health
 from graft.transport.peers import Hello
@@ -50,6 +51,7 @@ class MemberProcess:
         self.tls: TlsFiles | None = None
         self.monitor = Monitor(settings)
         self.archiver: LogArchiver | None = None
+        self.audit: AuditTrail | None = None
         self.files: FileExchange | None = None
         self.http_addresses: tuple[str, ...] = ()  # addresses of the HTTP endpoints
         self.operators: ClusterOperators | None = None
@@ -165,6 +167,9 @@ class MemberProcess:
         member.host.attempts.is_stopping = True
         is_announced = await self._hand_over(member)
         await self._drain_steps(member)
+        if self.audit is not None:
+            self.audit.summarize_denials()
+            await self.audit.flush()
         if is_announced and self.archiver is not None:
             with trio.move_on_after(ARCHIVE_SECONDS):
                 await self.archiver.flush()

@@ -66,6 +66,8 @@ from graft.server.join_handler import JoinHandler
 from graft.server.lifecycle import MemberProcess
 from graft.server.prober import Peers, Prober, Profile
 from graft.server.web import OpenWeb, WebHost, check_web
+from graft.service.audit.requests import with_audit
+from graft.service.audit.trail import AuditTrail
 from graft.service.grpc_adapter import cluster_handlers, workflow_handlers
 from graft.service.local import LocalService
 from graft.storage import SnapshotDirectory, open_store
@@ -79,6 +81,7 @@ from graft.worker.hosts.caller_hosts import open_caller_hosts
 from graft.worker.hosts.environment import CONFIGURED_ENVIRONMENT
 
 FETCH_TIMEOUT_SECONDS: Final = 5.0  # how long a client waits while a file is fetched from peers
+QUOTA_PER_AUDIT_ENTRY: Final = 16 << 10  # bytes; a typical entry has 500
 
 
 @frozen
@@ -90,7 +93,7 @@ class _Components:
     directory: Path
     hub: PeerHub
     security: ClientSecurity | None
-    audit: Audit
+    audit: AuditTrail
     objects: ObjectBlobs | None
     web: OpenWeb | None
 
@@ -121,6 +124,8 @@ async def open_member_process(
     try:
         identity = ensure_identity(directory, store, settings)
         serving = MemberProcess(settings, identity, log)
+        capacity = settings.observability.audit_entries or int(settings.storage.quota) // QUOTA_PER_AUDIT_ENTRY
+        audit = serving.audit = AuditTrail(audit, identity.member, capacity)
         limits = transport_limits(settings)
         files = tls_files(settings)
         name = settings.service_name
@@ -196,6 +201,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         member = serving.member = known.member = _make_member(parts, worker)
         await stack.enter_async_context(serving.monitor.observe(member.host, serving.identity.cluster, nursery))
         nursery.start_soon(serving.warn_daily)
+        nursery.start_soon(parts.audit.run, member.host)
         nursery.start_soon(serving.exit_on_duplicate)
         nursery.start_soon(serving.exit_on_data_loss, parts.directory)
         nursery.start_soon(track_addresses, member, parts.hub)
@@ -304,6 +310,11 @@ def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:
         name: own.environment for name, own in namespace_settings(settings.namespaces).items()
     }
     member.pruner.default = run_retention(settings)
+    member.runs.quotas.configured = {
+        name: (namespace.max_active_runs, int(namespace.max_stored_bytes))
+        for name, namespace in namespace_settings(settings.namespaces).items()
+        if namespace.max_active_runs or namespace.max_stored_bytes
+    }
     member.indexer.directory = parts.directory
     member.host.values.sealer = SecretCipher(settings.security.secrets_key.reveal(), parts.directory / KEY_FILE)
     return member
@@ -366,8 +377,9 @@ def _install_handlers(
         replicate=files.replicate,
         check_plan=ExecutorCheck(member.host, environments, serving.settings.executors, serving.settings.namespaces),
     )
-    serving.dispatch.handlers |= {
+    handlers = {
         "Cluster": {**cluster_handlers(operators), **probing},
         "Workflows": with_environments(workflow_handlers(service), environments),
     }
+    serving.dispatch.handlers |= {name: with_audit(name, methods, parts.audit) for name, methods in handlers.items()}
     return WebHost(serving.settings, service, operators, environments, serving.address, parts.security, parts.audit)

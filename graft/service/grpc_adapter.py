@@ -76,6 +76,8 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
             request.id, request.name, request.roles, request.lifetime_seconds
         ),
         "RevokeTokens": lambda service, request: service.revoke_tokens(request.ids),
+        "Audit": lambda service, request: service.audit_page(request.chain, request.start),
+        "Quota": lambda service, _: service.quota(),
         "Cached": lambda service, request: service.cached(request.node),
         "Uncache": lambda service, request: service.uncache(request.node),
         "Act": lambda service, request: service.submit(_decode_operation(request)),
@@ -245,6 +247,8 @@ async def _receive_bundle(
     chunks = aiter(requests)
     manifest = (await anext(chunks, pb.BundlePiece())).files
     missing = await service.bundles.find_missing(manifest)
+    if missing:
+        service.check_storage_quota()
     yield pb.BundleReply(lacking=[file.sha256 for file in missing])
     for file in missing:
         await service.bundles.receive(file, chunks)

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity
     from graft.api.operations import Operation
+    from graft.api.quotas import QuotaView
     from graft.api.receipts import Receipt
     from graft.api.runs import (
         EventView,
@@ -155,6 +156,13 @@ class LocalService(StateReader):
         if step.out is None or len(step.out) <= MAX_ENTRY_BYTES or not self._runs.may_spill:
             return step
         return evolve(step, out=await trio.to_thread.run_sync(spill, step.out, self.bundles.store_value))  # of a map
+
+    async def quota(self) -> QuotaView:
+        return await self._runs.quotas.view(self.namespace)
+
+    def check_storage_quota(self) -> None:
+        """Raise RunConflict if the namespace may store nothing new."""
+        self._runs.quotas.check_storage(self.namespace)
 
     async def capacities(self) -> Sequence[MemberCapacity]:
         return [self._runs.offer]
@@ -270,7 +278,7 @@ class LocalService(StateReader):
         await self._check_plan(start.plan, start.base, start.run_id or "")
         if self._runs.may_spill and is_oversized(start):
             start = await trio.to_thread.run_sync(spill_start, start, self.bundles.store_value)
-        return self._local(await self._runs.start_run(start, plan_hash))
+        return self._local(await self._runs.start_run(start, plan_hash, by=self._user))
 
     async def deliver_webhook(self, delivery: Delivery) -> Firing:
         """See `graft.service.triggers.webhooks.deliver`. Await `read_barrier` first."""
@@ -362,6 +370,7 @@ class LocalService(StateReader):
         runs, note = await self._current_runs(), format_attribution(self._user, reason)
         request = evolve(request, plan=self._confine(request.plan))
         runs.deployment_operations.validate(request)
+        self.check_storage_quota()
         await self._accept_base(request.base)
         await self._accept_base(request.source)
         await self._check_plan(request.plan, request.base, "")
@@ -400,8 +409,10 @@ class LocalService(StateReader):
 
     async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
         runs = await self._current_runs()
-        return self._local(await runs.schedule_acts.backfill(self._stored(name), times, parallel))
+        return self._local(await runs.schedule_acts.backfill(self._stored(name), times, parallel, by=self._user))
 
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
         runs = await self._current_runs()
-        return self._local(await runs.schedule_acts.trigger(self._stored(name), self._new_run_id(run_id)))
+        return self._local(
+            await runs.schedule_acts.trigger(self._stored(name), self._new_run_id(run_id), by=self._user)
+        )

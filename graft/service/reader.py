@@ -18,6 +18,7 @@ from graft.service.confinement import localize
 from graft.statuses import FINAL, INTERRUPTED
 
 if TYPE_CHECKING:
+    from graft.api.audit import AuditPage
     from graft.api.deployments import DeploymentSummary, DeploymentView
     from graft.api.inspection import Inspection
     from graft.api.membership import MemberView
@@ -159,6 +160,9 @@ class StateReader(ABC):
 
     async def tokens(self) -> Sequence[TokenView]:
         return self._history.tokens(self._now())
+
+    async def audit_page(self, chain: str, start: int = 0) -> AuditPage:
+        return self._history.audit_page(chain, start)
 
     async def schedules(self) -> Sequence[ScheduleView]:
         schedules = self._history.schedules(self._now())

@@ -18,9 +18,11 @@ from graft.api.run_ids import new_run_id
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
 from graft.api.starts import Start
+from graft.engine.audit_records import AppendAudit
 from graft.engine.commands import (
     DECIDED_SINCE,
     LEADER_SINCE,
+    SINCE,
     WHY_SINCE,
     AnswerWait,
     CancelRun,
@@ -48,6 +50,7 @@ from graft.engine_driver.state.paths import split_item
 from graft.engine_driver.state.reasons import plain_reason
 from graft.engine_driver.state.undo_inputs import UndoInputs
 from graft.errors import RunConflict, UnknownRun, UsageError, too_old
+from graft.maintenance.quotas import Quotas
 from graft.maintenance.removals import removal_batches, removal_command
 from graft.plan import Plan
 from graft.plan.migration import names_of
@@ -60,6 +63,7 @@ from graft.queries.waits import WaitInspector
 from graft.service.answers import AnswerValidator, WaitAnswer
 from graft.service.approval_guard import check_approvals
 from graft.service.attribution import format_attribution
+from graft.service.audit.context import START_RECORDER
 from graft.service.deployments import DeploymentOperations
 from graft.service.plan_registry import PlanRegistry
 from graft.service.receipts import Receipts
@@ -99,6 +103,7 @@ class Runs(RunReader):
         self._plans = PlanRegistry(host)
         self.confine = self._plans.confine
         self.receipts = Receipts(host)
+        self.quotas = Quotas(host)
         self._id_suffixes = _id_suffixes()
         self._answers = AnswerValidator(host.values, host.paths)
         self.deployment_operations = DeploymentOperations(host, self._plans)
@@ -150,7 +155,7 @@ class Runs(RunReader):
         state = self._host.engine.state
         return (state.steps[key] for key in state.blocked)
 
-    async def start_run(self, start: Start, hash: str | None = None, backfill: int = 0) -> str:
+    async def start_run(self, start: Start, hash: str | None = None, backfill: int = 0, by: str = "") -> str:
         """Start a run, and return its id once the start is durable. `hash` is the plan's hash, if known.
 
         Repeating a start returns the existing run. Raises RunConflict if the id belongs to a different one.
@@ -159,6 +164,9 @@ class Runs(RunReader):
         hash = self._plans.hash_of(start.plan) if hash is None else hash
         await self._plans.ensure_registered(start.plan, hash, start.retention)
         command = self._start_command(start, hash)
+        if self._host.driver.version >= SINCE[AppendAudit]:
+            record = START_RECORDER.get()
+            command = replace(command, started_by=by, audit=record(command.run_id) if record else None)
         if backfill:
             command = replace(command, backfill=backfill, decided=())
         applied = await self._plans.submit_with_plan(start.plan, command, start.retention)

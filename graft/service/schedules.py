@@ -26,7 +26,9 @@ from graft.service.plan_registry import PlanRegistry
 class ScheduleOperations:
     """The schedule operations of one member. `start` is `Runs.start_run`."""
 
-    def __init__(self, host: Host, plans: PlanRegistry, start: Callable[[Start, str, int], Awaitable[str]]) -> None:
+    def __init__(
+        self, host: Host, plans: PlanRegistry, start: Callable[[Start, str, int, str], Awaitable[str]]
+    ) -> None:
         self._host, self._plans, self._start = host, plans, start
 
     async def declare(
@@ -58,7 +60,7 @@ class ScheduleOperations:
         command = PauseSchedule(name, not undo, format_attribution(by, reason), **self._host.stamp())
         await self._host.submitter.request(command)
 
-    async def trigger(self, name: str, run_id: str | None = None) -> str:
+    async def trigger(self, name: str, run_id: str | None = None, *, by: str = "") -> str:
         """Start a schedule's run now, regardless of its overlap policy. Repeating a `run_id` returns that run."""
         schedule, view = self._schedule(name), self._host.view
         plan = view.plan(schedule.plan)
@@ -68,13 +70,13 @@ class ScheduleOperations:
         params = scheduled_params(decode_schedule(schedule.rule), plan.plan, scheduled_at)
         start = Start(plan.plan, params, schedule.base, run_id, schedule=name, moment=scheduled_at)
         try:
-            return await self._start(start, plan.hash, 0)
+            return await self._start(start, plan.hash, 0, by)
         except RunConflict:
             if existing is not None or run_id is None or view.run_by_id(run_id) is None:
                 raise
-        return await self.trigger(name, run_id)  # a concurrent repeat started it first, with another scheduled time
+        return await self.trigger(name, run_id, by=by)  # a concurrent repeat started it, with another scheduled time
 
-    async def backfill(self, name: str, times: Sequence[int], parallel: int) -> list[str]:
+    async def backfill(self, name: str, times: Sequence[int], parallel: int, *, by: str = "") -> list[str]:
         """Queue a run for each of `times` that has none, oldest first, and return their ids."""
         if len(times) > MAX_BACKFILL_BATCH or not 1 <= parallel <= MAX_BACKFILL_BATCH:
             raise UsageError(f"a backfill takes up to {MAX_BACKFILL_BATCH} times, and `parallel` from 1 to that number")
@@ -88,7 +90,7 @@ class ScheduleOperations:
                 params = scheduled_params(rule, graph.plan, at)
                 starts.append(Start(graph.plan, params, schedule.base, run_id, schedule=name, moment=at))
             await trio.lowlevel.checkpoint()
-        return [await self._start(start, graph.hash, parallel) for start in starts]
+        return [await self._start(start, graph.hash, parallel, by) for start in starts]
 
     def _schedule(self, name: str) -> Schedule:
         schedule = self._host.view.schedule(name)

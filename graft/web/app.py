@@ -20,6 +20,7 @@ from graft.errors import GraftError, UsageError
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
 from graft.transport.methods import allowed_roles, may_call
 from graft.web import idempotency
+from graft.web.auditing import call_handler, is_audited
 from graft.web.backend import ANONYMOUS, Backend, Caller
 from graft.web.decoding import decode_body, decode_parameters, read_body
 from graft.web.problems import HttpError, not_found, problem_response
@@ -118,6 +119,10 @@ class _Dispatcher:
             return call
         operation = f"{route.method} {PREFIX}{route.path}"
         if caller is None:
+            if is_audited(route):
+                self.audit(
+                    AuditRecord("unauthenticated", f"{operation} without credentials", call.address, method=route.rule)
+                )
             hint = "sign in, or send an API token as `Authorization: Bearer TOKEN`"
             raise HttpError(401, "unauthenticated", f"{operation} requires authentication", hint=hint)
         roles, needed = tuple(sorted(caller.roles)), " or ".join(sorted(allowed_roles(route.rule)))
@@ -146,7 +151,9 @@ async def _invoke(route: Route, call: Call, services: AsyncExitStack) -> Respons
         arguments["service"] = await services.enter_async_context(call.backend.writing(call.caller))
 
     async def respond(request_id: str) -> Response:
-        result = await route.handler(**arguments, **({"request_id": request_id} if "request_id" in hints else {}))
+        result = await call_handler(
+            route, call, arguments | ({"request_id": request_id} if "request_id" in hints else {})
+        )
         if isinstance(result, Response):
             return result
         return Response(status_code=204) if result is None else json_response(result, route.status)

@@ -10,6 +10,7 @@ from attrs import frozen
 
 from graft.api.membership import ClusterStatus, MemberView
 from graft.api.protocol import RunReader, Service
+from graft.namespaces import DEFAULT_NAMESPACE
 
 
 @frozen
@@ -18,6 +19,7 @@ class Caller:
 
     user: str
     roles: frozenset[str]
+    namespace: str = DEFAULT_NAMESPACE
 
 
 ANONYMOUS = Caller("", frozenset())

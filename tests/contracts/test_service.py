@@ -17,6 +17,7 @@ from graft.api.run_query import RunQuery
 from graft.blobs import BlobDirectory
 from graft.client import Client, Start
 from graft.embedded.socket import open_socket, short_path
+from graft.engine.audit_records import AppendAudit
 from graft.errors import AbsentValue, InvalidParams, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.queries.history import open_history
 from graft.sdk.stored_runs import StoredRuns
@@ -342,6 +343,20 @@ async def test_deployments(harness):
         assert [(await reader.deployment("f", number)).content for number in (0, 2)] == [request, changed]
         with pytest.raises(UnknownFlow):
             await reader.deployment("g")
+
+
+@every_reader
+async def test_audit_and_quota(harness):
+    await harness.run(APPROVAL)
+    quota = await harness.service.quota()
+    assert (quota.namespace, quota.active_runs, quota.max_active_runs) == ("default", 1, None)
+    await harness.engine.host.propose(AppendAudit("changes", (b"{}",) * 4, 3, "a", 1))
+    async with harness.reader() as reader:
+        page = await reader.audit_page("changes", 3)
+        assert (page.first, page.last, len(page.entries)) == (2, 4, 2)
+        assert (await reader.summary("r")).started_by == user_name()
+        with pytest.raises(UsageError):
+            await reader.audit_page("other")
 
 
 async def test_removing_runs_and_cached_results(harness):

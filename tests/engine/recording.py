@@ -26,8 +26,10 @@ from graft.api.validation import parse_params
 from graft.cli import main as graft
 from graft.embedded.engine import Embedded, open_embedded
 from graft.engine import Engine
-from graft.engine.commands import AddLogChunks, ForgetJobs, encode_command
+from graft.engine.audit_records import CHANGES, AppendAudit
+from graft.engine.commands import AddLogChunks, ForgetJobs, StartRun, encode_command
 from graft.engine.deployment_commands import RemoveDeployment
+from graft.engine.quota_records import SetQuota
 from graft.engine.token_commands import AddToken, RevokeTokens
 from graft.statuses import MAY_STILL_RUN
 from graft.system import SystemClock
@@ -249,7 +251,19 @@ async def log_chunks(base: Path) -> None:
     harness.apply(AddLogChunks(((run.id, run.no, b"{}"), (run.id, run.no + 1, b"{}"), ("removed", 9, b"{}"))))
 
 
+async def accounting(base: Path) -> None:
+    """Repeat an audit batch, expire an entry, and audit two starts of which a quota rejects the second."""
+    await trio.lowlevel.checkpoint()
+    harness = started(job())
+    for _ in range(2):
+        harness.apply(AppendAudit(CHANGES, ('{"text":"é\\n","at":1.5}'.encode(), b"{}"), 2, "a", 1))
+    harness.apply(SetQuota("default", 2))
+    for run_id in ("second", "third"):
+        harness.apply(StartRun(run_id, harness.state.runs[1].plan, b"{}", started_by="ann", audit=(b"{}", 2)))
+
+
 TOGETHER: Final = {
+    "accounting": accounting,
     "deployments": deployments,
     "jobs": jobs,
     "log_chunks": log_chunks,

@@ -39,6 +39,7 @@ SHORT = "graft = 1\nname = 'short'\n[nodes.one]\nvalue = '${ 1 }'\n"
 READS: dict[str, Callable[[Embedded, str], Any]] = {
     "artifacts": lambda graft, run: graft.artifacts(run),
     "active_runs": lambda graft, run: graft.active_runs(),
+    "audit_page": lambda graft, run: graft.audit_page("changes"),
     "cached": lambda graft, run: graft.cached(),
     "deployment": lambda graft, run: graft.deployment("short"),
     "deployments": lambda graft, run: graft.deployments(),

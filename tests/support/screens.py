@@ -9,6 +9,7 @@ from textwrap import dedent
 def steady(text: str) -> str:
     """Replace timestamps, durations and random run ids with placeholders."""
     text = re.sub(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d(\.\d{3})?", "<moment>", text)
+    text = re.sub(r"(started <moment> by )[^\s,]+", r"\1<user>", text)
     text = re.sub(r"^ +\d+\.\d\ds  ", "<s>  ", text, flags=re.M)
     text = re.sub(r"\b\d+(\.\d+)?(ms|s)\b", "<took>", text)
     return re.sub(r"\b([a-z]+)-[0-9a-hj-km-np-tv-z]{11}\b", r"\1-<id>", text)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 RENDERED_FIELDS: Final = OMITTED | {
     *("run_id", "name", "status", "paused", "reason", "waiting", "started_at", "ended_at"),
-    *("params", "error", "outputs", "hooks", "state", "added"),
+    *("params", "error", "outputs", "hooks", "state", "added", "started_by"),
 }
 """Run fields that are rendered separately, and so are omitted from the generic list."""
 HASH_DIGITS: Final = 12  # digits of the bundle hash to show
@@ -46,7 +46,8 @@ def run_lines(
 
 def head_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
     yield headline(view, unicode=unicode)
-    yield [("  " + ", ".join([f"started {formatting.timestamp(view.started_at)}", *extra_fields(view)]), "dim")]
+    by = f" by {view.started_by}" if view.started_by not in ("", f"schedule:{view.schedule}") else ""
+    yield [("  " + ", ".join([f"started {formatting.timestamp(view.started_at)}{by}", *extra_fields(view)]), "dim")]
     if view.status in ("queued", "cancelled") and view.reason:
         yield [(f"  {display_reason(view.reason)}", "yellow")]
     for name, text in format_params(view.plan, view.params):

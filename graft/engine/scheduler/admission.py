@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from graft.engine import scopes
+from graft.engine import quotas, scopes
 from graft.engine.commands import StartRun
 from graft.engine.graph import PlanGraph
 from graft.engine.operations import pause
@@ -85,6 +85,8 @@ def _is_stopping(s: State, owner: Owner) -> bool:
 
 def check_admission(s: State, name: str, command: StartRun, overlap: Concurrency | None) -> str | None:
     """Return a rejection reason if a run of flow `name` can neither start nor wait."""
+    if rejection := quotas.check_start(s, name):
+        return rejection
     policy = s.plans[command.plan].plan.root.concurrency
     if policy is None or (overlap is not None and not _schedule_is_free(s, command, overlap)):
         return None  # checked once it holds the schedule's key
@@ -107,7 +109,9 @@ def stop(s: State, run: Run, reason: str) -> None:
 
 
 def check_reopen(s: State, run: Run) -> str | None:
-    """Return a rejection reason if retrying a finished run needs a key that is held."""
+    """Return a rejection reason if retrying a finished run exceeds a quota or needs a key that is held."""
+    if rejection := quotas.check_start(s, run.name):
+        return rejection
     owners = [(key, run_owner(run.no)) for key in run.keys]
     owners += [
         (step.concurrency_key, (step.run, step.scope, step.ordinal))

@@ -46,6 +46,8 @@ from graft.transport.proto.records_pb2 import RunRetention as RunRetention
 from graft.transport.proto.records_pb2 import TriggerView as TriggerView
 from graft.transport.proto.records_pb2 import FiringView as FiringView
 from graft.transport.proto.records_pb2 import CachedView as CachedView
+from graft.transport.proto.records_pb2 import AuditPage as AuditPage
+from graft.transport.proto.records_pb2 import QuotaView as QuotaView
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -703,6 +705,22 @@ class RevokeTokensRequest(_message.Message):
 class RevokeTokensReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class AuditRequest(_message.Message):
+    __slots__ = ("chain", "start", "read")
+    CHAIN_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    chain: str
+    start: int
+    read: Read
+    def __init__(self, chain: _Optional[str] = ..., start: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class QuotaRequest(_message.Message):
+    __slots__ = ("read",)
+    READ_FIELD_NUMBER: _ClassVar[int]
+    read: Read
+    def __init__(self, read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class SchedulesRequest(_message.Message):
     __slots__ = ("read",)

@@ -83,7 +83,7 @@ def test_failed_run_and_retry(graft: Graft, shop: Path) -> None:
     assert shown.code == 0
     assert steady(shown.out) == golden("""
         ✗ shop failed in <took>  mine
-          started <moment>
+          started <moment> by <user>
           order = "7"
 
           ✗ fetch  <took>  exit.1

@@ -98,7 +98,7 @@ def test_runs_rejects_invalid_where(graft: Graft, where: str, message: str) -> N
 def test_show(graft: Graft) -> None:
     assert steady(graft("show").out) == golden("""
         ✗ shop failed in <took>  mine
-          started <moment>
+          started <moment> by <user>
 
           ✓ fetch               <took>
           ✗ pick 1/2, 1 failed  <took>  1 of 2 items failed

@@ -1,0 +1,40 @@
+"""`graft quota`: show the usage of a namespace."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import attrs
+import click
+
+from graft import exit_codes
+from graft.cli.options.location import location_options
+from graft.cli.render.terminal import out, out_json
+from graft.plan.quantities import render_size
+from graft.sdk.interrupts import Interrupts
+from graft.sdk.location import Location
+
+if TYPE_CHECKING:
+    from graft.api.protocol import Service
+
+
+@click.command("quota")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@location_options
+def command(as_json: bool, location: Location) -> int:
+    """Show a namespace's usage and quotas."""
+    from graft.cli.session import run_with_service
+
+    async def body(service: Service) -> int:
+        quota = await service.quota()
+        if as_json:
+            out_json({"type": "quota"} | attrs.asdict(quota))
+        else:
+            max_stored = render_size(quota.max_stored_bytes) if quota.max_stored_bytes else "unlimited"
+            out(f"namespace    {quota.namespace}")
+            out(f"active runs  {quota.active_runs} of {quota.max_active_runs or 'unlimited'}")
+            out(f"stored       {render_size(quota.stored_bytes)} of {max_stored}")
+        return exit_codes.SUCCEEDED
+
+    with Interrupts() as interrupts:
+        return run_with_service(location, interrupts, body)

@@ -1,0 +1,1 @@
+"""The recording of requests in the replicated audit chains."""

@@ -1,0 +1,172 @@
+"""Auditing of the requests that change something. The method table selects them, for both gRPC and HTTP.
+
+A request is recorded before it is carried out and again with its outcome, so that losing the member in between leaves
+evidence. Starts are too frequent for that, so their record travels in the command that creates the run.
+
+Records name objects. They omit values and error messages, which may quote values.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import Any, Final, Self
+
+import msgspec
+from attrs import evolve
+
+from graft.errors import Denied, GraftError, NoQuorum, Rejected
+from graft.namespaces import unqualified
+from graft.observability.audit import CALLED, DENIED, FAILED, REQUESTED, SUCCEEDED, UNKNOWN, AuditRecord
+from graft.service.audit.context import START_RECORDER
+from graft.service.audit.trail import MAX_FIELD_BYTES, AuditTrail
+from graft.transport.calls import Caller
+from graft.transport.methods import METHODS
+from graft.transport.statuses import decode_error
+
+AUDITED: Final = frozenset({"Cluster/Backup", *(name for name, method in METHODS.items() if method.mutates)})
+STARTS: Final = frozenset({"Workflows/Start", "Workflows/StartMany"})
+MAX_TARGETS: Final = 1000
+
+# The fields of requests and responses that are recorded.
+TARGETS: Final = ("run_id", "run_ids", "name", "schedule", "schedules", "member", "target", "ids", "node", "bundle")
+DETAILS: Final = ("act", "path", "answer", "role", "roles", "version", "undo")
+
+
+class AuditedRequest:
+    """An async context manager that records a request. `record` describes its caller and method."""
+
+    def __init__(self, trail: AuditTrail, record: AuditRecord) -> None:
+        self._trail, self._record = trail, record
+        self._targets: dict[str, None] = {}
+        self._details: dict[str, str] = {}
+        self._start: AuditRecord | None = None  # the record that went into a command
+        self._is_start = record.method in STARTS
+        self.error: BaseException | None = None  # one that is reported in the response
+        self.failed_targets: Sequence[str] = ()  # of a bulk request
+
+    def describe(self, fields: Mapping[str, Any]) -> None:
+        """Add the fields of the request or the response that identify what it affects."""
+        for name, value in fields.items():
+            if (name in TARGETS or name in DETAILS) and value:
+                items = [str(value)] if isinstance(value, (str, int)) else list(map(str, value[:MAX_TARGETS]))
+                if name in TARGETS:
+                    self._targets |= dict.fromkeys(item[:MAX_FIELD_BYTES] for item in items)
+                else:
+                    self._details[name] = f"{name}={','.join(items)}"[:MAX_FIELD_BYTES]
+
+    async def __aenter__(self) -> Self:
+        if self._is_start:  # no checkpoint, since the starts of a stream must stay in order
+            self._token = START_RECORDER.set(self._record_start)
+        else:
+            self._record = evolve(self._record, request=secrets.token_hex(8))
+            self._trail(next(self._records(REQUESTED, self._targets)))
+            await self._trail.flush()
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if self._is_start:
+            START_RECORDER.reset(self._token)
+        error = error or self.error
+        if isinstance(error, Rejected) and error.reason == "unknown_plan":
+            return  # part of the protocol: the client repeats the start with its plan
+        if error:
+            self._details["error"] = f"error={error.reason if isinstance(error, Rejected) else type(error).__name__}"
+            self._trail(next(self._records(_outcome_of(error), self._targets)))
+        elif self._start is not None:
+            self._trail.local(self._start)
+        else:
+            self._record_completion()
+
+    def _record_completion(self) -> None:
+        failed = self.failed_targets
+        succeeded = [target for target in self._targets if target not in failed]
+        for outcome, targets in ((SUCCEEDED, succeeded), (FAILED, failed)):
+            if targets or (outcome == SUCCEEDED and not failed):
+                for record in self._records(outcome, targets):
+                    self._trail(record)
+
+    def _record_start(self, run_id: str) -> tuple[bytes, int]:
+        self._start = evolve(self._record, outcome=SUCCEEDED, target=unqualified(run_id))
+        return self._trail.encode(self._start), self._trail.capacity
+
+    def _records(self, outcome: str, targets: Iterable[str]) -> Iterator[AuditRecord]:
+        """Yield as many records as it takes to list the targets."""
+        text = " ".join((self._record.text, *self._details.values()))
+        return (evolve(self._record, text=text, outcome=outcome, target=line) for line in _wrap(targets))
+
+
+def _wrap(targets: Iterable[str]) -> Iterator[str]:
+    line = ""
+    for target in targets:
+        if line and len(line) + len(target) >= MAX_FIELD_BYTES:
+            yield line
+            line = ""
+        line = f"{line} {target}" if line else target
+    yield line
+
+
+def _outcome_of(error: BaseException) -> str:
+    if isinstance(error, Denied):
+        return DENIED
+    is_in_doubt = isinstance(error, NoQuorum) or (isinstance(error, Rejected) and error.reason in ("stopping", "lost"))
+    return FAILED if isinstance(error, GraftError) and not is_in_doubt else UNKNOWN
+
+
+def with_audit(service: str, handlers: Mapping[str, Any], trail: AuditTrail) -> dict[str, Any]:
+    """Wrap those of a service's gRPC handlers whose methods are audited."""
+    wrapped = dict(handlers)
+    for name, handler in handlers.items():
+        if (method := f"{service}/{name}") in AUDITED:
+            is_stream = METHODS[method].server_streaming and not METHODS[method].is_concurrent
+            wrapped[name] = partial(_stream if is_stream else _call, trail, method, handler)
+    return wrapped
+
+
+async def _call(trail: AuditTrail, method: str, handler: Any, request: Any, caller: Caller) -> Any:
+    async with _audit_call(trail, method, request, caller) as audited:
+        reply = await handler(request, caller)
+        audited.describe(fields := _fields(reply))
+        if METHODS[method].is_concurrent and "error" in fields:
+            audited.error = decode_error(fields["error"])
+        return reply
+
+
+async def _stream(
+    trail: AuditTrail, method: str, handler: Any, request: Any, caller: Caller
+) -> AsyncGenerator[Any, None]:
+    async with _audit_call(trail, method, request, caller) as audited, aclosing(handler(request, caller)) as replies:
+        async for reply in replies:
+            audited.describe(_fields(reply))
+            yield reply  # noqa: ASYNC119 - the transport closes it
+
+
+def _audit_call(trail: AuditTrail, method: str, request: Any, caller: Caller) -> AuditedRequest:
+    spec, roles = METHODS[method], tuple(sorted(caller.roles))
+    namespace = caller.namespace if spec.service == "Workflows" else ""
+    text = "Start" if method in STARTS else spec.name
+    record = AuditRecord(CALLED, text, caller.address, caller.display_name, roles, method, namespace=namespace)
+    audited = AuditedRequest(trail, record)
+    if spec.is_concurrent or not spec.client_streaming:
+        audited.describe(fields := _fields(request))
+        if "plan" in fields and "run_id" not in fields:
+            with suppress(ValueError, RecursionError):  # the handler reports an invalid plan
+                audited.describe({"name": _decode_plan(fields["plan"]).plan.name})
+    return audited
+
+
+def _fields(message: Any) -> dict[str, Any]:
+    return {field.name: value for field, value in message.ListFields()}
+
+
+class _PlanHead(msgspec.Struct):
+    name: str
+
+
+class _EncodedPlan(msgspec.Struct):
+    plan: _PlanHead
+
+
+_decode_plan = msgspec.json.Decoder(_EncodedPlan).decode

@@ -1,0 +1,116 @@
+"""A member's queue of records for the audit chains. One batch is in flight at a time, and is retried until applied."""
+
+from __future__ import annotations
+
+import secrets
+from collections import Counter
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+import trio
+
+from graft.engine.audit_records import CHAINS, CHANGES, DENIALS, AppendAudit
+from graft.engine.commands import SINCE
+from graft.engine_driver.host import Host
+from graft.errors import GraftError
+from graft.observability.audit import FAILED, REQUESTED, SUCCEEDED, Audit, AuditRecord, json_fields
+from graft.service.audit.denials import WINDOW_SECONDS, DenialLimiter
+
+MAX_QUEUED: Final = 10_000  # per chain; further records are only counted
+MAX_BATCH: Final = 256
+MAX_FIELD_BYTES: Final = 500
+MAX_DENIALS: Final = 10_000  # retained entries
+FLUSH_SECONDS: Final = 1.0  # short, so that a client learns of a lost quorum before it times out
+RETRY_SECONDS: Final = 0.5
+
+
+class AuditTrail:
+    """An `Audit` sink that passes records on to the `local` one, and replicates them while `run` is active.
+
+    `capacity` is the number of entries that the chain of changes retains.
+    """
+
+    def __init__(self, local: Audit, member: str, capacity: int) -> None:
+        self.local, self.capacity, self._member = local, capacity, member
+        self._queues = {chain: list[bytes]() for chain in CHAINS}  # each starts with its batch in flight
+        self._applied, self._dropped = Counter[str](), Counter[str]()  # records, by chain
+        self._denials = DenialLimiter()
+        self._sender, self._batch = secrets.token_hex(8), 0
+        self._host: Host | None = None
+        self._wakeup, self._progress = trio.Event(), trio.Event()
+
+    def __call__(self, record: AuditRecord) -> None:
+        if record.request or record.outcome == SUCCEEDED:
+            self._add(CHANGES, record)
+        elif self._denials.admit(record):
+            self._add(DENIALS, record)
+
+    def _add(self, chain: str, record: AuditRecord) -> None:
+        if record.outcome != REQUESTED:
+            self.local(record)
+        if len(self._queues[chain]) < MAX_QUEUED:
+            self._queues[chain].append(self.encode(record))
+            self._wakeup.set()
+        else:
+            self._dropped[chain] += 1
+
+    def encode(self, record: AuditRecord) -> bytes:
+        """Encode a record for a chain. Its strings can come from a client, so they are truncated and made valid."""
+        fields = json_fields(record) | {"member": self._member}
+        for name, value in fields.items():
+            if isinstance(value, str) and (len(value) > MAX_FIELD_BYTES or not value.isascii()):
+                fields[name] = value.encode(errors="replace")[:MAX_FIELD_BYTES].decode(errors="ignore")
+        return msgspec.json.encode(fields)
+
+    @property
+    def _is_replicating(self) -> bool:
+        return self._host is not None and self._host.driver.version >= SINCE[AppendAudit]
+
+    async def flush(self) -> None:
+        """Wait until the records so far are replicated, or for `FLUSH_SECONDS`: recovery must work without a quorum."""
+        expected = self._applied + Counter({chain: len(queue) for chain, queue in self._queues.items()})
+        with trio.move_on_after(FLUSH_SECONDS):
+            while self._is_replicating and not self._applied >= expected:
+                await self._progress.wait()
+
+    def summarize_denials(self) -> None:
+        """Record how many denials were suppressed since the last call."""
+        for summary in self._denials.end_window():
+            self._add(DENIALS, summary)
+
+    async def run(self, host: Host) -> None:
+        """Replicate records until cancelled."""
+        self._host = host
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._replicate, host)
+            while True:
+                await trio.sleep(WINDOW_SECONDS)
+                self.summarize_denials()
+
+    async def _replicate(self, host: Host) -> None:
+        while True:
+            await self._wakeup.wait()
+            self._wakeup = trio.Event()
+            while chains := [chain for chain, queue in self._queues.items() if queue]:
+                for chain in chains:
+                    await self._send_batch(host, chain)
+
+    async def _send_batch(self, host: Host, chain: str) -> None:
+        self._batch += 1
+        records = tuple(self._queues[chain][:MAX_BATCH])
+        capacity = self.capacity if chain == CHANGES else min(MAX_DENIALS, self.capacity // 4 + 1)
+        command = AppendAudit(chain, records, capacity, self._sender, self._batch, **host.stamp())
+        while True:
+            if self._is_replicating:  # an older leader could not decode the command
+                with suppress(GraftError):
+                    await host.submitter.request(command)
+                    break
+            await trio.sleep(RETRY_SECONDS)
+        del self._queues[chain][: len(records)]
+        self._applied[chain] += len(records)
+        if dropped := self._dropped.pop(chain, 0):
+            text = f"{dropped} records could not be replicated; see the audit file of {self._member}"
+            self._add(chain, AuditRecord("dropped", text, outcome=FAILED))
+        self._progress.set()
+        self._progress = trio.Event()

@@ -1,0 +1,74 @@
+"""The audit chains, and the detection of tampering."""
+
+import json
+
+import pytest
+
+from graft.analysis.audit import Head, Verifier, parse_checkpoint
+from graft.engine.audit_records import CHANGES, DENIALS, AppendAudit, canonical_json, entry_hash
+from graft.engine.commands import StartRun, decode_command, encode_command, needed_version
+from graft.engine.quota_records import SetQuota
+from graft.sim.engine.harness import EngineHarness
+
+
+def batch(texts, number=1, capacity=100, sender="a"):
+    return AppendAudit(CHANGES, tuple(canonical_json({"text": text}) for text in texts), capacity, sender, number)
+
+
+def export(*commands):
+    harness = EngineHarness()
+    for command in commands:
+        harness.apply(command)
+        harness.reload()
+    head = harness.engine.state.audit_chains[CHANGES]
+    checkpoint = canonical_json({"checkpoint": {CHANGES: Head(head.last, head.last_hash), DENIALS: Head()}})
+    return [*(row for (table, _), row in sorted(harness.stored.items()) if table == "keys"), checkpoint]
+
+
+def problems(lines, earlier=None):
+    verifier = Verifier(earlier and parse_checkpoint(earlier[-1]))
+    for line in lines:
+        verifier.add(line)
+    return verifier.finish()
+
+
+def test_the_commands_round_trip_and_wait_for_every_member_to_support_them():
+    starts = StartRun("r", "", b"", started_by="ann"), StartRun("r", "", b"", audit=(b"{}", 1))
+    for command in (batch("a"), SetQuota("team", 1), *starts):
+        assert (decode_command(encode_command(command)), needed_version(command)) == (command, 11)
+
+
+def test_a_batch_that_is_delivered_again_is_ignored():
+    assert export(batch("a"), batch("b", 2), batch("c", sender="z"), batch("a"), batch("b", 2)) == export(batch("abc"))
+
+
+@pytest.mark.parametrize("capacity", [3, 100])
+def test_every_edit_deletion_and_swap_is_detected(capacity):
+    lines = export(batch("abcdé", capacity=capacity))
+    assert (len(lines), problems(lines)) == (min(5, capacity) + 1, [])
+    for at, line in enumerate(lines[:-1]):
+        forged = {key: value for key, value in json.loads(line).items() if key != "hash"} | {"text": "x"}
+        rehashed = canonical_json(forged | {"hash": entry_hash(forged)})
+        for edit in (
+            [],
+            [line, line],
+            [rehashed],
+            [line.replace(b"text", b"test")],
+            [b'{"text":1,' + line[1:]],
+            [b"\xff"],
+        ):
+            assert problems([*lines[:at], *edit, *lines[at + 1 :]])
+        assert problems(lines[: at + 1])
+    assert problems([lines[1], lines[0], *lines[2:]])
+
+
+def test_a_checkpoint_detects_truncation_and_rewriting():
+    earlier = export(batch("abc", capacity=4))
+
+    def check(texts):
+        return problems(export(batch(texts, capacity=4)), earlier)
+
+    assert check("abc") == check("abcdefg") == []
+    assert check("a") == ["changes: entries 2 to 3 are missing"]
+    assert check("xbcd") == check("xbcdefg") == ["changes: the entries up to 3 differ from the checkpoint"]
+    assert check("abcdefgh") == ["changes: cannot be compared with the checkpoint: the entries before 5 expired"]

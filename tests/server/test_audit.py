@@ -1,0 +1,110 @@
+"""Auditing and quotas on real members."""
+
+import io
+import json
+
+import httpx2
+import pytest
+import trio
+from attrs import evolve
+
+from graft.analysis.audit import Verifier, export_lines, latest_entries
+from graft.api.deployments import Deploy
+from graft.errors import Denied, RunConflict, UnknownRun
+from graft.server.process import open_member_process
+from graft.web.member import open_member_web
+from graft_dsl import compile_text
+from tests.server.harness import Field
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+FLOW = "graft = 1\nname = 'f'\n[params]\nx = { type = 'string', default = '' }\n[nodes.a]\nwait = 'approval'"
+
+
+def plan_in(base):
+    return compile_text(FLOW, filename="f.toml", base=base).plan
+
+
+async def wait_for_entries(client, expected):
+    """Wait for entries, given as `IDENTITY TEXT TARGET: OUTCOME`."""
+    lines = set()
+    with trio.move_on_after(60):
+        while not lines >= expected:
+            await trio.sleep(0.05)
+            entries = await latest_entries(client, bool, 1000)
+            lines = {" ".join("{identity} {text} {target}".format(**e).split()) + f": {e['outcome']}" for e in entries}
+    assert lines >= expected, lines
+    assert "MARKER" not in json.dumps(entries)
+
+
+async def test_the_log_survives_the_member_that_recorded_it(tmp_path):
+    field, plan = Field(tmp_path, "abc"), plan_in(tmp_path)
+    expected = {
+        "operator Act act=cancel r: succeeded",
+        "operator Act act=pause error=UnknownRun missing: failed",
+        "operator Backup: succeeded",
+        "operator Drain c: succeeded",
+        "viewer viewer (viewer) may not call Workflows/Audit, which requires the role operator: denied",
+    }
+    async with field.together("abc", **{"engine.lease": "60s"}) as members:
+        await until(lambda: members["a"].member.host.driver.version >= 11)
+        async with field.client("a") as client, field.client("a", role="viewer") as viewer:
+            for _ in range(2):
+                await client.start(plan, {"x": "MARKER"}, base=tmp_path, run_id="r")
+            await client.cancel("r")
+            with pytest.raises(UnknownRun):
+                await client.pause("missing")
+            with pytest.raises(Denied):
+                await viewer.audit_page("changes")
+            await client.backup(io.BytesIO())
+            await client.drain("c")
+            await wait_for_entries(client, expected)
+            recorder = (await latest_entries(client, bool, 1))[0]["member"]
+        field.scopes[recorder].cancel()
+        async with field.client(*sorted(members.keys() - {recorder})) as client:
+            await wait_for_entries(client, expected)
+            (start,) = await latest_entries(client, lambda entry: "Start" in entry["method"], 9)
+            assert (start["identity"], start["target"], start["namespace"]) == ("operator", "r", "default")
+            assert (await client.summary("r")).started_by == "operator"
+            verifier = Verifier()
+            async for line in export_lines(client):
+                verifier.add(line)
+            assert verifier.finish() == []
+
+
+async def test_http_requests_logins_and_configured_quotas(tmp_path):
+    field = Field(tmp_path, "a")
+    settings = field.settings("a", ["a"], **{"web.listen": "127.0.0.1:0", "engine.lease": "60s"})
+    settings = evolve(settings, namespaces={"default": {"max_active_runs": 1}})
+    opening = open_member_process(settings, peers=list, log=field.tell, audit=field.audited.append, web=open_member_web)
+    async with opening as serving, field.client() as client:
+        await until(lambda: serving.member.host.engine.state.quotas)
+        await client.deploy(Deploy(plan_in(tmp_path), str(tmp_path)))
+        secret = (await client.create_token("ci", ["author"])).secret
+        (url,) = (line.split()[-1] for line in field.lines if "serves the web UI" in line)
+        async with httpx2.AsyncClient(base_url=f"{url}/api/v1", timeout=60, trust_env=False) as api:
+            await api.delete("/flows/f")
+            for token in ("wrong", secret):
+                await api.post("/session", json={"token": token})
+            api.cookies.clear()
+            api.headers["Authorization"] = f"Bearer {secret}"
+            run_id = (await api.post("/flows/f/runs", json={"params": {"x": "MARKER"}})).json()["run_id"]
+            assert (await api.post("/flows/f/runs", json={})).status_code == 409
+            with pytest.raises(RunConflict, match="quota"):
+                await client.start(plan_in(tmp_path), {}, base=tmp_path, run_id="over")
+            await api.post("/bulk/cancel", json={"run_ids": [run_id, "missing"]})
+        expected = {
+            "operator DeployFlow version=1 f: succeeded",
+            "operator CreateToken roles=author ci: succeeded",
+            "operator Start error=RunConflict over: failed",
+            "DELETE /api/v1/flows/{name} without credentials: denied",
+            "the API token is unknown, expired or revoked: denied",
+            "token:ci token:ci signed in as author: succeeded",
+            f"token:ci POST /flows/{{name}}/runs {run_id}: succeeded",
+            "token:ci POST /flows/{name}/runs error=RunConflict f: failed",
+            f"token:ci POST /bulk/cancel {run_id}: succeeded",
+            "token:ci POST /bulk/cancel missing: failed",
+        }
+        await wait_for_entries(client, expected)
+        assert [record.outcome for record in field.audited if record.target == run_id] == ["succeeded"] * 2

@@ -1,0 +1,97 @@
+"""The ordering, retries and bounds of the audit trail."""
+
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from graft.analysis.audit import latest_entries
+from graft.embedded.engine import open_embedded
+from graft.errors import NoQuorum
+from graft.observability.audit import CALLED, SIGNED_IN, AuditRecord, file_audit_sink
+from graft.service.audit import trail as trail_module
+from graft.service.audit.requests import AuditedRequest
+from graft.service.audit.trail import AuditTrail
+from graft.service.local import LocalService
+from tests.support.waiting import until
+
+REMOVE = AuditRecord(CALLED, "Remove", identity="ann", method="Workflows/Remove")
+
+
+@pytest.fixture(autouse=True)
+def patient_flush(monkeypatch):
+    monkeypatch.setattr(trail_module, "FLUSH_SECONDS", 60)
+
+
+@asynccontextmanager
+async def open_trail(directory, capacity=2000):
+    async with open_embedded(directory) as engine, trio.open_nursery() as nursery:
+        trail = AuditTrail(lambda record: None, "a", capacity)
+        nursery.start_soon(trail.run, engine.host)
+        await until(lambda: trail._host)
+        yield trail, engine
+        await trail.flush()
+        nursery.cancel_scope.cancel()
+
+
+def stored(engine, chain="changes"):
+    return [json.loads(line) for line in engine.audit_page(chain).entries]
+
+
+async def test_a_flood_of_denials_is_bounded_and_hides_nothing_else(tmp_path):
+    async with open_trail(tmp_path, capacity=400) as (trail, engine):
+        trail(AuditRecord(SIGNED_IN, "ann signed in"))
+        for number in range(20_000):
+            trail(AuditRecord("token", "\ud800" * 9999, f"host{number}:1"))
+        for _ in range(2):
+            for _ in range(25):
+                trail(AuditRecord("role", "no", identity="eve"))
+            trail.summarize_denials()
+        await trail.flush()
+        denials = stored(engine, "denials")
+        counts = [(entry["identity"], entry["text"].split()[0]) for entry in denials if entry["reason"] == "suppressed"]
+        assert counts == [("", "19948"), ("eve", "5"), ("eve", "5")]
+        assert max(len(entry["text"]) for entry in denials) == 500
+        for number in range(200):
+            trail(AuditRecord("role", "no", identity=f"user{number}"))
+        await trail.flush()
+        assert (len(stored(engine, "denials")), len(stored(engine))) == (101, 1)
+
+
+async def test_a_request_is_durable_before_it_is_carried_out_and_lists_every_target(tmp_path):
+    async with open_trail(tmp_path) as (trail, engine):
+        request, run_ids = AuditedRequest(trail, REMOVE), [f"run-{number}" for number in range(1000)]
+        request.describe({"run_ids": run_ids})
+        async with request:
+            (entry,) = await latest_entries(LocalService(engine), bool, 9)
+            assert entry["outcome"] == "requested"
+        with pytest.raises(NoQuorum):
+            async with AuditedRequest(trail, REMOVE):
+                raise NoQuorum("lost")
+        await trail.flush()
+        *removed, lost = await latest_entries(LocalService(engine), bool, 99)
+        assert (" ".join(entry["target"] for entry in removed).split(), lost["outcome"]) == (run_ids, "unknown")
+
+
+async def test_a_lost_response_is_retried_and_an_overflow_is_recorded(tmp_path, monkeypatch):
+    monkeypatch.setattr(trail_module, "MAX_QUEUED", 2)
+    async with open_trail(tmp_path) as (trail, engine):
+
+        async def lose_response(command):
+            del engine.host.submitter.request
+            await engine.host.submitter.request(command)
+            raise NoQuorum("lost")
+
+        engine.host.submitter.request = lose_response
+        for text in "abcde":
+            trail(AuditRecord(SIGNED_IN, text))
+        await until(lambda: len(stored(engine)) >= 3)
+        assert [entry["text"][:9] for entry in stored(engine)] == ["a", "b", "3 records"]
+
+
+def test_the_file_is_rotated(tmp_path):
+    write = file_audit_sink(tmp_path / "audit.log", 1000)
+    for _ in range(100):
+        write(REMOVE)
+    assert 1000 <= sum(path.stat().st_size for path in tmp_path.iterdir()) < 2500
