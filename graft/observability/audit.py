@@ -17,7 +17,7 @@ import attrs
 log = logging.getLogger("graft.audit")
 
 
-@attrs.frozen
+@attrs.frozen(slots=False)  # `vars` is much faster than `asdict`, and each start is recorded
 class AuditRecord:
     """An audit event, classified by a stable `reason` code.
 
@@ -83,7 +83,7 @@ def log_audit_record(record: AuditRecord) -> None:
 
 def json_fields(record: AuditRecord) -> dict[str, object]:
     """Return the keys of a record that is written now."""
-    return {"at": round(time.time(), 3)} | attrs.asdict(record, recurse=False)
+    return {"at": round(time.time(), 3)} | vars(record)
 
 
 def _append(descriptor: int, line: bytes) -> None:

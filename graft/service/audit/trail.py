@@ -58,8 +58,11 @@ class AuditTrail:
     def encode(self, record: AuditRecord) -> bytes:
         """Encode a record for a chain. Its strings can come from a client, so they are truncated and made valid."""
         fields = json_fields(record) | {"member": self._member}
+        with suppress(UnicodeError):
+            if len(data := msgspec.json.encode(fields)) <= MAX_FIELD_BYTES:
+                return data
         for name, value in fields.items():
-            if isinstance(value, str) and (len(value) > MAX_FIELD_BYTES or not value.isascii()):
+            if isinstance(value, str):
                 fields[name] = value.encode(errors="replace")[:MAX_FIELD_BYTES].decode(errors="ignore")
         return msgspec.json.encode(fields)
 
