@@ -90,12 +90,12 @@ def _client(certificates: DevCertificates, *addresses: str) -> Client:
 
 
 @asynccontextmanager
-async def open_members(base: Path) -> AsyncIterator[Members]:
+async def open_members(base: Path, *settings: str) -> AsyncIterator[Members]:
     """Start a cluster under `base`, and yield it once all members are registered."""
     await trio.Path(base).mkdir(parents=True, exist_ok=True)
     certificates = generate_dev_certificates(base / "certs", SERVICE, NAMES)
     addresses = dict(zip(NAMES, _free_addresses(len(NAMES)), strict=True))
-    processes = {name: _start(base, name, addresses) for name in NAMES}
+    processes = {name: _start(base, name, addresses, settings) for name in NAMES}
     try:
         with trio.fail_after(START_SECONDS):
             leader = await _together(certificates, list(addresses.values()))
@@ -110,10 +110,11 @@ async def open_members(base: Path) -> AsyncIterator[Members]:
             process.child.wait()
 
 
-def _start(base: Path, name: str, addresses: dict[str, str]) -> MemberProcess:
+def _start(base: Path, name: str, addresses: dict[str, str], settings: tuple[str, ...]) -> MemberProcess:
     words = ["serve", "--name", name, "--data", str(base / name), "--listen", addresses[name]]
     words += [f"--founder={founder}" for founder in addresses] + [f"--peer={each}" for each in addresses.values()]
     words += ["--certs", str(base / "certs"), "--set", f"service_name={SERVICE}"]
+    words += [f"--set={setting}" for setting in settings]
     environment = {key: value for key, value in os.environ.items() if not key.startswith("GRAFT_")}
     with open(base / f"{name}.log", "wb") as log:
         child = subprocess.Popen(
