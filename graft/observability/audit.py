@@ -16,6 +16,21 @@ import attrs
 
 log = logging.getLogger("graft.audit")
 
+AUDIT_FILE: Final = "audit.log"  # the default file, in the data directory
+SIGNED_IN: Final = "signed_in"  # a browser session was opened
+TOKENS_CHANGED: Final = "tokens_changed"  # a token was created, or a token or session was revoked
+REMOVED: Final = "removed"  # runs were deleted with their history
+ANSWERED: Final = "answered"  # a webhook delivered a signal
+TRIGGERED: Final = "triggered"  # a webhook started a run
+EVENTS: Final = (TOKENS_CHANGED, SIGNED_IN, REMOVED, ANSWERED, TRIGGERED)
+CALLED: Final = "called"  # an authorized request for a change or a backup
+
+REQUESTED, SUCCEEDED, FAILED, DENIED, UNKNOWN = OUTCOMES = ("requested", "succeeded", "failed", "denied", "unknown")
+MAX_FILE_BYTES: Final = 64 << 20  # of the default file, which shares the store's disk
+
+REPEAT_SECONDS: Final = 60.0
+MAX_TRACKED_KEYS: Final = 1024
+
 
 @attrs.frozen(slots=False)  # `vars` is much faster than `asdict`, and each start is recorded
 class AuditRecord:
@@ -38,21 +53,6 @@ class AuditRecord:
 
 
 Audit = Callable[[AuditRecord], None]
-
-AUDIT_FILE: Final = "audit.log"  # the default file, in the data directory
-SIGNED_IN: Final = "signed_in"  # a browser session was opened
-TOKENS_CHANGED: Final = "tokens_changed"  # a token was created, or a token or session was revoked
-REMOVED: Final = "removed"  # runs were deleted with their history
-ANSWERED: Final = "answered"  # a webhook delivered a signal
-TRIGGERED: Final = "triggered"  # a webhook started a run
-EVENTS: Final = (TOKENS_CHANGED, SIGNED_IN, REMOVED, ANSWERED, TRIGGERED)
-CALLED: Final = "called"  # an authorized request for a change or a backup
-
-REQUESTED, SUCCEEDED, FAILED, DENIED, UNKNOWN = OUTCOMES = ("requested", "succeeded", "failed", "denied", "unknown")
-MAX_FILE_BYTES: Final = 64 << 20  # of the default file, which shares the store's disk
-
-REPEAT_SECONDS: Final = 60.0
-MAX_TRACKED_KEYS: Final = 1024
 
 
 class RepeatFilter:

@@ -41,6 +41,7 @@ _MIN_FIELD_BYTES: Final = 512  # a reference would save nothing
 _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder().decode
 _split = msgspec.json.Decoder(list[msgspec.Raw] | dict[str, msgspec.Raw]).decode
+_split_list = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 Read = Callable[[str, int], bytes]
 """A function that returns the content of a blob, given its hash and size."""
@@ -145,7 +146,7 @@ def expand(data: bytes, read: Read) -> bytes:
         if match["item"] is None:
             return read(sha256, size)
         if sha256 not in lists:
-            lists[sha256] = _split(read(sha256, size))
+            lists[sha256] = _split_list(read(sha256, size))
         return bytes(lists[sha256][int(match["item"])])
 
     return _REFERENCE.sub(content, data)

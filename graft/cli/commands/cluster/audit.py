@@ -117,7 +117,7 @@ def verify(file: BinaryIO | None, checkpoint: BinaryIO | None, as_json: bool, lo
 
 
 def _read_checkpoint(file: BinaryIO) -> Mapping[str, Head]:
-    heads = parse_checkpoint(b"".join(deque(filter(bytes.strip, file), maxlen=1)))
+    heads = parse_checkpoint(b"".join(deque((line for line in file if line.strip()), maxlen=1)))
     if heads is None:
         raise UsageError(f"{file.name} does not end with a checkpoint", hint="`graft audit export` writes one")
     return heads
