@@ -32,6 +32,7 @@ from graft.analysis.causes import CAUSE_CODES as CAUSES
 from graft.analysis.time_spent import ACTIVITIES
 from graft.cli import app, overview
 from graft.config import LEAVES
+from graft.config.aliases import ALIASES
 from graft.config.conversion import iter_settings, type_name
 from graft.config.executors import ExecutorSettings
 from graft.config.rendering import format_value
@@ -289,6 +290,8 @@ def settings() -> str:
         ]
         title = f"## `{'.'.join(section)}`" if section else "## Top level"
         parts.append(f"{title}\n\n{table(('key', 'type', 'default', 'reload', 'description'), rows)}")
+    aliases = [(code(key), code(alias.target) + ", negated" * alias.is_negated) for key, alias in ALIASES.items()]
+    parts.append(f"## Aliases\n\n{table(('alias', 'setting'), aliases)}")
     return "\n\n".join(parts)
 
 
@@ -426,6 +429,7 @@ PYTHON_API = (
     ("Configuration", "graft.config", "load Loaded"),
     ("Testing", "graft.testing", "play PlayedRun simulate fault_plans FaultPlan plan_text StepEffect Declined"),
     ("Executor plug-ins", "graft.executors.interface", "Executor Job JobStatus JobStore JobRejected Unavailable"),
+    ("Custom transports", "graft.transport.custom", "StreamTransport use_transport"),
     ("Compiling flows", "graft_dsl", "compile_file compile_text Compiled Diagnostic render coerce_params"),
     ("Flow tools", "graft_dsl", "format_text to_toml render_graph json_schema explain"),
 )

@@ -23,6 +23,7 @@ from graft.cluster.rollback_detection import RollbackNotices
 from graft.engine.commands import DrainMember, ForgetMember, MemberDown, SetClusterConfig, needed_version
 from graft.engine.records import ClusterConfig
 from graft.engine.scheduler.pools import cluster_pools_match
+from graft.engine.scheduler.type_limits import supported_pools
 from graft.engine_driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer
 from graft.engine_driver.host import AttemptRunner, Host
 from graft.engine_driver.leader_tasks import LeaderTasks
@@ -202,8 +203,9 @@ class ClusterMember:
     async def _declare_pools(self) -> None:
         """Replicate the configured pools, if the cluster version supports them."""
         host = self.host
-        command = SetClusterConfig(host.engine.state.meta.config or self._limits, self._pools, **host.stamp())
-        if host.driver.version >= needed_version(command) and not cluster_pools_match(host.engine.state, self._pools):
+        pools = supported_pools(self._pools, host.driver.version)
+        command = SetClusterConfig(host.engine.state.meta.config or self._limits, pools, **host.stamp())
+        if host.driver.version >= needed_version(command) and not cluster_pools_match(host.engine.state, pools):
             await host.propose(command)
 
     async def _retire(self, member: str) -> None:

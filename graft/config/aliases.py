@@ -1,16 +1,40 @@
-"""Former names of settings, which every source still accepts."""
+"""Alternative and former names of settings, which every source accepts."""
 
 from __future__ import annotations
 
-from attrs import evolve
+from attrs import evolve, frozen
 
+from graft.config.conversion import convert
 from graft.config.problems import ConfigProblem
-from graft.config.sources import Keys, SourceContents
+from graft.config.sources import SourceContents, SourceValue
 
-ALIASES: dict[Keys, Keys] = {
-    ("engine", "clock_drift"): ("engine", "max_clock_drift"),
-    ("storage", "keep_log_entries"): ("storage", "retain_entries"),
+
+@frozen
+class Alias:
+    """The setting that an alias stands for. `graft config show --json` also reports it under a former name."""
+
+    target: str
+    is_negated: bool = False
+    is_former: bool = False
+
+
+ALIASES: dict[str, Alias] = {
+    "discovery.strategy": Alias("discovery.kind"),
+    "discovery.service_name": Alias("discovery.kubernetes.service"),
+    "transport.listen_address": Alias("transport.listen_host"),
+    "transport.enable_tls": Alias("security.plaintext", is_negated=True),
+    "transport.tls_ca_file": Alias("security.ca_file"),
+    "transport.tls_cert_file": Alias("security.cert_file"),
+    "transport.tls_key_file": Alias("security.key_file"),
+    "storage.data_dir": Alias("storage.directory"),
+    "storage.keep_log_entries": Alias("storage.retain_entries", is_former=True),
+    "storage.snapshot_retention": Alias("storage.retain_snapshots"),
+    "resources.max_concurrent_total": Alias("resources.total"),
+    "resources.max_concurrent_per_type": Alias("engine.type_limits"),
+    "resources.default_per_type_limit": Alias("engine.default_type_limit"),
+    "engine.clock_drift": Alias("engine.max_clock_drift", is_former=True),
 }
+"""The aliases by `SECTION.KEY`."""
 
 
 def resolve_aliases(source: SourceContents) -> SourceContents:
@@ -18,9 +42,24 @@ def resolve_aliases(source: SourceContents) -> SourceContents:
     values = {entry.keys: entry.value for entry in source.entries}
     entries, problems = [], list(source.problems)
     for entry in source.entries:
-        keys = ALIASES.get(entry.keys, entry.keys)
-        if keys != entry.keys and keys in values and values[keys] != entry.value:
-            message = f"is an alias of {'.'.join(keys)}, which is set to a different value; remove one of them"
-            problems.append(ConfigProblem(str(entry.origin), ".".join(entry.keys), message))
-        entries.append(evolve(entry, keys=keys))
+        location = str(entry.origin), ".".join(entry.keys)
+        try:
+            resolved = _resolve(entry)
+        except ValueError:
+            problems.append(ConfigProblem(*location, "expected true or false"))
+            continue
+        if resolved is not entry and values.get(resolved.keys, resolved.value) != resolved.value:
+            target = ".".join(resolved.keys)
+            message = f"is an alias of {target}, which is set to a different value; remove one of them"
+            problems.append(ConfigProblem(*location, message))
+        entries.append(resolved)
     return SourceContents(tuple(entries), tuple(problems))
+
+
+def _resolve(entry: SourceValue) -> SourceValue:
+    """Return `entry` under its setting's name. Raises ValueError if a negated alias is not a boolean."""
+    alias = ALIASES.get(".".join(entry.keys[:2]))
+    if alias is None:
+        return entry
+    value = not convert(bool, entry.value) if alias.is_negated else entry.value
+    return evolve(entry, keys=(*alias.target.split("."), *entry.keys[2:]), value=value)

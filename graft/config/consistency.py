@@ -7,11 +7,13 @@ connections, which `graft config check` reports and `graft serve` enforces.
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Iterator
+from operator import attrgetter
 
 from graft.config.conversion import Violation
 from graft.config.namespaces import check_namespaces, namespace_settings
-from graft.config.settings import Settings
+from graft.config.settings import Settings, TransportSettings
 from graft.config.units import format_size
 from graft.plan.actions import TASK_KINDS
 from graft.plan.amounts import CPU, MEMORY
@@ -36,6 +38,7 @@ def independent_violations(settings: Settings) -> list[Violation]:
     return [
         *_check_founders(settings),
         *_check_slots(settings),
+        *_check_type_limits(settings),
         *_check_devices(settings),
         *check_namespaces(settings.namespaces),
     ]
@@ -44,6 +47,35 @@ def independent_violations(settings: Settings) -> list[Violation]:
 def unfit_for_serving(settings: Settings) -> list[Violation]:
     """Return the violations that prevent `graft serve` from starting."""
     return [*_check_encryption(settings), *_check_discovery(settings)]
+
+
+def serving_advice(settings: Settings) -> Iterator[str]:
+    """Yield the omissions that are not always errors. A member that joins needs no founders, for example."""
+    discovery, host = settings.discovery, settings.transport.listen_host
+    if not (discovery.founders or discovery.expect):
+        yield "a new cluster also needs its initial members in `discovery.founders`"
+    if discovery.kind == "kubernetes" and is_loopback(host):
+        yield f"other pods cannot reach {host}: set `transport.listen_host` and `transport.advertise_address`"
+
+
+def is_single_node(settings: Settings) -> bool:
+    """Return whether the member forms a cluster by itself, and listens only on its Unix socket.
+
+    It must have no TLS or address settings, and a static member list that holds at most itself. Anything more suggests
+    forgotten certificates, and must not found a separate cluster.
+    """
+    discovery, security = settings.discovery, settings.security
+    peers = [peer.removeprefix(f"{settings.node_id}=") for peer in discovery.peers]
+    addressing = attrgetter("kind", "listen_host", "listen_port", "client_listen", "advertise_address")
+    return (
+        not (security.plaintext or security.cert_file)
+        and addressing(settings.transport) == addressing(TransportSettings())
+        and discovery.kind == "static"
+        and max(len(peers), discovery.expect) <= 1
+        and all(is_loopback(peer.rpartition(":")[0]) for peer in peers)
+        and set(discovery.initial_set()) <= {settings.node_id}
+        and "voter" in settings.resources.roles
+    )
 
 
 def is_loopback(host: str) -> bool:
@@ -89,7 +121,7 @@ def _check_certificates(settings: Settings) -> Iterator[Violation]:
         expected = f"expected at least `security.tls_min_version` ({security.tls_min_version})"
         yield Violation(("security", "tls_max_version"), f"{expected}, got {security.tls_max_version}")
     files = {name: getattr(security, name) for name in ("ca_file", "cert_file", "key_file")}
-    for name in (name for name, file in files.items() if not file and any(files.values())):
+    for name in (name for name in ("cert_file", "key_file") if not files[name] and any(files.values())):
         configured = ", ".join(f"`security.{other}`" for other, file in files.items() if file)
         yield Violation(("security", name), f"expected a file, because {configured} is set; got nothing")
     if security.plaintext and any(files.values()):
@@ -157,6 +189,13 @@ def _check_slots(settings: Settings) -> Iterator[Violation]:
         yield Violation(("resources", "slots", kind), f"expected a node kind that runs on a worker ({known})")
 
 
+def _check_type_limits(settings: Settings) -> Iterator[Violation]:
+    for name in settings.engine.type_limits:
+        if not re.fullmatch(r"[\w-]+|[\w.-]+:[\w.]+", name):
+            message = "expected a registered node type, `module:function` or a node kind as the key"
+            yield Violation(("engine", "type_limits", name), message)
+
+
 def _check_devices(settings: Settings) -> Iterator[Violation]:
     """Reject devices named `cpu` or `memory`, which have dedicated settings."""
     for name in sorted(settings.resources.devices.keys() & {CPU, MEMORY}):
@@ -166,7 +205,9 @@ def _check_devices(settings: Settings) -> Iterator[Violation]:
 def _check_encryption(settings: Settings) -> Iterator[Violation]:
     security, transport = settings.security, settings.transport
     if not security.plaintext:
-        if not security.cert_file:
+        if security.cert_file and not security.ca_file:
+            yield Violation(("security", "ca_file"), "expected the CA that signs member and client certificates")
+        if not (security.cert_file or is_single_node(settings)):
             advice = "or `security.plaintext = true` to try it out on one machine"
             yield Violation(
                 ("security", "cert_file"), f"expected certificates (`graft certs dev` generates them), {advice}"

@@ -44,9 +44,11 @@ def as_json(loaded: Loaded, *, origin: bool = False) -> dict[str, Any]:
             table = table.setdefault(name, {})
         table[leaf.path[-1]] = _json_value(value_of(loaded.settings, key), key, loaded.origins)
     origins = dict(loaded.origins)
-    for (section, alias), keys in ALIASES.items():  # scripts may still read the former keys
-        tree[section][alias] = tree[section][keys[-1]]
-        origins[f"{section}.{alias}"] = origins[".".join(keys)]
+    for key, alias in ALIASES.items():
+        if alias.is_former:  # scripts may still read it
+            section, name = key.split(".")
+            tree[section][name] = tree[section][LEAVES[alias.target].path[-1]]
+            origins[key] = origins[alias.target]
     if not origin:
         return tree
     return {"settings": tree, "origins": {key: str(source) for key, source in sorted(origins.items())}}

@@ -47,6 +47,7 @@ HOST = r"(\[[0-9A-Fa-f:.%a-z]+\]|(?![^:]*\.\.)[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z
 PORT = r"(6553[0-5]|655[0-2]\d|65[0-4]\d\d|6[0-4]\d{3}|[1-5]\d{4}|[1-9]\d{0,3})"
 ADDRESS = rf"{HOST}:{PORT}"
 MEMBER_PORT = 7400
+TCP = "tcp"
 
 is_name = matches(NAME, "1 to 63 letters, digits, '.', '_' or '-', beginning and ending with a letter or digit")
 is_port = between(0, 65535)
@@ -233,6 +234,10 @@ class TransportSettings:
     idle_timeout: Seconds = setting(
         Seconds(300), "Close a client connection after this long without a call.", check=above(0, "s")
     )
+    kind: str = setting(
+        TCP, "`tcp`, or the name of a [plugin](../how-to/write-a-transport.md).", check=is_name, kw_only=True
+    )
+    options: Mapping[str, Any] = setting({}, "Options for a transport plugin.", kw_only=True)
 
 
 @renamed_argument("keep_log_entries", "retain_entries")
@@ -278,6 +283,12 @@ class StorageSettings:
         "they are replicated to a majority of voters. Must be the same on all members; see [pass "
         "files](../how-to/pass-files.md).",
         check=is_blob_location,
+        kw_only=True,
+    )
+    retain_snapshots: int = setting(
+        1,
+        "Number of snapshot files to retain after use. A leader exports one when a member is far behind.",
+        check=at_least(0),
         kw_only=True,
     )
     snapshot_chunk: Size = setting(
@@ -419,6 +430,16 @@ class EngineSettings:
         'Rate limits of cluster-wide pools, such as `{ crm = "50/s" }`. The values on the leader apply.',
         check=every(is_rate),
         kw_only=True,
+    )
+    type_limits: Mapping[str, int] = setting(
+        {},
+        "Concurrent attempts in the cluster by [node type](../how-to/concurrency-limits.md#limits-by-node-type), such "
+        "as `{ heavy-processor = 5 }`. The leader's values apply.",
+        check=every(at_least(1)),
+        kw_only=True,
+    )
+    default_type_limit: int = setting(
+        0, "The limit for each node type that is not in `type_limits`. 0 means none.", check=at_least(0), kw_only=True
     )
     node_execution_timeout: Seconds = setting(
         Seconds(0),

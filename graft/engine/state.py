@@ -56,6 +56,7 @@ from graft.engine.scheduler.fair_queue import FairQueue, Rank
 from graft.engine.scheduler.placement import Placement
 from graft.engine.scheduler.pool_ledger import PoolLedger, wait_ms
 from graft.engine.scheduler.slot_ledger import SlotLedger
+from graft.engine.scheduler.type_limits import has_type_pools, with_type_claims
 from graft.engine.trigger_records import Completion, Trigger
 from graft.ids import ScopeKey, StepKey
 from graft.plan import Node, Retry
@@ -120,7 +121,7 @@ class State:
         self.placement = Placement()
         self.zones: dict[str, str] = {}  # by member
         self.ledger = SlotLedger()
-        self.pool_ledger = PoolLedger()
+        self.pool_ledger, self.has_type_limits = PoolLedger(), False
         self.keys = KeyIndex()
         self.listeners = Listeners(self._is_waiting)
         self.default_retry: Retry | None = None
@@ -274,7 +275,8 @@ class State:
     def line_of(self, step: Step) -> QueueLine:
         scope = self.scopes[step.run, step.scope]
         lines = self.plan_in(scope).blocks[scope.block].lines
-        return lines[step.ordinal if scope.node == NONE else scope.node]
+        line = lines[step.ordinal if scope.node == NONE else scope.node]
+        return with_type_claims(line, self.node_of(step)) if self.has_type_limits else line
 
     def retry_of(self, step: Step) -> Retry | None:
         """Return the node's retry policy, or else the cluster default, which does not apply to `once` steps."""
@@ -539,6 +541,7 @@ class State:
         self.queue, self.ledger, self.placement = FairQueue(), SlotLedger(), Placement()
         self.pool_ledger, self.keys, self.refill_at = PoolLedger(), KeyIndex(), 0
         self.listeners = Listeners(self._is_waiting)
+        self.has_type_limits = has_type_pools(self.pools)
         self.use_config()
         self.children, self.attempts = {key: {} for key in self.scopes}, {}
         self.timers, self.wakes, self.hooks = [], [], {}

@@ -15,7 +15,7 @@ from graft.engine.records import NONE, Pool, Run, Step
 from graft.engine.scheduler.concurrency import limit_of
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.pool_ledger import wait_ms
-from graft.engine.scheduler.pools import declared, is_as_declared, is_cluster_pool
+from graft.engine.scheduler.pools import declared, find_pool, is_as_declared, is_cluster_pool
 from graft.engine_driver.state.paths import Paths
 from graft.ids import StepKey
 from graft.namespaces import belongs_to, namespace_of
@@ -48,7 +48,7 @@ class WaitInspector:
             return self._key_reason(step.concurrency_key, key, with_position=with_position)
         line, reason, lines = s.line_of(step), "", set[int]()
         for name, count in line.uses:
-            pool = s.pools.get(name)
+            pool = find_pool(s, name)
             if pool is not None and (reason := self._pool_reason(pool, count, step)):
                 lines = s.queue.lines_using(name)
                 break

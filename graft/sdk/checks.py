@@ -29,6 +29,16 @@ def check_discovery(settings: Settings) -> Iterator[Violation]:
         yield Violation(("discovery", "kind"), error.message, error.hint)
 
 
+def check_transport(settings: Settings) -> Iterator[Violation]:
+    from graft.config.conversion import Violation
+    from graft.server.transports import load_transport
+
+    try:
+        load_transport(settings.transport.kind)
+    except UsageError as error:
+        yield Violation(("transport", "kind"), error.message, error.hint)
+
+
 def check_member_executors(settings: Settings) -> Iterator[Violation]:
     if settings.executors:
         from graft.executors.definitions import member_violations
@@ -70,7 +80,7 @@ def check_certificates(loaded: Loaded) -> None:
     from graft.server.configuration import tls_files
 
     security, origins = loaded.settings.security, loaded.origins
-    if not security.cert_file:
+    if not (security.cert_file and security.ca_file):
         return
     files = tls_files(loaded.settings)
     assert files is not None, "certificates and `plaintext` are mutually exclusive"

@@ -21,6 +21,7 @@ import trio
 from graft.cluster.member import ClusterRuns
 from graft.cluster.operators import ClusterOperators
 from graft.config import Settings
+from graft.config.consistency import is_single_node
 from graft.discovery import open_discovery
 from graft.discovery.discovery import RunningDiscovery
 from graft.discovery.kinds import make_source
@@ -30,6 +31,7 @@ from graft.server.background import LogSink
 from graft.server.configuration import member_capacity
 from graft.server.lifecycle import MemberProcess
 from graft.server.process import open_member_process
+from graft.server.transports import OpenTransport, open_relay
 from graft.server.web import OpenWeb
 
 log = logging.getLogger("graft.cluster")
@@ -95,6 +97,7 @@ class Factory:
         tell: Receives operator messages as `(level, message)`, like `Logger.log`.
         audit: Receives audit records.
         web: Serves `web.listen`. Pass `graft.web.member.open_member_web` if that is set.
+        transport: Opens a custom transport, given the settings. Overrides `transport.kind`.
     """
 
     def __init__(
@@ -104,8 +107,10 @@ class Factory:
         tell: LogSink = log.log,
         audit: Audit = log_audit_record,
         web: OpenWeb | None = None,
+        transport: OpenTransport | None = None,
     ) -> None:
         self._settings, self._log, self._audit, self._web = settings, tell, audit, web
+        self._transport = transport
         self._address = ""  # the advertised address, once listening
         self._discovery: RunningDiscovery | None = None
         self.cluster: Cluster | None = None  # set while open
@@ -121,12 +126,13 @@ class Factory:
             UsageError: If the settings are invalid.
             OSError: If an address is in use.
         """
-        async with trio.open_nursery() as nursery:
+        async with open_relay(self._settings, self._transport) as relay, trio.open_nursery() as nursery:
 
             def on_listening(address: str) -> None:
                 """Start discovery now that the port to announce is known."""
                 self._address = address
-                nursery.start_soon(self._discover)
+                if not is_single_node(self._settings):
+                    nursery.start_soon(self._discover)
 
             async with open_member_process(
                 self._settings,
@@ -135,6 +141,7 @@ class Factory:
                 audit=self._audit,
                 on_listening=on_listening,
                 web=self._web,
+                relay=relay,
             ) as serving:
                 self.cluster = Cluster(serving)
                 try:

@@ -13,10 +13,13 @@ from graft import raft
 from graft.cluster.lease_times import LeaseTimes
 from graft.config import Settings
 from graft.config.binding import fill
+from graft.config.consistency import is_single_node
 from graft.config.namespaces import namespace_settings
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.records import ClusterConfig
+from graft.engine.scheduler.type_limits import type_pools
 from graft.engine_driver.environment import Offer, machine_capacity
+from graft.errors import UsageError
 from graft.plan import DeclaredPool
 from graft.plan.pools import parse_rate
 from graft.plan.retention import RunRetention
@@ -36,8 +39,10 @@ VERSION: Final = CLUSTER_VERSION
 def tls_files(settings: Settings) -> TlsFiles | None:
     """Return the TLS configuration, or None for plaintext."""
     security = settings.security
-    if security.plaintext:
+    if security.plaintext or is_single_node(settings):
         return None
+    if security.cert_file and not security.ca_file:
+        raise UsageError("`security.ca_file` is not set", hint="a member needs a certificate, its key and the CA")
     return TlsFiles(
         Path(security.cert_file),
         Path(security.key_file),
@@ -49,10 +54,15 @@ def tls_files(settings: Settings) -> TlsFiles | None:
     )
 
 
-def listeners(settings: Settings, directory: Path) -> list[str]:
+def listen_address(settings: Settings) -> str:
     transport = settings.transport
     host = f"[{transport.listen_host}]" if ":" in transport.listen_host else transport.listen_host
-    return [f"{host}:{transport.listen_port}", f"unix:{directory / SOCKET}", *transport.client_listen]
+    return f"{host}:{transport.listen_port}"
+
+
+def listeners(settings: Settings, directory: Path, has_custom_transport: bool = False) -> list[str]:
+    tcp = [] if has_custom_transport or is_single_node(settings) else [listen_address(settings)]
+    return [*tcp, f"unix:{directory / SOCKET}", *settings.transport.client_listen]
 
 
 def transport_limits(settings: Settings) -> Limits:
@@ -87,7 +97,7 @@ def cluster_limits(settings: Settings) -> ClusterConfig:
 def cluster_pools(settings: Settings) -> tuple[DeclaredPool, ...]:
     """Return the cluster-wide pools defined by the operator."""
     limits, rates = settings.engine.pools, settings.engine.pool_rates
-    return tuple(
+    return type_pools(settings.engine.type_limits, settings.engine.default_type_limit) + tuple(
         DeclaredPool(name, limits.get(name, 0), *(parse_rate(rates[name]) if name in rates else (0, 0)))
         for name in sorted({*limits, *rates})
     )

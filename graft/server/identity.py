@@ -17,6 +17,7 @@ from attrs import evolve, frozen
 
 from graft import raft
 from graft.config import Settings
+from graft.config.consistency import is_single_node
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.files import sync_directory
 from graft.interfaces import Store
@@ -153,6 +154,9 @@ def ensure_identity(directory: Path, store: Store, settings: Settings) -> Direct
         identity = _new_identity(store, settings)
         save_identity(directory, identity)
     check_name(identity, settings.node_id, directory)
+    if is_single_node(settings) and is_of_many(store):
+        hint = "configure certificates or `security.plaintext`, so that it can reach the others"
+        raise UsageError(f"{directory} belongs to a cluster with several members", hint=hint)
     check_no_data_loss(identity)
     return identity
 

@@ -25,6 +25,7 @@ from graft.cluster.member import ClusterMember
 from graft.cluster.operators import ClusterOperators
 from graft.cluster.shared_files import SharedFiles
 from graft.config import Settings
+from graft.config.consistency import is_single_node
 from graft.config.namespaces import namespace_settings
 from graft.embedded.environment_handlers import with_environments
 from graft.embedded.jobs.service import open_jobs
@@ -74,8 +75,9 @@ from graft.storage import SnapshotDirectory, open_store
 from graft.storage.directory import Layout
 from graft.storage.disk import check_disk
 from graft.system import SystemClock, SystemEntropy
+from graft.transport.custom import Relay
 from graft.transport.peers import PeerHub
-from graft.transport.server import open_server
+from graft.transport.server import Server, open_server
 from graft.worker import HostedWorker, open_hosted_worker
 from graft.worker.hosts.caller_hosts import open_caller_hosts
 from graft.worker.hosts.environment import CONFIGURED_ENVIRONMENT
@@ -107,6 +109,7 @@ async def open_member_process(
     audit: Audit,
     on_listening: Callable[[str], None] = lambda address: None,
     web: OpenWeb | None = None,
+    relay: Relay | None = None,
 ) -> AsyncIterator[MemberProcess]:
     """Run a member for the duration of the block. Entering waits until it has founded or joined a cluster.
 
@@ -145,7 +148,7 @@ async def open_member_process(
         )
         async with open_server(
             serving.dispatch.services(),
-            listen=listeners(settings, directory),
+            listen=listeners(settings, directory, has_custom_transport=relay is not None),
             security=None if files is None else ServerSecurity(files, name),
             limits=limits,
             peers=hub,
@@ -154,15 +157,25 @@ async def open_member_process(
             audit=audit,
             plaintext_anywhere=settings.security.force_plaintext,
         ) as server:
-            serving.server = server
-            serving.address = serving.address or server.addresses[0]
-            log(INFO, f"{identity.member} listens on {', '.join(server.addresses)}")
+            await _attach_server(serving, server, relay)
             on_listening(serving.address)
             parts = _Components(serving, store, directory, hub, client, audit, objects, web)
             async with _open_endpoints(parts), _open_member(parts, peers):
                 yield serving
     finally:
         store.close()
+
+
+async def _attach_server(serving: MemberProcess, server: Server, relay: Relay | None) -> None:
+    """Connect the custom transport, if any, and determine the member's address."""
+    addresses = server.addresses
+    if relay is not None:
+        addresses = [configuration.listen_address(serving.settings), *addresses]
+        await relay.listen(addresses[0], server.serve_connection)
+    serving.server, serving.address = server, serving.address or addresses[0]
+    serving.log(INFO, f"{serving.identity.member} listens on {', '.join(addresses)}")
+    if is_single_node(serving.settings):
+        serving.log(INFO, "running as a single node: configure certificates to accept members and remote clients")
 
 
 def _open_endpoints(parts: _Components) -> AbstractAsyncContextManager[None]:
@@ -267,7 +280,7 @@ def _make_prober(parts: _Components, known: KnownCluster) -> Prober:
         settings.service_name,
         serving.address,
         configuration.VERSION,
-        founders=settings.discovery.initial_set(),
+        founders=(settings.node_id,) if is_single_node(settings) else settings.discovery.initial_set(),
         expect=settings.discovery.expect,
         process=serving.process,
         roles=settings.resources.roles,
@@ -290,7 +303,7 @@ def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:
         parts.store,
         SystemClock(),
         SystemEntropy(),
-        SnapshotDirectory(Layout(parts.directory).snapshots),
+        SnapshotDirectory(Layout(parts.directory).snapshots, retain=settings.storage.retain_snapshots),
         parts.hub,
         raft_config(settings),
         parts.directory / LOGS,

@@ -3,7 +3,7 @@
 `play` runs a flow in memory with mocked steps. `@simulate` runs it on a simulated cluster with fault injection, and
 `fault_plans` lets Hypothesis choose the faults. `StepEffect` and `Declined` support models of external services, and
 `plan_text` supports snapshot tests. The pytest plugin collects `*.flowtest.toml` files. `ExecutorContract` tests
-executor plug-ins.
+executor plug-ins, and `TransportContract` custom transports.
 
 Names are loaded lazily, because pytest imports this package wherever Graft is installed.
 """
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from graft.testing.plan_snapshots import plan_text
     from graft.testing.plans import FaultPlan, fault_plans
     from graft.testing.simulation import simulate
+    from graft.testing.transport_contract import TransportContract
 
 _MODULES = {
     "Declined": "graft.sim.flow.models",
@@ -29,6 +30,7 @@ _MODULES = {
     "FlowResult": "graft.sim.flow.world",
     "PlayedRun": "graft.testing.mock_runs",
     "StepEffect": "graft.sim.flow.models",
+    "TransportContract": "graft.testing.transport_contract",
     "fault_plans": "graft.testing.plans",
     "plan_text": "graft.testing.plan_snapshots",
     "play": "graft.testing.mock_runs",
@@ -42,6 +44,7 @@ __all__ = [
     "FlowResult",
     "PlayedRun",
     "StepEffect",
+    "TransportContract",
     "fault_plans",
     "plan_text",
     "play",

@@ -190,7 +190,7 @@ class Server:
     # Listening
 
     def start(self, nursery: trio.Nursery) -> None:
-        self._nursery = nursery
+        self._nursery, self._context = nursery, copy_context()
         for listener in self._listeners:
             nursery.start_soon(self._listen, listener.socket, listener.address)
         nursery.start_soon(self._sweep)
@@ -217,12 +217,16 @@ class Server:
             sock.setblocking(False)
             set_no_delay(sock)
             name = str(address) if address.path else str(Address(peer[0], peer[1]))
-            if self._admit(name):
-                connection = Connection(name)
-                self.connections.add(connection)
-                self._nursery.start_soon(self._serve, connection, sock, bool(address.path))
-            else:
-                sock.close()
+            self.serve_connection(sock, name, is_local=bool(address.path))
+
+    def serve_connection(self, sock: socket.socket, address: str, *, is_local: bool = False) -> None:
+        """Take ownership of a connected, non-blocking socket. Only a local caller is exempt from TLS."""
+        if not self.is_stopping and self._admit(address):
+            connection = Connection(address)
+            self.connections.add(connection)
+            self._context.run(self._nursery.start_soon, self._serve, connection, sock, is_local)
+        else:
+            sock.close()
 
     def _admit(self, address: str) -> bool:
         """Return whether a new connection fits, evicting an unused one if necessary."""

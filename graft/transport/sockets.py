@@ -15,6 +15,7 @@ import socket
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, Protocol
 
 import trio
@@ -32,6 +33,9 @@ MAX_DRAIN_READS = 8  # maximum reads when draining a rejected client
 LINGER_SECONDS = 2.0  # timeout for flushing on close
 FALLBACK_SECONDS = 1.0  # before falling back to a host's next address
 BACKLOG_RETRY_SECONDS = 0.01  # retry interval when a Unix socket's backlog is full
+
+CUSTOM_DIAL: ContextVar[Callable[[str], Awaitable[socket.socket]] | None] = ContextVar("custom_dial", default=None)
+"""The replacement for TCP within `graft.transport.custom.use_transport`."""
 
 
 def peer_process(sock: socket.socket) -> tuple[str, int]:
@@ -329,6 +333,8 @@ async def dial(address: Address) -> socket.socket:
     """Return a connected, non-blocking socket with TCP_NODELAY. Raises the OSError of the last address tried."""
     if address.path:
         return await _connect(socket.AF_UNIX, 0, address.path)
+    if (custom_dial := CUSTOM_DIAL.get()) is not None:
+        return await custom_dial(str(address))
     error: OSError = OSError(f"{address} cannot be resolved")
     targets = list(await resolve(address))
     while targets:

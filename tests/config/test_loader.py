@@ -205,7 +205,7 @@ def test_every_problem_of_every_source_is_reported_at_once(write: Write) -> None
             "expected at least twice `storage.quota` (16GiB)",
         ),
         ("[engine]\nheartbeat = '1s'\n", "engine.heartbeat", "expected at most a third of `engine.election_timeout`"),
-        ("[security]\ncert_file = 'c'\n", "security.ca_file", "expected a file, because `security.cert_file` is set"),
+        ("[security]\ncert_file = 'c'\n", "security.key_file", "expected a file, because `security.cert_file` is set"),
         ("[security]\ntls_min_version='1.3'\ntls_max_version='1.2'\n", "security.tls_max_version", "expected at least"),
         ("[discovery]\nfounders=['a']\nexpect=3\n", "discovery.expect", "expected either"),
         ("[discovery]\nfounders=['a', 'a']\n", "discovery.founders", "expected unique ids"),

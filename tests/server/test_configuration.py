@@ -51,7 +51,7 @@ def differing(record: Any) -> dict[str, tuple[Any, Any]]:
 
 @pytest.mark.parametrize("make", MAKERS, ids=lambda make: make.__name__)
 def test_default_settings_match_component_defaults(make: Any, tmp_path: Path) -> None:
-    more = {"directory": tmp_path, "address": ""}
+    more = {"has_custom_transport": False, "directory": tmp_path, "address": ""}
     settings = load(host_name="h").settings
     record = make(settings, *(more[name] for name in list(inspect.signature(make).parameters)[1:]))
     if attrs.has(type(record)):

@@ -11,16 +11,21 @@ from collections.abc import Iterable
 
 from graft.engine.graph import PlanGraph, Uses, pool_name
 from graft.engine.records import Pool
-from graft.engine.scheduler.pool_ledger import debt, wait_ms
+from graft.engine.scheduler.pool_ledger import PoolLedger, debt, wait_ms
+from graft.engine.scheduler.type_limits import default_pool, has_type_pools
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import DeclaredPool
 from graft.plan.pools import CLUSTER_PREFIX
 
 
+def find_pool(s: State, name: str) -> Pool | None:
+    return s.pools.get(name) or default_pool(s.pools, name)
+
+
 def has_capacity(s: State, name: str, count: int) -> bool:
     """Return whether `count` units are available now. An undeclared pool is unlimited."""
-    pool = s.pools.get(name)
+    pool = find_pool(s, name)
     if pool is None:
         return True
     return s.pool_ledger.is_within_limit(pool, count) and not wait_ms(pool, count, s.meta.now)
@@ -49,7 +54,7 @@ def update_availability(s: State) -> None:
         for count in s.queue.claims[name]:
             is_short = not has_capacity(s, name, count)
             s.queue.set_short(name, count, is_short)
-            lacks_tokens |= is_short and s.pools[name].count > 0
+            lacks_tokens |= is_short and name in s.pools and s.pools[name].count > 0
         if not lacks_tokens:
             del s.queue.changed[name]
 
@@ -101,6 +106,17 @@ def declare_cluster_pools(s: State, pools: Iterable[DeclaredPool]) -> None:
     desired = {CLUSTER_PREFIX + pool.name: pool for pool in pools}
     drop(s, [name for name in sorted(s.pools) if is_cluster_pool(name) and name not in desired])
     declare(s, desired.items())
+    if s.has_type_limits or has_type_pools(s.pools):
+        _reindex_claims(s)
+
+
+def _reindex_claims(s: State) -> None:
+    """Recompute the claims of queued and running steps, which depend on the limits by node type."""
+    s.has_type_limits, s.pool_ledger = has_type_pools(s.pools), PoolLedger()
+    for attempts in s.attempts.values():
+        for key in attempts:
+            s.pool_ledger.take(s.line_of(s.steps[key]).uses, key)
+    s.rebuild_queue()
 
 
 def drop(s: State, names: Iterable[str]) -> None:

@@ -123,11 +123,12 @@ def _flags(
 
 def _check_complete(loaded: Loaded) -> None:
     """Raise UsageError if the settings are valid but insufficient to run a member."""
-    from graft.config import unfit_for_serving
+    from graft.config.consistency import serving_advice, unfit_for_serving
 
     problems = unfit_for_serving(loaded.settings)
     if problems:
         lines = [f"`{'.'.join(problem.path)}`: {problem.message}" for problem in problems]
         hints = [problem.suggestion for problem in problems if problem.suggestion]
+        hints += serving_advice(loaded.settings)
         hint = "; ".join(hints) or "`graft config show --origin` shows where each setting comes from"
         raise UsageError("cannot start the member: " + "; ".join(lines), hint=hint)

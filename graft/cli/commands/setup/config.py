@@ -9,7 +9,13 @@ import click
 
 from graft.cli.render.terminal import note, out
 from graft.safe_text import plain_text
-from graft.sdk.checks import check_certificates, check_discovery, check_member_executors, check_worker_user
+from graft.sdk.checks import (
+    check_certificates,
+    check_discovery,
+    check_member_executors,
+    check_transport,
+    check_worker_user,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -68,6 +74,7 @@ def check(files: tuple[str, ...], no_certs: bool) -> None:
 
     def on_this_machine(settings: Settings) -> Iterator[Violation]:
         yield from check_discovery(settings)
+        yield from check_transport(settings)
         yield from check_member_executors(settings)
         if not no_certs:
             yield from check_worker_user(settings)
