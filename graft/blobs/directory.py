@@ -22,16 +22,21 @@ import tempfile
 import threading
 import time
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import cached_property, partial
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from graft.blobs.common import PIECE, RECOVERY_HINT, Pins, check_content
 from graft.errors import StorageError, StoreCorrupt, StoreFull
 from graft.files import DISK_FULL_ERRNOS, sync_directory
 from graft.interfaces import Blob
+from graft.keys.file_keys import file_key
 from graft.plan.artifacts import HASH
 from graft.platform.disks import clone_file, sync_data, sync_file
+
+if TYPE_CHECKING:
+    from graft.blobs.encryption import BlobCipher
 
 FIXED_MTIME_NS: Final = 315_619_200 * 10**9  # 1980-01-02, the earliest day that every archive format supports
 TEMP_PREFIX: Final = ".new-"
@@ -43,11 +48,19 @@ FREE_SPACE_HINT: Final = "free some space and try again; `graft prune` removes o
 
 
 class BlobDirectory:
-    """A `BlobStore` in a local directory, which is created on first use."""
+    """A `BlobStore` in a local directory, which is created on first use. It is encrypted if its data directory is."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory.absolute()
         self._pins = Pins()
+
+    @cached_property
+    def _cipher(self) -> BlobCipher | None:
+        if not (key := file_key(self.directory)):
+            return None
+        from graft.blobs.encryption import BlobCipher
+
+        return BlobCipher(key)
 
     def put(self, pieces: Iterable[bytes], sha256: str = "") -> Blob:
         with closing(self.create()) as writer:
@@ -59,12 +72,33 @@ class BlobDirectory:
         """Start a blob. The caller must commit or close the writer."""
         with self._translate_errors():
             self.directory.mkdir(parents=True, exist_ok=True)
-            return BlobWriter(self, *tempfile.mkstemp(prefix=TEMP_PREFIX, dir=self.directory))
+            return BlobWriter(self, self._cipher, *tempfile.mkstemp(prefix=TEMP_PREFIX, dir=self.directory))
 
     def open(self, sha256: str) -> BinaryIO:
         """Open a blob for reading, without copying it."""
-        with self._translate_errors():
-            return open(self._verified_path(sha256), "rb", opener=_open_nofollow)
+        with self._translate_errors(), ExitStack() as stack:
+            path = self._verified_path(sha256)
+            stored = stack.enter_context(open(path, "rb", opener=_open_nofollow))
+            file: BinaryIO = stored
+            if self._cipher is not None:
+                if self._cipher.has_encrypted(stored):
+                    file = self._cipher.open(stored)
+                elif hashlib.file_digest(stored, "sha256").hexdigest() != sha256:  # otherwise it predates the key
+                    raise StoreCorrupt(f"the stored file {path} cannot be decrypted", hint=RECOVERY_HINT)
+                file.seek(0)
+            stack.pop_all()
+            return file
+
+    def encrypt_existing(self) -> None:
+        """Rewrite the plaintext blobs. A corrupt one moves to its actual hash, and so is reported as missing."""
+        assert self._cipher is not None, "the data directory is not encrypted"
+        for entry in self._entries():
+            if entry.is_file(follow_symlinks=False):
+                with self._translate_errors(), open(entry.path, "rb", opener=_open_nofollow) as file:
+                    if self._cipher.has_encrypted(file):
+                        continue
+                    if self.put(iter(partial(file.read, PIECE), b"")).sha256 != entry.name:
+                        os.unlink(entry.path)
 
     def _finish(self, descriptor: int, name: str, sha256: str) -> None:
         """Make a file read-only, sync it and rename it to its hash, replacing any existing, possibly corrupt, copy."""
@@ -103,11 +137,8 @@ class BlobDirectory:
         return path
 
     def read(self, sha256: str, offset: int = 0) -> Iterator[bytes]:
-        with (
-            self._translate_errors(),
-            open(self._verified_path(sha256), "rb", buffering=0, opener=_open_nofollow) as file,
-        ):
-            file.seek(min(offset, os.fstat(file.fileno()).st_size))
+        with self._translate_errors(), self.open(sha256) as file:
+            file.seek(min(offset, file.seek(0, os.SEEK_END)))
             while chunk := file.read(PIECE):
                 yield chunk
 
@@ -121,10 +152,10 @@ class BlobDirectory:
         self.touch(sha256)
         with (
             self._translate_errors(),
-            open(self._path(sha256), "rb", opener=_open_nofollow) as source,
+            self.open(sha256) as source,
             open(place, "xb") as copy,
         ):
-            if not clone_file(source.fileno(), copy.fileno()):
+            if self._cipher is not None or not clone_file(source.fileno(), copy.fileno()):
                 shutil.copyfileobj(source, copy, PIECE)
 
     def new_place(self, name: str) -> Path:
@@ -212,9 +243,10 @@ class BlobDirectory:
 class BlobWriter:
     """A blob that is being written. Closing it without a commit discards it."""
 
-    def __init__(self, blobs: BlobDirectory, descriptor: int, name: str) -> None:
+    def __init__(self, blobs: BlobDirectory, cipher: BlobCipher | None, descriptor: int, name: str) -> None:
         self._blobs, self._descriptor, self._name = blobs, descriptor, name
         self._digest, self._size = hashlib.sha256(), 0
+        self._encryptor = None if cipher is None else cipher.encryptor()
 
     def write(self, chunk: bytes) -> int:
         hashing = None
@@ -225,7 +257,11 @@ class BlobWriter:
             hashing.start()
         try:
             with self._blobs._translate_errors():
-                _write(self._descriptor, chunk)
+                if self._encryptor is None:
+                    _write(self._descriptor, chunk)
+                else:
+                    for start in range(0, len(chunk), PIECE):  # a chunk may be a whole array
+                        _write(self._descriptor, self._encryptor.update(bytes(chunk[start : start + PIECE])))
                 if len(chunk) >= EARLY_SYNC_BYTES:
                     sync_data(self._descriptor)
         finally:
@@ -238,6 +274,8 @@ class BlobWriter:
         """Store the blob durably and close the writer. Raises StoreCorrupt if `sha256` is given and does not match."""
         with closing(self), self._blobs._translate_errors():
             check_content(self._digest.hexdigest(), sha256)
+            if self._encryptor is not None:
+                _write(self._descriptor, self._encryptor.finish())
             self._blobs._finish(self._descriptor, self._name, self._digest.hexdigest())
             self._name = ""
         return Blob(self._digest.hexdigest(), self._size)
@@ -253,7 +291,7 @@ class BlobWriter:
 
 def _open_nofollow(path: str, flags: int) -> int:
     """Open without following symlinks, which a step could use to make a root member read other files."""
-    return os.open(path, flags | os.O_NOFOLLOW)
+    return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK)
 
 
 def _write(descriptor: int, chunk: bytes) -> None:

@@ -2,7 +2,8 @@
 
     LOCATION/
       owner              the cluster that owns these files
-      SHA256/1f0c9a…     the contents, under a new name for each upload
+      SHA256/1f0c9a…     the contents, under a new name for each upload; it ends in `.enc` if they are encrypted
+      key                the key of the encrypted objects, wrapped by the master key
 
 Objects cannot be locked, and members upload, pin and remove them concurrently. So an object is never refreshed in
 place: pinning makes a server-side copy under a new name, and removal deletes only names that were old when listed.
@@ -21,6 +22,7 @@ import tempfile
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from secrets import token_hex
@@ -31,7 +33,7 @@ from attrs import frozen
 from graft.blobs.client_options import client_options
 from graft.blobs.common import PIECE, RECOVERY_HINT, Pins, check_content
 from graft.blobs.credentials import aws_credentials
-from graft.errors import StorageError, StoreCorrupt, UsageError
+from graft.errors import KeyUnavailable, StorageError, StoreCorrupt, UsageError
 from graft.files import sync_directory
 from graft.interfaces import Blob, BlobStore
 from graft.plan.artifacts import HASH
@@ -39,6 +41,9 @@ from graft.platform.disks import sync_file
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore
+
+    from graft.blobs.encryption import BlobCipher
+    from graft.keys.keyring import Keyring
 
 MIN_AGE_SECONDS: Final = 3600.0
 RANGE_BYTES: Final = 8 << 20  # per download request, small enough to finish in time on a slow link
@@ -49,6 +54,8 @@ MAX_PREFIX_LISTINGS: Final = 16  # above this count and FULL_LISTING_FRACTION of
 FULL_LISTING_FRACTION: Final = 0.1
 RETRIES: Final = 3
 OWNER: Final = "owner"
+KEY: Final = "key"
+ENCRYPTED_SUFFIX: Final = ".enc"
 
 _CODE = re.compile(r"<Code>(\w+)</Code>")
 _PERMANENT = re.compile(
@@ -62,6 +69,10 @@ class PermanentStorageError(StorageError):
     """A failure that repeating the request will not fix."""
 
 
+class _CopyDeleted(Exception):
+    """Another member has renewed, encrypted or removed the object that is being read."""
+
+
 @frozen
 class _Copy:
     """One stored object. `touched` is a Unix time on the store's clock."""
@@ -69,6 +80,10 @@ class _Copy:
     name: str
     touched: float
     size: int
+
+    @property
+    def is_encrypted(self) -> bool:
+        return self.name.endswith(ENCRYPTED_SUFFIX)
 
 
 def open_objects(location: str, *, min_age_seconds: float = MIN_AGE_SECONDS) -> ObjectBlobs:
@@ -113,6 +128,8 @@ class ObjectBlobs:
     ) -> None:
         self.location = location
         self._store, self._directory, self._min_age, self._wall = store, directory, min_age_seconds, wall
+        self.keyring: Keyring | None = None  # if set, uploads are encrypted
+        self._known_key = b""
         self._pins = Pins()
         self._cluster: str | None = None  # set by `claim`
         self._file_count = math.inf  # at the latest complete listing
@@ -132,9 +149,56 @@ class ObjectBlobs:
             raise StorageError(f"{self.location} belongs to the cluster {owner}", hint=hint)
 
     def _owner(self) -> str | None:
+        return None if (owner := self._get(OWNER)) is None else owner.decode(errors="replace")
+
+    def _get(self, name: str) -> bytes | None:
         with translate_errors(self.location), suppress(FileNotFoundError):
-            return bytes(self._store.get(OWNER).bytes()).decode(errors="replace")
+            return bytes(self._store.get(name).bytes())
         return None
+
+    def _key(self, *, create: bool = False) -> bytes:
+        """Return the location's key. It is fetched for each use, so that no upload depends on a deleted one."""
+        from obstore.exceptions import AlreadyExistsError
+
+        if self.keyring is None:
+            raise KeyUnavailable(f"{self.location} is encrypted", hint="enable `encryption` on every member")
+        if (wrapped := self._get(KEY)) is None and (create or self._known_key):
+            with translate_errors(self.location), suppress(AlreadyExistsError):
+                self._store.put(KEY, self.keyring.envelopes.encrypt(self._known_key or os.urandom(32)), mode="create")
+                self._sync(KEY)
+            wrapped = self._get(KEY)
+        if wrapped is None:
+            raise KeyUnavailable(f"the object `{KEY}` is missing from {self.location}", hint=RECOVERY_HINT)
+        try:
+            self._known_key = self.keyring.envelopes.decrypt(wrapped)
+        except KeyUnavailable as error:
+            if not self._known_key:  # otherwise another member has a newer master key, or the provider is down
+                raise KeyUnavailable(f"cannot decrypt {self.location}: {error.message}", hint=error.hint) from None
+        return self._known_key
+
+    def _cipher(self, *, create: bool = False) -> BlobCipher:
+        from graft.blobs.encryption import BlobCipher
+
+        return BlobCipher(self._key(create=create))
+
+    def rewrap_key(self) -> None:
+        """Atomically wrap the location's key with the current master key. Raises StorageError."""
+        if self.keyring is not None and self._get(KEY) is not None:
+            wrapped, name = self.keyring.envelopes.encrypt(self._key()), f"{KEY}.{token_hex(8)}"
+            with translate_errors(self.location):
+                self._store.put(name, wrapped)
+                self._sync(name)
+                self._store.rename(name, KEY)
+                self._sync(KEY)
+
+    def encrypt_existing(self) -> None:
+        """Replace the plaintext objects, if encryption is enabled. Raises StorageError."""
+        for sha256, copies in self._copies().items() if self.keyring is not None else ():
+            if plaintext := [copy.name for copy in copies if not copy.is_encrypted]:
+                with suppress(StoreCorrupt):  # removed meanwhile, or damaged
+                    self._put(self.read(sha256), sha256, max(PART_BYTES, copies[-1].size // MAX_PARTS + 1))
+                    with translate_errors(self.location), suppress(FileNotFoundError):
+                        self._store.delete(plaintext)
 
     def upload(self, source: BlobStore, sha256: str) -> None:
         """Copy a file from `source`, in parts that are large enough for its size."""
@@ -172,9 +236,15 @@ class ObjectBlobs:
                 yield chunk
             check_content(digest.hexdigest(), sha256)  # an aborted upload leaves no object
 
+        chunks = checked()
+        if self.keyring is not None:
+            from graft.keys.streams import encrypt_stream
+
+            chunks = encrypt_stream(self._cipher(create=True).records, chunks)
+            part += part // 1000  # for the authentication tags
         with translate_errors(self.location):
-            name = _new_name(sha256)
-            obstore.put(self._store, name, _upload_body(checked()), chunk_size=part, max_concurrency=UPLOAD_CONCURRENCY)
+            name = _new_name(sha256, self.keyring is not None)
+            obstore.put(self._store, name, _upload_body(chunks), chunk_size=part, max_concurrency=UPLOAD_CONCURRENCY)
             self._sync(name)
         return Blob(sha256, size)
 
@@ -201,26 +271,34 @@ class ObjectBlobs:
         return copies[sha256][-1]
 
     def read(self, sha256: str, offset: int = 0) -> Iterator[bytes]:
-        copy = self._newest(sha256)
+        while True:
+            copy = self._newest(sha256)
+            with suppress(_CopyDeleted):
+                for chunk in (self._decrypt if copy.is_encrypted else self._download)(copy, offset):
+                    yield chunk
+                    offset += len(chunk)
+                return
+
+    def _decrypt(self, copy: _Copy, offset: int) -> Iterator[bytes]:
+        from graft.blobs.encryption import seekable_file
+
+        with self._cipher().open(seekable_file(partial(self._download, copy), copy.size)) as file:
+            file.seek(min(offset, copy.size))
+            yield from iter(partial(file.read, PIECE), b"")
+
+    def _download(self, copy: _Copy, offset: int) -> Iterator[bytes]:
+        import obstore
+
         while offset < copy.size:
-            data = self._range(copy, offset)
-            if data is None:
-                copy = self._newest(sha256)  # another member just renewed it under a new name
-                continue
+            with translate_errors(self.location):
+                try:
+                    end = min(offset + RANGE_BYTES, copy.size)
+                    data = memoryview(obstore.get_range(self._store, copy.name, start=offset, end=end))
+                except FileNotFoundError:
+                    raise _CopyDeleted from None
             for start in range(0, len(data), PIECE):
                 yield bytes(data[start : start + PIECE])
             offset += len(data)
-
-    def _range(self, copy: _Copy, start: int) -> memoryview | None:
-        """Download the range at `start`, or return None if the object was deleted."""
-        import obstore
-
-        with translate_errors(self.location):
-            try:
-                end = min(start + RANGE_BYTES, copy.size)
-                return memoryview(obstore.get_range(self._store, copy.name, start=start, end=end))
-            except FileNotFoundError:
-                return None
 
     def hand_out(self, sha256: str, place: Path) -> None:
         self.hold([sha256], self._wall())
@@ -243,7 +321,7 @@ class ObjectBlobs:
 
         newest = copies[-1]
         try:
-            name = _new_name(newest.name.partition("/")[0])
+            name = _new_name(newest.name.partition("/")[0], newest.is_encrypted)
             obstore.copy(self._store, newest.name, name)
             self._sync(name)
             obstore.delete(self._store, [copy.name for copy in copies])
@@ -321,8 +399,8 @@ def _upload_body(chunks: Iterator[bytes]) -> bytes | Iterator[bytes]:
     return bytes(head)
 
 
-def _new_name(sha256: str) -> str:
-    return f"{sha256}/{token_hex(8)}"
+def _new_name(sha256: str, is_encrypted: bool) -> str:
+    return f"{sha256}/{token_hex(8)}{ENCRYPTED_SUFFIX if is_encrypted else ''}"
 
 
 def _summarize_error(error: Exception) -> str:

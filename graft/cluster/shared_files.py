@@ -99,7 +99,7 @@ class SharedFiles:
         await self._in_thread(partial(self._remote.claim, self._cluster))
 
     async def reconcile(self) -> None:
-        """Upload referenced files that exist only locally. The leader also deletes unreferenced remote files."""
+        """Upload referenced files that exist only locally. The leader also collects and encrypts remote files."""
         try:
             await self._claim()
             local = await trio.to_thread.run_sync(self._local.untouched, math.inf)
@@ -109,6 +109,7 @@ class SharedFiles:
                     await self.upload(local_only)
             if self._host.driver.leads:
                 await self._collector.collect_from(self._remote)
+                await self._in_thread(self._remote.encrypt_existing)
         except StorageError as error:
             self._report(error)
         except Rejected:

@@ -27,6 +27,7 @@ from graft.errors import StorageError
 from graft.ids import LOCAL_MEMBER
 from graft.interfaces import Store
 from graft.maintenance.blob_collector import FileCollector
+from graft.maintenance.file_encryption import encrypt_files
 from graft.maintenance.indexer import Indexer
 from graft.maintenance.retention import Pruner
 from graft.maintenance.store_space import SpaceMonitor
@@ -177,6 +178,8 @@ async def _open_engine(
         check_disk(data)
     store: Store = MemoryStore() if ephemeral else open_store(data, quota_bytes=QUOTA)
     try:
+        if not ephemeral:
+            encrypt_files(data)
         is_new = store.hard_state() is None
         member = LOCAL_MEMBER if is_new else sole_member(store).id  # `graft serve` may have named it
         logs = None if directory is None else directory / LOGS

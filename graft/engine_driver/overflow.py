@@ -11,6 +11,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from graft.ids import StepKey
+from graft.keys.file_keys import file_key
 from graft.storage.failures import translate
 from graft.worker import Assignment, Outcome
 from graft.worker.spill_file import SpilledValue, SpillFile
@@ -21,7 +22,7 @@ class Overflow:
 
     def __init__(self, directory: Path | None) -> None:
         self._directory = directory
-        self._file = SpillFile(directory)
+        self._file = SpillFile(directory, file_key(directory and directory / "files"))
         self._queue: dict[tuple[StepKey, int], tuple[Assignment, Outcome, SpilledValue]] = {}  # by step and token
 
     def __bool__(self) -> bool:

@@ -8,6 +8,7 @@
 Both survive a restart of the member, and a hook uses those of the run that called it. They are removed when the run has
 succeeded and its hooks have finished. After any other end `graft retry` may need them: the scratch directory stays
 until the run is removed, and copies of bundles, which are large and can be unpacked again, for the latest few runs.
+An encrypted data directory retains neither, because they are plaintext.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from attrs import Factory, define
 from graft.engine.records import Run
 from graft.engine_driver.host import Host
 from graft.engine_driver.observer import MemberObserver
+from graft.keys import KEYRING_FILE
 from graft.queries.history import BUNDLES
 from graft.statuses import FINAL
 from graft.worker.files.file_clock import file_clock_ns
@@ -51,6 +53,7 @@ class RunDirectories(MemberObserver):
 
     def __init__(self, host: Host, root: Path, nursery: trio.Nursery) -> None:
         self._host, self._root, self._nursery = host, root, nursery
+        self._is_encrypted = (root / KEYRING_FILE).exists()
         self._runs: dict[int, RunPaths] = {}
         self._callers: dict[int, int] = {}  # unfinished hook -> parent run
         self._retained: dict[int, RunPaths] = {}  # oldest first
@@ -102,7 +105,7 @@ class RunDirectories(MemberObserver):
             return
         with suppress(OSError):
             os.rmdir(paths.scratch)  # most are empty
-        if run is not None and run.status != "succeeded":
+        if run is not None and run.status != "succeeded" and not self._is_encrypted:
             if os.path.exists(paths.bundles):
                 self._retain(number, paths)
                 return

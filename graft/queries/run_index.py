@@ -4,7 +4,7 @@ The index is derived data, and is rebuilt if deleted. Matches are verified again
 harmless, and `Coverage` records exactly which runs are indexed to rule out false negatives.
 
 Each run is a set of terms: its words, plus a hash of each field-value pair such as `status=failed`. FTS5 intersects
-these sets quickly and returns the newest runs first.
+these sets quickly and returns the newest runs first. An encrypted directory stores keyed hashes of the terms.
 """
 
 from __future__ import annotations
@@ -12,17 +12,21 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from hashlib import blake2b
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 from attrs import frozen
 
+from graft.keys.file_keys import file_key
+
 if TYPE_CHECKING:
     import sqlite3  # imported lazily at run time
 
 DIRECTORY: Final = "search"  # in the data directory
 FILE: Final = "runs-1.sqlite"  # includes the schema version; other versions are ignored
+HASHED_FILE: Final = "hashed-" + FILE
 PAGE_SIZE: Final = 200  # runs per lookup
 BUSY_SECONDS: Final = 1.0
 
@@ -71,12 +75,14 @@ class RunIndex:
         import sqlite3
 
         directory = data / DIRECTORY
+        self._key = file_key(directory)
+        file = directory / (HASHED_FILE if self._key else FILE)
         self._errors, self._lock = (sqlite3.Error, OSError), threading.Lock()
         try:
             if create:
                 directory.mkdir(mode=0o700, exist_ok=True)
             self._connection = sqlite3.connect(
-                f"{(directory / FILE).absolute().as_uri()}?mode={'rwc' if create else 'rw'}",
+                f"{file.absolute().as_uri()}?mode={'rwc' if create else 'rw'}",
                 uri=True,
                 timeout=BUSY_SECONDS,
                 isolation_level=None,
@@ -105,6 +111,13 @@ class RunIndex:
             except self._errors as error:
                 raise IndexFailed(str(error)) from error
 
+    def _stored(self, terms: str) -> str:
+        """Return the stored form of space-separated terms."""
+        if not self._key:
+            return terms
+        words = terms.encode(errors="surrogatepass").lower().split()
+        return " ".join(blake2b(word, key=self._key, person=b"search", digest_size=8).hexdigest() for word in words)
+
     def coverage(self) -> Coverage | None:
         """Return the coverage, or None if the index is empty."""
         with self._locked() as connection:
@@ -132,7 +145,7 @@ class RunIndex:
             connection.execute("begin immediate")
             run("delete from runs where rowid = ?", numbers)
             run("delete from reopened where run = ?", numbers)
-            run("insert into runs (rowid, terms) values (?, ?)", [(entry.run, entry.terms) for entry in entries])
+            run("insert into runs (rowid, terms) values (?, ?)", [(e.run, self._stored(e.terms)) for e in entries])
             run("insert into reopened values (?, ?)", [(e.run, e.generation) for e in entries if e.generation > 1])
             if coverage is not None:
                 _write_coverage(connection, coverage)
@@ -153,7 +166,7 @@ class RunIndex:
 
     def lookup(self, terms: Iterable[str], below: int, floor: int) -> CandidatePage:
         """Return the newest page of runs numbered in `[floor, below)` that contain all `terms`."""
-        expression = " AND ".join(f'"{term}"' for term in terms)
+        expression = " AND ".join(f'"{self._stored(term)}"' for term in terms)
         query = "select rowid from runs where runs match ? and rowid < ? and rowid >= ? order by rowid desc limit ?"
         with self._locked() as connection:
             numbers = [run for (run,) in connection.execute(query, (expression, below, floor, PAGE_SIZE))]

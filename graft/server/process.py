@@ -34,8 +34,11 @@ from graft.embedded.run_environments import RunEnvironments
 from graft.engine_driver.environment import MemberEnvironment
 from graft.engine_driver.observer import MemberObserver
 from graft.interfaces import Clock, Store
+from graft.keys import keyring_of
+from graft.keys.variables import hide_master_key
 from graft.maintenance.backup import Backups
 from graft.maintenance.blob_collector import FileCollector
+from graft.maintenance.file_encryption import encrypt_files
 from graft.maintenance.workspaces import WorkspaceWorker
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.observability.audit import REMOVED, TOKENS_CHANGED, Audit, AuditRecord
@@ -125,6 +128,10 @@ async def open_member_process(
     check_disk(directory)
     store = open_store(directory, quota_bytes=int(settings.storage.quota), map_bytes=int(settings.storage.map_size))
     try:
+        hide_master_key(settings.encryption)
+        encrypt_files(directory)
+        if objects is not None:
+            objects.keyring = keyring_of(directory)
         identity = ensure_identity(directory, store, settings)
         serving = MemberProcess(settings, identity, log)
         capacity = settings.observability.audit_entries or int(settings.storage.quota) // QUOTA_PER_AUDIT_ENTRY

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import tempfile
 from pathlib import Path
 from typing import IO, Final, NamedTuple
+
+from graft.errors import StoreCorrupt
+from graft.keys.file_keys import file_cipher
 
 MIN_SPILL_BYTES: Final = 16 << 10  # smaller values are not worth spilling
 
@@ -18,15 +22,18 @@ class SpilledValue(NamedTuple):
 class SpillFile:
     """A spill file in `directory`, which exists only while it holds values. None disables spilling."""
 
-    def __init__(self, directory: Path | None) -> None:
+    def __init__(self, directory: Path | None, key: bytes = b"") -> None:
         self._directory = directory
         self._file: IO[bytes] | None = None
         self._count = 0
+        self._cipher = file_cipher(key) if key else None
 
     def put(self, value: bytes) -> SpilledValue | None:
         """Spill `value`, or return None if it is too small or cannot be written."""
         if len(value) < MIN_SPILL_BYTES or self._directory is None:
             return None
+        if self._cipher is not None:
+            value = self._cipher.encrypt(value)
         try:
             if self._file is None:
                 self._directory.mkdir(exist_ok=True)
@@ -45,7 +52,10 @@ class SpillFile:
         assert self._file is not None, "the spill file is empty"
         self._count -= 1
         try:
-            return os.pread(self._file.fileno(), spilled.size, spilled.offset)
+            value = os.pread(self._file.fileno(), spilled.size, spilled.offset)
+            return value if self._cipher is None else self._cipher.decrypt(value)
+        except StoreCorrupt as error:
+            raise OSError(errno.EIO, error.message) from None
         finally:
             self._close_if_empty()
 

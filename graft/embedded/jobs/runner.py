@@ -33,6 +33,7 @@ from graft.executors.layout import request_name
 from graft.executors.tracking.records import ENGINE_OUTAGE, STORE_OUTAGE, Verdict
 from graft.formatting import duration
 from graft.ids import StepKey
+from graft.keys.variables import without_master_key
 from graft.plan import ErrorRecord
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED
 from graft.statuses import JOB_PREFIX, OUTAGE_PREFIX
@@ -146,7 +147,8 @@ class ExternalRunner:
         run = state.run_of(step)
         identity = (run.no, run.generation, handle.executor, id(environment))
         if (context := self._contexts.get(identity)) is None:
-            variables = {os.fsdecode(name): os.fsdecode(value) for name, value in environment.variables.items()}
+            inherited = without_master_key(environment.variables)
+            variables = {os.fsdecode(name): os.fsdecode(value) for name, value in inherited.items()}
             directory = os.fsdecode(environment.directory) if is_local else ""
             origin = RunOrigin(base=run.base, plan=state.plans[run.plan].plan, variables=variables, directory=directory)
             context = self._contexts.put(identity, _RunContext(environment, origin, is_local))

@@ -11,6 +11,7 @@ from typing import Final
 from graft.executors.interface import JobStore
 from graft.executors.jobs.records import log_name
 from graft.worker.assignment import Assignment
+from graft.worker.logs.files import open_log
 from graft.worker.logs.redaction import Redactor
 from graft.worker.logs.store import LogStore
 
@@ -83,8 +84,8 @@ class LogReceiver:
             chunk = b"\n".join(b" ".join([*prefix, self._redactor.redact(text)]) for *prefix, text in lines)
         if self._unmatched is None:
             self._unmatched = b""
-            with suppress(OSError):
-                self._unmatched = self._logs.file(step.run_id, step.path).read_bytes()
+            with suppress(OSError), open_log(self._logs.file(step.run_id, step.path), self._logs.key) as file:
+                self._unmatched = file.read()
         chunk = chunk.removesuffix(b"\n") + b"\n"
         _, duplicate, self._unmatched = self._unmatched.partition(chunk)
         if not duplicate:

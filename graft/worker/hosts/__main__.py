@@ -12,6 +12,7 @@ import signal
 import socket
 import sys
 
+from graft.keys.file_keys import grant_file_key
 from graft.worker.hosts.wire import FROM_MEMBER, FrameReader, Hello, MemberMessage
 from graft.worker.processes.fork_signals import reset_signals_in_forks
 from graft.worker.processes.stop_signals import STOP_SIGNALS, record_signal
@@ -50,6 +51,7 @@ def main() -> None:
     channel = take_channel()
     frames = FrameReader(FROM_MEMBER)
     hello, pending = read_hello(channel, frames)
+    grant_file_key(hello.settings.log_dir, hello.file_key)
     if hello.umask is not None:
         os.umask(hello.umask)
     sys.path += [entry for entry in hello.import_path if entry not in sys.path]

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 import attrs
 import trio
 
+from graft.keys.file_keys import file_key
 from graft.plan import ErrorRecord, Node
 from graft.plan.codec import encode_node
 from graft.platform.processes import processes
@@ -363,7 +364,7 @@ def make_hello(settings: WorkerSettings, import_path: Sequence[str] = (), umask:
     """Build the first message to a host, whose working directory may differ from ours."""
     logs, files = settings.log_dir, settings.file_dir
     settings = attrs.evolve(settings, log_dir=logs and logs.absolute(), file_dir=files and files.absolute())
-    return wire.Hello(settings, tuple(import_path), umask)
+    return wire.Hello(settings, tuple(import_path), umask, file_key(settings.log_dir))
 
 
 def working_directory() -> Path:

@@ -8,6 +8,7 @@ from collections import deque
 from pathlib import Path
 from typing import Final
 
+from graft.keys.file_keys import file_key
 from graft.worker.spill_file import SpilledValue, SpillFile
 
 FULL_BYTES: Final = 4 << 20
@@ -20,7 +21,7 @@ class SendBuffer:
         self._channel = channel
         self._buffer = bytearray()
         self._overflow = deque[bytes | SpilledValue]()
-        self._file = SpillFile(directory)
+        self._file = SpillFile(directory, file_key(directory))
 
     def __bool__(self) -> bool:
         return bool(self._buffer or self._overflow)

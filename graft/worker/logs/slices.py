@@ -24,6 +24,7 @@ from graft.api.inspection import END_OF_LOG, MAX_LOG_FILES, LocatedLine, LogPosi
 from graft.api.step_paths import is_in_step
 from graft.interfaces import BlobStore
 from graft.worker.logs.archive import LogChunk, Segment, archived_files
+from graft.worker.logs.files import open_log, text_size
 from graft.worker.logs.store import BLOCK_BYTES, LogStore, parse_line, safe_name
 
 SEARCH_BLOCK_BYTES: Final = 256 << 10
@@ -161,13 +162,15 @@ def _stored_files(store: LogStore, member: str, query: LogQuery) -> Iterator[_Lo
             continue
         name = f"{directory}/{safe_name(path)}.log"
         with suppress(FileNotFoundError):
-            status = os.stat(name)
-            yield _LogFile(path, member, status.st_size, status.st_mtime_ns, partial(_read_file, name))
+            status = os.lstat(name)
+            size = text_size(name, status, store.key)
+            yield _LogFile(path, member, size, status.st_mtime_ns, partial(_read_file, name, store.key))
 
 
-def _read_file(name: str, offset: int, length: int) -> bytes:
-    with suppress(FileNotFoundError), open(name, "rb", buffering=0) as file:
-        return os.pread(file.fileno(), length, offset)
+def _read_file(name: str, key: bytes, offset: int, length: int) -> bytes:
+    with suppress(FileNotFoundError), open_log(name, key) as file:
+        file.seek(offset)
+        return file.read(length)
     return b""
 
 

@@ -28,13 +28,20 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import cached_property
 from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote
 
 from graft.api.logs import LogLine
 from graft.files import read_file, sync_directory
+from graft.keys.file_keys import file_key
 from graft.platform.disks import sync_file
+from graft.worker.logs.files import open_log, open_regular, text_size
 from graft.worker.logs.redaction import RedactedStream, Redactor
+
+if TYPE_CHECKING:
+    from graft.worker.logs.encryption import LogEncryptor
 
 MAX_BYTES = 64 * 1024 * 1024  # per step
 MAX_RUN_BYTES = 512 * 1024 * 1024  # per run and member
@@ -95,8 +102,10 @@ class StepLog:
         max_bytes: int = MAX_BYTES,
         run: RunLogQuota | None = None,
         wall: Callable[[], float] = time.time,
+        key: bytes = b"",
     ) -> None:
-        self._file, self._run = file, run
+        self._file, self._run, self._key = file, run, key
+        self._encryptor: LogEncryptor | None = None
         self._attempt = attempt
         self._redactor = redactor
         self._max_bytes = max_bytes
@@ -126,6 +135,8 @@ class StepLog:
         """Reset the locks and partial lines, whose owning threads do not exist in a fork."""
         self._pid, self._lock, self._streams = os.getpid(), threading.RLock(), {}
         self._run = self._run and self._run.copy()
+        if self._key:
+            self._fd = None  # a shared descriptor would share its file lock
 
     def note(self, text: str, stream: str = GRAFT_STREAM) -> None:
         """Write a message from Graft or `ctx.log()`."""
@@ -138,6 +149,8 @@ class StepLog:
 
     def flush(self) -> None:
         """Write incomplete lines. Later output begins a new line."""
+        if os.getpid() != self._pid:
+            self._reset_after_fork()
         with self._lock:
             if not self._closed:
                 for state in self._streams.values():
@@ -175,7 +188,9 @@ class StepLog:
             is_full, data = True, self._full_note("run", self._run.max_bytes)
         self._remaining -= len(data)
         try:
-            if os.write(self._fd, data) < len(data):
+            if self._encryptor is not None:
+                self._encryptor.append(data)
+            elif os.write(self._fd, data) < len(data):
                 self._report_disk_full(self._fd)
         except OSError:
             with contextlib.suppress(OSError):
@@ -185,6 +200,8 @@ class StepLog:
     def _report_disk_full(self, fd: int) -> None:
         """Overwrite the last lines with a notice that the disk is full."""
         self._closed = True
+        if self._key:
+            return  # overwriting would reuse the keystream
         note = self._graft_line("no space left on the disk; further output is discarded")
         size = os.fstat(fd).st_size
         start = max(0, size - TAIL_BYTES)
@@ -199,10 +216,10 @@ class StepLog:
         flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
         try:
             try:
-                self._fd = os.open(self._file, flags, 0o644)
+                self._fd = open_regular(self._file, flags)
             except FileNotFoundError:
                 self._file.parent.mkdir(parents=True, exist_ok=True)
-                self._fd = os.open(self._file, flags, 0o644)
+                self._fd = open_regular(self._file, flags)
             if self._fd <= 2:  # a Python step closed it, and `StandardDescriptors` opens it again
                 low, self._fd = self._fd, fcntl.fcntl(self._fd, fcntl.F_DUPFD_CLOEXEC, 3)
                 os.close(low)
@@ -210,6 +227,10 @@ class StepLog:
         except OSError:
             self._closed = True
             return False
+        if self._key:
+            from graft.worker.logs.encryption import LogEncryptor
+
+            self._encryptor = LogEncryptor(self._key, self._fd)
         if self._remaining < 0:  # an earlier attempt filled the log and noted it
             self._closed = True
         return not self._closed
@@ -290,10 +311,15 @@ class LogStore:
         self._max_bytes = max_bytes
         self._wall = wall
 
+    @cached_property
+    def key(self) -> bytes:
+        """The encryption key, or b"" if the data directory is not encrypted."""
+        return file_key(self.directory)
+
     def open_writer(self, run_id: str, path: str, attempt: int, redactor: Redactor | None = None) -> StepLog:
         file = self.file(run_id, path) if self.directory is not None else None
         run = None if file is None else self._run(run_id, file.parent)
-        return StepLog(file, attempt, redactor, max_bytes=self._max_bytes, run=run, wall=self._wall)
+        return StepLog(file, attempt, redactor, max_bytes=self._max_bytes, run=run, wall=self._wall, key=self.key)
 
     def _run(self, run_id: str, directory: Path) -> RunLogQuota:
         run = self._runs.setdefault(run_id, RunLogQuota(directory, self._max_run_bytes))
@@ -330,7 +356,7 @@ class LogStore:
         try:
             if file.stat().st_size <= offset:
                 return b""
-            with file.open("rb") as stream:
+            with open_log(file, self.key) as stream:
                 stream.seek(offset)
                 data = stream.read(max_bytes)
                 if b"\n" not in data:
@@ -344,7 +370,9 @@ class LogStore:
         assert self.directory is not None
         with suppress(FileNotFoundError), os.scandir(self.directory / safe_name(run_id)) as files:
             logs = (file for file in files if file.name.endswith(".log") and file.is_file(follow_symlinks=False))
-            return {unquote(file.name.removesuffix(".log")): file.stat().st_size for file in logs}
+            return {
+                unquote(file.name.removesuffix(".log")): text_size(file.path, file.stat(), self.key) for file in logs
+            }
         return {}
 
     def origin(self) -> str:
@@ -396,7 +424,7 @@ class LogStore:
         file, offset = self.file(run_id, path), 0
         while True:
             try:
-                with file.open("rb") as stream:
+                with open_log(file, self.key) as stream:
                     stream.seek(offset)
                     block = stream.readlines(BLOCK_BYTES)
                     offset = stream.tell()

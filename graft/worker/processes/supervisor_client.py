@@ -25,6 +25,7 @@ from typing import Any
 
 import trio
 
+from graft.keys.variables import without_master_key
 from graft.platform import LINUX
 from graft.platform.processes import start_time
 from graft.worker.processes import process_table, stop_signals
@@ -342,7 +343,7 @@ class SupervisorClient:
             if sum(map(len, (*environment, *environment.values()))) > program.MAX_START_BYTES:
                 raise SpawnFailed("exec", errno.E2BIG)
             link.environment = environment
-            link.send("environment", variables=dict(environment))
+            link.send("environment", variables=without_master_key(environment))
         if link.lease != self._lease:
             link.lease = self._lease
             link.send("lease", deadline=self._lease)
@@ -433,7 +434,8 @@ def _start(root: str, nursery: trio.Nursery, watches: bool) -> _Connection:
             pass_fds=(theirs.fileno(),),
             start_new_session=True,
             cwd="/",
-            env={**os.environ, process_table.TAG: process_tag()},  # lets a successor find it and its children
+            # The tag lets a successor find it and its children.
+            env=without_master_key(os.environb) | {os.fsencode(process_table.TAG): os.fsencode(process_tag())},
         )
         failed.pop_all()
     ours.setblocking(False)
