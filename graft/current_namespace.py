@@ -11,5 +11,5 @@ NAMESPACE_VARIABLE: Final = "GRAFT_NAMESPACE"
 
 
 def current_namespace() -> str:
-    """Return the namespace that `--namespace` or the environment selects. Raises UsageError."""
+    """Return the namespace that the environment selects. Raises UsageError."""
     return validate_namespace(os.environ.get(NAMESPACE_VARIABLE) or DEFAULT_NAMESPACE)

@@ -71,7 +71,7 @@ def changed_flow(view: RunView) -> Path | None:
 
     try:
         plan = compile_file(file, flows=_reject_import, allow_outside=True).plan
-        return None if plan_hash(with_executor(plan, view.plan.executor)) == view.plan_hash else file
+        return None if plan_hash(with_executor(plan, view.plan.executor)) == plan_hash(view.plan) else file
     except _NeedsImport:
         return None
     except (GraftError, OSError):

@@ -14,6 +14,7 @@ from graft.api.protocol import RunReader
 from graft.cli.render.terminal import flush
 from graft.clock import now_ms
 from graft.errors import GraftError
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.sdk.data_directory import require_data_directory
 from graft.sdk.location import Location
 from graft.sdk.stored_runs import StoredRuns
@@ -27,7 +28,7 @@ def read(location: Location, body: Callable[[RunReader], Coroutine[Any, Any, T]]
     """Run `body` with read-only access to `location`. Raises UsageError if the data directory does not exist."""
     if location.is_remote:
         return run_async(lambda: _read_remote(location, body, stale=False))
-    with stored_runs(location.data, FLUSH_TIMEOUT_SECONDS, as_recorded=True) as source:
+    with stored_runs(location.data, FLUSH_TIMEOUT_SECONDS, namespace=location.namespace, as_recorded=True) as source:
         return _run_without_loop(body(source))
 
 
@@ -39,7 +40,7 @@ def read_or_stale(
 
     check_stale(stale, location)
     if not location.is_remote:
-        with stored_runs(location.data, FLUSH_TIMEOUT_SECONDS) as source:
+        with stored_runs(location.data, FLUSH_TIMEOUT_SECONDS, namespace=location.namespace) as source:
             return _run_without_loop(body(source))
     with suggesting_stale():
         return run_async(lambda: _read_remote(location, body, stale=stale, quiet=quiet))
@@ -64,20 +65,22 @@ async def open_sources(
     """Yield a function that opens the runs for one poll. A data directory can change owners between polls."""
     if not location.is_remote:
         require_data_directory(location.data)
-        yield partial(stored_runs, location.data)
+        yield partial(stored_runs, location.data, namespace=location.namespace)
         return
     async with location.client(stale=stale) as client:
         yield lambda: nullcontext(client)
 
 
 @contextmanager
-def stored_runs(data: str, patience_seconds: float = 0.0, *, as_recorded: bool = False) -> Iterator[RunReader]:
+def stored_runs(
+    data: str, patience_seconds: float = 0.0, *, namespace: str = DEFAULT_NAMESPACE, as_recorded: bool = False
+) -> Iterator[RunReader]:
     """Open the runs of a data directory. Unless `as_recorded`, expired waits appear as timed out."""
     from graft.queries.history import open_history
 
     with open_history(require_data_directory(data), patience_seconds) as history:
         history.expired_by = 0 if as_recorded else now_ms()
-        yield StoredRuns(data, history, flush)
+        yield StoredRuns(data, history, flush, namespace)
 
 
 def run_async(main: Callable[[], Coroutine[Any, Any, T]]) -> T:

@@ -91,6 +91,7 @@ class Client(AccountingClient, TokenClient, DeploymentClient):
         limits: Transport limits, such as the maximum message size.
         read: The default read consistency. `lease` lets the leader respond without contacting the other members,
             if `engine.lease_reads` is enabled. `stale` is like passing `stale=True` to every read.
+        namespace: The namespace of all requests.
 
     Raises:
         Unreachable: From any method, if no member responds within `patience_seconds`.

@@ -26,6 +26,7 @@ from graft.engine_driver.observer import MemberObserver
 from graft.errors import StorageError
 from graft.ids import LOCAL_MEMBER
 from graft.interfaces import Store
+from graft.maintenance.blob_claims import ClaimingWorker
 from graft.maintenance.blob_collector import FileCollector
 from graft.maintenance.file_encryption import encrypt_files
 from graft.maintenance.indexer import Indexer
@@ -258,7 +259,7 @@ def _with_bundles(worker: AttemptRunner, host: Host, directory: Path | None, nur
     """Add bundle support, for runs that came from a cluster or were uploaded by a client."""
     if directory is None:
         return worker
-    return WorkspaceWorker(worker, host, directory, nursery)
+    return WorkspaceWorker(ClaimingWorker(worker, host, nursery), host, directory, nursery)
 
 
 async def _record_liveness(lock: Path) -> None:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
 
 from graft.embedded.run_environments import RunEnvironments
+from graft.errors import UsageError
+from graft.namespaces import stored_name
 from graft.plan import decode
 from graft.platform.processes import initial_variables
 from graft.system import user_name
@@ -60,22 +63,24 @@ class _Wrappers:
         environment = self._environment(request.environment, caller)
         if environment is None or not request.run_id:
             return await self._handlers[method](request, caller)
-        async with self._environments.request("start", request.run_id, environment):
+        async with self._environments.request("start", stored_name(caller.namespace, request.run_id), environment):
             return await self._handlers[method](request, caller)
 
     async def start_many(self, request: pb.StartRequest, caller: Caller) -> Any:
         if (environment := self._environment(request.environment, caller)) is not None:
-            self._environments.bind_new_nowait(request.run_id, environment)
+            with suppress(UsageError):  # the handler reports it without ending the stream
+                self._environments.bind_new_nowait(stored_name(caller.namespace, request.run_id), environment)
         return await self._handlers["StartMany"](request, caller)
 
     async def act(self, method: str, request: pb.ActRequest | pb.StepActRequest, caller: Caller) -> Any:
         operation, sent = (
             (request.act, request.environment) if isinstance(request, pb.ActRequest) else (method.lower(), b"")
         )
-        rebinds = self._environments.rebinds(operation, request.run_id, is_remote=False)
+        run_id = stored_name(caller.namespace, request.run_id)
+        rebinds = self._environments.rebinds(operation, run_id, is_remote=False)
         if not rebinds:  # so a command whose environment is unusable here can still cancel or approve
             return await self._handlers[method](request, caller)
-        async with self._environments.request(operation, request.run_id, self._environment(sent, caller)):
+        async with self._environments.request(operation, run_id, self._environment(sent, caller)):
             return await self._handlers[method](request, caller)
 
     async def trigger_schedule(self, request: pb.TriggerScheduleRequest, caller: Caller) -> Any:
@@ -85,19 +90,22 @@ class _Wrappers:
 
     async def backfill_schedule(self, request: pb.BackfillRequest, caller: Caller) -> Any:
         if (environment := self._environment(request.environment, caller)) is not None:
-            self._environments.bind_backfill_nowait(request.schedule, request.times, environment)
+            self._environments.bind_backfill_nowait(
+                stored_name(caller.namespace, request.schedule), request.times, environment
+            )
         return await self._handlers["BackfillSchedule"](request, caller)
 
     async def set_schedules(self, request: pb.SetSchedulesRequest, caller: Caller) -> Any:
         environment = self._environment(request.environment, caller) if request.environment else None
         reply = await self._handlers["SetSchedules"](request, caller)
         if environment is not None:
-            self._environments.bind_schedules(reply.schedules, environment)
+            names = [stored_name(caller.namespace, name) for name in reply.schedules]
+            self._environments.bind_schedules(names, environment)
         return reply
 
     async def deploy(self, request: pb.DeployRequest, caller: Caller) -> Any:
         environment = self._environment(request.environment, caller) if request.environment else None
         reply = await self._handlers["DeployFlow"](request, caller)
         if environment is not None:
-            self._environments.bind_flow(decode(request.plan).name, environment)
+            self._environments.bind_flow(stored_name(caller.namespace, decode(request.plan).name), environment)
         return reply

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from graft.engine.audit_records import AppendAudit
+from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
 from graft.engine.command_base import Command as Command
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.quota_records import SetQuota
@@ -536,7 +537,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     ForgetJobs,
     AddLogChunks,
     *(DeployFlow, ActivateVersion, RemoveDeployment),
-    *(AddToken, RevokeTokens, AppendAudit, SetQuota),
+    *(AddToken, RevokeTokens, AppendAudit, SetQuota, ClaimBlobs, ReleaseClaims),
     *TRIGGER_COMMANDS,
 )
 CLUSTER_VERSION: Final = 11
@@ -560,7 +561,7 @@ SINCE: Final[dict[type[Command], int]] = {
     SaveReceipt: 11,
     ReportJobs: 11,
     ForgetJobs: 11,
-    **dict.fromkeys((AddToken, RevokeTokens, AppendAudit, SetQuota), 11),
+    **dict.fromkeys((AddToken, RevokeTokens, AppendAudit, SetQuota, ClaimBlobs, ReleaseClaims), 11),
     AddLogChunks: 11,
     **dict.fromkeys(TRIGGER_COMMANDS, 11),
     **dict.fromkeys((DeployFlow, ActivateVersion, RemoveDeployment), 11),
@@ -662,7 +663,7 @@ def _decisions(value: Any) -> Any:
 _RESTORE: Final[dict[str, Callable[[Any], Any]]] = {
     "error": error_from,
     "config": config_from,
-    **dict.fromkeys(("roles", "token_ids", "records"), tuple),
+    **dict.fromkeys(("roles", "token_ids", "records", "claims"), tuple),
     "pools": lambda value: tuple(DeclaredPool(**pool) for pool in value),
     **dict.fromkeys(("retention", "audit"), lambda value: None if value is None else tuple(value)),
     **dict.fromkeys(("decisions", "decided"), _decisions),

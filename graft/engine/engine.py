@@ -17,6 +17,7 @@ from typing import Any, Final
 from graft.engine import (
     audit,
     cache,
+    claims,
     deployments,
     dispatch,
     expansion,
@@ -39,6 +40,7 @@ from graft.engine import (
 )
 from graft.engine.audit_records import CHANGES, AppendAudit
 from graft.engine.cache import Row
+from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
 from graft.engine.commands import (
     AddLogChunks,
     AnswerWait,
@@ -648,6 +650,8 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     RevokeTokens: _single_section(lambda engine, command: tokens.revoke(engine.state, command)),
     AppendAudit: _single_section(lambda engine, command: audit.append_batch(engine.state, command)),
     SetQuota: _single_section(lambda engine, command: quotas.set_quota(engine.state, command)),
+    ClaimBlobs: _single_section(lambda engine, command: claims.claim(engine.state, command)),
+    ReleaseClaims: _single_section(lambda engine, command: claims.release(engine.state, command)),
     ForgetMember: _forget,
     SetClockOffset: _single_section(Engine._set_clock_offset),
     RemoveRuns: _single_section(Engine._remove),

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from graft.engine import cache, triggers
+from graft.engine.claim_commands import ReleaseClaims
 from graft.engine.commands import (
     AddLogChunks,
     AnswerWait,
@@ -71,6 +72,8 @@ def wants(s: State, command: Command) -> list[Want]:
             loads += [Want("id", key) for key in answers.keys_of(command) if key not in s.known_ids]
         case AddLogChunks(chunks=chunks):
             loads += [Want("id", key) for run_id, _, _ in chunks if (key := id_key(run_id)) not in s.known_ids]
+        case ReleaseClaims(claims=claims):
+            loads += [Want("id", key) for key in claims if key not in s.known_ids]
         case RemoveRuns(runs=runs):
             loads += [Want("record", run) for run, _ in runs]
         case SweepRun(run=run, limit=limit) if run in s.removed:

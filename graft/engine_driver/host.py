@@ -31,6 +31,7 @@ from graft.engine.commands import (
 )
 from graft.engine.effects import PlansReleased
 from graft.engine.records import ANY_EXECUTOR
+from graft.engine_driver.blob_owners import BlobOwners
 from graft.engine_driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer
 from graft.engine_driver.fencing import fence
 from graft.engine_driver.job_attempts import JobRunner
@@ -126,7 +127,10 @@ class Host:
         )
         self.attempts = orchestrator.attempts
         self.attempts.may_batch = lambda: self.driver.version >= SINCE[SucceedAttempts]
-        self.large_decisions = None if site.blobs is None else LargeDecisions(orchestrator, site.blobs)
+        self.blob_owners = BlobOwners(self.view, lambda command: self.submitter.request(command), self.stamp)
+        self.large_decisions = (
+            None if site.blobs is None else LargeDecisions(orchestrator, site.blobs, self.blob_owners)
+        )
         self.watchers = Watchers()
         self.submitter: Submitter = _LocalSubmitter(self)
         self.admission_check: Callable[[Command], Rejected | None] = lambda command: None

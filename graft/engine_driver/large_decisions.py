@@ -9,6 +9,7 @@ Decisions are evaluated one at a time, which bounds the leader's memory.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Any, cast
@@ -16,6 +17,7 @@ from typing import Any, cast
 import trio
 
 from graft.api.blob_fetch import Fetch, no_fetch
+from graft.engine_driver.blob_owners import BlobOwners, not_owned
 from graft.engine_driver.decisions import DecisionRequest
 from graft.engine_driver.orchestrator import Orchestrator
 from graft.engine_driver.orders import ProposeCommand
@@ -23,6 +25,7 @@ from graft.engine_driver.state.evaluation import Decider
 from graft.engine_driver.state.paths import Paths
 from graft.engine_driver.state.values import Lookup, Values
 from graft.interfaces import BlobStore
+from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
 
 
 class _OnEventLoop:
@@ -45,12 +48,19 @@ class _OnEventLoop:
 class LargeDecisions:
     """The leader's evaluator of large decisions. A cluster member sets `fetch` and `replicate`."""
 
-    def __init__(self, orchestrator: Orchestrator, blobs: BlobStore) -> None:
+    def __init__(self, orchestrator: Orchestrator, blobs: BlobStore, owners: BlobOwners) -> None:
         self._orchestrator, self._blobs = orchestrator, blobs
+        self._owners, self._namespace = owners, DEFAULT_NAMESPACE  # of the decision in progress
         self.fetch: Fetch = no_fetch
         self.replicate: Callable[[Collection[str]], Awaitable[None]] | None = None
         self.trigger_limiter = trio.CapacityLimiter(1)  # for the threads in which triggers call `read`
         self._wakeup = trio.Event()
+
+    def within(self, namespace: str) -> LargeDecisions:
+        """Return `DecisionBlobs` for an evaluation outside `run`."""
+        blobs = copy.copy(self)
+        blobs._namespace = namespace
+        return blobs
 
     def wake(self) -> None:
         self._wakeup.set()
@@ -70,6 +80,7 @@ class LargeDecisions:
     async def _decide(self, decider: Decider, request: DecisionRequest) -> ProposeCommand | None:
         decisions = self._orchestrator.decisions
         try:
+            self._namespace = namespace_of(self._orchestrator.values.run(request.effect.key[0]).id)
             decision = await trio.to_thread.run_sync(decider.decide, *request, limiter=trio.CapacityLimiter(1))
         except Exception:
             if decisions.is_awaited(request.effect):
@@ -80,6 +91,8 @@ class LargeDecisions:
     # `DecisionBlobs`, for the thread
 
     def read(self, sha256: str) -> bytes:
+        if not self._owners.may_read(self._namespace, sha256):
+            raise not_owned(self._namespace, sha256)
         if not self._blobs.has(sha256):
             trio.from_thread.run(self.fetch, sha256)
         return b"".join(self._blobs.read(sha256))
@@ -88,4 +101,5 @@ class LargeDecisions:
         sha256 = self._blobs.put([data]).sha256
         if self.replicate is not None:
             trio.from_thread.run(self.replicate, [sha256])
+        trio.from_thread.run(self._owners.claim_with_retries, self._namespace, [sha256])
         return sha256

@@ -224,6 +224,11 @@ async def filter_referenced(host: Host, hashes: frozenset[str]) -> frozenset[str
     return frozenset(await _find_in_state(host, lambda value: hashes.intersection(named_hashes(value)), len(hashes)))
 
 
+async def referenced_files(host: Host) -> set[str]:
+    """Return the hashes of all stored files that the state references."""
+    return await _find_in_state(host, stored_hashes)
+
+
 async def referenced_values(host: Host) -> set[str]:
     """Return the hashes of the spilled values and codec payloads that the state references."""
     return await _find_in_state(host, value_blobs)

@@ -87,6 +87,6 @@ def _flows_in(file: Path, name: str) -> Iterator[str]:
 def _has_same_plan(run: RunView, flow: str) -> bool:
     try:
         plan = with_executor(compile_flow(flow, allow_outside=True).plan, run.plan.executor)
-        return run.plan_hash in (plan_hash(plan), plan_hash(align_plan(run.plan, plan)))
+        return plan_hash(run.plan) in (plan_hash(plan), plan_hash(align_plan(run.plan, plan)))
     except GraftError:
         return False

@@ -74,30 +74,32 @@ class _OwnerService(LocalService):
     """The service of a process that owns the data directory. It binds runs to this process's environment."""
 
     def __init__(self, engine: Embedded, location: Location, caller: CallerEnvironment, notify: Notify) -> None:
-        super().__init__(engine, user=user_name(), watch_batch_seconds=WATCH_BATCH_SECONDS)
+        super().__init__(
+            engine, user=user_name(), namespace=location.namespace, watch_batch_seconds=WATCH_BATCH_SECONDS
+        )
         assert engine.environments is not None, "the engine was opened with the caller's environment"
         self._environments, self._caller = engine.environments, caller
         self._checks = EnvironmentChecks(self, location, caller, notify)
 
     async def start_run(self, start: Start, plan_hash: str | None = None) -> str:
         run_id = start.run_id or new_run_id(start.plan.name, self._now(), secrets.randbits(20))
-        async with self._environments.request("start", run_id, self._caller):
+        async with self._environments.request("start", self._stored(run_id), self._caller):
             return await super().start_run(evolve(start, run_id=run_id), plan_hash)
 
     async def submit(self, operation: Operation) -> None:
         async with (
             self._checks.around(operation) as caller,
-            self._environments.request(operation_name(operation), operation.run_id, caller),
+            self._environments.request(operation_name(operation), self._stored(operation.run_id), caller),
         ):
             await super().submit(operation)
 
     async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
-        self._environments.bind_backfill_nowait(name, times, self._caller)
+        self._environments.bind_backfill_nowait(self._stored(name), times, self._caller)
         return await super().backfill_schedule(name, times, parallel)
 
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
         run_id = run_id or new_run_id(name.partition(":")[0], self._now(), secrets.randbits(20))
-        async with self._environments.request("start", run_id, self._caller):
+        async with self._environments.request("start", self._stored(run_id), self._caller):
             return await super().trigger_schedule(name, run_id)
 
 
@@ -130,7 +132,11 @@ async def with_service(
     data = Path(location.data)
     if ephemeral:
         async with open_embedded(data, ephemeral=True, notify=notify) as engine:
-            code = await body(LocalService(engine, user=user_name(), watch_batch_seconds=WATCH_BATCH_SECONDS))
+            code = await body(
+                LocalService(
+                    engine, user=user_name(), namespace=location.namespace, watch_batch_seconds=WATCH_BATCH_SECONDS
+                )
+            )
             if code != exit_codes.INTERRUPTED:
                 await _wait_for_hooks(engine, interrupts, notify, "it is lost because the run is ephemeral")
             return code

@@ -17,6 +17,7 @@ from graft.environments import ENV_FILE_VARIABLE
 from graft.environments.flow_base import base_directory
 from graft.errors import RunConflict, UsageError
 from graft.formatting import join_names
+from graft.namespaces import stored_name
 from graft.platform.processes import initial_variables
 from graft.sdk.data_directory import is_served
 from graft.sdk.env_files import read_env_files
@@ -55,7 +56,7 @@ class EnvironmentChecks:
         Raises RunConflict if the operation could point the remaining steps at another service as a side effect.
         """
         run_id = operation.run_id
-        before, caller = self._fingerprints.read(run_id), self._caller
+        before, caller = self._fingerprint(run_id), self._caller
         if before and before.env_files and ENV_FILE_VARIABLE not in os.environ:
             caller = self._with_env_files(os.fsdecode(before.env_files), operation)
         changed = [] if before is None else before.differences(caller)
@@ -66,7 +67,7 @@ class EnvironmentChecks:
             variables = caller.variables.items()
             caller = replace(caller, variables={key: value for key, value in variables if name_of(key) not in withheld})
         yield caller
-        after = self._fingerprints.read(run_id)
+        after = self._fingerprint(run_id)
         if before is not None and after is None:
             self.report_if_ignored(run_id)
         elif before is not None and after != before and run_id not in self._warned:
@@ -90,6 +91,9 @@ class EnvironmentChecks:
             raise UsageError(f"run {operation.run_id} needs its env file: {error.message}", hint=hint) from None
         added = {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
         return replace(self._caller, variables=added | self._caller.variables)
+
+    def _fingerprint(self, run_id: str) -> Fingerprint | None:
+        return self._fingerprints.read(stored_name(self._location.namespace, run_id))
 
     async def _rebinds(self, operation: Operation, fingerprint: Fingerprint) -> bool:
         """Return whether the run will take this command's environment, because the owner does not have its own."""
@@ -134,7 +138,7 @@ class EnvironmentChecks:
 
     def report_if_ignored(self, run_id: str) -> None:
         """Warn once if the owner did not take this environment: it is one of several members, or an older release."""
-        if self._has_reported or self._fingerprints.read(run_id) is not None:
+        if self._has_reported or self._fingerprint(run_id) is not None:
             return
         self._has_reported = True
         if is_served(self._location.data):

@@ -46,7 +46,7 @@ class SocketClient(Client):
         for_schedules: bool,
         patience_seconds: float = 0.0,
     ) -> None:
-        super().__init__(f"unix:{path}", patience_seconds=patience_seconds)
+        super().__init__(f"unix:{path}", patience_seconds=patience_seconds, namespace=location.namespace)
         self._environment, self._for_schedules = caller.encode(), for_schedules
         self._checks = EnvironmentChecks(self, location, caller, notify)
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from attrs import evolve, frozen
+from attrs import Factory, evolve, frozen
 
+from graft.current_namespace import NAMESPACE_VARIABLE, current_namespace
 from graft.errors import UsageError
+from graft.namespaces import DEFAULT_NAMESPACE
 
 if TYPE_CHECKING:
     from graft.client import Client
@@ -35,6 +38,7 @@ class Location:
     no_tls: bool = False
     inherited: frozenset[str] = frozenset()
     accepts_environment: bool = False
+    namespace: str = Factory(current_namespace)
 
     def accepting_environment(self) -> Location:
         """Return this location for a command that explicitly continues a run in the current environment."""
@@ -47,6 +51,10 @@ class Location:
     @property
     def flags(self) -> str:
         """The command-line flags that select this location, with a leading space."""
+        is_implied = self.namespace == (os.environ.get(NAMESPACE_VARIABLE) or DEFAULT_NAMESPACE)
+        return self._address_flags() + ("" if is_implied else f" --namespace {self.namespace}")
+
+    def _address_flags(self) -> str:
         if not self.servers:
             return "" if self.data == DEFAULT_DATA_DIRECTORY else f" --data {shlex.quote(self.data)}"
         options = [("server", ",".join(self.servers)), ("tls_ca", self.tls_ca)]
@@ -63,7 +71,7 @@ class Location:
 
     def client_options(self) -> dict[str, Any]:
         """Return the keyword arguments for a `Client` of the servers."""
-        return {"security": self._load_security(), "patience_seconds": RETRY_SECONDS}
+        return {"security": self._load_security(), "patience_seconds": RETRY_SECONDS, "namespace": self.namespace}
 
     def _load_security(self) -> ClientSecurity | None:
         """Load the TLS files, or return None for plaintext. Raises UsageError if they are required but missing."""

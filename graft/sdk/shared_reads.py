@@ -11,6 +11,7 @@ import trio
 
 from graft.clock import now_ms
 from graft.errors import GraftError
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.queries.history import history_of, replay_unapplied
 from graft.sdk.data_directory import require_data_directory
 from graft.sdk.stored_runs import POLL_SECONDS, StoredRuns, open_owner, query_progress
@@ -32,8 +33,8 @@ class SharedReads:
     An owner flushes its state four times per second, so the writes of other processes appear that much later.
     """
 
-    def __init__(self, data: str) -> None:
-        self._data = data
+    def __init__(self, data: str, namespace: str = DEFAULT_NAMESPACE) -> None:
+        self._data, self._namespace = data, namespace
         self._store: DiskReader | None = None
         self._readers = 0
         self._writes_started = self._writes_finished = self._writes_flushed = 0
@@ -60,7 +61,7 @@ class SharedReads:
                 await self._wait_for_flush(store)
             with history_of(Path(self._data), store, self._current_replay(store)) as history:
                 history.expired_by, history.checkpoint = now_ms(), trio.lowlevel.checkpoint
-                yield _CooperativeRuns(self._data, history)
+                yield _CooperativeRuns(self._data, history, namespace=self._namespace)
 
     async def _wait_for_flush(self, store: DiskReader) -> None:
         finished = self._writes_finished
@@ -96,7 +97,7 @@ class _CooperativeRuns(StoredRuns):
     """A reader that lets other tasks run while it waits or searches."""
 
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
-        return await query_progress(Path(self._data), run_id) if self._is_active(run_id) else ()
+        return await query_progress(Path(self._data), self._stored(run_id)) if self._is_active(run_id) else ()
 
     async def _run_blocking(self, read: Callable[[], LogSlice]) -> LogSlice:
         return await trio.to_thread.run_sync(read)

@@ -13,8 +13,8 @@ from attrs import evolve
 
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.clock import now_ms
-from graft.current_namespace import current_namespace
 from graft.errors import GraftError
+from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
 from graft.sdk.data_directory import has_owner, stopped_at
 from graft.service.reader import StateReader
 from graft.worker.processes.open_files import raise_file_limit
@@ -33,8 +33,14 @@ OWNER_TIMEOUT_SECONDS: Final = 2.0
 class StoredRuns(StateReader):
     """A `RunReader` that blocks instead of suspending. It calls `on_idle` before it sleeps between polls."""
 
-    def __init__(self, data: str, history: RunReader, on_idle: Callable[[], None] = lambda: None) -> None:
-        super().__init__(history, now_ms, current_namespace())
+    def __init__(
+        self,
+        data: str,
+        history: RunReader,
+        on_idle: Callable[[], None] = lambda: None,
+        namespace: str = DEFAULT_NAMESPACE,
+    ) -> None:
+        super().__init__(history, now_ms, namespace)
         self._data, self._on_idle = data, on_idle
 
     def _stopped_at(self) -> int | None:
@@ -47,7 +53,7 @@ class StoredRuns(StateReader):
             return ()
         import trio
 
-        return trio.run(query_progress, Path(self._data), run_id)
+        return trio.run(query_progress, Path(self._data), self._stored(run_id))
 
     async def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
         from graft.blobs import BlobDirectory
@@ -125,20 +131,22 @@ class StoredRuns(StateReader):
 
 
 @asynccontextmanager
-async def open_owner(data: Path) -> AsyncIterator[Client]:
+async def open_owner(data: Path, namespace: str = DEFAULT_NAMESPACE) -> AsyncIterator[Client]:
     """Open a client for quick queries to the directory's owner. It does not retry."""
     from graft.client import Client
     from graft.embedded.socket import short_path
 
     with short_path(data) as path:
-        async with Client(f"unix:{path}", patience_seconds=0.0, call_seconds=OWNER_TIMEOUT_SECONDS) as client:
+        async with Client(
+            f"unix:{path}", patience_seconds=0.0, call_seconds=OWNER_TIMEOUT_SECONDS, namespace=namespace
+        ) as client:
             yield client
 
 
 async def query_progress(data: Path, run_id: str) -> Sequence[StepProgress]:
     """Return the heartbeats that the owner has, or none if it does not respond."""
     try:
-        async with open_owner(data) as owner:
+        async with open_owner(data, namespace_of(run_id)) as owner:
             return await owner.progress(run_id)
     except GraftError:
         return ()

@@ -37,6 +37,7 @@ from graft.interfaces import Clock, Store
 from graft.keys import keyring_of
 from graft.keys.variables import hide_master_key
 from graft.maintenance.backup import Backups
+from graft.maintenance.blob_claims import ClaimingWorker
 from graft.maintenance.blob_collector import FileCollector
 from graft.maintenance.file_encryption import encrypt_files
 from graft.maintenance.workspaces import WorkspaceWorker
@@ -240,7 +241,8 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         async with trio.open_nursery() as starting:
             starting.start_soon(log_waiting, member, prober.foreign_members, tell)
             carrying = ReplicatingWorker(confinement.wrap(environments, nursery), files, nursery)
-            runner = WorkspaceWorker(carrying, member.host, parts.directory, nursery, files.fetch, confinement.blobs_of)
+            claiming = ClaimingWorker(carrying, member.host, nursery)
+            runner = WorkspaceWorker(claiming, member.host, parts.directory, nursery, files.fetch, confinement.blobs_of)
             await nursery.start(member.run, serving.monitor.traced(runner))
             starting.cancel_scope.cancel()
         nursery.start_soon(files.run)  # noqa: ASYNC113 - no need to wait for start-up

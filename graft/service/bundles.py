@@ -1,6 +1,7 @@
 """The receiving side of bundle uploads.
 
-1. The client sends the manifest, and the member replies with the files that the cluster lacks.
+1. The client sends the manifest, and the member replies with the files that the cluster lacks or the namespace does
+   not own (`graft.engine_driver.blob_owners`).
 2. The client sends those files, and the member stores them by hash.
 3. The member stores the manifest, and replicates everything to a majority of the voters.
 4. The client starts a run whose base directory is `bundle:SHA256`.
@@ -10,7 +11,8 @@ Nothing in the state refers to the files until step 4, so the member pins them a
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Sequence
+import copy
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
@@ -25,6 +27,8 @@ from graft.blobs import BlobDirectory
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.ids import short_hash
 from graft.interfaces import BlobStore
+from graft.maintenance.blob_collector import always_fresh
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.service.runs import Runs
 
 if TYPE_CHECKING:
@@ -48,12 +52,39 @@ async def no_replication(hashes: Collection[str]) -> None:
 
 
 class Bundles:
-    """The bundle uploads of one member."""
+    """The bundle uploads of one member. `fresh` is a linearizable read barrier."""
 
-    def __init__(self, runs: Runs, fetch: Fetch = no_fetch, replicate: Replicate = no_replication) -> None:
+    def __init__(
+        self,
+        runs: Runs,
+        fetch: Fetch = no_fetch,
+        replicate: Replicate = no_replication,
+        fresh: Callable[[], Awaitable[None]] = always_fresh,
+    ) -> None:
         self._runs, self._fetch, self._replicate = runs, fetch, replicate
         self._receiving = trio.CapacityLimiter(MAX_CONCURRENT_UPLOADS)  # threads that block on clients
-        self._durable_until: dict[str, float] = {}  # by bundle hash
+        self._durable_until: dict[tuple[str, str], float] = {}  # by namespace and bundle hash
+        self._fresh, self._namespace = fresh, DEFAULT_NAMESPACE
+
+    def within(self, namespace: str) -> Bundles:
+        """Return a view that is confined to the files of a namespace."""
+        if namespace == self._namespace:
+            return self
+        bundles = copy.copy(self)
+        bundles._namespace = namespace
+        return bundles
+
+    async def unowned(self, hashes: Collection[str]) -> list[str]:
+        """Return the hashes of the files that the namespace may not read."""
+        may_read = partial(self._runs.blob_owners.may_read, self._namespace)
+        if all(map(may_read, hashes)):
+            return []
+        await self._fresh()  # another member may have accepted the upload just now
+        return [hash for hash in hashes if not may_read(hash)]
+
+    async def _claim(self, hashes: Collection[str]) -> None:
+        await self._runs.prepare_namespace(self._namespace)
+        await self._runs.blob_owners.claim(self._namespace, hashes)
 
     @property
     def _blobs(self) -> BlobStore:
@@ -65,6 +96,7 @@ class Bundles:
         """Return the distinct files of a manifest that the cluster lacks. Raises UsageError or Rejected."""
         files = {file.sha256: file for file in decode_manifest(data)}
         await self._runs.reach_bundles()
+        await self._runs.prepare_namespace(self._namespace)
         bundle = sha256(data).hexdigest()
         missing = await self._pin([bundle, *files])
         if missing and bundle in missing:
@@ -72,7 +104,7 @@ class Bundles:
                 await self._fetch(bundle, seconds=0)
         if missing and not await self._pin([bundle]):  # another member had the manifest, so it may have the files
             missing = await fetch_all(self._blobs, partial(self._fetch, seconds=0), missing)
-        return [files[hash] for hash in missing if hash in files]
+        return [files[hash] for hash in dict.fromkeys([*missing, *await self.unowned(files)]) if hash in files]
 
     async def receive(self, file: BundledFile, chunks: AsyncIterator[pb.BundlePiece]) -> None:
         """Store one uploaded file. Raises UsageError or StorageError."""
@@ -99,29 +131,36 @@ class Bundles:
             raise _changed_error(file)
 
     async def commit(self, data: bytes) -> str:
-        """Store the manifest of a complete upload, and return its hash once the bundle is durable."""
+        """Store a manifest, and return its hash once the bundle is durable.
+
+        All files from `find_missing` must have been received, because the namespace now owns them.
+        """
         blob = await trio.to_thread.run_sync(self._blobs.put, [data])
+        await self._claim({blob.sha256, *(file.sha256 for file in decode_manifest(data))})
         await self._make_durable(blob.sha256)
         return blob.sha256
 
     async def ensure_durable(self, base: str) -> None:
         """Ensure that `base`, if it is a bundle, is complete and replicated. Raises UsageError."""
         parts = split_base(base)
-        if parts is not None and self._durable_until.get(parts[0], 0.0) < trio.current_time():
+        if parts is not None and self._durable_until.get((self._namespace, parts[0]), 0.0) < trio.current_time():
             await self._runs.reach_bundles()
             await self._make_durable(parts[0])
 
     async def _make_durable(self, bundle: str) -> None:
+        if await self.unowned([bundle]):
+            raise UsageError(f"the cluster has no bundle {short_hash(bundle)}", hint=RESEND_HINT)
         files = {file.sha256 for file in await read_bundle(self._blobs, self._fetch, bundle)}
         missing = await fetch_all(self._blobs, self._fetch, await self._pin([bundle, *files]))
-        if missing:
+        if missing := await self.unowned(files) or missing:
             raise UsageError(
                 f"the cluster is missing {len(missing)} files of the bundle {short_hash(bundle)}", hint=RESEND_HINT
             )
         await self._replicate({bundle, *files})
         now = trio.current_time()
-        self._durable_until = {hash: until for hash, until in self._durable_until.items() if until > now}
-        self._durable_until[bundle] = now + RECHECK_SECONDS
+        for key in [key for key, until in self._durable_until.items() if until <= now]:
+            del self._durable_until[key]
+        self._durable_until[self._namespace, bundle] = now + RECHECK_SECONDS
 
     async def copy_files(self, contents: BundleContents) -> SentBundle:
         """Store files of this machine as a durable bundle. Raises UsageError or StorageError."""
@@ -141,6 +180,7 @@ class Bundles:
         hashes = source.hashes()
         for missing in await self._pin(hashes):
             await trio.to_thread.run_sync(self._blobs.put, source.read(missing), missing)
+        await self._claim(hashes)
         await self._replicate(hashes)
 
     def store_value(self, data: bytes) -> str:
@@ -148,6 +188,7 @@ class Bundles:
         hashes = [sha256(data).hexdigest()]
         if trio.from_thread.run(self._pin, hashes):
             self._blobs.put([data])
+        trio.from_thread.run(self._claim, hashes)
         trio.from_thread.run(self._replicate, hashes)
         return hashes[0]
 

@@ -25,6 +25,7 @@ from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.spilled_values import is_oversized, spill_start
 from graft.api.validation import check_nodes, validate_base, validate_params, validate_run_id, validate_schedules
 from graft.blobs import BlobDirectory
+from graft.engine_driver.blob_owners import not_owned
 from graft.engine_driver.state.paths import split_item
 from graft.errors import RunConflict, UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, unqualified, validate_namespace
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from graft.api.runs import (
         EventView,
         InboxItem,
+        RunSummary,
         StepProgress,
         StepResult,
     )
@@ -135,16 +137,21 @@ class LocalService(StateReader):
         self._check_plan = check_plan
         self._watch_batch_seconds = watch_batch_seconds
         self.read_barrier = read_barrier
-        self.bundles = Bundles(runs, fetch, replicate)
+        self.bundles = Bundles(runs, fetch, replicate, partial(read_barrier, lease=False)).within(namespace)
 
     def for_caller(self, user: str, roles: frozenset[str], namespace: str = DEFAULT_NAMESPACE) -> Self:
         """Return a view of this service for an authenticated caller who has `roles` in `namespace`."""
         service = copy.copy(self)
         service._user, service._roles = user, roles
         service.namespace = validate_namespace(namespace)
+        service.bundles = self.bundles.within(namespace)
         return service
 
     # Reads
+
+    def all_live_runs(self) -> Sequence[RunSummary]:
+        """List the unfinished runs of all namespaces under their stored names, for an owner that is about to exit."""
+        return self._runs.live_runs()
 
     def cursor_of(self, run_id: str) -> int:
         """Return the `scan` cursor that selects the runs older than `run_id`."""
@@ -181,6 +188,9 @@ class LocalService(StateReader):
         """Yield a stored file from `offset` on. With `fetch`, get it from another member if necessary."""
         if self._runs.blobs is None:
             raise UsageError("this member has no file storage")
+        is_peer = "member" in self._roles and self.namespace == DEFAULT_NAMESPACE  # it replicates every file
+        if not is_peer and await self.bundles.unowned([sha256]):
+            raise not_owned(self.namespace, sha256)
         if fetch:
             await self._fetch(sha256)
         chunks = self._runs.blobs.read(sha256, offset)
@@ -265,6 +275,7 @@ class LocalService(StateReader):
         return self._stored(validate_run_id(unqualified(self._stored(run_id)))) if run_id else None
 
     async def _accept_base(self, base: Path | str) -> None:
+        await self._runs.prepare_namespace(self.namespace)
         await self.bundles.ensure_durable(validate_base(str(base)))
 
     async def start_run(self, start: Start, plan_hash: str | None = None) -> str:

@@ -50,8 +50,10 @@ from graft.engine_driver.state.paths import split_item
 from graft.engine_driver.state.reasons import plain_reason
 from graft.engine_driver.state.undo_inputs import UndoInputs
 from graft.errors import RunConflict, UnknownRun, UsageError, too_old
+from graft.maintenance.blob_claims import enable_namespaces
 from graft.maintenance.quotas import Quotas
 from graft.maintenance.removals import removal_batches, removal_command
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import Plan
 from graft.plan.migration import names_of
 from graft.plan.spilled import INLINE_BYTES
@@ -101,6 +103,7 @@ class Runs(RunReader):
         self._host = host
         self.log_directory, self.blobs = host.environment.log_directory, host.environment.blobs
         self._plans = PlanRegistry(host)
+        self.blob_owners = host.blob_owners
         self.confine = self._plans.confine
         self.receipts = Receipts(host)
         self.quotas = Quotas(host)
@@ -137,6 +140,11 @@ class Runs(RunReader):
     def wall_time(self) -> int:
         """Return this member's Unix time in milliseconds."""
         return self._host.environment.clock.wall()
+
+    async def prepare_namespace(self, namespace: str) -> None:
+        """Prepare for a write to a namespace. Raises Rejected if the cluster version is too old."""
+        if namespace != DEFAULT_NAMESPACE:
+            await enable_namespaces(self._host)
 
     async def reach_bundles(self) -> None:
         """Raise Rejected if the cluster version does not support bundles."""

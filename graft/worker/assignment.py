@@ -12,6 +12,7 @@ import msgspec
 from graft.expressions.dataflow import NO_DATAFLOW, StepDataflow
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
+from graft.plan.artifacts import stored_hashes
 from graft.plan.spilled import INLINE_BYTES
 from graft.statuses import OutcomeStatus
 from graft.worker.workspace import NO_WORKSPACE, Workspace
@@ -69,6 +70,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     may_tag: bool = True  # every member can read typed values
     limits_payloads: bool = False  # codec payloads count toward `max_result_bytes`
     job: JobHandle | None = None  # set if it runs on an external executor
+    may_read: Callable[[str], bool] = lambda sha256: True  # whether its namespace owns a blob; set only on the member
     traceparent: str = ""  # its W3C trace context, if tracing is enabled
 
     @property
@@ -98,6 +100,11 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     artifacts: bytes | None = None  # JSON, see `graft.plan.artifacts`
     adds: bytes | None = None  # nodes to add to the run as JSON, see `graft.plan.added_nodes`
     lacks: str = ""  # the SHA-256 of the missing input file that caused the attempt to be lost
+
+    def stored_hashes(self) -> set[str]:
+        """Return the hashes of the stored files that recording it would reference."""
+        results = (self.value, self.state, self.adds) if self.status == "succeeded" else ()
+        return {sha256 for data in (self.artifacts, *results) if data for sha256 in stored_hashes(data)}
 
     @property
     def is_only_a_value(self) -> bool:

@@ -27,6 +27,7 @@ from graft.cli import main as graft
 from graft.embedded.engine import Embedded, open_embedded
 from graft.engine import Engine
 from graft.engine.audit_records import CHANGES, AppendAudit
+from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
 from graft.engine.commands import AddLogChunks, ForgetJobs, StartRun, encode_command
 from graft.engine.deployment_commands import RemoveDeployment
 from graft.engine.quota_records import SetQuota
@@ -262,7 +263,17 @@ async def accounting(base: Path) -> None:
         harness.apply(StartRun(run_id, harness.state.runs[1].plan, b"{}", started_by="ann", audit=(b"{}", 2)))
 
 
+async def claims(base: Path) -> None:
+    """Release a claim, at first too early."""
+    await trio.lowlevel.checkpoint()
+    harness = started(job())
+    harness.apply(ClaimBlobs((b"claim:a", b"claim:b")))
+    for before in (1, 1 << 60):
+        harness.apply(ReleaseClaims((b"claim:a",), before))
+
+
 TOGETHER: Final = {
+    "claims": claims,
     "accounting": accounting,
     "deployments": deployments,
     "jobs": jobs,

@@ -18,6 +18,7 @@ STATES = {
     "answers": (10, "54f14674cf2e58e3"),
     "backfills": (19, "c94c9f7a06a56418"),
     "cache": (15, "31149d10c1a9a2e9"),
+    "claims": (7, "cf6727cec97fca5d"),
     "deployments": (8, "750a88722aa16ea9"),
     "doubts": (15, "af58b3a57539833c"),
     "files": (9, "061fac133d24a49a"),

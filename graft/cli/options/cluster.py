@@ -41,7 +41,7 @@ def call_cluster(location: Location, body: Callable[[Client], Awaitable[T]]) -> 
                 hint="connect to a cluster with `--server HOST:PORT`, or start a member with `graft serve`",
             )
         with short_path(data) as path:
-            async with Client(f"unix:{path}", patience_seconds=0.0) as client:
+            async with Client(f"unix:{path}", patience_seconds=0.0, namespace=location.namespace) as client:
                 return await body(client)
 
     return run_async(main)

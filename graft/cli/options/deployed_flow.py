@@ -5,17 +5,21 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
+from attrs import evolve
 
 from graft.api.deployed_starts import deployed_start
 from graft.cli.options.location import NAMES, parse_location
 from graft.cli.read_session import read
 from graft.cli.render.terminal import warn
-from graft.errors import TOO_OLD, Rejected, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.current_namespace import NAMESPACE_VARIABLE, current_namespace
+from graft.errors import TOO_OLD, Denied, Rejected, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.namespaces import validate_namespace
 from graft.sdk.flows import find_flow
 from graft.sdk.location import Location
 
@@ -33,10 +37,24 @@ def find_deployed(ctx: click.Context, args: list[str], name: str) -> Start:
     options = [param for param in ctx.command.params if param.name in (*NAMES, "run_id")]
     parser = click.Command(ctx.command.name, params=options, add_help_option=False)
     with parser.make_context(None, list(args), ignore_unknown_options=True, allow_extra_args=True) as early:
+        selected, early.params["namespace"] = early.params["namespace"], current_namespace()
         location, run_id = parse_location(early, early.params), early.params["run_id"]
     if ctx.resilient_parsing and location.is_remote:
         raise UsageError("shell completion does not contact a cluster")
-    return read_deployed(location, name, lambda reader: deployed_start(reader, name, {}, run_id))
+    look_up = partial(read_deployed, name=name, body=lambda reader: deployed_start(reader, name, {}, run_id))
+    if selected == location.namespace:
+        return look_up(location)
+    with suppress(UsageError, UnknownFlow, Denied):  # the flag may belong to a param of the flow
+        if _has_namespace_param(start := look_up(location)):
+            return start
+    start = look_up(evolve(location, namespace=validate_namespace(selected)))
+    if _has_namespace_param(start):
+        raise UsageError(f"--namespace is a parameter of the flow {name}", hint=f"set {NAMESPACE_VARIABLE}={selected}")
+    return start
+
+
+def _has_namespace_param(start: Start) -> bool:
+    return any(param.name == "namespace" for param in start.plan.root.params)
 
 
 def load_current(location: Location, name: str) -> Compiled:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.cli.options.env_file import ENV_FILE, load_env_files
+from graft.cli.options.location import NAMESPACE
 from graft.cli.options.params import Flags, build_flags, flag_name
 from graft.environments import ENV_FILE_VARIABLE
 from graft.errors import GraftError, InvalidFlow, UsageError
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 COMPILED, FLAGS, PROBLEM, INTERRUPTS = (f"graft.cli.{name}" for name in ("compiled", "flags", "problem", "interrupts"))
 DEPLOYED = "graft.cli.deployed"  # a `Start` without params, if FLOW is the name of a deployed flow
 NO_FLAGS = Flags((), ())
-LATER_OPTIONS = frozenset({ENV_FILE, "--pdb", "--executor"})
+LATER_OPTIONS = frozenset({ENV_FILE, NAMESPACE, "--pdb", "--executor"})
 """Options that existing flows may use as parameters. The parameter keeps the flag; the option has a variable."""
 
 

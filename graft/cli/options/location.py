@@ -10,7 +10,9 @@ import click
 from click.core import ParameterSource
 
 from graft.cli.options.env_file import env_file_option
+from graft.current_namespace import NAMESPACE_VARIABLE
 from graft.errors import Unreachable, UsageError
+from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
 
 FROM_ENVIRONMENT = "this address comes from GRAFT_SERVER; run `unset GRAFT_SERVER` to work locally"
@@ -51,11 +53,19 @@ _SERVER = (
     ),
     click.option("--no-tls", is_flag=True, help="Connect without TLS, even to another machine."),
 )
-NAMES = ("data", "server", "tls_ca", "tls_cert", "tls_key", "no_tls")
+NAMESPACE = "--namespace"
+_NAMESPACE = click.option(
+    NAMESPACE,
+    metavar="NAME",
+    envvar=NAMESPACE_VARIABLE,
+    default=DEFAULT_NAMESPACE,
+    help=f"Namespace to work in (env var: {NAMESPACE_VARIABLE}).",
+)
+NAMES = ("data", "server", "tls_ca", "tls_cert", "tls_key", "no_tls", "namespace")
 
 
 def location_options(command: F) -> F:
-    """Add --data, --server and the TLS options, passed to the command as `location`."""
+    """Add --data, --server, --namespace and the TLS options, passed to the command as `location`."""
 
     @wraps(command)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
@@ -68,7 +78,7 @@ def location_options(command: F) -> F:
             raise
 
     result: Any = wrapper
-    for option in reversed((_DATA, *_SERVER, env_file_option)):
+    for option in reversed((_DATA, *_SERVER, _NAMESPACE, env_file_option)):
         result = option(result)
     return result  # type: ignore[no-any-return]
 
@@ -76,6 +86,7 @@ def location_options(command: F) -> F:
 def parse_location(ctx: click.Context, options: dict[str, Any]) -> Location:
     """Remove the location options from `options`, and combine them. Raises UsageError."""
     values = {name: options.pop(name) for name in NAMES}
+    validate_namespace(values["namespace"])
     servers = tuple(part for text in values.pop("server") for part in text.replace(",", " ").split())
     if servers and _is_explicit(ctx, "data"):
         if _is_explicit(ctx, "server"):

@@ -8,13 +8,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from graft.errors import GraftError
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.sdk.data_directory import require_data_directory
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
-
-    from graft.api.runs import RunSummary
 
 MAX_COMPLETIONS = 50
 
@@ -55,11 +54,10 @@ class RunName(Utf8String):
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem[str]]:
         from click.shell_completion import CompletionItem
 
-        from graft.queries.history import open_history
+        from graft.cli.read_session import read
 
         try:
-            with open_history(require_data_directory(ctx.params.get("data") or DEFAULT_DATA_DIRECTORY)) as history:
-                newest: list[RunSummary] = history.runs(MAX_COMPLETIONS)
+            newest = read(_completed_location(ctx), lambda source: source.list(MAX_COMPLETIONS))
         except (GraftError, OSError):
             return []
         return [
@@ -67,6 +65,11 @@ class RunName(Utf8String):
             for run in newest
             if run.run_id.startswith(incomplete)
         ]
+
+
+def _completed_location(ctx: click.Context) -> Location:
+    data = require_data_directory(ctx.params.get("data") or DEFAULT_DATA_DIRECTORY)
+    return Location(str(data), namespace=ctx.params.get("namespace") or DEFAULT_NAMESPACE)
 
 
 def run_argument(*, required: bool = True) -> Callable[[F], F]:
@@ -123,8 +126,5 @@ def _steps_before(ctx: click.Context) -> list[str]:
     run = ctx.params.get("run") or next(iter(ctx.args), None)  # in `args` if an option still lacks its value
     if not run:
         return []
-    view = read(
-        Location(str(require_data_directory(ctx.params.get("data") or DEFAULT_DATA_DIRECTORY))),
-        lambda source: find_run(source, run),
-    )
+    view = read(_completed_location(ctx), lambda source: find_run(source, run))
     return [step.path for step in walk_steps(view.steps)]

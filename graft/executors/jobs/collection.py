@@ -66,8 +66,12 @@ class Collector:
         self.log.finish(report.log_chunks, report.log_tail)
         outcome, workspace = validate_outcome(report.outcome, assignment), assignment.workspace
         stored = outcome_hashes(outcome)
+        foreign = {sha256 for sha256 in stored if sha256 not in report.blobs and not assignment.may_read(sha256)}
+        if not foreign.isdisjoint(outcome.stored_hashes()):
+            raise JobRejected("they refer to a stored file that the namespace does not have")
+        stored -= foreign
         for sha256 in stored:
-            if self.blobs.has(sha256):
+            if self.blobs.has(sha256) and assignment.may_read(sha256):
                 self.blobs.touch(sha256)
             elif sha256 in report.blobs:
                 download_blob(self.store, output_name(self.owner, self.key, sha256), sha256, self.blobs)

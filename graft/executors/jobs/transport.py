@@ -106,7 +106,7 @@ class JobTransport:
         command = runner_command(self._python, self._store.url, self._owner, key)
         label = f"{assignment.run_id} {assignment.path}"
         job = Job(key, self._owner, label, command, variables, dict(node.resources), dict(node.executor_options))
-        stage = partial(self._stage, key, request, run, time.monotonic(), node)
+        stage = partial(self._stage, key, request, run, time.monotonic(), node, assignment.may_read)
         return job, partial(_in_thread, self._staging, stage)
 
     def _run_files(self, assignment: Assignment, origin: RunOrigin) -> RunFiles:
@@ -120,14 +120,16 @@ class JobTransport:
             self._runs[identity] = RunFiles(origin, workspace, self._inputs, excluded)
         return self._runs[identity]
 
-    def _stage(self, key: str, request: Request, run: RunFiles, started_at: float, node: Node) -> None:
+    def _stage(
+        self, key: str, request: Request, run: RunFiles, started_at: float, node: Node, may_read: Callable[[str], bool]
+    ) -> None:
         assert self._blobs is not None
         start = request.start
         try:
             with self._inputs.staging():
                 if node.cache is not None and not start.workspace.packages:
                     start = replace(start, workspace=replace(start.workspace, packages=_packages_digest(run)))
-                for sha256 in named_hashes(start.values):
+                for sha256 in filter(may_read, named_hashes(start.values)):
                     if not self._inputs.use(sha256):
                         with suppress(StoreCorrupt), self._blobs.open(sha256) as file:  # the job reports a missing one
                             self._inputs.add(file)

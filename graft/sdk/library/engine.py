@@ -20,11 +20,13 @@ from graft.api.protocol import Service
 from graft.clock import SWITCH_SECONDS
 from graft.errors import GraftError, Unreachable
 from graft.ids import HOOK_MARK
+from graft.namespaces import stored_name
 from graft.sdk.connection import HOOK_SECONDS, run_in_loop, with_service
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.library.messages import DETACHED, READ_BYTES, RETIRE, ReplyKind, encode, pop_message
 from graft.sdk.library.session import Session
 from graft.sdk.location import Location
+from graft.service.local import LocalService
 from graft.worker.hosts.__main__ import take_channel
 
 IDLE_SECONDS: Final = 300.0  # without calls or unfinished runs, before the process exits
@@ -134,9 +136,9 @@ class _Engine:
 
     async def _exit_code(self, service: Service) -> int:
         """Choose whether `with_service` waits for the remaining runs and hooks, or interrupts them."""
-        live = () if service.is_remote else await service.live()
+        live = service.all_live_runs() if isinstance(service, LocalService) else ()
         active = {run.run_id for run in live if not run.paused and run.waiting is None and HOOK_MARK not in run.run_id}
-        if active - self._runs.keys():
+        if active - {stored_name(self._location.namespace, run_id) for run_id in self._runs}:
             with suppress(OSError):
                 self._control.send(DETACHED)
         elif active:

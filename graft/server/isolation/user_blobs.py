@@ -51,6 +51,11 @@ class UserBlobs:
                     self._store.put(self._own.read(sha256), sha256)
                 self.provide([sha256])  # frees the second copy, and counts as a use of the stored one
 
+    def verify(self, hashes: Iterable[str]) -> set[str]:
+        """Return those of the blobs whose content the user really has. Raises StoreCorrupt for a false one."""
+        present = (sha256 for sha256 in hashes if self._own.has(sha256) and (self._own.directory / sha256).is_file())
+        return {self._store.put(self._own.read(sha256), sha256).sha256 for sha256 in present}
+
     def sweep(self, unused_since: float) -> None:
         """Remove the blobs that are not, or no longer, in the store."""
         for sha256 in self._own.untouched(unused_since):

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from graft.blobs import BlobDirectory
 from graft.cluster.files import without_files
+from graft.engine_driver.blob_owners import not_owned
 from graft.engine_driver.host import AttemptRunner
 from graft.errors import GraftError, StorageError
 from graft.ids import KeyParts, StepKey
@@ -161,10 +162,13 @@ class ConfinedWorker:
         """Store the outputs of an attempt, or restart it with the inputs that it lacked."""
         provided = set[str]()
         try:
-            if outcome.lacks:
-                provided = await account.call(account.blobs.provide, {outcome.lacks, *_input_hashes(assignment)})
+            if not outcome.lacks:
+                outcome = await _collect(account, assignment, outcome)
+            elif assignment.may_read(outcome.lacks):
+                inputs = filter(assignment.may_read, _input_hashes(assignment))
+                provided = await account.call(account.blobs.provide, {outcome.lacks, *inputs})
             else:
-                await account.call(account.blobs.collect, _output_hashes(outcome))
+                outcome = _not_owned(assignment, outcome.lacks)
         except StorageError as error:
             outcome = _after_failed_transfer(assignment, outcome, error)
         account.started_at.pop((assignment.key, assignment.token), None)
@@ -195,6 +199,23 @@ class ConfinedWorker:
 
     def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
         return self._worker.progress(run_no)
+
+
+async def _collect(account: _Account, assignment: Assignment, outcome: Outcome) -> Outcome:
+    """Store an attempt's outputs. It fails if it refers to a blob that it neither may read nor has produced."""
+    hashes = _output_hashes(outcome)
+    foreign = {sha256 for sha256 in hashes if not assignment.may_read(sha256)}
+    if foreign and (assignment.job is None or outcome.source):  # the outputs of a job are verified on download
+        foreign -= await account.call(account.blobs.verify, foreign)
+        if forged := foreign & outcome.stored_hashes():
+            return _not_owned(assignment, min(forged))
+    await account.call(account.blobs.collect, hashes - foreign)
+    return outcome
+
+
+def _not_owned(assignment: Assignment, sha256: str) -> Outcome:
+    title = not_owned(namespace_of(assignment.run_id), sha256).message
+    return Outcome("failed", error=_error(assignment, "executor.rejected", title))
 
 
 def _check_executor(assignment: Assignment, allowed: Sequence[str], user: HostUser | None) -> Outcome | None:

@@ -152,7 +152,7 @@ class ActiveTrigger:
         assert blobs is not None, "only a host with a blob store spills values"
 
         def evaluate_large() -> Any:
-            value = evaluate(tree, event.data, key, blobs)
+            value = evaluate(tree, event.data, key, blobs.within(self.plan.namespace))
             _check_size(msgspec.json.encode(value))  # before it is validated on the event loop
             return value
 

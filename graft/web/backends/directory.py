@@ -28,7 +28,7 @@ from graft.web.backends.overrides import with_overrides
 class DirectoryBackend:
     def __init__(self, location: Location, notify: Notify) -> None:
         self._location, self._notify = location, notify
-        self._reads = SharedReads(location.data)
+        self._reads = SharedReads(location.data, location.namespace)
 
     def reading(self, caller: Caller) -> AbstractAsyncContextManager[RunReader]:
         return self._reads.open()

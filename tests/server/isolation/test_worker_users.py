@@ -1,5 +1,6 @@
 """A member process that is not root, has only the documented capabilities, and runs steps as two other users."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from graft.client import Client
+from graft.plan.artifacts import stored_file
 from graft.platform.privileges import CAPABILITIES, missing_capabilities
 from graft.platform.processes import start_time
 from graft.security.certs import generate_dev_certificates
@@ -124,6 +126,16 @@ async def test_files_and_large_values_pass_between_steps_and_through_the_cache(r
     for blob in blobs:  # as a restart does
         blob.unlink()
     assert await run("team", flow) == first
+
+
+async def test_a_step_cannot_obtain_another_namespaces_file_by_its_hash(run, tmp_path):
+    make = "outputs.o = '${ a.out }'\nnodes.a = { run = 'echo private > f', output = 'file', output_path = 'f' }"
+    file = await run("default", make)
+    (tmp_path / "reference").write_text(reference := json.dumps(stored_file("f", file["size"], file["sha256"])))
+    as_input = f"""nodes.a = {{ run = 'cat "$F"', env.F = '${{ {reference.replace("true", "True")} }}' }}"""
+    for flow in ("nodes.a = { run = 'cat reference', output = 'json' }", as_input):
+        assert "team has no stored file" in str(await run("team", flow, status="failed"))
+    assert await run("team", make) == file
 
 
 async def test_a_local_step_receives_the_files_of_a_job(run):
