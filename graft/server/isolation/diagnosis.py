@@ -63,7 +63,9 @@ def _check_user(settings: Settings, config_files: Sequence[str], user: HostUser)
         yield "is root; choose an unprivileged user"
         return
     data = Path(settings.storage.directory)
-    keys = [Path(file) for file in (settings.security.key_file, settings.web.key_file) if file]
+    encryption = settings.encryption
+    files = (settings.security.key_file, settings.web.key_file, encryption.key_file, encryption.vault_token_file)
+    keys = [Path(file) for file in files if file]
     if settings.security.ca_file:
         keys += sorted(Path(settings.security.ca_file).parent.glob("*.key"))
     for path in dict.fromkeys((*keys, *map(Path, config_files), Layout(data).data)):

@@ -3,6 +3,7 @@
 import os
 import tempfile
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from graft.server.isolation.directories import grant_directory, prepare_data_dir
 from graft.server.isolation.user_blobs import UserBlobs
 from graft.service.triggers.files import _without_run_data, find_files
 from graft.worker.hosts.environment import describe_user
+from graft.worker.logs.store import LogStore
 from graft_dsl import compile_file
 from tests.server.harness import Field
 from tests.support.plugins import install_plugins
@@ -127,3 +129,14 @@ def test_doctor_warns_about_an_unsafe_member(tmp_path, settings, key_mode, expec
         config.write_text(f"{settings}\nsecurity = {{ ca_file = '{key}', cert_file = '{key}', key_file = '{key}' }}")
         warnings = check_isolation(tmp_path, [str(config)])
     assert [expected in warning for warning in warnings] == ([True] if expected else [])
+
+
+def test_a_log_that_was_replaced_by_a_link_is_not_followed(tmp_path):
+    logs, line = LogStore(tmp_path / "logs"), b"2026-01-01T00:00:00.000Z 1 out private\n"
+    (target := tmp_path / "private").write_bytes(line)
+    logs.file("run", "a").parent.mkdir(parents=True)
+    logs.file("run", "a").symlink_to(target)
+    with closing(logs.open_writer("run", "a", 1)) as writer:
+        writer.note("from a job")
+    assert target.read_bytes() == line
+    assert (logs.read_block("run", "a", 0, 100), list(logs.read("run"))) == (b"", [])

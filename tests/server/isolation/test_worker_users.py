@@ -30,6 +30,7 @@ storage = {{ directory = "data", quota = "256MiB", map_size = "1GiB" }}
 engine = {{ lease = "120s", drain_timeout = "1s" }}
 security = {{ ca_file = "certs/ca.crt", cert_file = "certs/a.crt", key_file = "certs/a.key" }}
 resources = {{ worker_user = "{STEPS}", worker_processes = 1 }}
+encryption.key_file = "certs/master.key"
 executors.hpc.type = "detached"
 executors.hpc.pass_environment = ["PYTHONPATH"]
 namespaces.team.worker_user = "{TEAM}"
@@ -56,6 +57,8 @@ def home():
         variables = {"PATH": os.defpath, "PYTHONPATH": os.pathsep.join([install_plugins(home / "site"), *packages])}
         generate_dev_certificates(home / "certs", "graft", ["a"])
         (home / "graft.toml").write_text(SETTINGS)
+        (home / "certs/master.key").touch(0o600)
+        (home / "certs/master.key").write_text("k" * 40)
         home.chmod(0o755)
         for path in (home, *home.rglob("*")):
             os.chown(path, MEMBER, MEMBER, follow_symlinks=False)
