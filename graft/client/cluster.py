@@ -20,8 +20,7 @@ from graft.client.operations import remove_member
 from graft.client.starts import StartRequests
 from graft.client.streams import open_background_nursery
 from graft.client.trio_thread import TrioThread
-from graft.namespaces import DEFAULT_NAMESPACE
-from graft.security.grants import check_namespace
+from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
 from graft.transport.limits import Limits
 from graft.transport.proto import graft_pb2 as pb
 
@@ -47,7 +46,7 @@ class ClusterClient:
         read: Literal["linearizable", "lease", "stale"] = "linearizable",
         namespace: str = DEFAULT_NAMESPACE,
     ) -> None:
-        self.namespace = check_namespace(namespace)
+        self.namespace = validate_namespace(namespace)
         self._read = pb.Read.Value(read.upper())
         self._addresses = parse_addresses(addresses)
         self._security = security

@@ -27,7 +27,7 @@ class TokenClient(ClusterClient):
 
         Args:
             name: Its holder acts as the user `token:NAME`. Several tokens can share a name.
-            roles: One or more of `operator`, `author` and `viewer`.
+            roles: One or more of `operator`, `author` and `viewer`, each optionally followed by `@NAMESPACE`.
             lifetime_seconds: How long it is valid, up to 366 days.
         """
         secret = generate_secret()

@@ -22,7 +22,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from graft.errors import UsageError
 from graft.files import read_file
-from graft.security.grants import check_namespace
+from graft.namespaces import validate_namespace
 from graft.security.identity import san_uri
 from graft.security.tls import TlsFiles
 
@@ -64,7 +64,9 @@ def generate_dev_certificates(
     """
     now = now or datetime.datetime.now(datetime.UTC)
     clients = {role: role for role in CLIENTS}
-    clients |= {f"{space}-{role}": f"{role}@{space}" for space in map(check_namespace, namespaces) for role in CLIENTS}
+    clients |= {
+        f"{space}-{role}": f"{role}@{space}" for space in map(validate_namespace, namespaces) for role in CLIENTS
+    }
     if reserved := sorted({"ca", *clients} & set(members)):
         raise UsageError(
             f"a member cannot be called {', '.join(reserved)}: the name is reserved for another certificate"

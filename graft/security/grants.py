@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from graft.errors import UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, NAMESPACE
 from graft.security.roles import ROLES, USER_ROLES
 
@@ -46,14 +45,11 @@ def grant_in(namespace: str, role: str) -> str:
     return role if scope_of(role) == namespace else f"{role}@{namespace}"
 
 
+def are_within(grants: Collection[str], scope: str | None) -> bool:
+    """Return whether `grants` give nothing outside a namespace. None is the whole cluster."""
+    return scope is None or all(scope_of(grant) == scope for grant in grants)
+
+
 def granted_namespaces(grants: Collection[str]) -> list[str]:
     """List the namespaces that `grants` name. A grant for the whole cluster counts as one for `default`."""
     return sorted({scope_of(grant) or DEFAULT_NAMESPACE for grant in grants})
-
-
-def check_namespace(namespace: str) -> str:
-    """Return `namespace`, or raise UsageError if it is not a valid name."""
-    if not NAMESPACE.fullmatch(namespace):
-        hint = "use up to 32 lowercase letters, digits and `-`, starting with a letter"
-        raise UsageError(f"invalid namespace {namespace[:80]!r}", hint=hint)
-    return namespace

@@ -17,15 +17,20 @@ from graft.api.tokens import (
 )
 from graft.engine.token_commands import AddToken, RevokeTokens
 from graft.engine_driver.host import Host
-from graft.errors import UsageError
+from graft.errors import Denied, UsageError
 from graft.queries.tokens import token_view
+from graft.security.grants import are_within, grant_in, is_grant
 from graft.security.roles import USER_ROLES
 
 NAME: Final = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
+MAX_NAMESPACE_TOKENS: Final = 100  # so that one namespace cannot use up the cluster's limit
 
 
 class TokenOperations:
-    """The token operations of one member. `now` returns Unix time in milliseconds."""
+    """The token operations of one member. `now` returns Unix time in milliseconds.
+
+    A `scope` is the namespace whose tokens the caller may manage, or None for all tokens.
+    """
 
     def __init__(self, host: Host, now: Callable[[], int]) -> None:
         self._host, self._now = host, now
@@ -35,7 +40,9 @@ class TokenOperations:
         token = self._host.view.token(id)
         return token_view(token) if token is not None and token.expires_at > self._now() else None
 
-    async def create(self, id: str, name: str, roles: Collection[str], lifetime_seconds: float, by: str) -> TokenView:
+    async def create(
+        self, id: str, name: str, roles: Collection[str], lifetime_seconds: float, by: str, scope: str | None = None
+    ) -> TokenView:
         """Store an API token under the hash of its secret."""
         if not re.fullmatch(f"[0-9a-f]{{{ID_LENGTH}}}", id):
             raise UsageError(f"a token id must have {ID_LENGTH} hexadecimal digits")
@@ -43,11 +50,27 @@ class TokenOperations:
             raise UsageError(f"invalid token name {name[:80]!r}", hint="use up to 64 letters, digits, `.`, `_` and `-`")
         if not 1 <= lifetime_seconds <= MAX_LIFETIME_SECONDS:
             raise UsageError(f"a token's lifetime must be between 1s and {MAX_LIFETIME_SECONDS // 86_400}d")
+        if scope is not None:
+            roles = self._confine(id, _validate_roles(roles), scope)
+            name += f"@{scope}"  # rate limits, sessions and the audit log go by name
         now, stamp = self._now(), self._host.stamp()
         expires_at = now + round(lifetime_seconds * 1000)
         token = await self._add(AddToken(id, USER_PREFIX + name, _validate_roles(roles), now, expires_at, by, **stamp))
         self._audit("created", token, by)
         return token
+
+    def _confine(self, id: str, roles: Collection[str], scope: str) -> list[str]:
+        """Return the grants for a new token of a namespace, or raise an error if it may not be created."""
+        grants = [role if "@" in role else grant_in(scope, role) for role in roles]
+        existing = self.find(id)
+        if not are_within([*grants, *(existing.roles if existing else ())], scope):
+            raise Denied(f"a token of the namespace {scope} cannot have roles outside it", reason="role")
+        tokens = (token for token in self._host.engine.state.tokens.values() if are_within(token.roles, scope))
+        count = sum(not token.is_session and token.expires_at > self._now() for token in tokens)
+        if existing is None and count >= MAX_NAMESPACE_TOKENS:
+            message = f"the namespace {scope} has reached its limit of {MAX_NAMESPACE_TOKENS} API tokens"
+            raise UsageError(message, hint="revoke one with `graft token revoke`")
+        return grants
 
     async def open_session(
         self, user: str, roles: Collection[str], lifetime_seconds: float, parent: TokenView | None = None
@@ -67,8 +90,9 @@ class TokenOperations:
         )
         return IssuedToken(await self._add(command), secret)
 
-    async def revoke(self, ids: Sequence[str], by: str) -> None:
+    async def revoke(self, ids: Sequence[str], by: str, scope: str | None = None) -> None:
         tokens = {id: token_view(record) for id in ids if (record := self._host.view.token(id)) is not None}
+        tokens = {id: token for id, token in tokens.items() if are_within(token.roles, scope)}
         if tokens:
             await self._host.submitter.request(RevokeTokens(tuple(tokens), **self._host.stamp()))
         for token in tokens.values():
@@ -88,6 +112,9 @@ class TokenOperations:
 
 
 def _validate_roles(roles: Collection[str]) -> tuple[str, ...]:
-    if not roles or not set(roles) <= set(USER_ROLES):
-        raise UsageError(f"a token's roles must be one or more of {', '.join(USER_ROLES)}")
+    if not roles or not all(is_grant(role, USER_ROLES) for role in roles):
+        raise UsageError(
+            f"a token's roles must be one or more of {', '.join(USER_ROLES)}",
+            hint="for a role in a namespace, write ROLE@NAMESPACE",
+        )
     return tuple(sorted(set(roles)))

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import trio
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 from starlette.middleware import Middleware
 from starlette.requests import Request
 from starlette.responses import Response
@@ -18,11 +18,11 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from graft.errors import GraftError, UsageError
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
-from graft.transport.methods import allowed_roles, may_call
+from graft.transport.methods import describe_requirement, may_call
 from graft.web import idempotency
 from graft.web.auditing import call_handler, is_audited
 from graft.web.backend import ANONYMOUS, Backend, Caller
-from graft.web.decoding import decode_body, decode_parameters, read_body
+from graft.web.decoding import decode_body, decode_namespace, decode_parameters, read_body
 from graft.web.problems import HttpError, not_found, problem_response
 from graft.web.responses import json_response
 from graft.web.routing import PREFIX, PUBLIC, Call, Route, all_routes
@@ -114,8 +114,13 @@ class _Dispatcher:
     async def _authorize(self, route: Route, request: Request) -> Call:
         """Return the call, or raise HttpError if the caller may not use the route."""
         caller = await self.authenticate(request)
-        call = Call(request, caller or ANONYMOUS, self.backend, self.audit, self.nursery, self.components)
-        if route.rule == PUBLIC or may_call(route.rule, call.caller.roles):
+        namespace = decode_namespace(route, request, self.backend.only_namespace)
+        confined = evolve(caller or ANONYMOUS, namespace=namespace)
+        call = Call(request, confined, self.backend, self.audit, self.nursery, self.components)
+        # Any handler can open a reader, even if its rule is not about a namespace.
+        rules = () if route.rule == PUBLIC else (route.rule, "Workflows/List")
+        unmet = [rule for rule in rules if not may_call(rule, confined.roles, namespace)]
+        if not unmet:
             return call
         operation = f"{route.method} {PREFIX}{route.path}"
         if caller is None:
@@ -125,11 +130,11 @@ class _Dispatcher:
                 )
             hint = "sign in, or send an API token as `Authorization: Bearer TOKEN`"
             raise HttpError(401, "unauthenticated", f"{operation} requires authentication", hint=hint)
-        roles, needed = tuple(sorted(caller.roles)), " or ".join(sorted(allowed_roles(route.rule)))
+        roles, needed = tuple(sorted(caller.roles)), describe_requirement(unmet[0], caller.roles, namespace)
         name = f"{caller.user or call.address} ({', '.join(roles) or 'no role'})"
-        text = f"{name} may not call {operation}, which requires the role {needed}"
+        text = f"{name} may not call {operation}, which requires {needed}"
         if not self.denials.is_repeat((call.address, text), trio.current_time()):
-            self.audit(AuditRecord("role", text, call.address, caller.user, roles, route.rule))
+            self.audit(AuditRecord("role", text, call.address, caller.user, roles, route.rule, namespace=namespace))
         raise HttpError(403, "forbidden", text)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import html
+import re
 from http import HTTPStatus
 from pathlib import Path
 from typing import Final
@@ -13,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 from starlette.types import Receive, Scope, Send
 
+from graft.namespaces import NAMESPACE
 from graft.transport.http.requests import text_response
 
 STATIC: Final = Path(__file__).with_name("static")
@@ -58,6 +60,7 @@ class Assets:
     def _page(self, path: str, prefix: str) -> Response:
         if not self._index:
             return text_response("this installation of Graft lacks the built web UI\n", HTTPStatus.NOT_FOUND)
+        path = re.sub(f"^/ns/{NAMESPACE.pattern}(/|$)", "/", path)
         status = HTTPStatus.OK if path[1:].partition("/")[0] in PAGES else HTTPStatus.NOT_FOUND
         page = self._index.replace('<base href="/"', f'<base href="{html.escape(prefix)}/"')
         return HTMLResponse(page, status, {"Cache-Control": "no-store"})

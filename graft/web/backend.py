@@ -15,7 +15,7 @@ from graft.namespaces import DEFAULT_NAMESPACE
 
 @frozen
 class Caller:
-    """The client of a request. `user` is the name to record in a run's history."""
+    """The client of a request. `user` is the name to record in a run's history, and `roles` all of their grants."""
 
     user: str
     roles: frozenset[str]
@@ -27,6 +27,14 @@ ANONYMOUS = Caller("", frozenset())
 
 class Backend(Protocol):
     """A source of services that act on behalf of a caller, who has already been authorized."""
+
+    @property
+    def only_namespace(self) -> str | None:
+        """The single namespace that it serves, or None if it serves all."""
+
+    @property
+    def namespaces(self) -> Sequence[str]:
+        """The namespaces to offer to an operator of the cluster."""
 
     def reading(self, caller: Caller) -> AbstractAsyncContextManager[RunReader]:
         """Open a reader that reflects every acknowledged write. A streaming response may hold it for a long time."""

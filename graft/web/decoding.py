@@ -11,8 +11,9 @@ from starlette.requests import Request
 
 from graft.api.validation import read_json
 from graft.errors import InvalidParams, UsageError
-from graft.web.problems import HttpError
-from graft.web.routing import JSON, PUBLIC, Parameter, Route
+from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
+from graft.web.problems import HttpError, not_found
+from graft.web.routing import JSON, NAMESPACE_PARAMETER, PUBLIC, Parameter, Route
 
 MAX_INTEGER = 1 << 62  # of a parameter, so that it fits in a storage key and a protobuf field
 
@@ -21,7 +22,7 @@ def decode_parameters(route: Route, request: Request) -> dict[str, Any]:
     """Return the path and query arguments of the route's handler. Raises UsageError."""
     if route.rule != PUBLIC:  # identity providers and webhook senders add their own parameters
         expected = [parameter.name for parameter in route.parameters if parameter.location == "query"]
-        _check_names(request.query_params, expected, "query parameter")
+        _check_names(request.query_params, [*expected, NAMESPACE_PARAMETER.name], "query parameter")
     arguments = {}
     for parameter in route.parameters:
         name = parameter.name
@@ -31,6 +32,17 @@ def decode_parameters(route: Route, request: Request) -> dict[str, Any]:
         elif parameter.is_required:
             raise UsageError(f"the query parameter `{name}` is required")
     return arguments
+
+
+def decode_namespace(route: Route, request: Request, only: str | None) -> str:
+    """Return the request's namespace. `only` is the single one that the backend serves, if any."""
+    texts = request.query_params.getlist(NAMESPACE_PARAMETER.name) if route.accepts_namespace else []
+    if not texts:
+        return only or DEFAULT_NAMESPACE
+    namespace = validate_namespace(_decode_parameter(NAMESPACE_PARAMETER, texts))
+    if only not in (None, namespace):
+        raise not_found(f"this server has only the namespace {only}", hint=f"run `graft ui --namespace {namespace}`")
+    return namespace
 
 
 def _decode_parameter(parameter: Parameter, texts: list[str]) -> Any:

@@ -5,7 +5,7 @@ tick slows down as streams are added, and an expensive read is repeated less oft
 a member's time. Subscribing to the engine would instead cost time for each event, of which a map emits thousands per
 second. A slow client holds no buffer: it just skips ticks.
 
-Every role sees the same runs, so a read on behalf of one authorized caller serves all.
+Every role in a namespace sees the same runs, so a read on behalf of one authorized caller serves the others there.
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ async def _messages(call: Call, poll: Poll, key: Callable[[str], Hashable], curs
     prefix, sent_at = RETRY, opened_at
     with watchers.admit():
         while True:
-            update = await watchers.share(key(cursor), opened_at, read)
+            update = await watchers.share((call.caller.namespace, key(cursor)), opened_at, read)
             data = prefix + (update.message if update.cursor != cursor else b"") + (END if update.is_last else b"")
             prefix, cursor = b"", update.cursor
             if data or trio.current_time() > sent_at + KEEPALIVE_SECONDS:

@@ -8,6 +8,7 @@ from typing import Final
 
 from attrs import frozen
 
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.sdk.connection import Notify
 from graft.sdk.data_directory import require_data_directory
 from graft.sdk.location import Location
@@ -47,6 +48,8 @@ async def open_local_web(
     listen = ANY_PORT if listen is None else listen
     # A cluster's tokens are not accepted here, because their holders would act with this process's certificate.
     find_token = backend.find_token if isinstance(backend, DirectoryBackend) else None
-    access = LocalAccess(hosts=(listen, *hosts), find_token=find_token)
+    access = LocalAccess(
+        hosts=(listen, *hosts), find_token=find_token, namespace=backend.only_namespace or DEFAULT_NAMESPACE
+    )
     async with open_web(backend, access, listen, "--listen") as url:
         yield Links(url + access.shared_path, url + access.owner_path)

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from graft.client import Client
-from graft.sdk.location import RETRY_SECONDS
+from graft.server.rate_limits import request_rates, sign_in_rates
 from graft.server.web import WebHost, load_https
+from graft.transport.rate_limits import RateLimiter
+from graft.web.auth.gate import Limiters
 from graft.web.auth.member import MemberAccess
-from graft.web.backends.member import MemberBackend
+from graft.web.backends.member import MemberBackend, peer_client
 from graft.web.serving import open_web
 
 
@@ -17,7 +18,10 @@ from graft.web.serving import open_web
 async def open_member_web(host: WebHost) -> AsyncIterator[str]:
     """Serve the web UI and the HTTP API on `web.listen`, and yield the URL."""
     settings, https = host.settings.web, load_https(host.settings)
-    async with Client(host.address, security=host.security, patience_seconds=RETRY_SECONDS) as peers:
+    limiters = Limiters(RateLimiter(request_rates(host.settings)), RateLimiter(sign_in_rates(host.settings)))
+    async with peer_client(host) as peers:
         backend, access = MemberBackend(host, peers), MemberAccess(host.service, settings)
-        async with open_web(backend, access, settings.listen, "web.listen", audit=host.audit, https=https) as url:
+        async with open_web(
+            backend, access, settings.listen, "web.listen", audit=host.audit, https=https, limiters=limiters
+        ) as url:
             yield url

@@ -15,7 +15,7 @@ from starlette.responses import Response
 from graft.transport.methods import allowed_roles
 from graft.web import idempotency
 from graft.web.problems import PROBLEM_JSON, Problem
-from graft.web.routing import JSON, PREFIX, PUBLIC, Parameter, Route, all_routes
+from graft.web.routing import JSON, NAMESPACE_PARAMETER, PREFIX, PUBLIC, Parameter, Route, all_routes
 
 Schema = dict[str, Any]
 REFERENCE: Final = "#/components/schemas/{name}"
@@ -63,6 +63,8 @@ class _Builder:
             "parameters": [self._parameter(parameter) for parameter in route.parameters],
             "responses": self._success(route) | {"default": problem},
         }
+        if route.accepts_namespace:
+            operation["parameters"].append(self._parameter(NAMESPACE_PARAMETER))
         if route.accepts_idempotency_key:
             operation["parameters"].append(IDEMPOTENCY_KEY)
         if record := route.hints.get("body"):

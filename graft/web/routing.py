@@ -24,12 +24,14 @@ import inspect
 import pkgutil
 from collections.abc import Awaitable, Callable
 from functools import cache, cached_property
-from typing import Any, Final, Literal, TypeVar, get_type_hints
+from typing import Annotated, Any, Final, Literal, TypeVar, get_type_hints
 
 import trio
 from attrs import frozen
+from msgspec import Meta
 from starlette.requests import Request
 
+from graft.namespaces import NAMESPACE
 from graft.observability.audit import Audit
 from graft.web import routes
 from graft.web.backend import Backend, Caller
@@ -87,6 +89,11 @@ class Parameter:
         return self.default is inspect.Parameter.empty
 
 
+_Namespace = Annotated[str, Meta(pattern=f"^{NAMESPACE.pattern}$", description="The namespace of the request.")]
+NAMESPACE_PARAMETER: Final = Parameter("namespace", "query", _Namespace, "")
+"""The parameter that the dispatcher reads for all routes. Handlers find it in `Call.caller`."""
+
+
 @frozen(slots=False)
 class Route:
     """An operation of the HTTP API.
@@ -113,6 +120,11 @@ class Route:
     @property
     def name(self) -> str:
         return self.handler.__name__
+
+    @property
+    def accepts_namespace(self) -> bool:
+        """False for webhooks and logins, whose query parameters a third party chooses."""
+        return self.rule != PUBLIC or (self.method, self.path) == ("GET", "/session")
 
     @property
     def accepts_idempotency_key(self) -> bool:

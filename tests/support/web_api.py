@@ -6,6 +6,7 @@ import httpx2
 import trio
 
 from graft.api.starts import Start
+from graft.security.grants import roles_in
 from graft.service.local import LocalService
 from graft.web.app import create_app
 from graft.web.backend import Caller
@@ -14,12 +15,14 @@ from tests.support.servers import open_engine
 
 
 class EngineBackend:
+    only_namespace, namespaces = None, ()
+
     def __init__(self, service):
         self.service = service
 
     @asynccontextmanager
     async def writing(self, caller):
-        yield self.service.for_caller(caller.user, caller.roles)
+        yield self.service.for_caller(caller.user, roles_in(caller.roles, caller.namespace), caller.namespace)
 
     reading = writing
 

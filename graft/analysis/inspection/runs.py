@@ -33,6 +33,7 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
         waiting=view.waiting,
         generation=view.generation,
         started_at=view.started_at,
+        started_by=view.started_by,
         ended_at=view.ended_at,
         took_ms=view.took_ms(now),
         schedule=view.schedule,

@@ -14,13 +14,14 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
+from graft.namespaces import DEFAULT_NAMESPACE
+from graft.security.grants import grant_in
 from graft.system import user_name
 from graft.web.auth.access import FindToken, Identity, bearer_token, matches_secret, token_identity, verify_secret
 from graft.web.auth.site import Site
 from graft.web.backend import Caller
 from graft.web.routing import PREFIX
 
-VIEWER: Final = Identity(Caller("", frozenset({"viewer"})))
 COOKIE: Final = "owner"
 
 
@@ -31,13 +32,21 @@ class LocalAccess:
         user: The owner's name. Defaults to the user of this process.
         hosts: Additional host names to accept.
         find_token: Looks up the API tokens of the data directory. They work without a prefix.
+        namespace: The namespace that the read-only link shows.
 
     Attributes:
         shared_path: The path of the read-only link.
         owner_path: The path of the one-time link.
     """
 
-    def __init__(self, user: str = "", hosts: Iterable[str] = (), find_token: FindToken | None = None) -> None:
+    def __init__(
+        self,
+        user: str = "",
+        hosts: Iterable[str] = (),
+        find_token: FindToken | None = None,
+        namespace: str = DEFAULT_NAMESPACE,
+    ) -> None:
+        self._viewer = Identity(Caller("", frozenset({grant_in(namespace, "viewer")})))
         self._owner, self._find_token = Caller(user or user_name(), frozenset({"operator"})), find_token
         self._shared_root, self._owner_root = f"/{token_urlsafe(16)}", f"/{token_urlsafe(16)}"
         self.site = Site(tuple(hosts), "pass it to `graft ui --allow-host`", shared_root=self._shared_root)
@@ -57,7 +66,7 @@ class LocalAccess:
             return None if token is None else token_identity(token)
         if self._is_owner(request):
             return Identity(self._owner, self._session)
-        return VIEWER if request.scope["root_path"] else None
+        return self._viewer if request.scope["root_path"] else None
 
     def redeem(self, request: Request, response: Response, code: str) -> bool:
         """Exchange the one-time code for a cookie. Return whether the browser is now signed in."""

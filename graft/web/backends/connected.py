@@ -17,6 +17,7 @@ from graft.client import Client
 from graft.errors import GraftError
 from graft.sdk.environment_checks import check_move_to_server
 from graft.sdk.location import Location
+from graft.security.grants import roles_in
 from graft.service.local import visible_inbox
 from graft.web.backend import Caller
 from graft.web.backends.overrides import with_overrides
@@ -45,13 +46,21 @@ class ConnectedBackend:
     location: Location
 
     @property
+    def only_namespace(self) -> str:
+        return self.location.namespace
+
+    @property
+    def namespaces(self) -> Sequence[str]:
+        return [self.only_namespace]
+
+    @property
     def cluster(self) -> Client | None:
         return self.service if self.location.is_remote and isinstance(self.service, Client) else None
 
     @asynccontextmanager
     async def writing(self, caller: Caller) -> AsyncIterator[Service]:
         async def inbox() -> Sequence[InboxItem]:
-            return visible_inbox(await self.service.inbox(), caller.roles)
+            return visible_inbox(await self.service.inbox(), roles_in(caller.roles, caller.namespace))
 
         async def submit(operation: Operation) -> None:
             await check_environment(self.service, self.location, operation)

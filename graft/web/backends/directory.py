@@ -29,6 +29,7 @@ class DirectoryBackend:
     def __init__(self, location: Location, notify: Notify) -> None:
         self._location, self._notify = location, notify
         self._reads = SharedReads(location.data, location.namespace)
+        self.only_namespace, self.namespaces = location.namespace, [location.namespace]
 
     def reading(self, caller: Caller) -> AbstractAsyncContextManager[RunReader]:
         return self._reads.open()

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 
 from graft.api.membership import ClusterStatus, MemberView
 from graft.api.operations import Operation, operation_name
 from graft.api.protocol import Service
 from graft.client import Client
-from graft.sdk.location import Location
+from graft.namespaces import DEFAULT_NAMESPACE, stored_name
+from graft.sdk.location import RETRY_SECONDS, Location
+from graft.security.grants import roles_in
 from graft.server.web import WebHost
+from graft.service.local import LocalService
 from graft.web.backend import Caller
 from graft.web.backends.connected import check_environment, list_members
 from graft.web.backends.overrides import with_overrides
@@ -19,25 +22,38 @@ from graft.web.backends.overrides import with_overrides
 UNREPLICATED = ("logs", "log_slices", "progress")  # each member has only those of its own attempts
 
 
+def peer_client(host: WebHost, namespace: str = DEFAULT_NAMESPACE) -> Client:
+    """Return a client with the member's own certificate. It connects on first use."""
+    return Client(host.address, security=host.security, patience_seconds=RETRY_SECONDS, namespace=namespace)
+
+
 class MemberBackend:
     """A backend on the member's own service. `peers` is a client of this member, which can also query the others."""
 
+    only_namespace = None
+
     def __init__(self, host: WebHost, peers: Client) -> None:
-        self._host = host
-        self._gathering = {name: getattr(peers, name) for name in UNREPLICATED}
+        self._host, self._peers = host, peers
+        self.namespaces = list(host.settings.namespaces)
 
     @asynccontextmanager
     async def writing(self, caller: Caller) -> AsyncIterator[Service]:
         await self._host.service.read_barrier(lease=False)
-        service = self._host.service.for_caller(caller.user, caller.roles)
-        gathering = {} if self._host.environments.is_standalone else self._gathering
-        yield with_overrides(service, submit=partial(self._submit, service), **gathering)
+        service = self._host.service.for_caller(caller.user, roles_in(caller.roles, caller.namespace), caller.namespace)
+        is_shared = caller.namespace == self._peers.namespace
+        async with nullcontext(self._peers) if is_shared else peer_client(self._host, caller.namespace) as peers:
+            gathered = () if self._host.environments.is_standalone else UNREPLICATED
+            methods = {name: getattr(peers, name) for name in gathered}
+            yield with_overrides(service, submit=partial(self._submit, service), **methods)
 
     reading = writing
 
-    async def _submit(self, service: Service, operation: Operation) -> None:
-        await check_environment(service, Location(servers=(self._host.address,)), operation)
-        async with self._host.environments.request(operation_name(operation), operation.run_id, None):
+    async def _submit(self, service: LocalService, operation: Operation) -> None:
+        await check_environment(
+            service, Location(servers=(self._host.address,), namespace=service.namespace), operation
+        )
+        run_id = stored_name(service.namespace, operation.run_id)
+        async with self._host.environments.request(operation_name(operation), run_id, None):
             await service.submit(operation)
 
     async def status(self) -> ClusterStatus:

@@ -55,7 +55,7 @@ def _number(cursor: str) -> int | None:
 
 async def _coalesce(call: Call, read: Callable[[], Awaitable[T]]) -> T:
     scope = call.request.scope
-    return await call.shared(Coalescer).read((scope["path"], scope["query_string"]), read)
+    return await call.shared(Coalescer).read((call.caller.namespace, scope["path"], scope["query_string"]), read)
 
 
 async def get_run(reader: RunReader, run_id: str) -> RunDetail:

@@ -12,6 +12,7 @@ from starlette.responses import RedirectResponse, Response
 
 from graft.errors import Denied
 from graft.observability.audit import SIGNED_IN, AuditRecord
+from graft.security.grants import granted_namespaces, roles_in
 from graft.transport.methods import may_call
 from graft.web.auth.access import Access, Identity, matches_secret, verify_secret
 from graft.web.auth.gate import GATE, IDENTITY
@@ -38,7 +39,12 @@ class LoginOptions:
 
 @frozen
 class Session:
-    """The caller. With a session cookie, requests other than GET must send `csrf_token` in `X-CSRF-Token`."""
+    """The caller. With a session cookie, requests other than GET must send `csrf_token` in `X-CSRF-Token`.
+
+    Attributes:
+        namespace: The namespace of this request, to which `can_write` applies.
+        namespaces: The namespaces that the caller can switch to.
+    """
 
     authenticated: bool
     user: str
@@ -47,6 +53,8 @@ class Session:
     can_write: bool
     can_sign_out: bool
     login: LoginOptions
+    namespace: str
+    namespaces: list[str]
 
 
 @frozen
@@ -65,10 +73,18 @@ async def get_session(call: Call) -> Session:  # noqa: ASYNC124 - every handler 
         user=call.caller.user,
         roles=tuple(sorted(roles)),
         csrf_token=identity.csrf_token,
-        can_write=may_call("Workflows/Act", roles),
+        can_write=may_call("Workflows/Act", roles, call.caller.namespace),
         can_sign_out=bool(identity.session),
         login=LoginOptions(oidc=bool(member and member.provider), token=bool(member)),
+        namespace=call.caller.namespace,
+        namespaces=_namespaces(call),
     )
+
+
+def _namespaces(call: Call) -> list[str]:
+    grants, backend = call.caller.roles, call.backend
+    names = {*backend.namespaces, *(() if backend.only_namespace else granted_namespaces(grants))}
+    return sorted(name for name in names if roles_in(grants, name))
 
 
 async def sign_in(call: Call, body: SignIn) -> Response:

@@ -16,9 +16,11 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json
 from graft.config.units import format_duration
 from graft.errors import UsageError
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.quantities import duration_ms
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
+from graft.security.grants import are_within, is_grant
 from graft.security.roles import USER_ROLES
 
 if TYPE_CHECKING:
@@ -37,9 +39,24 @@ def command() -> None:
     """
 
 
+def _check_roles(_context: click.Context, _option: click.Parameter, roles: tuple[str, ...]) -> tuple[str, ...]:
+    for role in roles:
+        if not is_grant(role, USER_ROLES):
+            raise click.BadParameter(f"{role[:80]!r} is not one of {', '.join(USER_ROLES)}, or ROLE@NAMESPACE")
+    return roles
+
+
 @command.command("create")
 @click.argument("name")
-@click.option("--role", type=click.Choice(USER_ROLES), default="viewer", show_default=True, help="The role to grant.")
+@click.option(
+    "--role",
+    "roles",
+    metavar="ROLE[@NAMESPACE]",
+    multiple=True,
+    default=["viewer"],
+    callback=_check_roles,
+    help="A role to grant: operator, author or viewer (the default). May be repeated.",
+)
 @click.option(
     "--expires",
     metavar="DURATION",
@@ -49,7 +66,7 @@ def command() -> None:
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @location_options
-def create(name: str, role: str, expires: str, as_json: bool, location: Location) -> int:
+def create(name: str, roles: tuple[str, ...], expires: str, as_json: bool, location: Location) -> int:
     """Create a token and print its secret, which is not stored. Its holder acts as the user token:NAME."""
     from graft.cli.session import run_with_service
 
@@ -59,13 +76,14 @@ def create(name: str, role: str, expires: str, as_json: bool, location: Location
         raise UsageError(f"--expires: {expires} is {error}", hint="for example, 90d or 12h") from None
 
     async def body(service: Service) -> int:
-        issued = await service.create_token(name, [role], lifetime_seconds)
+        issued = await service.create_token(name, roles, lifetime_seconds)
         if as_json:
             out_json(token_record(issued.token) | {"secret": issued.secret})
         else:
             out(issued.secret)
             expiry = formatting.timestamp(issued.token.expires_at)
-            note(f"created {issued.token.user} ({role}), valid until {expiry}; the secret is shown only once")
+            granted = ", ".join(issued.token.roles)
+            note(f"created {issued.token.user} ({granted}), valid until {expiry}; the secret is shown only once")
         return exit_codes.SUCCEEDED
 
     with Interrupts() as interrupts:
@@ -79,6 +97,8 @@ def create(name: str, role: str, expires: str, as_json: bool, location: Location
 def show(sessions: bool, as_json: bool, location: Location) -> None:
     """List the valid tokens, oldest first."""
     tokens = [token for token in read(location, lambda source: source.tokens()) if token.is_session == sessions]
+    if location.namespace != DEFAULT_NAMESPACE:  # a data directory lists them all
+        tokens = [token for token in tokens if are_within(token.roles, location.namespace)]
     if as_json:
         for token in tokens:
             out_json(token_record(token))
@@ -110,7 +130,7 @@ def revoke(selector: str, as_json: bool, location: Location) -> int:
     from graft.cli.session import run_with_service
 
     async def body(service: Service) -> int:
-        tokens = _select(await service.tokens(), selector)
+        tokens = _select(await service.tokens(), selector, location.namespace)
         await service.revoke_tokens([token.id for token in tokens])
         if as_json:
             out_json({"revoked": [token.id for token in tokens]})
@@ -123,8 +143,8 @@ def revoke(selector: str, as_json: bool, location: Location) -> int:
         return run_with_service(location, interrupts, body)
 
 
-def _select(tokens: Sequence[TokenView], selector: str) -> list[TokenView]:
-    keys = {selector, USER_PREFIX + selector, token_id(selector)}
+def _select(tokens: Sequence[TokenView], selector: str, namespace: str) -> list[TokenView]:
+    keys = {selector, USER_PREFIX + selector, f"{USER_PREFIX}{selector}@{namespace}", token_id(selector)}
     selected = [token for token in tokens if keys & {token.user, token.id, token.id[:SHORT_ID_LENGTH]}]
     if not selected:
         shown = "this secret" if selector.startswith(SECRET_PREFIX) else repr(selector[:80])

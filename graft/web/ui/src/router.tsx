@@ -8,7 +8,7 @@ import { FlowsPage } from "./flows/FlowsPage";
 import { InboxPage } from "./inbox/InboxPage";
 import { Layout } from "./layout/Layout";
 import { SignInPage } from "./layout/SignInPage";
-import { PREFIX } from "./lib/urls";
+import { NAMESPACE_PATH, PREFIX } from "./lib/urls";
 import { OverviewPage } from "./overview/OverviewPage";
 import { RunsPage } from "./runs/RunsPage";
 
@@ -35,7 +35,7 @@ function NotFoundPage() {
 
 export function Router() {
   return (
-    <BrowserRouter basename={`${PREFIX}/`} useTransitions={false}>
+    <BrowserRouter basename={PREFIX + (NAMESPACE_PATH || "/")} useTransitions={false}>
       <Routes>
         <Route path="sign-in" element={<SignInPage />} />
         <Route element={<Layout />}>

@@ -1,10 +1,10 @@
 /** The typed HTTP client. `npm run schema` generates its types from the OpenAPI document. */
 
-import createClient from "openapi-fetch";
+import createClient, { createQuerySerializer } from "openapi-fetch";
 import { useState } from "react";
 import { parseJson } from "../lib/json";
 import { createStore } from "../lib/store";
-import { PREFIX } from "../lib/urls";
+import { PREFIX, withNamespace } from "../lib/urls";
 import { ApiError } from "./errors";
 import type { components, paths } from "./schema";
 
@@ -32,7 +32,9 @@ async function send(request: Request): Promise<Response> {
   }
 }
 
-export const api = createClient<paths>({ baseUrl: PREFIX, fetch: send });
+const serializeQuery = createQuerySerializer();
+
+export const api = createClient<paths>({ baseUrl: PREFIX, fetch: send, querySerializer: (query) => serializeQuery(withNamespace(query)) });
 
 /** Return the body of a successful response, or throw its problem as an ApiError. */
 export async function unwrap<T>(call: Promise<{ data?: T; error?: unknown; response: Response }>): Promise<T> {

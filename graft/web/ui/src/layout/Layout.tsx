@@ -6,11 +6,12 @@ import { api, unwrap } from "../api/client";
 import { useOutage } from "../api/queries";
 import { useSession } from "../api/session";
 import { Async, Button, Loading, toast, Toasts } from "../components";
-import { PREFIX } from "../lib/urls";
+import { NAMESPACE, namespaceUrl, PREFIX } from "../lib/urls";
 import { ErrorBoundary } from "./ErrorBoundary";
 import { Jump } from "./Jump";
 import "./layout.css";
 import logo from "./logo.svg";
+import { NamespaceSwitcher } from "./NamespaceSwitcher";
 import { SECTIONS } from "./sections";
 import { Shortcuts } from "./Shortcuts";
 import { ThemeButton } from "./ThemeButton";
@@ -70,6 +71,7 @@ function Frame() {
           <img src={logo} alt="" width={24} height={24} />
           Graft
         </Link>
+        <NamespaceSwitcher />
         <Jump />
         <nav aria-label="Main">
           {SECTIONS.map(({ label, to, icon: Icon, paths }) => (
@@ -94,12 +96,22 @@ function Frame() {
   );
 }
 
+function Redirect({ to }: { to: string }) {
+  useEffect(() => location.replace(to), [to]);
+  return <Loading />;
+}
+
 export function Layout() {
   const { pathname, search } = useLocation();
   const signIn = `/sign-in?${new URLSearchParams({ next: pathname + search })}`;
   return (
     <Async query={useSession()}>
-      {(session) => (session.authenticated ? <Frame /> : <Navigate replace to={signIn} />)}
+      {(session) => {
+if (!session.authenticated) return <Navigate replace to={signIn} />;
+const [first] = session.namespaces;
+if (NAMESPACE || !first || session.namespaces.includes(session.namespace)) return <Frame />;
+return <Redirect to={namespaceUrl(first) + pathname + search} />;
+}}
     </Async>
   );
 }

@@ -4,7 +4,7 @@ import { Navigate, useSearchParams } from "react-router";
 import { api, unwrap } from "../api/client";
 import { useSession } from "../api/session";
 import { Async, Button, Card, Field, Notice, useTitle } from "../components";
-import { PREFIX } from "../lib/urls";
+import { NAMESPACE_PATH, PREFIX } from "../lib/urls";
 import logo from "./logo.svg";
 
 const ERRORS = new Map([
@@ -69,7 +69,7 @@ export function SignInPage() {
           {({ login }) => (
             <>
               {login.oidc && (
-                <a className="button primary" href={`${PREFIX}/api/v1/session/oidc?${new URLSearchParams({ next })}`}>
+                <a className="button primary" href={`${PREFIX}/api/v1/session/oidc?${new URLSearchParams({ next: NAMESPACE_PATH + next })}`}>
                   Continue with single sign-on
                 </a>
               )}

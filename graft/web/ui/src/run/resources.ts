@@ -1,5 +1,5 @@
 import type { Schemas } from "../api/client";
-import { PREFIX } from "../lib/urls";
+import { PREFIX, withNamespace } from "../lib/urls";
 
 export type Run = Schemas["RunDetail"];
 export type Step = Schemas["StepNode"];
@@ -13,7 +13,7 @@ export const forRun = <const Query = undefined>(runId: string, query?: Query) =>
 
 /** Return the URL of one of a run's downloads or streams. */
 export const resourceUrl = (runId: string, resource: string, query: Record<string, string> = {}) =>
-  `${PREFIX}/api/v1/runs/${encodeURIComponent(runId)}/${resource}?${new URLSearchParams(query)}`;
+  `${PREFIX}/api/v1/runs/${encodeURIComponent(runId)}/${resource}?${new URLSearchParams(withNamespace(query))}`;
 
 /** Return the key of a query that is refetched whenever the run changes. */
 export const liveKey = (runId: string, ...parts: unknown[]) => ["run-live", runId, ...parts];
