@@ -25,6 +25,7 @@ from graft.plan.pools import parse_rate
 from graft.plan.retention import RunRetention
 from graft.queries.history import FILES, LOGS
 from graft.security.tls import TlsFiles
+from graft.server.rate_limits import request_rates
 from graft.transport.limits import Limits
 from graft.worker import HostSettings
 from graft.worker.settings import NamespacePolicy, WorkerSettings
@@ -66,7 +67,7 @@ def listeners(settings: Settings, directory: Path, has_custom_transport: bool = 
 
 
 def transport_limits(settings: Settings) -> Limits:
-    return fill(Limits, settings.transport)
+    return fill(Limits, settings.transport, rates=request_rates(settings))
 
 
 def lease_times(settings: Settings) -> LeaseTimes:

@@ -30,6 +30,7 @@ from graft.engine_driver.state.paths import split_item
 from graft.errors import RunConflict, UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, unqualified, validate_namespace
 from graft.plan.spilled import MAX_ENTRY_BYTES, spill
+from graft.security.grants import are_within
 from graft.security.roles import CALLERS, ROLES
 from graft.service.attribution import format_attribution
 from graft.service.bundles import Bundles, Replicate, no_replication
@@ -353,6 +354,14 @@ class LocalService(StateReader):
         """The store against which a transport authenticates its callers."""
         return self._runs.token_operations
 
+    @property
+    def _token_scope(self) -> str | None:
+        """The namespace whose tokens the caller manages, or None for all tokens."""
+        return None if "operator" in self._roles and self.namespace == DEFAULT_NAMESPACE else self.namespace
+
+    async def tokens(self) -> Sequence[TokenView]:
+        return [token for token in await super().tokens() if are_within(token.roles, self._token_scope)]
+
     async def create_token(self, name: str, roles: Sequence[str], lifetime_seconds: float) -> IssuedToken:
         from graft.api.tokens import IssuedToken, generate_secret, token_id
 
@@ -361,11 +370,11 @@ class LocalService(StateReader):
 
     async def store_token(self, id: str, name: str, roles: Sequence[str], lifetime_seconds: float) -> TokenView:
         """Like `create_token`, for the hash of a secret that the client generated."""
-        return await self.token_operations.create(id, name, roles, lifetime_seconds, self._user)
+        return await self.token_operations.create(id, name, roles, lifetime_seconds, self._user, self._token_scope)
 
     async def revoke_tokens(self, ids: Sequence[str]) -> None:
         runs = await self._current_runs()
-        await runs.token_operations.revoke(ids, self._user)
+        await runs.token_operations.revoke(ids, self._user, self._token_scope)
 
     async def save_receipt(self, key: str, receipt: Receipt, *, release: bool = False) -> Receipt:
         return await self._runs.receipts.save(key, receipt, release=release, by=self._user, namespace=self.namespace)

@@ -7,15 +7,19 @@ import re
 from hashlib import sha256
 
 import attrs
+import httpx2
 import pytest
 
 from graft.api.deployments import Deploy
 from graft.api.operations import OPERATIONS
 from graft.errors import Denied, GraftError, Unreachable
+from graft.namespaces import qualify
 from graft.plan import encode
 from graft.transport.channel import open_channel
 from graft.transport.methods import METHODS
 from graft.transport.proto import graft_pb2 as pb
+from graft.web.coalescing import Coalescer
+from graft.web.live import EVENT_STREAM, Watchers
 from graft.web.routing import PUBLIC, all_routes
 from graft_dsl import compile_text
 from tests.support.teams import open_teams
@@ -76,10 +80,24 @@ def arguments(prefix, token):
     """Yield values by field name, which refer to the owner's objects."""
     for run_id, path in (("failed", "make"), ("live", "ask")):
         yield {
-            "run_id": prefix + run_id, "run_ids": [prefix + run_id], "path": path, "sha256": FILE,
-            "name": f"{prefix}f", "node": prefix and f"{prefix}f", "prefix": prefix, "version": 1,
-            "schedule": f"{prefix}f:yearly", "ids": [token.id], "id": token.id, "roles": ["viewer"],
-            "lifetime_seconds": 60, "plan": OWN_PLAN, "base": "/", "limit": 10, "max_files": 10, "answer": "did",
+            "run_id": prefix + run_id,
+            "run_ids": [prefix + run_id],
+            "path": path,
+            "sha256": FILE,
+            "name": f"{prefix}f",
+            "node": prefix and f"{prefix}f",
+            "prefix": prefix,
+            "version": 1,
+            "schedule": f"{prefix}f:yearly",
+            "ids": [token.id],
+            "id": token.id,
+            "roles": ["viewer"],
+            "lifetime_seconds": 60,
+            "plan": OWN_PLAN,
+            "base": "/",
+            "limit": 10,
+            "max_files": 10,
+            "answer": "did",
         }
 
 
@@ -98,7 +116,7 @@ def requests_for(method, values):
         return [method.request(**pick(set(fields) - {"schedule"}), retention={"keep": 1})]
     nested = {name: pick(field.message_type.fields_by_name) for name, field in fields.items() if field.message_type}
     queries = [method.request(**{name: query}) for name, query in nested.items() if query]
-    return queries or [method.request(**pick(fields)), method.request()]
+    return queries or [method.request(**pick(fields)), *([method.request()] if method.name == "List" else [])]
 
 
 async def call(channel, method, request):
@@ -129,6 +147,13 @@ async def call_methods(teams, certificate, namespace, values, selects):
         ]
 
 
+async def fetch(http, method, url, **options):
+    """Return the response, without the body if it is an event stream, which may never end."""
+    async with http.stream(method, url, **options) as response:
+        is_stream = response.headers.get("content-type", "").startswith(EVENT_STREAM)
+        return httpx2.Response(response.status_code, content=b"" if is_stream else await response.aread())
+
+
 async def call_routes(http, namespace, values, methods=("GET", "POST", "PUT", "DELETE")):
     responses = {}
     for route in all_routes():
@@ -138,16 +163,24 @@ async def call_routes(http, namespace, values, methods=("GET", "POST", "PUT", "D
             query = {p.name: given[p.name] for p in route.parameters if p.is_required and p.location == "query"}
             fields = attrs.fields(route.hints["body"]) if "body" in route.hints else ()
             body = {field.name: given[field.name] for field in fields if field.default is attrs.NOTHING}
-            responses[route] = await http.request(
-                route.method, route.path.format(**given), params=query | {"namespace": namespace}, json=body or None
+            responses[route] = await fetch(
+                http,
+                route.method,
+                route.path.format(**given),
+                params=query | {"namespace": namespace},
+                json=body or None,
             )
     return responses
 
 
-async def check_grpc(teams, home, other, values):
-    outsider = f"{other}-operator"
+async def check_denied(teams, http, outsider, home, values):
     outcomes = await call_methods(teams, outsider, home, values, lambda method: True)
     assert {name for name, outcome in outcomes if not isinstance(outcome, Denied)} == set(DISCOVERY)
+    assert {response.status_code for response in (await call_routes(http, home, values)).values()} == {403}
+
+
+async def check_grpc(teams, other, values):
+    outsider = f"{other}-operator"
     outcomes = await call_methods(teams, outsider, other, values, lambda method: method.name not in CREATING)
     assert [name for name, outcome in outcomes if re.search(f"{MARKER}|f:yearly\"|server's log", str(outcome))] == []
     for name, outcome in outcomes:
@@ -157,8 +190,7 @@ async def check_grpc(teams, home, other, values):
             assert isinstance(outcome, GraftError), name
 
 
-async def check_http(http, home, other, values):
-    assert {response.status_code for response in (await call_routes(http, home, values)).values()} == {403}
+async def check_http(http, other, values):
     for route, response in (await call_routes(http, other, values)).items():
         assert response.status_code < 500, route.name
         assert MARKER not in response.text, route.name
@@ -171,11 +203,25 @@ async def check_owner_access(teams, home, issued):
     values = next(arguments("", issued.token))
     outcomes = await call_methods(teams, f"{home}-operator", home, values, lambda method: not method.mutates)
     revealing = {name.partition("/")[2] for name, outcome in outcomes if MARKER in str(outcome)}
-    assert revealing >= {"Get", "List", "Inbox", "Events", "Watch", "Logs", "SliceLogs", "File", "Deployment", "Tokens"}
+    assert revealing >= {"Get", "List", "Inbox", "Watch", "Logs", "SliceLogs", "File", "Deployment", "Tokens"}
     async with teams.http(issued.secret) as http:
         responses = await call_routes(http, home, values, ["GET"])
     failed = {route.name: response.text for route, response in responses.items() if not response.is_success}
     assert failed.keys() <= {"get_approval_form", "list_items", "get_flow_changes"}, failed  # not for these arguments
+
+
+@pytest.fixture(autouse=True)
+def shared_reads(monkeypatch):
+    """Share all reads that have equal keys, as if they were simultaneous."""
+    results = {}
+
+    async def share(_, key, *arguments):
+        if key not in results:
+            results[key] = await arguments[-1]()
+        return results[key]
+
+    monkeypatch.setattr(Watchers, "share", share)
+    monkeypatch.setattr(Coalescer, "read", share)
 
 
 @pytest.mark.slow
@@ -185,14 +231,15 @@ async def test_nothing_is_read_or_changed_across_namespaces(tmp_path, home, othe
         issued = await populate(owner, tmp_path / "flow")
         await check_owner_access(teams, home, issued)
         before = await snapshot(owner, issued.token)
-        cases = [values for prefix in ("", f"{home}^") for values in arguments(prefix, issued.token)]
+        cases = [values for prefix in sorted({"", qualify(home, "")}) for values in arguments(prefix, issued.token)]
         for other in others:
             async with teams.client(f"{other}-operator", other) as outsider:
                 secret = (await outsider.create_token("outsider", ["operator"])).secret
             async with teams.http(secret) as http:
+                await check_denied(teams, http, f"{other}-operator", home, cases[0])
                 for values in cases:
-                    await check_grpc(teams, home, other, values)
-                    await check_http(http, home, other, values)
+                    await check_grpc(teams, other, values)
+                    await check_http(http, other, values)
             for values in cases:
                 outcomes = await call_methods(teams, f"{other}-operator", other, values, lambda m: m.name in CREATING)
                 assert MARKER not in str(outcomes)

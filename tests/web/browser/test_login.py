@@ -70,6 +70,25 @@ def test_a_token_signs_in_until_it_is_revoked(page, cluster, url):
     expect(page.get_by_role("heading", name="Sign in to Graft")).to_be_visible()
 
 
+def test_a_user_switches_between_their_namespaces(page, cluster, url, tmp_path):
+    (flow := tmp_path / "flow.toml").write_text("graft = 1\nname = 'f'\nnodes.a.run = 'echo crimson'")
+    graft(cluster, "run", flow, "--id", "red-run", "--namespace", "red")
+    secret = graft(cluster, "token", "create", "teams", "--role", "viewer@blue", "--role", "author@red")
+    page.goto(f"{url}/runs")
+    page.get_by_label("API token").fill(secret.strip())
+    page.get_by_role("button", name="Sign in").click()
+    expect(page).to_have_url(f"{url}/ns/blue/runs")
+    page.get_by_label("Namespace").select_option("red")
+    expect(page).to_have_url(f"{url}/ns/red/")
+    page.get_by_role("navigation", name="Main").get_by_role("link", name="Runs").click()
+    page.get_by_role("link", name="red-run").click()
+    page.get_by_role("tab", name="Logs").click()
+    expect(page.get_by_text("crimson")).to_be_visible()
+    check_accessibility(page)
+    for run_id, status in (("red-run", 404), ("red%5Ered-run", 400)):  # logs are gathered with the member's identity
+        assert page.request.get(f"{url}/api/v1/runs/{run_id}/logs/download?namespace=blue").status == status
+
+
 def test_a_session_survives_the_member_that_opened_it(page, cluster):
     leader = json.loads(graft(cluster, "status", "--json"))["leader"]
     page.goto(f"{cluster.urls[leader]}/runs?search=etl")

@@ -34,7 +34,11 @@ async function send(request: Request): Promise<Response> {
 
 const serializeQuery = createQuerySerializer();
 
-export const api = createClient<paths>({ baseUrl: PREFIX, fetch: send, querySerializer: (query) => serializeQuery(withNamespace(query)) });
+export const api = createClient<paths>({
+  baseUrl: PREFIX,
+  fetch: send,
+  querySerializer: (query) => serializeQuery(withNamespace(query)),
+});
 
 /** Return the body of a successful response, or throw its problem as an ApiError. */
 export async function unwrap<T>(call: Promise<{ data?: T; error?: unknown; response: Response }>): Promise<T> {

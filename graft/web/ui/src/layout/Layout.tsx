@@ -107,11 +107,11 @@ export function Layout() {
   return (
     <Async query={useSession()}>
       {(session) => {
-if (!session.authenticated) return <Navigate replace to={signIn} />;
-const [first] = session.namespaces;
-if (NAMESPACE || !first || session.namespaces.includes(session.namespace)) return <Frame />;
-return <Redirect to={namespaceUrl(first) + pathname + search} />;
-}}
+        if (!session.authenticated) return <Navigate replace to={signIn} />;
+        const [first] = session.namespaces;
+        if (NAMESPACE || !first || session.namespaces.includes(session.namespace)) return <Frame />;
+        return <Redirect to={namespaceUrl(first) + pathname + search} />;
+      }}
     </Async>
   );
 }

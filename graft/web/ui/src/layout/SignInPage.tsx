@@ -69,7 +69,10 @@ export function SignInPage() {
           {({ login }) => (
             <>
               {login.oidc && (
-                <a className="button primary" href={`${PREFIX}/api/v1/session/oidc?${new URLSearchParams({ next: NAMESPACE_PATH + next })}`}>
+                <a
+                  className="button primary"
+                  href={`${PREFIX}/api/v1/session/oidc?${new URLSearchParams({ next: NAMESPACE_PATH + next })}`}
+                >
                   Continue with single sign-on
                 </a>
               )}

@@ -37,7 +37,7 @@ function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
       </Link>
       <span>
         Started <Time at={run.started_at} />
-{run.started_by && ` by ${run.started_by}`}
+        {run.started_by && ` by ${run.started_by}`}
       </span>
       {run.ended_at && <span>Took {formatDuration(run.took_ms)}</span>}
       {isActive && (
