@@ -71,6 +71,16 @@ class Keyring:
     def _derive(self, purpose: str) -> dict[bytes, bytes]:
         return {key_id(key): derive(key, b"cipher " + purpose.encode()) for key in self._keys}
 
+    def establish(self, *, create: bool = True) -> bool:
+        """Load or `create` the keys, and make this the process's keyring. Return whether they were created."""
+        is_new = create and not (self._data / KEYRING_FILE).exists()
+        if is_new:
+            self.rotate()
+        else:
+            self.reload()
+        _unlocked[self._data.resolve()] = self
+        return is_new
+
     def reload(self) -> None:
         """Unwrap the stored keys if they have changed. Raises KeyUnavailable."""
         with self._file_lock:
@@ -89,6 +99,8 @@ class Keyring:
         The caller must own the directory.
         """
         with self._file_lock:
+            if (self._data / KEYRING_FILE).exists():
+                self.reload()  # a previous owner may have added keys
             keys = [*self._keys, os.urandom(32)]
             times = [*(key.created_at for key in self.stored), time.time_ns() // 1_000_000]
             wrapped = wrap(self._settings or EncryptionSettings(), keys)
@@ -111,11 +123,19 @@ class Keyring:
 def open_keyring(data: Path, settings: EncryptionSettings | None, *, create: bool = False) -> Keyring:
     """Unlock a directory's keyring for this process. Only its owner may `create` one. Raises StorageError."""
     keyring = Keyring(data, settings)
-    if create and not (data / KEYRING_FILE).exists():
-        keyring.rotate()
-    else:
+    keyring.establish(create=create)
+    return keyring
+
+
+def prepare_keyring(data: Path, settings: EncryptionSettings | None) -> Keyring:
+    """Check the master key without changing anything, and return a keyring for the next owner to `establish`."""
+    if settings is None:
+        return unlocked_keyring(data)
+    keyring = Keyring(data, settings)
+    if os.path.exists(data / KEYRING_FILE):
         keyring.reload()
-    _unlocked[data.resolve()] = keyring
+    else:
+        wrap(settings, [os.urandom(32)])
     return keyring
 
 

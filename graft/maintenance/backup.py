@@ -23,6 +23,7 @@ from graft.blobs import BlobDirectory
 from graft.engine_driver.state.view import StateView
 from graft.errors import StorageError
 from graft.interfaces import TABLES, BlobStore, Dump, Store
+from graft.maintenance.backup_encryption import BackupEncoder
 from graft.maintenance.backup_format import MAGIC, FileWriter
 from graft.maintenance.blob_collector import ROOT_TABLES, VALUE_TABLES, FileCollector, run_number
 from graft.plan.artifacts import stored_hashes
@@ -83,7 +84,9 @@ class FileReferences:
         return sorted(hashes)
 
 
-def write_state(store: Dumpable, state: BackupState, file: IO[bytes], *, with_files: bool) -> FileReferences:
+def write_state(
+    store: Dumpable, state: BackupState, file: IO[bytes], encoder: BackupEncoder, *, with_files: bool
+) -> FileReferences:
     """Write the header and state, and return the referenced files. `with_files` declares that they will follow."""
     references = FileReferences(state.removed)
     with store.dump() as dump:
@@ -94,9 +97,9 @@ def write_state(store: Dumpable, state: BackupState, file: IO[bytes], *, with_fi
             "version": state.version,
             "files": with_files,
         }
-        file.write(MAGIC + msgspec.json.encode(header) + b"\n")
+        file.write(encoder.update(MAGIC + msgspec.json.encode(header) + b"\n"))
         for block in encode(references.track(_with_changes(dump.rows, state.pending) if is_behind else dump.rows)):
-            file.write(block)
+            file.write(encoder.update(block))
     return references
 
 
@@ -119,6 +122,7 @@ def back_up_directory(data: Path, file: IO[bytes], *, with_files: bool = True) -
 
     Unapplied log entries are included only for a sole voter, since otherwise they may be uncommitted.
     """
+    encoder, trailer = BackupEncoder(data), b""
     store = open_reader(data)
     try:
         replay = replay_unapplied(store, strict=True)
@@ -130,15 +134,16 @@ def back_up_directory(data: Path, file: IO[bytes], *, with_files: bool = True) -
             applied, pending = store.bounds().last, {table: overlay.items(table) for table in TABLES}
             removed = engine.state.removed
         state = BackupState(applied, pending, frozenset(removed), version_at(store, applied))
-        references = write_state(store, state, file, with_files=with_files)
+        references = write_state(store, state, file, encoder, with_files=with_files)
     finally:
         store.close()
     if with_files:
         blobs = BlobDirectory(data / FILES)
         files = FileWriter(blobs)
         for sha256 in references.all(blobs):
-            file.writelines(files.chunks(sha256))
-        file.write(files.trailer())
+            file.writelines(map(encoder.update, files.chunks(sha256)))
+        trailer = files.trailer()
+    file.write(encoder.finish(trailer))
 
 
 # Online backups
@@ -160,13 +165,14 @@ class Backups:
     async def stream(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
         """Stream a backup of everything that this member has applied so far. Raises StorageError."""
         host, blobs = self._host, self._host.environment.blobs
+        encoder = BackupEncoder(self._directory)
         with self._collector.paused():
             pending = {table: host.driver.overlay.items(table) for table in TABLES}  # not in the store yet
             removed = frozenset(host.engine.state.removed)
             state = BackupState(host.driver.applied, pending, removed, host.driver.version)
             with_files = with_files and blobs is not None
             file, references = await trio.to_thread.run_sync(
-                _spool_state, host.environment.store, state, self._directory, with_files
+                _spool_state, host.environment.store, state, self._directory, encoder, with_files
             )
             try:
                 while chunk := await trio.to_thread.run_sync(file.read, CHUNK_SIZE):
@@ -174,17 +180,19 @@ class Backups:
             finally:
                 file.close()
             if blobs is None or not with_files:
+                if rest := encoder.finish():
+                    yield rest  # noqa: ASYNC119 - closed by its caller
                 return
             await self._fetch_missing(blobs, references.bundles)
             files = FileWriter(blobs, self._shared)
             for sha256 in await trio.to_thread.run_sync(references.all, blobs):
                 if self._shared is None:
                     await self._fetch_missing(blobs, [sha256])
-                content = files.chunks(sha256)
+                content = filter(None, map(encoder.update, files.chunks(sha256)))
                 while chunk := await trio.to_thread.run_sync(next, content, b""):
                     for offset in range(0, len(chunk), CHUNK_SIZE):
                         yield chunk[offset : offset + CHUNK_SIZE]  # noqa: ASYNC119 - closed by its caller
-            yield files.trailer()  # noqa: ASYNC119 - closed by its caller
+            yield encoder.finish(files.trailer())  # noqa: ASYNC119 - closed by its caller
 
     async def _fetch_missing(self, blobs: BlobStore, hashes: Collection[str]) -> None:
         """Fetch missing files from other members, skipping those that are unavailable."""
@@ -195,12 +203,12 @@ class Backups:
 
 
 def _spool_state(
-    store: Store, state: BackupState, directory: Path | None, with_files: bool
+    store: Store, state: BackupState, directory: Path | None, encoder: BackupEncoder, with_files: bool
 ) -> tuple[IO[bytes], FileReferences]:
     """Spool the state to a rewound temporary file, so that a slow client cannot hold a read transaction open."""
     file = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 - its reader closes it
     try:
-        references = write_state(store, state, file, with_files=with_files)
+        references = write_state(store, state, file, encoder, with_files=with_files)
         file.seek(0, os.SEEK_SET)
     except OSError as error:
         file.close()

@@ -30,6 +30,7 @@ MAX_CHUNK_BYTES: Final = 16 << 20  # bounds the allocation that a corrupt length
 _HASH_BYTES: Final = 32
 _LENGTH = Struct(">I")
 _TRAILER = Struct(">32xQQ8s")
+TRAILER_BYTES: Final = _TRAILER.size
 _TRAILER_MAGIC: Final = b"GRAFTEND"
 
 

@@ -127,7 +127,12 @@ async def open_member_process(
     if settings.webhooks.listen:
         import_module("graft.server.webhooks")  # slow, so not while the member has to send heartbeats
     check_disk(directory)
-    store = open_store(directory, quota_bytes=int(settings.storage.quota), map_bytes=int(settings.storage.map_size))
+    store = open_store(
+        directory,
+        quota_bytes=int(settings.storage.quota),
+        map_bytes=int(settings.storage.map_size),
+        encryption=settings.encryption,
+    )
     try:
         hide_master_key(settings.encryption)
         encrypt_files(directory)

@@ -23,6 +23,7 @@ from graft.errors import StoreCorrupt, UsageError
 from graft.files import check_regular, sync_directory
 from graft.ids import LOCAL_MEMBER
 from graft.interfaces import Change, Switch, Turn
+from graft.maintenance.backup_encryption import open_backup
 from graft.maintenance.backup_format import MAGIC, read_files
 from graft.maintenance.file_check import check_files, missing_files
 from graft.queries.history import FILES
@@ -70,7 +71,7 @@ def restore(file: Path, directory: Path) -> RestoreResult:
     staging = directory.with_name(directory.name + ".restoring")
     try:
         check_regular(file)
-        with open(file, "rb") as backup:
+        with open_backup(file) as backup:
             header = _read_header(file, backup)
             shutil.rmtree(staging, ignore_errors=True)
             restored = _restore_state(staging, header, decode(backup.read))
@@ -167,7 +168,7 @@ def restore_files(file: Path, directory: Path) -> tuple[int, int]:
     """
     try:
         check_regular(file)
-        with open(file, "rb") as backup:
+        with open_backup(file) as backup:
             if not _read_header(file, backup)["files"]:
                 raise UsageError(f"{file} does not include artifacts")
             needed = check_files(directory).problems.keys()

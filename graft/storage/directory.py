@@ -15,6 +15,7 @@ by `migration.py`.
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -24,12 +25,15 @@ import msgspec
 
 from graft.errors import StorageError, StoreCorrupt, StoreFormatUnknown
 from graft.files import sync_directory
+from graft.keys import KEYRING_FILE
 from graft.platform.disks import sync_file
 from graft.storage.failures import RECOVERY_HINT, corruption_error, stat_or_none, translate
-from graft.storage.lock import LOCK
+from graft.storage.lock import LOCK, lock_anonymously
 from graft.version import __version__
 
 FORMAT = 2
+ENCRYPTED_FORMAT = 3
+"""Format 2 with encrypted records, which older releases must reject."""
 
 
 class Layout(msgspec.Struct, frozen=True):
@@ -55,6 +59,11 @@ class Layout(msgspec.Struct, frozen=True):
         return self.root / "store.new"
 
     @property
+    def encrypted_copy(self) -> Layout:
+        """The temporary directory into which a plaintext store is rewritten."""
+        return Layout(self.root / "encrypting")
+
+    @property
     def data(self) -> Path:
         return self.root / "store" / "data.mdb"
 
@@ -63,7 +72,9 @@ class Layout(msgspec.Struct, frozen=True):
         return self.root / "snapshots"
 
 
-BOOTSTRAP_FILES = frozenset({LOCK, ".gitignore", "format.new", "store.new", "holder.log"})
+BOOTSTRAP_FILES = frozenset(
+    {LOCK, ".gitignore", "format.new", "store.new", "holder.log", KEYRING_FILE, f"{KEYRING_FILE}.new"}
+)
 """Files that an interrupted first start may leave in a directory that still counts as new."""
 
 
@@ -103,6 +114,12 @@ def open_layout(root: Path) -> Layout:
     layout = Layout(root)
     is_being_created = stat_or_none(root, layout.new_store) is not None  # check first, since it is renamed to the store
     version = read_format(layout)
+    if version == ENCRYPTED_FORMAT and layout.encrypted_copy.store.exists():
+        try:
+            with lock_anonymously(layout.lock):
+                settle_encrypted_copy(layout)
+        except OSError as error:
+            raise translate(error, root) from error
     has_format, has_data = version is not None, layout.data.exists()
     if has_data and not has_format:
         raise corruption_error(root, f"{layout.format} is missing")
@@ -113,6 +130,20 @@ def open_layout(root: Path) -> Layout:
             f"there is no Graft data in {root}", hint="start a run first, or select a directory with --data"
         )
     return layout
+
+
+def settle_encrypted_copy(layout: Layout) -> None:
+    """Install a locked directory's encrypted copy if the format file has committed it, or else discard it."""
+    copy = layout.encrypted_copy
+    if not copy.root.exists():
+        return
+    if read_format(layout) == ENCRYPTED_FORMAT and copy.store.exists():
+        for plaintext in (layout.snapshots, layout.store):
+            with suppress(FileNotFoundError):
+                shutil.rmtree(plaintext)
+        os.rename(copy.store, layout.store)
+        sync_directory(layout.root)
+    shutil.rmtree(copy.root)
 
 
 OTHER_DIRECTORY_HINT = "choose another directory with --data"
@@ -131,10 +162,10 @@ def read_format(layout: Layout) -> int | None:
         version, made_by = int(document["format"]), str(document["made_by"])
     except (KeyError, TypeError, ValueError, RecursionError) as error:
         raise StoreCorrupt(f"{layout.format} cannot be read: {error}", hint=RECOVERY_HINT) from error
-    if version > FORMAT:
+    if version > ENCRYPTED_FORMAT:
         raise StoreFormatUnknown(
             f"{layout.root} has storage format {version}, written by {made_by}; this is graft {__version__}, which "
-            f"supports formats up to {FORMAT}",
+            f"supports formats up to {ENCRYPTED_FORMAT}",
             hint="use that version or a newer one; nothing was changed",
         )
     return version

@@ -33,7 +33,7 @@ META_READ_ATTEMPTS = 3
 SPARE_READS = 1  # py-lmdb keeps at most one finished read transaction to reuse
 
 
-def create_store(layout: Layout, map_bytes: int) -> bool:
+def create_store(layout: Layout, map_bytes: int, version: int = FORMAT) -> bool:
     """Create the format file and environment in a locked directory. Return False if they already exist.
 
     The environment is renamed into place last, so the next start can finish an interrupted creation.
@@ -49,7 +49,7 @@ def create_store(layout: Layout, map_bytes: int) -> bool:
     _create(unfinished, map_bytes)
     sync_directory(unfinished)
     if not has_format:
-        write_format(layout, FORMAT)
+        write_format(layout, version)
     os.rename(unfinished, layout.store)
     sync_directory(layout.root)
     return True

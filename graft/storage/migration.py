@@ -16,7 +16,7 @@ from pathlib import Path
 import lmdb
 
 from graft.errors import StorageError, StoreHeld, StoreReadOnly
-from graft.storage.directory import FORMAT, Layout, open_layout, read_format, run_migrations
+from graft.storage.directory import ENCRYPTED_FORMAT, FORMAT, Layout, open_layout, read_format, run_migrations
 from graft.storage.failures import translate
 from graft.storage.format_1 import move_log_to_segments
 from graft.storage.lock import lock_anonymously
@@ -34,7 +34,7 @@ def open_migrated(root: Path) -> Layout:
 
 def migrate(layout: Layout) -> None:
     """Convert the directory to the current format. The caller must not hold its lock. Raises StorageError."""
-    if read_format(layout) in (None, FORMAT) or not layout.store.exists():
+    if read_format(layout) in (None, FORMAT, ENCRYPTED_FORMAT) or not layout.store.exists():
         return
     try:
         with ExitStack() as stack:

@@ -15,6 +15,7 @@ import lmdb
 
 from graft.interfaces import Dump, LogBounds, LogEntry, Usage
 from graft.storage.directory import Layout
+from graft.storage.encryption import store_cipher
 from graft.storage.environment import open_environment, open_odd_tables
 from graft.storage.failures import translate
 from graft.storage.files import DiskFiles
@@ -31,10 +32,12 @@ def open_reader(path: Path | str) -> DiskReader:
     """Open a data directory read-only. The caller must close the result.
 
     A process cannot open a directory twice, so the owner reads through its own store. Raises StorageError if the
-    directory is already open or has no Graft data, StoreFormatUnknown, or StoreCorrupt.
+    directory is already open or has no Graft data, StoreFormatUnknown, KeyUnavailable, or StoreCorrupt.
     """
     layout = open_migrated(Path(path))
+    cipher = store_cipher(layout)
     environment, reads, head = open_environment(layout)
+    reads.cipher = cipher
     return DiskReader(layout, environment, reads, head.generation, read_holder(layout.lock))
 
 
@@ -106,7 +109,8 @@ class DiskReader:
         log = self._log or self._reload_log()
         if log.last < last:  # the state that `bounds` saw was newer
             log = self._reload_log()
-        return log.entries(first, last, max_bytes)
+        entries, cipher = log.entries(first, last, max_bytes), self._reads.cipher
+        return entries if cipher is None else cipher.decrypt_entries(entries)
 
     def get(self, table: str, key: bytes) -> bytes | None:
         return self._read_consistently(lambda: self._reads.get(table, key))

@@ -34,6 +34,8 @@ from graft.storage.records import (
 )
 
 if TYPE_CHECKING:
+    from graft.storage.encryption import StoreCipher
+
     Transaction = lmdb.Transaction[bytes]
 
 
@@ -48,6 +50,7 @@ class TableReader:
         self._directory = directory
         self.page_bytes: int = environment.stat()["psize"]
         self.is_closed = False
+        self.cipher: StoreCipher | None = None
 
     def set_generation(self, generation: int) -> None:
         """Direct subsequent reads to the tables of `generation`."""
@@ -78,7 +81,7 @@ class TableReader:
         payload = stored[CHECKSUM_BYTES:]
         if pack_checksum(crc32(key + payload, start)) != stored[:CHECKSUM_BYTES]:
             raise corrupt_record_error(table, key)
-        return payload
+        return payload if self.cipher is None else self.cipher.decrypt_value(table, key, payload)
 
     def _check_absent(self, transaction: Transaction, table: str, key: bytes, database: lmdb._Database) -> None:
         """Raise StoreCorrupt if a neighbour of the missing `key` is corrupt or out of order."""
@@ -122,6 +125,8 @@ class TableReader:
                         break
         except lmdb.Error as error:
             raise self._error(error) from error
+        if self.cipher is not None:
+            return [(key, self.cipher.decrypt_value(table, key, value)) for key, value in rows]
         return rows
 
     def head(self, transaction: Transaction) -> Head:
@@ -161,7 +166,8 @@ class TableReader:
     def _all_rows(self, transaction: Transaction, generation: int) -> Iterator[tuple[str, bytes, bytes]]:
         for table in TABLES:
             for key, stored in transaction.cursor(self._databases[database_name(table, generation)]).iternext():
-                yield table, key, verify_checksum(table, key, stored)
+                value = verify_checksum(table, key, stored)
+                yield table, key, value if self.cipher is None else self.cipher.decrypt_value(table, key, value)
 
     def database(self, name: str) -> lmdb._Database:
         """Return the handle for HEAD or for a name from `database_name`."""

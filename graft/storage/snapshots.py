@@ -6,7 +6,7 @@
       arriving.meta      their SnapshotMeta, prefixed with a checksum
 
 Exports are not reused after a restart; only the newest `retain` are left, for operators. An incoming transfer resumes
-after a restart.
+after a restart. In an encrypted data directory, neither survives one (`snapshot_cipher.py`).
 """
 
 from __future__ import annotations
@@ -14,18 +14,21 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator
 from functools import partial
-from hashlib import file_digest, sha256
+from hashlib import sha256
 from pathlib import Path
+from typing import BinaryIO
 from zlib import crc32
 
 import msgspec
 
 from graft.files import sync_directory
 from graft.interfaces import Change, Dump
+from graft.keys import KEYRING_FILE
 from graft.platform.disks import sync_data, sync_file
 from graft.raft.records import SnapshotMeta, StagedSnapshot, from_table, to_table
 from graft.storage.block_checksums import BlockChecksums
 from graft.storage.failures import translate
+from graft.storage.snapshot_cipher import SnapshotCipher
 from graft.storage.snapshot_format import decode, encode, invalid_snapshot_error
 
 RETAIN = 1
@@ -35,11 +38,14 @@ class SnapshotDirectory:
     """A directory that implements `graft.interfaces.Snapshots`, for one process. Calls per file must not overlap."""
 
     def __init__(self, path: Path | str, *, retain: int = RETAIN) -> None:
-        self._path, self._retain = Path(path), retain
+        self._path = Path(path)
+        self._is_encrypted = os.path.exists(self._path.parent / KEYRING_FILE)
+        self._retain = 0 if self._is_encrypted else retain
+        self._incoming_cipher = SnapshotCipher(self._is_encrypted)
         self._incoming = self._path / "arriving"
         self._meta_file = self._path / "arriving.meta"
         self._unused: set[str] = set()
-        self._checksums: dict[str, BlockChecksums] = {}  # for this process's exports
+        self._exports: dict[str, tuple[BlockChecksums, SnapshotCipher]] = {}  # made by this process
         try:
             self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
             for leftover in self._path.glob("*.new"):
@@ -47,6 +53,8 @@ class SnapshotDirectory:
             self._unused = {file.stem for file in self._path.glob("*.snapshot")}
             self._prune()
             self._staged = self._recover()
+            if self._is_encrypted:
+                self.discard()
         except OSError as error:
             raise translate(error, self._path) from error
 
@@ -55,15 +63,16 @@ class SnapshotDirectory:
 
     def export(self, id: str, dump: Dump, poll: Callable[[], None]) -> tuple[int, str]:
         unfinished = self._path / f"{id}.new"
-        digest, checksums = sha256(), BlockChecksums()
+        digest, checksums, cipher = sha256(), BlockChecksums(), SnapshotCipher(self._is_encrypted)
         size = 0
         try:
             with open(unfinished, "xb") as file:
                 for block in encode(dump.rows):
                     poll()
                     digest.update(block)
-                    checksums.add(block)
-                    size += file.write(block)
+                    stored = cipher.apply(block, size)
+                    checksums.add(stored)
+                    size += file.write(stored)
                 file.flush()
                 sync_file(file.fileno())
             os.rename(unfinished, self._file(id))
@@ -72,15 +81,16 @@ class SnapshotDirectory:
             raise translate(error, self._path) from error
         finally:
             unfinished.unlink(missing_ok=True)
-        self._checksums[id] = checksums
+        self._exports[id] = checksums, cipher
         return size, digest.hexdigest()
 
     def read(self, id: str, offset: int, max_bytes: int) -> bytes | None:
-        checksums = self._checksums.get(id)
+        export = self._exports.get(id)
         try:
             with open(self._file(id), "rb", buffering=0) as file:
-                if checksums is None:
+                if export is None:
                     return os.pread(file.fileno(), max_bytes, offset)
+                checksums, cipher = export
                 data = checksums.read(partial(os.pread, file.fileno()), offset, max_bytes)
         except FileNotFoundError:
             return None
@@ -89,7 +99,7 @@ class SnapshotDirectory:
         if data is None:
             self._file(id).unlink(missing_ok=True)
             raise invalid_snapshot_error(f"the exported file {id} was damaged on disk")
-        return data
+        return cipher.apply(data, offset)
 
     def drop(self, id: str) -> None:
         self._unused.add(id)
@@ -100,7 +110,7 @@ class SnapshotDirectory:
         for id in sorted(self._unused)[: max(0, len(self._unused) - self._retain)]:
             self._file(id).unlink(missing_ok=True)
             self._unused.discard(id)
-            self._checksums.pop(id, None)
+            self._exports.pop(id, None)
 
     def _recover(self) -> StagedSnapshot | None:
         try:
@@ -128,7 +138,7 @@ class SnapshotDirectory:
             if offset == staged.offset:
                 with open(self._incoming, "r+b") as file:
                     file.seek(offset)
-                    file.write(data)
+                    file.write(self._incoming_cipher.apply(data, offset))
                     file.truncate()
                     sync_data(file.fileno())
                 staged = self._staged = StagedSnapshot(meta, offset + len(data))
@@ -141,6 +151,7 @@ class SnapshotDirectory:
 
     def _begin(self, meta: SnapshotMeta) -> StagedSnapshot:
         self.discard()
+        self._incoming_cipher = SnapshotCipher(self._is_encrypted)
         self._incoming.touch(mode=0o600)
         record = msgspec.msgpack.encode(to_table(meta))
         with open(self._meta_file, "wb") as file:
@@ -151,15 +162,22 @@ class SnapshotDirectory:
         return StagedSnapshot(meta, 0)
 
     def _checksum(self) -> str:
+        digest = sha256()
         with open(self._incoming, "rb") as file:
-            return file_digest(file, "sha256").hexdigest()
+            while chunk := self._read_incoming(file, 1 << 20):
+                digest.update(chunk)
+        return digest.hexdigest()
+
+    def _read_incoming(self, file: BinaryIO, size: int) -> bytes:
+        offset = file.tell()
+        return self._incoming_cipher.apply(file.read(size), offset)
 
     def rows(self, id: str) -> Generator[list[Change], None, None]:
         if self._staged is None or self._staged.meta.id != id:
             raise invalid_snapshot_error("it is not staged")
         try:
             with open(self._incoming, "rb") as file:
-                yield from decode(file.read)
+                yield from decode(partial(self._read_incoming, file))
         except OSError as error:
             raise translate(error, self._path) from error
 

@@ -10,8 +10,9 @@ no faster. Nor are its no-sync modes, which can leave an inconsistent state afte
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, closing, nullcontext
 from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING
@@ -20,7 +21,9 @@ import lmdb
 import msgspec
 
 from graft.errors import StorageError, StoreCorrupt, StoreFull, SyncFailed
+from graft.files import sync_directory
 from graft.interfaces import Dump, LogBounds, LogEntry, Switch, Turn, Usage
+from graft.keys import KEYRING_FILE, settings_from_environment
 from graft.storage.address_space import fit_to_limit
 from graft.storage.batches import (
     DEFAULT_QUOTA_BYTES,
@@ -33,7 +36,18 @@ from graft.storage.batches import (
     purge_end,
 )
 from graft.storage.check import INLINE_BYTES, BackgroundCheck, walk_file
-from graft.storage.directory import Layout, prepare_layout, run_migrations
+from graft.storage.directory import (
+    ENCRYPTED_FORMAT,
+    FORMAT,
+    Layout,
+    match_owner,
+    prepare_layout,
+    read_format,
+    run_migrations,
+    settle_encrypted_copy,
+    write_format,
+)
+from graft.storage.encryption import StoreCipher, copy_store, store_cipher
 from graft.storage.environment import create_store, open_environment, read_meta
 from graft.storage.failures import corruption_error, free_bytes, translate, translate_commit
 from graft.storage.files import DiskFiles
@@ -45,6 +59,8 @@ from graft.storage.records import HEAD, HEAD_KEY, ODD_TABLES, SWITCH_KEY, Head, 
 from graft.storage.segment_log import SegmentLog, Watermark
 
 if TYPE_CHECKING:
+    from graft.config.encryption import EncryptionSettings
+    from graft.keys.keyring import Keyring
     from graft.storage.reads import Transaction
 
 DEFAULT_MAP_BYTES = 64 << 30
@@ -64,23 +80,78 @@ def open_store(
     map_bytes: int = DEFAULT_MAP_BYTES,
     command: str | None = None,
     inline_check_bytes: int = INLINE_BYTES,
+    encryption: EncryptionSettings | None = None,
 ) -> DiskStore:
     """Open a data directory for writing, creating it if necessary. The caller must close the result.
 
     `map_bytes` is the address space to reserve, raised to at least four times `quota_bytes`. `command` describes this
-    process to others, and defaults to its command line.
+    process to others, and defaults to its command line. If `encryption` or the environment names a master key, a
+    plaintext store is encrypted first.
 
-    Raises StoreHeld, StoreReadOnly, StoreFull, StoreCorrupt, StoreFormatUnknown, or StorageError for an unusable path.
+    Raises StoreHeld, StoreReadOnly, StoreFull, StoreCorrupt, StoreFormatUnknown, KeyUnavailable, or StorageError for an
+    unusable path.
     """
+    keyring = _prepare_keyring(Path(path), encryption)
     layout = prepare_layout(Path(path))
     migrate(layout)
+    store = _open(layout, keyring, quota_bytes, map_bytes, command, inline_check_bytes)
+    if keyring is None or store.is_encrypted:
+        return store
+    with closing(store):
+        _write_encrypted_copy(layout, store, keyring)
+    return _open(layout, keyring, quota_bytes, map_bytes, command, inline_check_bytes)
+
+
+def _prepare_keyring(root: Path, settings: EncryptionSettings | None) -> Keyring | None:
+    """Check the master key before anything changes. The keyring is empty if the directory has none yet."""
+    if settings is None or not settings.is_enabled:
+        settings = settings_from_environment()
+    if settings is None and not os.path.exists(root / KEYRING_FILE):
+        return None
+    from graft.keys.keyring import prepare_keyring
+
+    return prepare_keyring(root, settings)
+
+
+def _write_encrypted_copy(layout: Layout, store: DiskStore, keyring: Keyring) -> None:
+    """Rewrite a plaintext store, whose free pages would otherwise keep old values. The format file commits the copy."""
+    if store.check is not None and (damage := store.check.wait()) is not None:
+        raise damage
+    is_new = keyring.establish()
+    try:
+        copy, usage = prepare_layout(layout.encrypted_copy.root), store.usage()
+        with closing(_open(copy, keyring, max(usage.quota_bytes, usage.used_bytes), 0, None, 0)) as target:
+            copy_store(store, target)
+        for file in (copy.store, *copy.store.iterdir()):
+            match_owner(layout, file)
+        sync_directory(layout.root)
+        write_format(layout, ENCRYPTED_FORMAT)
+    except OSError as error:
+        raise translate(error, layout.root) from error
+    finally:
+        if read_format(layout) != ENCRYPTED_FORMAT:
+            settle_encrypted_copy(layout)
+            if is_new:
+                (layout.root / KEYRING_FILE).unlink()
+
+
+def _open(
+    layout: Layout,
+    keyring: Keyring | None,
+    quota_bytes: int,
+    map_bytes: int,
+    command: str | None,
+    inline_check_bytes: int,
+) -> DiskStore:
     try:
         lock = DirectoryLock.acquire(layout.lock, command)
     except OSError as error:
         raise translate(error, layout.root) from error
     try:
+        settle_encrypted_copy(layout)
+        cipher = _writer_cipher(layout, keyring)
         quota = Quota(quota_bytes, layout.data.stat().st_size if layout.data.exists() else 0)
-        return _open_locked(layout, lock, *fit_to_limit(quota, map_bytes), inline_check_bytes)
+        return _open_locked(layout, lock, cipher, *fit_to_limit(quota, map_bytes), inline_check_bytes)
     except BaseException as error:
         lock.release(closed_at=None if lock.previous is None else lock.previous.closed_at)
         if isinstance(error, (lmdb.Error, OSError)):
@@ -88,10 +159,24 @@ def open_store(
         raise
 
 
+def _writer_cipher(layout: Layout, keyring: Keyring | None) -> StoreCipher | None:
+    """Return the cipher for a locked directory, creating the keys of a new one."""
+    version = read_format(layout)
+    if keyring is None or version not in (None, ENCRYPTED_FORMAT):
+        return store_cipher(layout)
+    keyring.establish(create=version is None and not layout.store.exists())
+    return StoreCipher(keyring)
+
+
 def _open_locked(
-    layout: Layout, lock: DirectoryLock, quota: Quota, map_bytes: int, inline_check_bytes: int
+    layout: Layout,
+    lock: DirectoryLock,
+    cipher: StoreCipher | None,
+    quota: Quota,
+    map_bytes: int,
+    inline_check_bytes: int,
 ) -> DiskStore:
-    is_new = create_store(layout, map_bytes)
+    is_new = create_store(layout, map_bytes, FORMAT if cipher is None else ENCRYPTED_FORMAT)
     run_migrations(layout, MIGRATIONS)  # an older release may have died while it created the directory
     meta = read_meta(layout.data)
     check: BackgroundCheck | None = None
@@ -107,6 +192,7 @@ def _open_locked(
         if check is not None:
             check.stop()
         raise
+    reads.cipher = cipher
     environment.reader_check()  # clear dead readers, which pin old pages
     try:
         log = SegmentLog(DiskFiles(layout.store), layout.root, Watermark(head.frame, head.applied))
@@ -152,6 +238,10 @@ class DiskStore:
         self._closed = False
         self._finish_switch()
 
+    @property
+    def is_encrypted(self) -> bool:
+        return self._reads.cipher is not None
+
     def commit(self, turn: Turn, staged: Callable[[], None] | None = None) -> None:
         has_state = changes_state(turn)
         with self._writing_state if has_state else _NO_LOCK, self._writing_log if changes_log(turn) else _NO_LOCK:
@@ -160,6 +250,8 @@ class DiskStore:
             check_batch(bounds, turn)
             if is_empty(bounds, turn):
                 return
+            if (cipher := self._reads.cipher) is not None:
+                turn = cipher.encrypt_batch(turn)
             write = self._write_state if has_state else self._write_log
             try:
                 write(turn, self._bounds_after(bounds, turn), staged or _noop)
@@ -310,7 +402,8 @@ class DiskStore:
 
     def entries(self, first: int, last: int, max_bytes: int = 1 << 20) -> list[LogEntry]:
         self._check_open()
-        return self._log.entries(first, last, max_bytes)
+        entries, cipher = self._log.entries(first, last, max_bytes), self._reads.cipher
+        return entries if cipher is None else cipher.decrypt_entries(entries)
 
     def get(self, table: str, key: bytes) -> bytes | None:
         return self._reads.get(table, key)

@@ -15,7 +15,7 @@ from graft.errors import StorageError, StoreCorrupt, StoreFormatUnknown, StoreHe
 from graft.interfaces import Turn
 from graft.platform.processes import start_time
 from graft.storage import open_reader, open_store, read_holder
-from graft.storage.directory import FORMAT, Layout, run_migrations, write_format
+from graft.storage.directory import ENCRYPTED_FORMAT, FORMAT, Layout, run_migrations, write_format
 from graft.storage.lock import DirectoryLock, Holder
 from tests.storage import children
 
@@ -119,7 +119,7 @@ def test_newer_format_is_rejected_without_changes(tmp_path: Path) -> None:
             way(path)
         assert re.fullmatch(
             rf"{path} has storage format 7, written by graft 9.1.0; "
-            rf"this is graft \S+, which supports formats up to {FORMAT}\n"
+            rf"this is graft \S+, which supports formats up to {ENCRYPTED_FORMAT}\n"
             r"  use that version or a newer one; nothing was changed",
             str(caught.value),
         )
