@@ -82,7 +82,8 @@ async def _search(reader: RunReader, chain: str, matches: Callable[[Entry], bool
         for entry in map(_intact_entry, reversed(page.entries)):
             if entry["seq"] >= stop or (entry["outcome"] == REQUESTED and entry["request"] in completed):
                 continue
-            completed.add(entry["request"])
+            if entry["outcome"] != REQUESTED:
+                completed.add(entry["request"])
             if matches(entry):
                 entries.append(entry)
         if len(entries) >= limit:

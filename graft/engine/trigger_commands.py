@@ -24,6 +24,7 @@ class FireTrigger(Command):
     run_id: str = ""
     params: bytes = b"{}"
     key: str = ""  # as in `StartRun`
+    audit: tuple[bytes, int] | None = None  # as in `StartRun`
 
 
 class ReportTrigger(Command):

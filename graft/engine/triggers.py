@@ -116,7 +116,8 @@ def fire(s: State, command: FireTrigger, start: Callable[[StartRun], str | None]
     if (completion is None) if follows_flow else (s.known_ids.get(receipt) or s.known_ids.get(run_key)):
         return DUPLICATE
     if command.outcome == STARTED:
-        if rejection := start(StartRun(command.run_id, version.plan, command.params, version.base, key=command.key)):
+        new = StartRun(command.run_id, version.plan, command.params, version.base, key=command.key, audit=command.audit)
+        if rejection := start(new):
             return rejection
         run = s.runs[s.known_ids[run_key]]
         run.trigger, run.upstream = trigger.name, () if completion is None else completion.chain

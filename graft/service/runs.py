@@ -429,6 +429,10 @@ class Runs(RunReader):
         run = self._run(run_id)
         await self._answer(run, self._answers.signal(run, name, data), id, f"sent {format_attribution(by)}")
 
+    def check_signal(self, run_id: str, path: str, data: Any) -> None:
+        """Raise the error for which `answer_signal` would reject a signal without proposing it."""
+        self._answers.signal_to(self._key(self._run(run_id), path), path, data)
+
     async def answer_signal(self, run_id: str, path: str, data: Any, *, by: str) -> None:
         """Send a signal to one specific step.
 

@@ -151,7 +151,8 @@ class CallDispatcher:
             reason, status = "role", Status.PERMISSION_DENIED
         else:
             return
-        self.audit(AuditRecord(reason, text, caller.address, caller.identity, tuple(sorted(caller.roles)), method))
+        roles, namespace = tuple(sorted(caller.roles)), caller.namespace if method.startswith("Workflows/") else ""
+        self.audit(AuditRecord(reason, text, caller.address, caller.identity, roles, method, namespace=namespace))
         raise GRPCError(status, text)
 
     def _check_rate(self, method: str, caller: Caller) -> None:

@@ -9,7 +9,6 @@ import trio
 from attrs import evolve
 
 from graft.analysis.audit import Verifier, export_lines, latest_entries
-from graft.api.deployments import Deploy
 from graft.errors import Denied, RunConflict, UnknownRun
 from graft.server.process import open_member_process
 from graft.web.member import open_member_web
@@ -20,6 +19,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 FLOW = "graft = 1\nname = 'f'\n[params]\nx = { type = 'string', default = '' }\n[nodes.a]\nwait = 'approval'"
+SCHEDULE = "\n[[schedules]]\ncron = '0 0 29 2 *'\nparams = { x = 'MARKER' }"
 
 
 def plan_in(base):
@@ -80,7 +80,8 @@ async def test_http_requests_logins_and_configured_quotas(tmp_path):
     opening = open_member_process(settings, peers=list, log=field.tell, audit=field.audited.append, web=open_member_web)
     async with opening as serving, field.client() as client:
         await until(lambda: serving.member.host.engine.state.quotas)
-        await client.deploy(Deploy(plan_in(tmp_path), str(tmp_path)))
+        scheduled = compile_text(FLOW + SCHEDULE, filename="f.toml", base=tmp_path)
+        await client.deploy_flow(scheduled, bundle=False)
         secret = (await client.create_token("ci", ["author"])).secret
         (url,) = (line.split()[-1] for line in field.lines if "serves the web UI" in line)
         async with httpx2.AsyncClient(base_url=f"{url}/api/v1", timeout=60, trust_env=False) as api:

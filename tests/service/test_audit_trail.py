@@ -5,10 +5,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+from attrs import evolve
 
 from graft.analysis.audit import latest_entries
 from graft.embedded.engine import open_embedded
-from graft.errors import NoQuorum
+from graft.errors import NoQuorum, Rejected
 from graft.observability.audit import CALLED, SIGNED_IN, AuditRecord, file_audit_sink
 from graft.service.audit import trail as trail_module
 from graft.service.audit.requests import AuditedRequest
@@ -22,6 +23,7 @@ REMOVE = AuditRecord(CALLED, "Remove", identity="ann", method="Workflows/Remove"
 @pytest.fixture(autouse=True)
 def patient_flush(monkeypatch):
     monkeypatch.setattr(trail_module, "FLUSH_SECONDS", 60)
+    monkeypatch.setattr(trail_module, "COMMIT_SECONDS", 60)
 
 
 @asynccontextmanager
@@ -61,11 +63,12 @@ async def test_a_flood_of_denials_is_bounded_and_hides_nothing_else(tmp_path):
 
 async def test_a_request_is_durable_before_it_is_carried_out_and_lists_every_target(tmp_path):
     async with open_trail(tmp_path) as (trail, engine):
-        request, run_ids = AuditedRequest(trail, REMOVE), [f"run-{number}" for number in range(1000)]
+        request, run_ids = AuditedRequest(trail, REMOVE), [f"rün-{number}" for number in range(1000)]
         request.describe({"run_ids": run_ids})
         async with request:
-            (entry,) = await latest_entries(LocalService(engine), bool, 9)
-            assert entry["outcome"] == "requested"
+            entries = await latest_entries(LocalService(engine), bool, 99)
+            assert {entry["outcome"] for entry in entries} == {"requested"}
+            assert " ".join(entry["target"] for entry in entries).split() == run_ids
         with pytest.raises(NoQuorum):
             async with AuditedRequest(trail, REMOVE):
                 raise NoQuorum("lost")
@@ -88,6 +91,33 @@ async def test_a_lost_response_is_retried_and_an_overflow_is_recorded(tmp_path, 
             trail(AuditRecord(SIGNED_IN, text))
         await until(lambda: len(stored(engine)) >= 3)
         assert [entry["text"][:9] for entry in stored(engine)] == ["a", "b", "3 records"]
+
+
+async def test_a_request_is_rejected_unless_its_record_is_replicated(tmp_path, monkeypatch):
+    async with open_trail(tmp_path) as (trail, engine):
+        has_quorum, request, carried_out = trio.Event(), engine.host.submitter.request, []
+
+        async def wait_for_quorum(command):
+            await has_quorum.wait()
+            return await request(command)
+
+        async def call(method):
+            async with AuditedRequest(trail, evolve(REMOVE, method=method)):
+                carried_out.append(method)
+
+        engine.host.submitter.request = wait_for_quorum
+        with monkeypatch.context() as patch:
+            for name, value in {"COMMIT_SECONDS": 0, "FLUSH_SECONDS": 0, "MAX_QUEUED": 4}.items():
+                patch.setattr(trail_module, name, value)
+            with pytest.raises(NoQuorum):
+                await call("Workflows/Remove")
+            await call("Cluster/Join")
+            with pytest.raises(Rejected, match="too many audit records"):
+                await call("Workflows/Remove")
+        has_quorum.set()
+        await trail.flush()
+        assert carried_out == ["Cluster/Join"]
+        assert [entry["outcome"] for entry in stored(engine)[:4]] == ["requested", "failed", "requested", "succeeded"]
 
 
 def test_the_file_is_rotated(tmp_path):

@@ -1,7 +1,8 @@
 """Auditing of the requests that change something. The method table selects them, for both gRPC and HTTP.
 
 A request is recorded before it is carried out and again with its outcome, so that losing the member in between leaves
-evidence. Starts are too frequent for that, so their record travels in the command that creates the run.
+evidence. It is rejected if the first record cannot be replicated. Starts are too frequent for that, so their record
+travels in the command that creates the run.
 
 Records name objects. They omit values and error messages, which may quote values.
 """
@@ -28,6 +29,8 @@ from graft.transport.statuses import decode_error
 
 AUDITED: Final = frozenset({"Cluster/Backup", *(name for name, method in METHODS.items() if method.mutates)})
 STARTS: Final = frozenset({"Workflows/Start", "Workflows/StartMany"})
+# These must work without a quorum: one is local, and a repeated join may be what restores it.
+WITHOUT_QUORUM: Final = frozenset({"Cluster/TakeSnapshot", "Cluster/Join"})
 MAX_TARGETS: Final = 1000
 
 # The fields of requests and responses that are recorded.
@@ -51,7 +54,8 @@ class AuditedRequest:
         """Add the fields of the request or the response that identify what it affects."""
         for name, value in fields.items():
             if (name in TARGETS or name in DETAILS) and value:
-                items = [str(value)] if isinstance(value, (str, int)) else list(map(str, value[:MAX_TARGETS]))
+                values = [value] if isinstance(value, (str, int)) else value[:MAX_TARGETS]
+                items = [str(item) for item in values if isinstance(item, (str, int))]  # encoded objects hold params
                 if name in TARGETS:
                     self._targets |= dict.fromkeys(item[:MAX_FIELD_BYTES] for item in items)
                 else:
@@ -62,9 +66,20 @@ class AuditedRequest:
             self._token = START_RECORDER.set(self._record_start)
         else:
             self._record = evolve(self._record, request=secrets.token_hex(8))
-            self._trail(next(self._records(REQUESTED, self._targets)))
-            await self._trail.flush()
+            try:
+                await self._record_request()
+            except BaseException as error:
+                self._record_error(FAILED, error)  # not in doubt, since it was never carried out
+                raise
         return self
+
+    async def _record_request(self) -> None:
+        records = list(self._records(REQUESTED, self._targets))
+        if self._record.method in WITHOUT_QUORUM:
+            self._trail(records[0])
+            await self._trail.flush()
+        else:
+            await self._trail.commit(records)
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if self._is_start:
@@ -73,12 +88,16 @@ class AuditedRequest:
         if isinstance(error, Rejected) and error.reason == "unknown_plan":
             return  # part of the protocol: the client repeats the start with its plan
         if error:
-            self._details["error"] = f"error={error.reason if isinstance(error, Rejected) else type(error).__name__}"
-            self._trail(next(self._records(_outcome_of(error), self._targets)))
+            self._record_error(outcome_of(error), error)
         elif self._start is not None:
             self._trail.local(self._start)
         else:
             self._record_completion()
+
+    def _record_error(self, outcome: str, error: BaseException) -> None:
+        self._details["error"] = f"error={error_type(error)}"
+        for record in self._records(outcome, self._targets):
+            self._trail(record)
 
     def _record_completion(self) -> None:
         failed = self.failed_targets
@@ -101,14 +120,20 @@ class AuditedRequest:
 def _wrap(targets: Iterable[str]) -> Iterator[str]:
     line = ""
     for target in targets:
-        if line and len(line) + len(target) >= MAX_FIELD_BYTES:
+        if line and len((line + target).encode(errors="replace")) >= MAX_FIELD_BYTES:
             yield line
             line = ""
         line = f"{line} {target}" if line else target
     yield line
 
 
-def _outcome_of(error: BaseException) -> str:
+def error_type(error: BaseException) -> str:
+    """Return how a record names an error."""
+    return error.reason if isinstance(error, Rejected) else type(error).__name__
+
+
+def outcome_of(error: BaseException) -> str:
+    """Return the outcome of a request that raised `error`."""
     if isinstance(error, Denied):
         return DENIED
     is_in_doubt = isinstance(error, NoQuorum) or (isinstance(error, Rejected) and error.reason in ("stopping", "lost"))

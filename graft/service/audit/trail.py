@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -13,7 +14,7 @@ import trio
 from graft.engine.audit_records import CHAINS, CHANGES, DENIALS, AppendAudit
 from graft.engine.commands import SINCE
 from graft.engine_driver.host import Host
-from graft.errors import GraftError
+from graft.errors import GraftError, NoQuorum, Rejected
 from graft.observability.audit import FAILED, REQUESTED, SUCCEEDED, Audit, AuditRecord, json_fields
 from graft.service.audit.denials import WINDOW_SECONDS, DenialLimiter
 
@@ -21,7 +22,8 @@ MAX_QUEUED: Final = 10_000  # per chain; further records are only counted
 MAX_BATCH: Final = 256
 MAX_FIELD_BYTES: Final = 500
 MAX_DENIALS: Final = 10_000  # retained entries
-FLUSH_SECONDS: Final = 1.0  # short, so that a client learns of a lost quorum before it times out
+COMMIT_SECONDS: Final = 5.0  # shorter than the client's timeout, so that it gets the reason and fails over
+FLUSH_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 0.5
 
 
@@ -70,12 +72,31 @@ class AuditTrail:
     def _is_replicating(self) -> bool:
         return self._host is not None and self._host.driver.version >= SINCE[AppendAudit]
 
+    async def commit(self, records: Sequence[AuditRecord]) -> None:
+        """Append records to the chain of changes, and wait until they are replicated if the cluster version allows it.
+
+        Raises:
+            Rejected: If the queue is full.
+            NoQuorum: If the wait times out. The records stay queued.
+        """
+        if self._is_replicating and len(self._queues[CHANGES]) + len(records) > MAX_QUEUED:
+            raise Rejected("too many audit records await replication", reason="overloaded", hint="try again later")
+        for record in records:
+            self._add(CHANGES, record)
+        if not await self._wait_replicated(COMMIT_SECONDS):
+            assert self._host is not None
+            raise NoQuorum.reading(COMMIT_SECONDS, self._host.driver.leader)
+
     async def flush(self) -> None:
-        """Wait until the records so far are replicated, or for `FLUSH_SECONDS`: recovery must work without a quorum."""
+        """Wait until the records so far are replicated, or for `FLUSH_SECONDS`."""
+        await self._wait_replicated(FLUSH_SECONDS)
+
+    async def _wait_replicated(self, seconds: float) -> bool:
         expected = self._applied + Counter({chain: len(queue) for chain, queue in self._queues.items()})
-        with trio.move_on_after(FLUSH_SECONDS):
+        with trio.move_on_after(seconds) as timeout:
             while self._is_replicating and not self._applied >= expected:
                 await self._progress.wait()
+        return not timeout.cancelled_caught
 
     def summarize_denials(self) -> None:
         """Record how many denials were suppressed since the last call."""
@@ -117,3 +138,11 @@ class AuditTrail:
             self._add(chain, AuditRecord("dropped", text, outcome=FAILED))
         self._progress.set()
         self._progress = trio.Event()
+
+
+async def commit_record(audit: Audit, record: AuditRecord) -> None:
+    """Pass a record to any sink, and wait for its replication if that is a member's trail. Raises Rejected."""
+    if isinstance(audit, AuditTrail):
+        await audit.commit([record])
+    else:
+        audit(record)

@@ -12,7 +12,8 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from graft.api.validation import validate_values
-from graft.engine.commands import StartRun
+from graft.engine.audit_records import AppendAudit
+from graft.engine.commands import SINCE, StartRun
 from graft.engine.deployed_versions import DeployedVersion
 from graft.engine.scheduler.admission import check_admission
 from graft.engine.trigger_commands import FireTrigger, ReportTrigger
@@ -27,6 +28,7 @@ from graft.plan import Plan
 from graft.plan.quantities import render_size
 from graft.plan.tags import exported
 from graft.plan.triggers import DeclaredTrigger, decode_trigger
+from graft.service.audit.context import START_RECORDER
 
 MAX_PARAMS_BYTES: Final = 4 << 20
 
@@ -128,7 +130,8 @@ class ActiveTrigger:
             raise
         except GraftError as error:
             return command(FAILED, " ".join(error.message.split())[:MAX_TEXT_LENGTH])
-        return command(STARTED, "", run_id, params, key)
+        record = START_RECORDER.get() if self.host.driver.version >= SINCE[AppendAudit] else None
+        return command(STARTED, "", run_id, params, key, record(run_id) if record else None)
 
     async def _is_wanted(self, event: Event) -> bool:
         verdict = self.declared.when is None or await self._evaluate(self.declared.when, event, "when")

@@ -13,6 +13,7 @@ from starlette.responses import RedirectResponse, Response
 from graft.errors import Denied
 from graft.observability.audit import SIGNED_IN, AuditRecord
 from graft.security.grants import granted_namespaces, roles_in
+from graft.service.audit.trail import commit_record
 from graft.transport.methods import may_call
 from graft.web.auth.access import Access, Identity, matches_secret, verify_secret
 from graft.web.auth.gate import GATE, IDENTITY
@@ -97,7 +98,7 @@ async def sign_in(call: Call, body: SignIn) -> Response:
         call.request.scope[GATE].record_denial(call.request, "token", message)
         raise HttpError(401, "unauthenticated", message, hint="an operator can create one with `graft token create`")
     response = Response(status_code=204)
-    _record_sign_in(call, await access.sign_in(call.request, response, token.user, token.roles, token))
+    await _record_sign_in(call, await access.sign_in(call.request, response, token.user, token.roles, token))
     return response
 
 
@@ -152,7 +153,7 @@ async def finish_oidc_login(call: Call) -> Response:
         return _failure(call, error)
     response = _redirect(call, unquote(page))
     access.site.delete_cookie(call.request, response, LOGIN_COOKIE)
-    _record_sign_in(call, await access.sign_in(call.request, response, caller.user, caller.roles))
+    await _record_sign_in(call, await access.sign_in(call.request, response, caller.user, caller.roles))
     return response
 
 
@@ -185,9 +186,11 @@ def _failure(call: Call, error: Denied) -> Response:
     return _redirect(call, f"/sign-in?error={error.reason}")
 
 
-def _record_sign_in(call: Call, identity: Identity) -> None:
+async def _record_sign_in(call: Call, identity: Identity) -> None:
+    """Record a login before its cookie is sent. Raises Rejected."""
     user, roles = identity.caller.user, tuple(sorted(identity.caller.roles))
-    call.audit(AuditRecord(SIGNED_IN, f"{user} signed in as {', '.join(roles)}", call.address, user, roles))
+    record = AuditRecord(SIGNED_IN, f"{user} signed in as {', '.join(roles)}", call.address, user, roles)
+    await commit_record(call.audit, record)
 
 
 ROUTES: Final = (
