@@ -181,8 +181,7 @@ async def _open_engine(
     try:
         if not ephemeral:
             encrypt_files(data)
-        is_new = store.hard_state() is None
-        member = LOCAL_MEMBER if is_new else sole_member(store).id  # `graft serve` may have named it
+        member = LOCAL_MEMBER if store.hard_state() is None else sole_member(store).id  # `graft serve` may name it
         logs = None if directory is None else directory / LOGS
         blobs = None if directory is None else BlobDirectory(directory / FILES)
         site = MemberEnvironment(

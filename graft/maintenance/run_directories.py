@@ -8,11 +8,12 @@
 Both survive a restart of the member, and a hook uses those of the run that called it. They are removed when the run has
 succeeded and its hooks have finished. After any other end `graft retry` may need them: the scratch directory stays
 until the run is removed, and copies of bundles, which are large and can be unpacked again, for the latest few runs.
-An encrypted data directory retains neither, because they are plaintext.
+An encrypted data directory retains no plaintext: it archives the scratch directory, and removes copies of bundles.
 """
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import shutil
@@ -27,14 +28,18 @@ from attrs import Factory, define
 from graft.engine.records import Run
 from graft.engine_driver.host import Host
 from graft.engine_driver.observer import MemberObserver
-from graft.keys import KEYRING_FILE
-from graft.queries.history import BUNDLES
+from graft.keys.file_keys import file_key
+from graft.queries.history import BUNDLES, FILES
 from graft.statuses import FINAL
+from graft.storage.failures import translate
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.workspace import LEDGER_SUFFIX, SCRATCH
 
 RETAINED_RUNS: Final = 8  # unsuccessful runs whose copies of bundles stay
+ARCHIVE_SUFFIX: Final = ".encrypted"
 _NAME: Final = re.compile(r"(\d+)-[0-9a-f]{8}")
+
+log = logging.getLogger("graft.maintenance")
 
 
 @define(eq=False)
@@ -46,6 +51,11 @@ class RunPaths:
     since_ns: int = 0  # the run's start on the file clock; 0 until its first attempt in this process
     unpacked: dict[str, int] = Factory(dict)  # bundle -> time when unpacking finished
     unpacking: trio.Lock = Factory(trio.Lock)
+    is_archived: bool = False  # attempts must wait for `RunDirectories.restore_scratch`
+
+    @property
+    def archive(self) -> str:
+        return self.scratch + ARCHIVE_SUFFIX
 
 
 class RunDirectories(MemberObserver):
@@ -53,13 +63,16 @@ class RunDirectories(MemberObserver):
 
     def __init__(self, host: Host, root: Path, nursery: trio.Nursery) -> None:
         self._host, self._root, self._nursery = host, root, nursery
-        self._is_encrypted = (root / KEYRING_FILE).exists()
+        self._key = file_key(root / FILES)
         self._runs: dict[int, RunPaths] = {}
         self._callers: dict[int, int] = {}  # unfinished hook -> parent run
         self._retained: dict[int, RunPaths] = {}  # oldest first
         for path in (*root.glob(f"{SCRATCH}/*"), *root.glob(f"{BUNDLES}/*")):
-            if name := _NAME.fullmatch(path.name.removesuffix(LEDGER_SUFFIX)):
-                self._runs[int(name[1])] = self._paths(name[0])
+            if name := _NAME.fullmatch(path.name.removesuffix(LEDGER_SUFFIX).removesuffix(ARCHIVE_SUFFIX)):
+                paths = self._runs[int(name[1])] = self._paths(name[0])
+                if os.path.exists(paths.scratch):  # a crash left both
+                    Path(paths.archive).unlink(missing_ok=True)
+                paths.is_archived = os.path.exists(paths.archive)
             else:  # partly removed, or shared by the runs of an earlier release
                 self._discard(str(path))
         self.state_replaced()
@@ -74,7 +87,9 @@ class RunDirectories(MemberObserver):
             if run.caller and self._find(run.caller) is not None:
                 self._callers[number] = run.caller
                 return self.paths_of(run.caller)
-            paths = self._runs[number] = self._paths(f"{number}-{crc32(run.id.encode()):08x}")
+            expected = self._paths(f"{number}-{crc32(run.id.encode()):08x}")
+            if paths is None or paths.scratch != expected.scratch:
+                paths = self._runs[number] = expected
             paths.since_ns = file_clock_ns(run.started_wall * 1_000_000)
         self._retained.pop(number, None)
         return paths
@@ -105,16 +120,56 @@ class RunDirectories(MemberObserver):
             return
         with suppress(OSError):
             os.rmdir(paths.scratch)  # most are empty
-        if run is not None and run.status != "succeeded" and not self._is_encrypted:
-            if os.path.exists(paths.bundles):
+        if run is not None and run.status != "succeeded":
+            if self._key:
+                self._remove_plaintext(number, paths)
+            elif os.path.exists(paths.bundles):
                 self._retain(number, paths)
                 return
-            if os.path.exists(paths.scratch) or os.path.exists(paths.scratch + LEDGER_SUFFIX):
+            if paths.is_archived or os.path.exists(paths.scratch) or os.path.exists(paths.scratch + LEDGER_SUFFIX):
                 return
         del self._runs[number]
         self._retained.pop(number, None)
         for path in (paths.scratch, paths.scratch + LEDGER_SUFFIX, paths.bundles):
             self._discard(path)
+        if paths.is_archived:
+            paths.is_archived = False
+            self._discard(paths.archive)
+
+    def _remove_plaintext(self, number: int, paths: RunPaths) -> None:
+        paths.unpacked.clear()
+        self._discard(paths.bundles)
+        if not paths.is_archived and os.path.exists(paths.scratch):
+            paths.is_archived = True
+            self._nursery.start_soon(self._archive_scratch, number, paths)
+
+    async def _archive_scratch(self, number: int, paths: RunPaths) -> None:
+        from graft.maintenance.scratch_archive import write_archive
+
+        with trio.CancelScope(shield=True):  # `graft run` exits as soon as its run has finished
+            async with paths.unpacking:
+                if not paths.is_archived:  # already retried or removed
+                    return
+                try:
+                    await trio.to_thread.run_sync(write_archive, paths.scratch, paths.archive, self._key)
+                except (OSError, RecursionError) as error:
+                    log.warning("%s cannot be encrypted, and stays plaintext: %s", paths.scratch, error)
+                else:
+                    self._discard(paths.scratch)
+        self.release(number)  # the run may have been removed meanwhile
+
+    async def restore_scratch(self, paths: RunPaths) -> None:
+        """Decrypt an archived scratch directory. Raises StorageError."""
+        from graft.maintenance.scratch_archive import extract_archive
+
+        async with paths.unpacking:
+            try:
+                if not os.access(paths.scratch, os.F_OK) and os.access(paths.archive, os.F_OK):
+                    await trio.to_thread.run_sync(extract_archive, paths.archive, paths.scratch, self._key)
+            except OSError as error:
+                raise translate(error, self._root / SCRATCH) from error
+            self._discard(paths.archive)
+            paths.is_archived = False
 
     def _awaits_hooks(self, run: Run) -> bool:
         live = [hook.no for hook in self._host.view.hooks_of(run, run.hooks) if hook.status not in FINAL]
@@ -143,6 +198,8 @@ async def _remove_later(path: str) -> None:
 
 
 def _remove_tree(path: str) -> None:
+    with suppress(OSError):
+        os.unlink(path)  # an archive
     shutil.rmtree(path, ignore_errors=True)
     if os.geteuid() != 0 and not os.path.islink(path):  # steps may have made directories read-only
         for parent, names, _ in os.walk(path):

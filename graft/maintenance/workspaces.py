@@ -65,10 +65,10 @@ class WorkspaceWorker:
         scratch = os.fsencode(paths.scratch)
         modes = self._host.environment.transport is None or self._host.driver.version >= WORKSPACES_SINCE
         bundle, subpath = split_base(str(assignment.base)) or ("", "")
-        if not bundle:
+        if not bundle and not paths.is_archived:
             workspace = Workspace(scratch, b"", paths.since_ns, modes, self._follows_reuse(assignment))
             self._worker.start(replace(assignment, workspace=workspace), settle)
-        elif bundle in paths.unpacked:
+        elif bundle in paths.unpacked and not paths.is_archived:
             copy = self._bundle_path(paths, bundle)
             workspace = Workspace(scratch, os.fsencode(copy), paths.unpacked[bundle], modes)
             self._worker.start(replace(assignment, base=copy / subpath, workspace=workspace), settle)
@@ -96,7 +96,10 @@ class WorkspaceWorker:
         problem: GraftError | None = None
         with self._waiting[assignment.key, assignment.token] as scope:
             try:
-                await self._ensure_unpacked(paths, bundle, self._owner_of(assignment.run_id))
+                if paths.is_archived:
+                    await self._directories.restore_scratch(paths)
+                if bundle:
+                    await self._ensure_unpacked(paths, bundle, self._owner_of(assignment.run_id))
             except GraftError as error:
                 problem = error
         del self._waiting[assignment.key, assignment.token]
@@ -108,7 +111,8 @@ class WorkspaceWorker:
         elif problem is None:
             self.start(assignment, settle)
         else:  # the attempt may succeed on another member
-            title = f"cannot unpack the flow's bundle: {problem.message}"
+            subject = "run's scratch directory" if paths.is_archived else "flow's bundle"
+            title = f"cannot unpack the {subject}: {problem.message}"
             settle(
                 assignment,
                 Outcome("lost", error=ErrorRecord("shortage", title, "", assignment.path, assignment.attempt)),

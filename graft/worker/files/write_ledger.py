@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from graft.worker.assignment import Assignment
+from graft.worker.workspace import LEDGER_SUFFIX
 
 EXPIRY_SECONDS: Final = 7 * 24 * 3600
 PRUNE_SECONDS: Final = 24 * 3600
@@ -42,6 +43,30 @@ def writer_of(assignment: Assignment) -> str:
     return short_digest(assignment.path if assignment.node.repeat else _INDEX.sub("", assignment.path))
 
 
+def private_link(scratch: str, file: str, is_result: bool = False) -> Path:
+    """Return the location of a run's private entry for a resolved path."""
+    return Path(scratch + LEDGER_SUFFIX, short_digest(file) + "-result" * is_result)
+
+
+def read_entry(link: Path) -> LedgerEntry | None:
+    try:
+        ctime_ns, run, writer, digest = os.readlink(link).split(" ")
+        return LedgerEntry(int(ctime_ns), run, writer, digest)
+    except (OSError, ValueError):
+        return None
+
+
+def write_entry(link: Path, entry: LedgerEntry) -> None:
+    text = " ".join(map(str, entry))
+    try:
+        link.symlink_to(text)
+    except (FileExistsError, FileNotFoundError):
+        link.parent.mkdir(parents=True, exist_ok=True)
+        unfinished = link.with_suffix(f".{os.urandom(4).hex()}")
+        unfinished.symlink_to(text)
+        unfinished.replace(link)
+
+
 class WriteLedger:
     """The ledger as one attempt sees it. Its shared part is next to the directory `locks`.
 
@@ -57,21 +82,12 @@ class WriteLedger:
         return LedgerEntry(ctime_ns, self.run, self.writer, content and short_digest(content))
 
     def get(self, file: str, *, is_result: bool = False) -> LedgerEntry | None:
-        try:
-            ctime_ns, run, writer, digest = os.readlink(self._link(file, is_result)).split(" ")
-            return LedgerEntry(int(ctime_ns), run, writer, digest)
-        except (OSError, ValueError):
-            return None
+        with suppress(OSError, ValueError):  # an invalid path
+            return read_entry(self._link(file, is_result))
+        return None
 
     def put(self, file: str, entry: LedgerEntry, *, is_result: bool = False) -> None:
-        link, text = self._link(file, is_result), " ".join(map(str, entry))
-        try:
-            link.symlink_to(text)
-        except (FileExistsError, FileNotFoundError):
-            link.parent.mkdir(parents=True, exist_ok=True)
-            unfinished = link.with_suffix(f".{os.urandom(4).hex()}")
-            unfinished.symlink_to(text)
-            unfinished.replace(link)
+        write_entry(self._link(file, is_result), entry)
 
     def exchange(self, file: str, entry: LedgerEntry) -> LedgerEntry | None:
         """Replace the entry of a file that the caller has no lock for, and return the previous one."""
@@ -98,7 +114,7 @@ class WriteLedger:
     def _link(self, file: str, is_result: bool = False) -> Path:
         file = os.path.realpath(file)
         if is_result or self._workspace.is_private(file):
-            return Path(self._workspace.ledger, short_digest(file) + "-result" * is_result)
+            return private_link(os.fsdecode(self._workspace.scratch), file, is_result)
         return self._shared / short_digest(file)
 
 
