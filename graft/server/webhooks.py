@@ -11,6 +11,7 @@ import logging
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import quote, unquote
@@ -22,9 +23,10 @@ from starlette.types import Receive, Scope, Send
 from graft.cluster.member import ClusterMember, ClusterRuns
 from graft.config.settings import WebhookSettings
 from graft.errors import ExpressionError, GraftError, Rejected, RunConflict, UnknownRun, UsageError
-from graft.observability.audit import ANSWERED, Audit, AuditRecord, RepeatFilter
+from graft.observability.audit import Audit, AuditRecord, RepeatFilter
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.security.encryption import ENCRYPTED_KEY, SecretCipher
+from graft.service.audit.webhooks import audit_signal
 from graft.transport.http.limits import HttpLimits
 from graft.transport.http.requests import text_response
 from graft.transport.http.server import open_http
@@ -96,13 +98,15 @@ class Webhooks:
             return text_response("method not allowed; use POST\n", HTTPStatus.METHOD_NOT_ALLOWED, allow="POST")
         try:
             await self._runs.fresh()
-            await self._runs.answer_signal(run_id, path, _parse_body(body), by="a webhook")
+            data = _parse_body(body)
+            self._runs.check_signal(run_id, path, data)  # so that a used URL cannot flood the audit log
+            send = partial(self._runs.answer_signal, run_id, path, data, by="a webhook")
+            await audit_signal(self._audit, address, run_id, path, send)
         except GraftError as error:
             status = next((code for kind, code in STATUSES if isinstance(error, kind)), None)
             if status is None:
                 log.error("the webhook for %s/%s failed: %s", run_id, path, error.message)
             return text_response(f"{error.message}\n", status or HTTPStatus.INTERNAL_SERVER_ERROR)
-        self._audit(AuditRecord(ANSWERED, f"a webhook answered {run_id}/{path}", address, method="webhook"))
         return text_response("ok\n")
 
 

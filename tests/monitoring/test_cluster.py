@@ -3,11 +3,13 @@
 import json
 import re
 import subprocess
+from functools import partial
 from pathlib import Path
 
 import httpx2
 import pytest
 
+from graft_dsl import compile_text
 from tests.chaos.fleet import free_port
 from tests.monitoring.collector import attribute
 from tests.support.programs import find_program
@@ -26,6 +28,20 @@ name = "nightly"
 [nodes.load]
 run = "echo $TRACEPARENT >> seen; until test -e released; do sleep 0.1; done; exit 3"
 """
+STUCK = """
+graft = 1
+name = "stuck"
+schedules = [{ every = "1s" }]
+[nodes]
+parked = { run = "exit 1", retry = { attempts = 1, then = "pause" } }
+uncertain = { run = "kill -9 $$", effect = "once" }
+unplaceable = { run = "true", resources = { cpu = 9000 } }
+"""
+
+
+def test_the_runbook_names_real_commands():
+    names = set(re.findall(r"`graft (\w+)", (ROOT / "docs/how-to/alerts.md").read_text()))
+    assert names <= set(re.findall(r"# graft (\w+)", (ROOT / "docs/reference/command-line.md").read_text()))
 
 
 def test_every_alert_has_a_runbook_entry():
@@ -81,6 +97,15 @@ def query(tmp_path, cluster):
             process.kill()
 
 
+async def check_series_exist(query):
+    """Check that each rule's selectors match series that have the labels in its summary."""
+    for rule in RULES.split("- alert: ")[1:]:
+        if not rule.startswith("GraftCertificateExpiring"):  # this cluster has no certificates
+            for selector in re.findall(r"graft_\w+(?:\{.*?\})?", rule):
+                series, *_ = await until(partial(query, selector), SECONDS)
+                assert set(re.findall(r"\$labels\.(\w+)", rule)) <= series.keys(), rule
+
+
 @pytest.mark.slow
 async def test_failover_failed_flow_and_lost_quorum(tmp_path, cluster, collector, query):
     def firing(alert):
@@ -112,6 +137,12 @@ async def test_failover_failed_flow_and_lost_quorum(tmp_path, cluster, collector
     assert (alert["flow_namespace"], alert["flow"]) == ("default", "nightly")
     for panel in json.loads(DASHBOARD)["panels"]:  # an invalid query raises
         query(re.sub(r"\$\w+", lambda match: VARIABLES[match[0]], panel["targets"][0]["expr"]))
+
+    async with cluster.client() as client:
+        await client.deploy_flow(compile_text(STUCK, filename="stuck.toml", base=tmp_path), bundle=False)
+    blocked = ("GraftStepsParked", "GraftStepsUncertain", "GraftStepsUnplaceable", "GraftScheduleSkipped")
+    await until(lambda: all(map(firing, blocked)), SECONDS)
+    await check_series_exist(query)
 
     await until(lambda: firing("GraftMemberDown") and not firing("GraftQuorumLost"), SECONDS)
     cluster.kill(next(iter(cluster.processes)))

@@ -9,6 +9,7 @@ import trio
 from attrs import evolve
 
 from graft.analysis.audit import Verifier, export_lines, latest_entries
+from graft.engine.quotas import active_runs
 from graft.errors import Denied, RunConflict, UnknownRun
 from graft.server.process import open_member_process
 from graft.web.member import open_member_web
@@ -109,3 +110,42 @@ async def test_http_requests_logins_and_configured_quotas(tmp_path):
         }
         await wait_for_entries(client, expected)
         assert [record.outcome for record in field.audited if record.target == run_id] == ["succeeded"] * 2
+
+
+async def test_webhooks_and_uploads_over_quota(tmp_path, monkeypatch):
+    field, source = Field(tmp_path, "a"), tmp_path / "source"
+    source.mkdir()
+    (source / "data").write_bytes(bytes(200_000))
+    monkeypatch.setenv("HOOK", secret := "s" * 16)
+    trigger = "\n[secrets]\nHOOK = { env = 'HOOK' }\n[[triggers]]\nwebhook = 'token'\nsecret = 'HOOK'"
+    flow = compile_text(FLOW + "\n[nodes.b]\nrun = 'wc data'" + trigger, filename="f.toml", base=source)
+    settings = field.settings("a", ["a"], **{"web.listen": "127.0.0.1:0", "engine.lease": "60s"})
+    settings = evolve(settings, namespaces={"default": {"max_active_runs": 1, "max_stored_bytes": 100_000}})
+    opening = open_member_process(settings, peers=list, log=field.tell, audit=field.audited.append, web=open_member_web)
+    async with opening as serving, field.client() as client, httpx2.AsyncClient(timeout=60, trust_env=False) as api:
+        quotas = await until(lambda: serving.member.host.engine.state.quotas)
+        (url,) = (line.split()[-1] for line in field.lines if "serves the web UI" in line)
+
+        async def deliver(key):
+            headers = {"Authorization": secret, "Idempotency-Key": key}
+            return (await api.post(f"{url}/api/v1/flows/f/triggers/webhook", headers=headers)).json()
+
+        await client.deploy_flow(flow, bundle=False)
+        with monkeypatch.context() as patch:
+            patch.setattr(serving.audit, "_add", lambda chain, record: None)  # a crash loses the queue
+            run_id = (await deliver("1"))["run_id"]
+        assert (await deliver("1"))["outcome"] == "duplicate"
+        assert "quota of active runs" in (await deliver("2"))["detail"]
+        await wait_for_entries(client, {"webhook delivery error=overloaded f: failed"})
+        (start,) = await latest_entries(client, lambda entry: entry["target"] == run_id, 9)
+        assert (start["reason"], start["namespace"], start["address"]) == ("triggered", "default", "127.0.0.1")
+        assert [record.reason for record in field.audited if record.target == run_id] == ["triggered"]
+
+        await client.cancel(run_id)
+        await until(lambda: not active_runs(serving.member.host.engine.state, "default"))
+        await client.deploy_flow(flow)
+        await until(lambda: quotas["default"].is_full)
+        assert "storage quota" in (await deliver("2"))["detail"]
+        (source / "more").write_text("more")
+        with pytest.raises(RunConflict, match="storage quota"):
+            await client.send_bundle(flow.plan, source)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -67,6 +68,9 @@ async def test_webhook_signals_only_its_step(tmp_path: Path) -> None:
                 "a webhook answered order-7/paid[1]",
                 "a webhook answered order-7/paid[0]",
             ]
+            entries = [json.loads(line) for line in (await client.audit_page("changes")).entries]
+            requested = [(e["text"], e["target"]) for e in entries if e["outcome"] == "requested"]
+            assert requested == [(f"webhook signal path=paid[{item}]", "order-7") for item in (1, 0)]
 
 
 async def test_viewer_cannot_see_webhook_urls(tmp_path: Path) -> None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import trio
 
-from graft.engine.triggers import STARTED
 from graft.errors import Denied
-from graft.observability.audit import TRIGGERED, AuditRecord, RepeatFilter
+from graft.observability.audit import RepeatFilter
+from graft.service.audit.webhooks import audit_trigger, webhook_record
 from graft.service.triggers.firing import Firing
 from graft.service.triggers.webhooks import Delivery
 from graft.web.backend import ANONYMOUS
@@ -25,14 +25,11 @@ async def deliver_webhook(call: Call, name: str, trigger: str, body: bytes) -> F
         if deliver is None:
             raise not_found("`graft ui` does not receive webhooks", hint="use `graft serve` with `web.listen`")
         try:
-            firing: Firing = await deliver(delivery)
+            return await audit_trigger(call.audit, call.address, name, lambda: deliver(delivery))
         except Denied as error:
             if not call.shared(RepeatFilter).is_repeat(("webhook", call.address), trio.current_time()):
-                call.audit(AuditRecord(error.reason, error.message, call.address, method="webhook"))
+                call.audit(webhook_record(error.reason, error.message, call.address, name))
             raise HttpError(401, "invalid_webhook", error.message) from None
-    if firing.outcome == STARTED:
-        call.audit(AuditRecord(TRIGGERED, f"a webhook started {firing.run_id}", call.address, method="webhook"))
-    return firing
 
 
 ROUTES = (Route("POST", "/flows/{name}/triggers/{trigger}", deliver_webhook, PUBLIC),)

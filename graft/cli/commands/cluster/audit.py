@@ -19,7 +19,7 @@ from graft.cli.render.styles import Span
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
-from graft.observability.audit import OUTCOMES
+from graft.observability.audit import EVENTS, OUTCOMES
 from graft.sdk.location import Location
 
 HEAD: Final = ("TIME", "USER", "NAMESPACE", "OUTCOME", "EVENT")
@@ -63,7 +63,7 @@ def show(
 
 
 def _row(entry: Entry) -> list[Span]:
-    event = f"{entry['text']} {entry['target']}".strip()
+    event = f"{entry['text']} {'' if entry['reason'] in EVENTS else entry['target']}".strip()  # an event names it
     cells = (entry["identity"] or entry["address"], entry["namespace"], entry["outcome"], event)
     escaped = (cell if cell.isprintable() else repr(cell) for cell in cells)  # a client must not forge a row
     return [(formatting.timestamp(round(entry["at"] * 1000)), "dim"), *((cell or "-", "") for cell in escaped)]
