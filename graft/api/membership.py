@@ -85,6 +85,24 @@ class ChangeResult:
     text: str = ""
 
 
+@frozen
+class KeyStatus:
+    """A member's keys for encryption at rest.
+
+    Attributes:
+        master_key: The provider and version of the master key, such as `vault:v2`. Empty if encryption is disabled.
+        data_key: The id of the key that encrypts new records.
+        key_count: The number of data keys, including those that only decrypt.
+        created_at: When the data key was created, in milliseconds since the Unix epoch.
+    """
+
+    member: str
+    master_key: str = ""
+    data_key: str = ""
+    key_count: int = 0
+    created_at: int = 0
+
+
 class MemberCapacity(Protocol):
     """The labels and machine resources that a member provides to steps."""
 
@@ -122,6 +140,11 @@ class Membership(Protocol):
         """Raise the cluster version. 0 selects the newest that all members support."""
 
     async def take_snapshot(self) -> ChangeResult: ...
+
+    async def key_status(self) -> KeyStatus: ...
+
+    async def rotate_keys(self) -> KeyStatus:
+        """Start a new data key on this member, and wrap all its keys with the current master key."""
 
     def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
         """Yield a backup of the state and the stored files that it refers to."""

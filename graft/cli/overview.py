@@ -75,6 +75,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "member": "Manage cluster members.",
         "audit": "List, export or verify the audit log.",
         "quota": "Show a namespace's usage and quotas.",
+        "keys": "Show or rotate encryption keys.",
         "snapshot": "Take a snapshot on a member.",
         "backup": "Back up a cluster to a file.",
         "restore": "Restore a data directory from a backup.",

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, Self
 
 import trio
 
-from graft.api.membership import ChangeResult, ClusterStatus, MemberView
+from graft.api.membership import ChangeResult, ClusterStatus, KeyStatus, MemberView
 from graft.api.wire import unpack
 from graft.client.addresses import parse_addresses
 from graft.client.asyncio_support import supports_asyncio
@@ -143,6 +143,14 @@ class ClusterClient:
     async def take_snapshot(self) -> ChangeResult:
         """Take a snapshot of the state now."""
         return await self._change("TakeSnapshot", pb.SnapshotRequest())
+
+    async def key_status(self) -> KeyStatus:
+        """Describe the connected member's keys for encryption at rest."""
+        return unpack(KeyStatus, await self._call("Cluster", "Keys", pb.KeysRequest()))
+
+    async def rotate_keys(self) -> KeyStatus:
+        """Start a new data key on the connected member, and wrap all its keys with the current master key."""
+        return unpack(KeyStatus, await self._call("Cluster", "RotateKeys", pb.KeysRequest(), self._change_seconds))
 
     async def _change(self, method: str, request: Any) -> ChangeResult:
         """Request a cluster change. Changes are idempotent, but may take several rounds of consensus."""

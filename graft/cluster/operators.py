@@ -9,10 +9,11 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from graft.api.membership import ChangeResult, ClusterStatus, MemberView
+from graft.api.membership import ChangeResult, ClusterStatus, KeyStatus, MemberView
 from graft.cluster.member import ClusterMember
 from graft.errors import Unreachable, UsageError
 from graft.maintenance.backup import Backups
+from graft.maintenance.key_rotation import MemberKeys
 from graft.service.status import cluster_status
 
 JOIN_SECONDS: Final = 30.0
@@ -32,9 +33,11 @@ class ClusterOperators:
         backups: Backups,
         invite: Callable[[str, str], Awaitable[str]],
         warnings: Callable[[], tuple[str, ...]],
+        keys: MemberKeys | None = None,
     ) -> None:
         self._member, self._cluster, self._invite = member, cluster, invite
         self._backups, self._warnings = backups, warnings
+        self._keys = keys or MemberKeys(None, member.id)
 
     async def status(self) -> ClusterStatus:
         host = self._member.host
@@ -136,6 +139,12 @@ class ClusterOperators:
         driver = self._member.host.driver
         driver.compact(driver.applied)
         return self._changed(f"{self._member.id} compacted its log up to entry {driver.applied}")
+
+    async def key_status(self) -> KeyStatus:
+        return await self._keys.status()
+
+    async def rotate_keys(self) -> KeyStatus:
+        return await self._keys.rotate()
 
     def _changed(self, text: str) -> ChangeResult:
         return ChangeResult(self._member.host.driver.applied, text)

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from typing import Any
 
-from graft.api.membership import ChangeResult, ClusterStatus, MemberView
+from graft.api.membership import ChangeResult, ClusterStatus, KeyStatus, MemberView
 from graft.embedded.engine import Embedded
 from graft.errors import RunConflict
 from graft.maintenance.backup import Backups
+from graft.maintenance.key_rotation import MemberKeys
 from graft.service.status import cluster_status
 
 
@@ -19,6 +20,7 @@ class SingleMember:
         self._host, self._space = engine.host, engine.space
         directory = None if engine.log_directory is None else engine.log_directory.parent
         self._backups = Backups(engine.collector, directory)
+        self._keys = MemberKeys(directory, engine.host.member)
 
     async def status(self) -> ClusterStatus:
         return await cluster_status(self._host, self._space, cluster="", has_quorum=True)
@@ -42,6 +44,12 @@ class SingleMember:
                 taken=host.engine.state.ledger.machines.used(host.member),
             ),
         )
+
+    async def key_status(self) -> KeyStatus:
+        return await self._keys.status()
+
+    async def rotate_keys(self) -> KeyStatus:
+        return await self._keys.rotate()
 
     def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
         return self._backups.stream(with_files=with_files)

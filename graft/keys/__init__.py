@@ -41,3 +41,8 @@ def settings_from_environment() -> EncryptionSettings | None:
     from graft.keys.master import read_settings
 
     return read_settings(os.environ)
+
+
+def awaits_encryption(data: Path) -> bool:
+    """Return whether the environment names a master key, but the directory does not use it yet."""
+    return settings_from_environment() is not None and not (data / KEYRING_FILE).exists()

@@ -74,6 +74,17 @@ def check_isolation(root: Path, config_files: Sequence[str]) -> list[str]:
     return [NO_WORKER_USER] if (root / "member.json").exists() and not any(root.glob(f"{FILES}-*")) else []
 
 
+def unlock_directory(root: Path, config_files: Sequence[str]) -> None:
+    """Unlock an encrypted directory with its member's settings. Raises InvalidConfig or KeyUnavailable."""
+    from graft.keys import KEYRING_FILE
+
+    if config_files and (root / KEYRING_FILE).exists():
+        from graft.config import load
+        from graft.keys.keyring import open_keyring
+
+        open_keyring(root, load(config_files, environ=os.environ).settings.encryption)
+
+
 def check_certificates(loaded: Loaded) -> None:
     """Check the certificates, comparing only the names that the files set explicitly. Raises UsageError."""
     from graft.security.certificate_check import check_certificate

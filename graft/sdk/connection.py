@@ -32,7 +32,8 @@ from graft.api.starts import Start
 from graft.embedded.engine import open_embedded
 from graft.embedded.socket import SOCKET_NAME, has_socket, open_socket, short_path
 from graft.embedded.socket_calls import SocketCalls
-from graft.errors import GraftError, StoreHeld, Unreachable
+from graft.errors import GraftError, StorageError, StoreHeld, Unreachable
+from graft.keys import awaits_encryption
 from graft.platform.processes import signal_name
 from graft.sdk.data_directory import has_owner
 from graft.sdk.environment_checks import EnvironmentChecks
@@ -204,6 +205,11 @@ async def _connect_to_owner(
 
     with short_path(data) as path:
         async with SocketClient(path, location, caller, notify, for_schedules=for_schedules) as client:
+            if awaits_encryption(data) and not (await client.key_status()).master_key:
+                raise StorageError(
+                    f"a master key is set, but {data} is in use by a process that does not encrypt it",
+                    hint="stop that process or let it finish; the next run then encrypts the directory",
+                )
             yield client
 
 

@@ -40,6 +40,7 @@ from graft.maintenance.backup import Backups
 from graft.maintenance.blob_claims import ClaimingWorker
 from graft.maintenance.blob_collector import FileCollector
 from graft.maintenance.file_encryption import encrypt_files
+from graft.maintenance.key_rotation import MemberKeys
 from graft.maintenance.workspaces import WorkspaceWorker
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.observability.audit import REMOVED, TOKENS_CHANGED, Audit, AuditRecord
@@ -393,7 +394,8 @@ def _install_handlers(
         return str((await prober.send_probe(address, role)).member)
 
     backups = Backups(collector, parts.directory, files.fetch, parts.objects)
-    operators = ClusterOperators(member, serving.identity.cluster, backups, invite, serving.warnings)
+    keys = MemberKeys(parts.directory, member.id, parts.objects)
+    operators = ClusterOperators(member, serving.identity.cluster, backups, invite, serving.warnings, keys)
     serving.operators = operators
     probing = {"Probe": prober.handle_probe, "Join": JoinHandler(prober, member)}
     service = LocalService(

@@ -129,6 +129,8 @@ def cluster_handlers(membership: Membership) -> Mapping[str, Any]:
         "Drain": lambda cluster, request: cluster.drain(_member(request), undo=request.undo),
         "RaiseVersion": lambda cluster, request: cluster.raise_version(request.version),
         "TakeSnapshot": lambda cluster, _: cluster.take_snapshot(),
+        "Keys": lambda cluster, _: cluster.key_status(),
+        "RotateKeys": lambda cluster, _: cluster.rotate_keys(),
         "Backup": _backup,
     }
 

@@ -19,6 +19,7 @@ from graft.transport.proto.records_pb2 import LogLine as LogLine
 from graft.transport.proto.records_pb2 import ClusterStatus as ClusterStatus
 from graft.transport.proto.records_pb2 import MemberView as MemberView
 from graft.transport.proto.records_pb2 import ChangeResult as ChangeResult
+from graft.transport.proto.records_pb2 import KeyStatus as KeyStatus
 from graft.transport.proto.records_pb2 import ResourceView as ResourceView
 from graft.transport.proto.records_pb2 import TokenView as TokenView
 from graft.transport.proto.records_pb2 import Receipt as Receipt
@@ -240,6 +241,10 @@ class RaiseVersionRequest(_message.Message):
     def __init__(self, version: _Optional[int] = ...) -> None: ...
 
 class SnapshotRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class KeysRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 

@@ -360,6 +360,20 @@ class ChangeResult(_message.Message):
     text: str
     def __init__(self, index: _Optional[int] = ..., text: _Optional[str] = ...) -> None: ...
 
+class KeyStatus(_message.Message):
+    __slots__ = ("member", "master_key", "data_key", "key_count", "created_at")
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    MASTER_KEY_FIELD_NUMBER: _ClassVar[int]
+    DATA_KEY_FIELD_NUMBER: _ClassVar[int]
+    KEY_COUNT_FIELD_NUMBER: _ClassVar[int]
+    CREATED_AT_FIELD_NUMBER: _ClassVar[int]
+    member: str
+    master_key: str
+    data_key: str
+    key_count: int
+    created_at: int
+    def __init__(self, member: _Optional[str] = ..., master_key: _Optional[str] = ..., data_key: _Optional[str] = ..., key_count: _Optional[int] = ..., created_at: _Optional[int] = ...) -> None: ...
+
 class ResourceView(_message.Message):
     __slots__ = ("kind", "name", "limit", "used", "waiting", "rate", "holders")
     KIND_FIELD_NUMBER: _ClassVar[int]

@@ -14,7 +14,7 @@ from graft.cli.render.terminal import note, out, out_json, warn
 from graft.errors import InvalidConfig
 from graft.platform.mounts import network_storage_warning
 from graft.safe_text import plain_text
-from graft.sdk.checks import check_directory, check_isolation
+from graft.sdk.checks import check_directory, check_isolation, unlock_directory
 from graft.sdk.data_directory import has_owner, require_data_directory
 from graft.sdk.executors import diagnose_executors
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY
@@ -61,7 +61,9 @@ def command(data: str, configs: tuple[str, ...], accept: bool, as_json: bool) ->
     root = require_data_directory(data)
     if warning := network_storage_warning(root):
         note(f"warning: {warning}")
-    warnings = check_isolation(root, configs or list(filter(None, [os.environ.get("GRAFT_CONFIG")])))
+    configs = configs or tuple(filter(None, [os.environ.get("GRAFT_CONFIG")]))
+    unlock_directory(root, configs)
+    warnings = check_isolation(root, configs)
     for warning in warnings:
         note(plain_text(f"warning: {warning}"))
     report, files = check_directory(root)
