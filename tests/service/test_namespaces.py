@@ -151,3 +151,13 @@ async def test_expressions_read_only_their_own_spilled_values(tmp_path):
         with pytest.raises(StoreCorrupt, match="has no stored file"):
             await run(default, text, params=params, run_id="r")
         assert "has no stored file" in str((await default.get("r", summarize=True)).error)
+
+
+async def test_added_nodes_stay_in_the_namespace(tmp_path):
+    (tmp_path / "adds_b.py").write_text(
+        "from graft import NodeResult, Next\ndef a(): return NodeResult(1, next_nodes=[Next('b')])"
+    )
+    text = "nodes.a = { python = 'adds_b:a', expands = true }\nnodes.b = { run = 'true', cache = '1h', when = false }"
+    async with services(tmp_path) as (_, default, team):
+        assert (await run(team, text, tmp_path)).error is None
+        assert [len(await service.cached()) for service in (default, team)] == [0, 1]

@@ -135,7 +135,8 @@ async def test_a_step_cannot_obtain_another_namespaces_file_by_its_hash(run, tmp
     make = "outputs.o = '${ a.out }'\nnodes.a = { run = 'echo private > f', output = 'file', output_path = 'f' }"
     file = await run("default", make)
     (tmp_path / "reference").write_text(reference := json.dumps(stored_file("f", file["size"], file["sha256"])))
-    as_input = f"""nodes.a = {{ run = 'cat "$F"', env.F = '${{ {reference.replace("true", "True")} }}' }}"""
+    (tmp_path / "tasks.py").write_text("def read(file):\n    return open(file).read()")
+    as_input = f"nodes.a = {{ python = 'tasks:read', with.file = '${{ {reference.replace('true', 'True')} }}' }}"
     for flow in ("nodes.a = { run = 'cat reference', output = 'json' }", as_input):
         assert "team has no stored file" in str(await run("team", flow, status="failed"))
     assert await run("team", make) == file
