@@ -206,6 +206,7 @@ async def check_owner_access(teams, home, issued):
     assert revealing >= {"Get", "List", "Inbox", "Watch", "Logs", "SliceLogs", "File", "Deployment", "Tokens"}
     async with teams.http(issued.secret) as http:
         responses = await call_routes(http, home, values, ["GET"])
+        assert (await http.get("/runs/live", params={"namespace": home})).json()["started_by"] == f"{home}-operator"
     failed = {route.name: response.text for route, response in responses.items() if not response.is_success}
     assert failed.keys() <= {"get_approval_form", "list_items", "get_flow_changes"}, failed  # not for these arguments
 
