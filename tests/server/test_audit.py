@@ -5,7 +5,6 @@ import json
 
 import httpx2
 import pytest
-import trio
 from attrs import evolve
 
 from graft.analysis.audit import Verifier, export_lines, latest_entries
@@ -29,14 +28,14 @@ def plan_in(base):
 
 async def wait_for_entries(client, expected):
     """Wait for entries, given as `IDENTITY TEXT TARGET: OUTCOME`."""
-    lines = set()
-    with trio.move_on_after(60):
-        while not lines >= expected:
-            await trio.sleep(0.05)
-            entries = await latest_entries(client, bool, 1000)
-            lines = {" ".join("{identity} {text} {target}".format(**e).split()) + f": {e['outcome']}" for e in entries}
-    assert lines >= expected, lines
-    assert "MARKER" not in json.dumps(entries)
+
+    async def are_recorded():
+        entries = await latest_entries(client, bool, 1000)
+        assert "MARKER" not in json.dumps(entries)
+        lines = {" ".join("{identity} {text} {target}".format(**e).split()) + f": {e['outcome']}" for e in entries}
+        return lines >= expected
+
+    await until(are_recorded)
 
 
 async def test_the_log_survives_the_member_that_recorded_it(tmp_path):
