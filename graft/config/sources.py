@@ -45,6 +45,7 @@ class Origin:
     kind: str
     where: str = ""
     secret: bool = False
+    secret_file: str = ""  # the target of a `file:` reference
 
     def __str__(self) -> str:
         return self.where or self.kind
@@ -155,7 +156,8 @@ def _resolve_references(entries: list[SourceValue], base: Path, environ: Mapping
             except LookupError as error:
                 problems.append(ConfigProblem(str(entry.origin), ".".join(entry.keys), str(error.args[0])))
                 continue
-            entry = evolve(entry, value=value, origin=evolve(entry.origin, secret=True))
+            file = str(base / entry.value.removeprefix("file:")) if entry.value.startswith("file:") else ""
+            entry = evolve(entry, value=value, origin=evolve(entry.origin, secret=True, secret_file=file))
         resolved.append(entry)
     return SourceContents(tuple(resolved), tuple(problems))
 

@@ -15,6 +15,7 @@ import msgspec
 from attrs import evolve
 
 from graft.errors import PlanError
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.codec import plan_hash
 from graft.plan.executors import with_executor
 from graft.plan.records import Block, Node, Plan
@@ -59,8 +60,8 @@ def as_written(plan: Plan) -> Plan:
 
 
 def short_hash(plan: Plan) -> str:
-    """Return a plan's abbreviated hash, ignoring upgrades."""
-    return plan_hash(as_written(plan))[:8]
+    """Return a plan's abbreviated hash, ignoring upgrades and its namespace."""
+    return plan_hash(evolve(as_written(plan), namespace=DEFAULT_NAMESPACE))[:8]
 
 
 def names_of(block: Block) -> tuple[str, ...]:

@@ -66,11 +66,12 @@ def check_isolation(root: Path, config_files: Sequence[str]) -> list[str]:
     """Return warnings about the set-up of the member that uses `root`. Raises InvalidConfig."""
     from graft.config import load
     from graft.queries.history import FILES
-    from graft.server.isolation.diagnosis import NO_WORKER_USER, isolation_warnings
+    from graft.server.isolation.diagnosis import NO_WORKER_USER, access_warnings, isolation_warnings
 
     if config_files or "GRAFT_STORAGE__DIRECTORY" in os.environ:
-        settings = load(config_files, environ=os.environ, flags={"storage.directory": str(root)}).settings
-        return list(isolation_warnings(settings, config_files))
+        loaded = load(config_files, environ=os.environ, flags={"storage.directory": str(root)})
+        secret_files = [origin.secret_file for origin in loaded.origins.values() if origin.secret_file]
+        return [*isolation_warnings(loaded.settings, [*config_files, *secret_files]), *access_warnings(loaded.settings)]
     return [NO_WORKER_USER] if (root / "member.json").exists() and not any(root.glob(f"{FILES}-*")) else []
 
 

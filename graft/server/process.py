@@ -67,6 +67,7 @@ from graft.server.configuration import (
 )
 from graft.server.executor_check import ExecutorCheck
 from graft.server.identity import ensure_identity, save_identity
+from graft.server.isolation.diagnosis import access_warnings
 from graft.server.isolation.worker import Confinement
 from graft.server.join_handler import JoinHandler
 from graft.server.lifecycle import MemberProcess
@@ -83,7 +84,7 @@ from graft.system import SystemClock, SystemEntropy
 from graft.transport.custom import Relay
 from graft.transport.peers import PeerHub
 from graft.transport.server import Server, open_server
-from graft.worker import HostedWorker, open_hosted_worker
+from graft.worker import HostedWorker, HostSettings, open_hosted_worker
 from graft.worker.hosts.caller_hosts import open_caller_hosts
 from graft.worker.hosts.environment import CONFIGURED_ENVIRONMENT
 
@@ -217,8 +218,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
             parts.hub.set_address(id, address)
     BlobDirectory(parts.directory / FILES).clear_leftovers()
     hosting = host_settings(settings, parts.directory)
-    confinement = Confinement(hosting, parts.directory)
-    confinement.prepare()
+    confinement = _confine_steps(parts, settings, hosting)
     async with (
         open_hosted_worker(hosting.for_namespace(DEFAULT_NAMESPACE)) as worker,
         open_caller_hosts(hosting) as hosts,
@@ -308,6 +308,14 @@ def _make_prober(parts: _Components, known: KnownCluster) -> Prober:
         audit=parts.audit,
         cluster=known,
     )
+
+
+def _confine_steps(parts: _Components, settings: Settings, hosting: HostSettings) -> Confinement:
+    confinement = Confinement(hosting, parts.directory)
+    confinement.prepare()
+    for warning in access_warnings(settings):
+        parts.serving.log(WARNING, warning)
+    return confinement
 
 
 def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:

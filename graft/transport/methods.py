@@ -12,7 +12,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.security.grants import grant_in, role_of, roles_in
+from graft.security.grants import grant_in, granted_namespaces, role_of, roles_in
 from graft.security.roles import CALLERS, ROLES
 from graft.transport.proto import graft_pb2
 
@@ -95,4 +95,8 @@ def describe_requirement(method: str, grants: frozenset[str], namespace: str) ->
     roles = "the role " + " or ".join(sorted(allowed_roles(method)))
     if namespace == DEFAULT_NAMESPACE and grants <= ROLES:
         return roles
-    return f"{roles} in the namespace {namespace}" if is_namespaced(method) else f"{roles} for the whole cluster"
+    if not is_namespaced(method):
+        return f"{roles} for the whole cluster"
+    usable = [other for other in granted_namespaces(grants) if may_call(method, grants, other)]
+    hint = f"; did you mean to select the namespace {' or '.join(usable)}?" if usable else ""
+    return f"{roles} in the namespace {namespace}{hint}"

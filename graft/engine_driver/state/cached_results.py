@@ -14,7 +14,7 @@ from graft.engine.state import State
 from graft.engine.undo import is_under_undo
 from graft.engine_driver.state.view import StateView
 from graft.ids import KeyParts, StepKey
-from graft.namespaces import belongs_to
+from graft.namespaces import belongs_to, unqualified
 from graft.plan import Node
 from graft.plan.quantities import DURATION_UNITS
 from graft.worker.assignment import CacheHit, CacheLookup
@@ -50,7 +50,8 @@ def _look_up(
         take(None)
         return
     value = view.get("values", value_key_of(key))
-    source = f"taken from {cached.run}/{cached.path}, {_format_age(state.meta.wall - cached.created_at)} old"
+    age = _format_age(state.meta.wall - cached.created_at)
+    source = f"taken from {unqualified(cached.run)}/{cached.path}, {age} old"
     take(None if value is None else CacheHit(value, source, cached.created_at + state.meta.clock_offset))
 
 
@@ -107,4 +108,4 @@ def explain_cache_miss(view: StateView, node: str, run: Run, path: str) -> str:
     nearest = max(earlier, key=lambda result: (len(set(result.parts) & set(current.parts)), result.created_at))
     changed = [name for name, _ in set(current.parts) - set(nearest.parts)]
     names = ", ".join(f"`{name}`" for name, _ in current.parts if name in changed) or "`cache.key`"
-    return f"it ran because {names} changed since {nearest.run}/{nearest.path}"
+    return f"it ran because {names} changed since {unqualified(nearest.run)}/{nearest.path}"

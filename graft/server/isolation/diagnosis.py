@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -21,8 +22,11 @@ NO_WORKER_USER: Final = (
 )
 
 
-def isolation_warnings(settings: Settings, config_files: Sequence[str] = ()) -> Iterator[str]:
-    """Yield the weaknesses of a member's set-up on this machine. Access control lists are not considered."""
+def isolation_warnings(settings: Settings, private_files: Sequence[str] = ()) -> Iterator[str]:
+    """Yield the weaknesses of a member's set-up on this machine. Access control lists are not considered.
+
+    `private_files` are the settings files, and the secrets that they refer to.
+    """
     if settings.security.plaintext:
         yield "`security.plaintext` gives full access to every process that can connect, including steps"
     if "executor" not in settings.resources.roles:
@@ -42,12 +46,43 @@ def isolation_warnings(settings: Settings, config_files: Sequence[str] = ()) -> 
             yield f"the steps of the namespace {namespace} cannot start: {error.args[0]}"
             continue
         if (owner := owners.setdefault(user.uid, namespace)) == namespace:
-            yield from (f"the worker user {name} {text}" for text in _check_user(settings, config_files, user))
+            yield from (f"the worker user {name} {text}" for text in _check_user(settings, private_files, user))
         else:
             yield (
                 f"the namespaces {owner} and {namespace} share the user {name}, so their steps can read each other's "
                 f"secrets and files; set `namespaces.{namespace}.worker_user`"
             )
+
+
+def access_warnings(settings: Settings) -> Iterator[str]:
+    """Yield a warning for each path that steps need, but that their users cannot reach."""
+    if "executor" not in settings.resources.roles:
+        return
+    names = {
+        settings.resources.worker_user,
+        *(own.worker_user for own in namespace_settings(settings.namespaces).values()),
+    }
+    needed = {
+        "Python": Path(sys.executable),
+        "Graft's installation": Path(version.__file__).parent,
+        "the data directory": Path(settings.storage.directory).resolve().parent,  # the member opens the rest
+    }
+    for subject, path in needed.items():
+        if blocked := {name: obstacle for name in sorted(names - {""}) if (obstacle := _find_obstacle(name, path))}:
+            yield (
+                f"steps that run as {', '.join(blocked)} cannot reach {subject}; "
+                f"move it, or give them execute permission on {min(blocked.values())}"
+            )
+
+
+def _find_obstacle(name: str, path: Path) -> Path | None:
+    """Return the first component of `path` that a user may not traverse or execute."""
+    with suppress(KeyError, OSError):
+        user, path = describe_user(name, None), path.resolve()
+        for component in (*reversed(path.parents), path):
+            if user.uid != 0 and not _permits(user, component, SEARCH):
+                return component
+    return None
 
 
 def _check_executors(settings: Settings) -> Iterator[str]:
@@ -58,7 +93,7 @@ def _check_executors(settings: Settings) -> Iterator[str]:
                 yield f"the executor {name} runs jobs as the member's user; allow it only for trusted namespaces"
 
 
-def _check_user(settings: Settings, config_files: Sequence[str], user: HostUser) -> Iterator[str]:
+def _check_user(settings: Settings, private_files: Sequence[str], user: HostUser) -> Iterator[str]:
     if user.uid == 0:
         yield "is root; choose an unprivileged user"
         return
@@ -68,7 +103,7 @@ def _check_user(settings: Settings, config_files: Sequence[str], user: HostUser)
     keys = [Path(file) for file in files if file]
     if settings.security.ca_file:
         keys += sorted(Path(settings.security.ca_file).parent.glob("*.key"))
-    for path in dict.fromkeys((*keys, *map(Path, config_files), Layout(data).data)):
+    for path in dict.fromkeys((*keys, *map(Path, private_files), Layout(data).data)):
         if _may_access(user, path, READ):
             yield f"can read {path}; make it private to the member"
     for path in dict.fromkeys((data, Path(version.__file__).parent, *(key.parent for key in keys))):

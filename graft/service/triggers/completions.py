@@ -9,6 +9,7 @@ import trio
 from graft.engine.trigger_records import Completion
 from graft.engine.triggers import IGNORED, pending
 from graft.engine_driver.state.reasons import plain_reason
+from graft.namespaces import unqualified
 from graft.plan.tags import escape_input
 from graft.service.triggers.firing import ActiveTrigger, Event, Firing
 
@@ -33,7 +34,7 @@ class CompletionSource:
         run = values.run(completion.run)
         if has_outputs and run.generation != completion.generation:
             reason = "the run was reopened before the trigger could read its outputs"
-            return Event(completion.name, run.id, {}, Firing(IGNORED, reason=reason))
+            return Event(completion.name, unqualified(run.id), {}, Firing(IGNORED, reason=reason))
         public = {param.name for param in values.plan(run.no).plan.root.params if not param.secret}
         data = {
             "run_id": run.id,
@@ -42,4 +43,4 @@ class CompletionSource:
             "params": escape_input({name: value for name, value in values.params(run.no, 0).items() if name in public}),
             "outputs": values.outputs(run.no) if has_outputs else {},
         }
-        return Event(completion.name, run.id, data)
+        return Event(completion.name, unqualified(run.id), data)

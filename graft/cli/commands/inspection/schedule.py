@@ -26,6 +26,7 @@ from graft.cli.render.terminal import note, out, out_json
 from graft.clock import now_ms
 from graft.engine_driver.state.reasons import display_reason
 from graft.errors import UsageError
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.quantities import render_duration
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import has_owner, has_scheduler, owner_command
@@ -97,6 +98,8 @@ def environment_text(location: Location, detach: bool, runs: str = "scheduled ru
     from graft.worker.hosts.environment import CONFIGURED_ENVIRONMENT
 
     if location.is_remote or "--detach" not in owner_command(location.data):
+        if (namespace := location.namespace) != DEFAULT_NAMESPACE:
+            return f"{runs} do not use this shell's variables, but the server's `namespaces.{namespace}.environment`"
         return f"{runs} do not use this shell's variables, but {CONFIGURED_ENVIRONMENT}"
     if detach:
         return f"{runs} use this command's environment, until the background process exits"
