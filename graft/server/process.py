@@ -129,12 +129,8 @@ async def open_member_process(
     if settings.webhooks.listen:
         import_module("graft.server.webhooks")  # slow, so not while the member has to send heartbeats
     check_disk(directory)
-    store = open_store(
-        directory,
-        quota_bytes=int(settings.storage.quota),
-        map_bytes=int(settings.storage.map_size),
-        encryption=settings.encryption,
-    )
+    quota_bytes, map_bytes = int(settings.storage.quota), int(settings.storage.map_size)
+    store = open_store(directory, quota_bytes=quota_bytes, map_bytes=map_bytes, encryption=settings.encryption)
     try:
         hide_master_key(settings.encryption)
         encrypt_files(directory)
@@ -142,7 +138,7 @@ async def open_member_process(
             objects.keyring = keyring_of(directory)
         identity = ensure_identity(directory, store, settings)
         serving = MemberProcess(settings, identity, log)
-        capacity = settings.observability.audit_entries or int(settings.storage.quota) // QUOTA_PER_AUDIT_ENTRY
+        capacity = settings.observability.audit_entries or quota_bytes // QUOTA_PER_AUDIT_ENTRY
         audit = serving.audit = AuditTrail(audit, identity.member, capacity)
         limits = transport_limits(settings)
         files = tls_files(settings)

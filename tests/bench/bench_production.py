@@ -29,6 +29,7 @@ async def measure(base):
         plain.client(plain.leader) as plain_client,
         production.client(production.leader) as production_client,
     ):
+        assert (await production_client.key_status()).master_key
         for name, flow in FLOWS.items():
             _warm_up, *ratios = [
                 await run_once(plain_client, flow, base) / await run_once(production_client, flow, base)
