@@ -14,9 +14,9 @@ from graft.cluster.lease_times import LeaseTimes
 from graft.cluster.leases import Lease, LeaseGrantor
 from graft.cluster.submission import REQUEST_SECONDS, SubmissionQueue
 from graft.engine import Applied
-from graft.engine.commands import Command
+from graft.engine.commands import CLUSTER_VERSION, Command, needed_version
 from graft.engine_driver.host import Host
-from graft.errors import Rejected
+from graft.errors import NoQuorum, Rejected, too_old
 from graft.interfaces import Clock
 from graft.raft_driver import RaftDriver
 from graft.transport.rpc import PeerRpc
@@ -74,7 +74,7 @@ class ClusterSubmitter:
     """The `graft.engine_driver.host.Submitter` of a cluster member."""
 
     def __init__(self, host: Host, rpc: PeerRpc) -> None:
-        self._runtime = TrioRuntime(host.driver)
+        self._driver, self._runtime = host.driver, TrioRuntime(host.driver)
         self.queue = SubmissionQueue(host, rpc, self._runtime)
         self._unsettled = 0
         self._flushed = trio.Event()
@@ -103,6 +103,8 @@ class ClusterSubmitter:
 
     async def request(self, command: Command, seconds: float = REQUEST_SECONDS) -> Applied:
         """Submit a command and wait until this member has applied it. Raises `Rejected` or `NoQuorum`."""
+        if self._driver.version < CLUSTER_VERSION:
+            await self._require_version(needed_version(command), seconds)
         finished = trio.Event()
         results: list[Applied | Exception] = []
 
@@ -118,6 +120,21 @@ class ClusterSubmitter:
         if isinstance(results[0], Exception):
             raise results[0]
         return results[0]
+
+    async def _require_version(self, since: int, seconds: float) -> None:
+        """Raise Rejected if the cluster version is below `since`.
+
+        A leader of an older release cannot check this. It ignores unknown fields, and an unknown command makes it
+        reject the whole batch, which stalls this member's other commands.
+        """
+        if self._driver.version >= since:
+            return
+        with trio.move_on_after(seconds) as timeout:
+            await self._driver.read_index(patient=True)  # the version may just have been raised
+        if timeout.cancelled_caught:
+            raise NoQuorum.after(seconds, self._driver.leader)
+        if self._driver.version < since:
+            raise too_old(self._driver.version, since)
 
 
 class LeaseDriver:

@@ -24,7 +24,7 @@ from cattrs.errors import (
 )
 from cattrs.gen import make_dict_structure_fn, override
 
-from graft.config.fields import META, Every, Seconds, SecretText, SettingSpec, Size
+from graft.config.fields import META, Every, Seconds, SecretText, SettingSpec, Size, User
 from graft.plan import conversion
 
 R = TypeVar("R")
@@ -38,6 +38,7 @@ LEAVES: dict[Any, tuple[Any, str]] = {
     bool | None: ("bool", "true or false"),
     Seconds: ("duration", "duration, `5s`"),
     Size: ("bytes", "size, `64MiB`"),
+    User: ("string", "string"),
     SecretText: ("string", "secret string"),
     tuple[str, ...]: (("list", "string"), "list of strings"),
     Mapping[str, int]: (("table", "int"), "table of numbers"),
@@ -100,6 +101,8 @@ def convert(type_: Any, value: Any) -> Any:
         raise ValueError(f"expected {LEAVES[type_][1]}, got nothing")
     if isinstance(value, Mapping) and isinstance(tree, tuple) and tree[0] == "table":
         return {str(name): _convert_entry(tree[1], name, item) for name, item in value.items()}
+    if type_ is User and type(value) is int:
+        return str(value)
     if type_ is str and isinstance(value, str):
         return value  # unchanged, because a file name may contain bytes that are invalid in JSON
     converted = conversion.convert(tree, value)

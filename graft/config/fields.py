@@ -19,6 +19,7 @@ from graft.plan.quantities import MAX_INT64
 
 Seconds = NewType("Seconds", float)
 Size = NewType("Size", int)  # bytes
+User = NewType("User", str)  # a name or a UID, which a file may give as a number
 Check = Callable[[Any], str | None]  # returns None if the value is valid, or else what was expected
 Checks = Union[Check, "Every"]
 META = "graft.setting"

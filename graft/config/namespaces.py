@@ -11,7 +11,7 @@ from typing import Any
 from attrs import evolve, frozen
 
 from graft.config.conversion import Violation, structure
-from graft.config.fields import BYTES, Size, at_least, setting
+from graft.config.fields import BYTES, Size, User, at_least, setting
 from graft.namespaces import NAMESPACE
 
 
@@ -23,7 +23,7 @@ class NamespaceSettings:
     max_stored_bytes: Size = setting(
         Size(0), "Quota of stored data, including files. 0 means no limit.", check=at_least(0, BYTES)
     )
-    worker_user: str = setting(
+    worker_user: User = setting(
         "", "User name or UID that runs the namespace's steps.", shown_default="`resources.worker_user`"
     )
     environment: Mapping[str, str] = setting(

@@ -22,6 +22,7 @@ from graft.config.fields import (
     Seconds,
     SecretText,
     Size,
+    User,
     above,
     at_least,
     between,
@@ -341,7 +342,7 @@ class ResourcesSettings:
     worker_processes: int = setting(
         0, "Number of worker processes. 0 means one per CPU, up to 4.", check=between(0, 256)
     )
-    worker_user: str = setting("", "User name or UID for worker processes. Defaults to the member's user.")
+    worker_user: User = setting("", "User name or UID for worker processes. Defaults to the member's user.")
     worker_environment: tuple[str, ...] = setting(
         (),
         "Environment variables that workers inherit in addition to PATH, HOME, LANG and the like, as names or `*` "
@@ -415,7 +416,8 @@ class EngineSettings:
     )
     max_concurrent_workflows: int = setting(
         0,
-        "Maximum number of concurrent runs in the cluster. 0 means unlimited. Read from the founders at bootstrap.",
+        "Unfinished runs in the cluster at which starts are rejected. 0 means unlimited. "
+        "Read from the founders at bootstrap.",
         check=at_least(0),
     )
     pools: Mapping[str, int] = setting(

@@ -47,5 +47,9 @@ async def open_relay(settings: Settings, override: OpenTransport | None) -> Asyn
         raise UsageError("without TLS, anyone who can reach the custom transport has full access", hint=hint)
     if not settings.transport.listen_port:
         raise UsageError("a custom transport cannot pick a free port", hint="set `transport.listen_port`")
-    async with open_transport(settings) as transport, use_transport(transport) as relay:
+    manager: object = open_transport(settings)
+    if not isinstance(manager, AbstractAsyncContextManager):
+        hint = "yield the transport from a function decorated with `contextlib.asynccontextmanager`"
+        raise UsageError("the transport plugin did not return an async context manager", hint=hint)
+    async with manager as transport, use_transport(transport) as relay:
         yield relay

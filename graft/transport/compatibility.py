@@ -49,8 +49,8 @@ def check_get_request(request: pb.GetRequest) -> None:
 def missing_method(address: str) -> UsageError:
     """Return the error for the gRPC status UNIMPLEMENTED."""
     return UsageError(
-        f"{address}: Method not found: the server runs an older Graft release such as {RELEASE}, or is not Graft",
-        hint="upgrade the server, or use a client of its release",
+        f"{address}: Method not found: the server runs an older Graft release, or is not Graft",
+        hint=f"upgrade the server to use namespaces and other new features; {RELEASE} needs a client of its release",
     )
 
 

@@ -16,7 +16,8 @@ from graft.api.starts import Start
 from graft.cluster.drivers import ClusterSubmitter
 from graft.embedded.engine import open_embedded
 from graft.engine import Applied
-from graft.engine.commands import Command, DrainMember, PauseRun, decode_command
+from graft.engine.commands import CLUSTER_VERSION, Command, DrainMember, PauseRun, decode_command
+from graft.engine.token_commands import RevokeTokens
 from graft.errors import NoQuorum, Rejected, RunConflict
 from graft.transport.rpc import PeerRpc
 from graft.transport.rpc_messages import RpcReply, RpcRequest
@@ -28,6 +29,8 @@ ROUNDS = 30
 
 class Driver:
     """A fake driver that rejects every proposal immediately."""
+
+    version = CLUSTER_VERSION
 
     def __init__(self, *, leads: bool, leader: str | None, reason: str) -> None:
         self.leads, self.leader, self.reason = leads, leader, reason
@@ -307,3 +310,21 @@ async def test_stale_resume_does_not_undo_a_later_pause(tmp_path: Path) -> None:
         assert engine.summary(run_id).paused == "person"
         await engine.resume(run_id)
         assert engine.summary(run_id).paused == ""
+
+
+@pytest.mark.parametrize(("current", "error"), [(10, "requires cluster version 11"), (11, "did not respond")])
+async def test_follower_forwards_only_what_the_current_version_allows(current, error, autojump_clock):
+    class Lagging(Driver):
+        version = 10
+
+        async def read_index(self, patient):
+            self.version = current
+
+    host = Host(Lagging(leads=False, leader="b", reason="not_leader"))
+    host.leads = False
+    submitter = ClusterSubmitter(host, PeerRpc("a", 1, Nowhere()))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(submitter.run)
+        with pytest.raises(Rejected, match=error):
+            await submitter.request(RevokeTokens(("id",)))
+        nursery.cancel_scope.cancel()

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 
 from graft.config import LEAVES, ConfigProblem, Loaded, SecretText, Settings, load, reload, unfit_for_serving, value_of
 from graft.config.conversion import convert
+from graft.config.namespaces import namespace_settings
 from graft.config.rendering import as_json, render
 from graft.config.units import format_duration, format_size
 from graft.errors import InvalidConfig, Unreachable, UsageError
@@ -472,3 +473,10 @@ def test_records_do_not_share_their_tables() -> None:
 def test_every_setting_can_be_loaded_from_a_file(write: Write) -> None:
     loaded: Loaded = load([write("g.json", json.dumps(as_json(load(host_name="h"))))], host_name="x")
     assert {loaded.origins[key].kind for key, leaf in LEAVES.items() if not isinstance(leaf.default, dict)} == {"file"}
+
+
+def test_worker_user_may_be_a_number(tmp_path):
+    (tmp_path / "a.yaml").write_text("resources: {worker_user: 2000}\nnamespaces: {team: {worker_user: 2001}}")
+    settings = load([tmp_path / "a.yaml"]).settings
+    assert settings.resources.worker_user == "2000"
+    assert namespace_settings(settings.namespaces)["team"].worker_user == "2001"

@@ -167,7 +167,22 @@ def test_upgrade_to_every_feature(plane, tmp_path):
     assert settings.discovery.initial_set() == ("shop-0", "shop-1", "shop-2")
 
 
-@pytest.mark.parametrize("value", ["image=", "tls.secretName=", "voters.replicas=2", "jobs.namespace=default"])
+@pytest.mark.parametrize(
+    "value",
+    [
+        "image=",
+        "tls.secretName=",
+        "voters.replicas=2",
+        "jobs.namespace=default",
+        "workers.replicas=9,workers.enabled=true",
+        "settings.storage.directory=/data",
+        "settings.transport.listen_port=9090",
+    ],
+)
 def test_invalid_value_is_named(plane, value):
     error = run(plane, "helm", "template", "orders", CHART, MINIMAL, f"--set={value}", code=1)
     assert f"`{value.partition('=')[0]}`" in error
+
+
+def test_misspelled_value_is_rejected(plane):
+    assert "secretname" in run(plane, "helm", "template", "x", CHART, MINIMAL, "--set=encryption.secretname=k", code=1)

@@ -163,3 +163,12 @@ def test_each_run_gets_the_current_environment(flows, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     assert graft.run(flows.surroundings, data=data)[::2] == ["red", str(tmp_path)]
     waiting.cancel()
+
+
+def test_namespace_keyword_overrides_the_environment(flows, monkeypatch, tmp_path):
+    monkeypatch.setenv("GRAFT_NAMESPACE", "red")
+    assert graft.start(flows.inverse, {"number": 2}, id="same", data=tmp_path).result() == {"result": 0.5}
+    assert graft.run(flows.inverse, {"number": 4}, id="same", data=tmp_path, namespace="blue") == {"result": 0.25}
+    assert graft.get_run("same", flows.inverse, data=tmp_path, namespace="red").result() == {"result": 0.5}
+    with pytest.raises(UsageError, match="not a valid namespace"):
+        graft.get_run("same", namespace="")

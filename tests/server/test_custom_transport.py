@@ -89,3 +89,13 @@ async def test_invalid_settings(flags, message):
     with pytest.raises(UsageError, match=message):
         async with Factory(load(flags=base | flags, host_name="h").settings).open():
             pytest.fail("the member started")
+
+
+async def test_plugin_without_its_decorator():
+    async def undecorated(settings):
+        yield
+
+    settings = load(flags={"security.plaintext": True, "security.force_plaintext": True}, host_name="h").settings
+    with pytest.raises(UsageError, match="async context manager"):
+        async with Factory(settings, transport=undecorated).open():
+            pytest.fail("the member started")

@@ -15,8 +15,10 @@ from typing import Any
 import attrs
 import msgspec
 
+from graft.current_namespace import current_namespace
 from graft.errors import InvalidParams, UsageError
 from graft.expressions.dataflow import PlanDataflow
+from graft.namespaces import validate_namespace
 from graft.plan.python_classes import field_values, is_array, value_type
 from graft.plan.python_types import STORED_AS
 from graft.sdk.library.messages import Program
@@ -42,23 +44,26 @@ def check_caller() -> None:
             )
 
 
-def resolve_location(data: Data, server: Server) -> Location:
+def resolve_location(data: Data, server: Server, namespace: str | None) -> Location:
     """Combine the arguments with the environment variables that the command line reads."""
     if data is not None and server is not None:
         raise UsageError("`data` and `server` are mutually exclusive")
     if data == "":
         raise UsageError("`data` is empty", hint=f"omit it to use {DEFAULT_DATA_DIRECTORY} in the current directory")
+    namespace = current_namespace() if namespace is None else validate_namespace(namespace)
     if data is None and server is None:
         server = os.environ.get("GRAFT_SERVER") or None
     if server is None:
-        return Location(os.path.abspath(data or os.environ.get("GRAFT_DATA") or DEFAULT_DATA_DIRECTORY))
+        directory = os.path.abspath(data or os.environ.get("GRAFT_DATA") or DEFAULT_DATA_DIRECTORY)
+        return Location(directory, namespace=namespace)
     servers = tuple((server if isinstance(server, str) else ",".join(server)).replace(",", " ").split())
     if not servers:
         raise UsageError("`server` is empty", hint='use `server="HOST:PORT"`')
     files: dict[str, Any] = {
         name: os.environ.get(f"GRAFT_{name.upper()}") for name in ("tls_ca", "tls_cert", "tls_key")
     }
-    return Location(servers=servers, no_tls=os.environ.get("GRAFT_NO_TLS") == "1", inherited=frozenset(files), **files)
+    no_tls = os.environ.get("GRAFT_NO_TLS") == "1"
+    return Location(servers=servers, no_tls=no_tls, namespace=namespace, inherited=frozenset(files), **files)
 
 
 def stored_params(program: Program, params: Mapping[str, Any] | None, uploads: Path) -> dict[str, Any]:

@@ -35,6 +35,7 @@ def run(
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
+    namespace: str | None = None,
 ) -> Any:
     """Run a flow durably, and return what it returns. A TOML flow returns its outputs as a dict.
 
@@ -48,6 +49,7 @@ def run(
         data: The data directory. Defaults to `GRAFT_DATA`, or `.graft` in the current directory.
         server: The members of a cluster to use instead, as `HOST:PORT`. Defaults to `GRAFT_SERVER`.
         executor: Where to run all functions and commands, as in `graft run --executor`. Defaults to `GRAFT_EXECUTOR`.
+        namespace: The namespace of the run. Defaults to `GRAFT_NAMESPACE`, or `default`.
 
     Raises:
         RunFailed: If the run failed, timed out or was cancelled.
@@ -60,7 +62,7 @@ def run(
 
         report = graft.run(nightly, {"day": date(2026, 3, 2)}, id="nightly-2026-03-02")
     """
-    return complete(_run(BLOCKING, flow, params, id, resolve_location(data, server), executor))
+    return complete(_run(BLOCKING, flow, params, id, resolve_location(data, server, namespace), executor))
 
 
 async def arun(
@@ -71,9 +73,10 @@ async def arun(
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
+    namespace: str | None = None,
 ) -> Any:
     """Run a flow like `run`, under asyncio or Trio. Cancelling the call cancels the run, unless it has an `id`."""
-    return await _run(EVENT_LOOP, flow, params, id, resolve_location(data, server), executor)
+    return await _run(EVENT_LOOP, flow, params, id, resolve_location(data, server, namespace), executor)
 
 
 def start(
@@ -84,9 +87,10 @@ def start(
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
+    namespace: str | None = None,
 ) -> Run:
     """Start or resume a run like `run`, but return a handle as soon as the start is durable."""
-    return Run(complete(_start(BLOCKING, flow, params, id, resolve_location(data, server), executor)))
+    return Run(complete(_start(BLOCKING, flow, params, id, resolve_location(data, server, namespace), executor)))
 
 
 async def astart(
@@ -97,32 +101,39 @@ async def astart(
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
+    namespace: str | None = None,
 ) -> AsyncRun:
     """Start or resume a run like `start`, under asyncio or Trio."""
-    return await _start(EVENT_LOOP, flow, params, id, resolve_location(data, server), executor)
+    return await _start(EVENT_LOOP, flow, params, id, resolve_location(data, server, namespace), executor)
 
 
-def get_run(id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None) -> Run:
+def get_run(
+    id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None, namespace: str | None = None
+) -> Run:
     """Return a handle of an existing run. Raises UnknownRun.
 
     `flow` supplies the types of the result. Without it, dataclasses, dates and the like stay in their JSON form.
     """
-    return Run(complete(_get_run(BLOCKING, id, flow, resolve_location(data, server))))
+    return Run(complete(_get_run(BLOCKING, id, flow, resolve_location(data, server, namespace))))
 
 
-async def aget_run(id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None) -> AsyncRun:
+async def aget_run(
+    id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None, namespace: str | None = None
+) -> AsyncRun:
     """Return a handle like `get_run`, under asyncio or Trio."""
-    return await _get_run(EVENT_LOOP, id, flow, resolve_location(data, server))
+    return await _get_run(EVENT_LOOP, id, flow, resolve_location(data, server, namespace))
 
 
-def resume_runs(flow: Flow, *, data: Data = None, server: Server = None) -> list[Run]:
+def resume_runs(flow: Flow, *, data: Data = None, server: Server = None, namespace: str | None = None) -> list[Run]:
     """Resume the interrupted runs of a flow, and return all its unfinished runs. A service calls this at start-up."""
-    return [Run(handle) for handle in complete(_resume_runs(BLOCKING, flow, resolve_location(data, server)))]
+    return [Run(handle) for handle in complete(_resume_runs(BLOCKING, flow, resolve_location(data, server, namespace)))]
 
 
-async def aresume_runs(flow: Flow, *, data: Data = None, server: Server = None) -> list[AsyncRun]:
+async def aresume_runs(
+    flow: Flow, *, data: Data = None, server: Server = None, namespace: str | None = None
+) -> list[AsyncRun]:
     """Resume runs like `resume_runs`, under asyncio or Trio."""
-    return await _resume_runs(EVENT_LOOP, flow, resolve_location(data, server))
+    return await _resume_runs(EVENT_LOOP, flow, resolve_location(data, server, namespace))
 
 
 def shutdown() -> None:

@@ -10,3 +10,16 @@
 {{- if eq .Values.jobs.namespace .Release.Namespace }}
 {{- fail "`jobs.namespace` must differ from the release's namespace, where a Job could mount the members' keys" }}
 {{- end }}
+{{- with .Values.workers }}
+{{- if and .enabled .autoscaling.enabled (or (lt (int .replicas) 1) (gt (int .replicas) (int .autoscaling.maxReplicas))) }}
+{{- fail "with autoscaling, `workers.replicas` must be between 1 and `workers.autoscaling.maxReplicas`" }}
+{{- end }}
+{{- end }}
+{{- range $settings := list .Values.settings .Values.voters.settings .Values.workers.settings }}
+{{- range list "storage.directory" "storage.data_dir" "transport.listen_port" "transport.advertise_address" }}
+{{- $path := splitList "." . }}
+{{- if hasKey (get ($settings | default dict) (first $path) | default dict) (last $path) }}
+{{- fail (printf "remove `settings.%s`: the chart's volumes and Services determine it" .) }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -60,6 +60,7 @@ def show(
         note("no audit entry matches")
     else:
         note("there are no audit entries; only `graft serve` records them")
+        note("an upgraded cluster lists them after `graft member finalize-upgrade`")
 
 
 def _row(entry: Entry) -> list[Span]:
