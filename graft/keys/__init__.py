@@ -10,15 +10,15 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
+
+from graft.keys.names import ENVIRONMENT_PREFIX, KEYRING_FILE, STREAM_MAGIC
 
 if TYPE_CHECKING:
     from graft.config.encryption import EncryptionSettings
     from graft.keys.keyring import Keyring
 
-KEYRING_FILE: Final = "keys.json"
-ENVIRONMENT_PREFIX: Final = "GRAFT_ENCRYPTION__"
-STREAM_MAGIC: Final = b"GRAFTEN1"  # starts every file that `streams.py` writes
+__all__ = ["KEYRING_FILE", "STREAM_MAGIC", "awaits_encryption", "keyring_of", "settings_from_environment"]
 
 
 def keyring_of(data: Path) -> Keyring | None:

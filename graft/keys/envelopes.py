@@ -5,9 +5,11 @@ length (u16), wrapped data key, record (`cipher.py`)
 
 from __future__ import annotations
 
+import os
+
 from graft.config.encryption import EncryptionSettings
 from graft.keys.cipher import ID_BYTES, Cipher, decryption_error, derive, key_id
-from graft.keys.master import unwrap
+from graft.keys.master import unwrap, wrap
 
 
 class Envelopes:
@@ -17,6 +19,13 @@ class Envelopes:
         self._settings = settings
         self._ciphers: dict[bytes, Cipher] = {}
         self._active: tuple[bytes, Cipher] | None = None
+
+    @classmethod
+    def with_new_key(cls, settings: EncryptionSettings) -> Envelopes:
+        """Return a cipher with a data key that only its records store. Raises KeyUnavailable."""
+        envelopes, key = cls(settings), os.urandom(32)
+        envelopes.activate(key, *wrap(settings, [key]))
+        return envelopes
 
     def add(self, key: bytes) -> Cipher:
         """Make a data key available for decryption."""
@@ -28,7 +37,7 @@ class Envelopes:
         self._active = len(wrapped).to_bytes(2) + wrapped.encode(), self.add(key)
 
     def encrypt(self, data: bytes, context: bytes = b"") -> bytes:
-        assert self._active is not None, "only a keyring's envelopes can encrypt"
+        assert self._active is not None, "encryption needs an active key"
         prefix, cipher = self._active
         return prefix + cipher.encrypt(data, context)
 

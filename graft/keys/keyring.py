@@ -17,10 +17,10 @@ import msgspec
 from graft.config.encryption import EncryptionSettings
 from graft.errors import KeyUnavailable, StorageError
 from graft.files import read_file, sync_directory
-from graft.keys import KEYRING_FILE, settings_from_environment
 from graft.keys.cipher import Cipher, derive, key_id
 from graft.keys.envelopes import Envelopes
-from graft.keys.master import unwrap, wrap
+from graft.keys.master import read_settings, unwrap, wrap
+from graft.keys.names import KEYRING_FILE
 from graft.platform.disks import sync_file
 
 
@@ -143,13 +143,22 @@ def unlocked_keyring(data: Path) -> Keyring:
     """Return the keyring that this process has unlocked, or unlock it with the settings in the environment."""
     keyring = _unlocked.get(data.resolve())
     if keyring is None or keyring.stored[0].id != read_keys(data)[0].id:  # the directory may have been replaced
-        return open_keyring(data, settings_from_environment())
+        return open_keyring(data, read_settings(os.environ))
     return keyring
+
+
+def import_keyring(file: Path, data: Path) -> None:
+    """Give a new directory the keys in a copy of a keyring, and a new active key. Raises StorageError."""
+    _write_keys(data, _read_file(file))
+    open_keyring(data, read_settings(os.environ)).rotate()
 
 
 def read_keys(data: Path) -> list[StoredKey]:
     """Return a directory's wrapped keys, oldest first. Raises KeyUnavailable."""
-    file = data / KEYRING_FILE
+    return _read_file(data / KEYRING_FILE)
+
+
+def _read_file(file: Path) -> list[StoredKey]:
     try:
         return _decode_document(read_file(file)).keys
     except (OSError, ValueError, RecursionError) as error:

@@ -22,8 +22,9 @@ from graft.config.loader import TOP_LEVEL_KEYS, load
 from graft.config.sources import without_settings
 from graft.errors import KeyUnavailable
 from graft.files import read_file
-from graft.keys import ENVIRONMENT_PREFIX, vault
+from graft.keys import vault
 from graft.keys.cipher import NONCE_BYTES
+from graft.keys.names import ENVIRONMENT_PREFIX
 
 MIN_KEY_LENGTH: Final = 32
 COMMAND_TIMEOUT_SECONDS: Final = 30

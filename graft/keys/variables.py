@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
-from graft.keys import ENVIRONMENT_PREFIX
+from graft.keys.names import ENVIRONMENT_PREFIX
 
 if TYPE_CHECKING:
     from graft.config.encryption import EncryptionSettings

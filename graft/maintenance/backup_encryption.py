@@ -19,7 +19,7 @@ _READ_BYTES = 1 << 20
 
 
 class BackupEncoder:
-    """An encoder that encrypts a backup if the data directory is encrypted."""
+    """An encoder that encrypts a backup if the data directory is encrypted, or will be at its next start."""
 
     def __init__(self, data: Path | None) -> None:
         self._encryptor = None
@@ -27,6 +27,11 @@ class BackupEncoder:
             from graft.keys.streams import Encryptor
 
             self._encryptor = Encryptor(keyring.envelopes)
+        elif (settings := settings_from_environment()) is not None:
+            from graft.keys.envelopes import Envelopes
+            from graft.keys.streams import Encryptor
+
+            self._encryptor = Encryptor(Envelopes.with_new_key(settings))
 
     def update(self, chunk: bytes) -> bytes:
         return chunk if self._encryptor is None else self._encryptor.update(chunk)
@@ -38,11 +43,16 @@ class BackupEncoder:
         return self._encryptor.update(trailer) + self._encryptor.finish() + (trailer or bytes(TRAILER_BYTES))
 
 
+def is_encrypted_backup(path: Path) -> bool:
+    with open(path, "rb") as file:
+        return file.read(len(STREAM_MAGIC)) == STREAM_MAGIC
+
+
 @contextmanager
 def open_backup(path: Path) -> Iterator[BinaryIO]:
     """Open a backup's plaintext, with the master key from the environment. Reads may raise StorageError."""
     with open(path, "rb") as file:
-        if os.pread(file.fileno(), len(STREAM_MAGIC), 0) != STREAM_MAGIC:
+        if not is_encrypted_backup(path):
             yield file
             return
         from graft.keys.streams import as_file

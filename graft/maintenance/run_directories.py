@@ -8,7 +8,7 @@
 Both survive a restart of the member, and a hook uses those of the run that called it. They are removed when the run has
 succeeded and its hooks have finished. After any other end `graft retry` may need them: the scratch directory stays
 until the run is removed, and copies of bundles, which are large and can be unpacked again, for the latest few runs.
-An encrypted data directory retains no plaintext: it archives the scratch directory, and removes copies of bundles.
+An encrypted data directory retains no plaintext: it stores both as archives, for just as long.
 """
 
 from __future__ import annotations
@@ -51,11 +51,13 @@ class RunPaths:
     since_ns: int = 0  # the run's start on the file clock; 0 until its first attempt in this process
     unpacked: dict[str, int] = Factory(dict)  # bundle -> time when unpacking finished
     unpacking: trio.Lock = Factory(trio.Lock)
-    is_archived: bool = False  # attempts must wait for `RunDirectories.restore_scratch`
+    is_archived: bool = False  # attempts must wait for `RunDirectories.restore`
+    needs_archiving: bool = True  # no archiving has been scheduled since the directories were last used
 
     @property
-    def archive(self) -> str:
-        return self.scratch + ARCHIVE_SUFFIX
+    def archives(self) -> dict[str, str]:
+        """The path of each directory's encrypted archive."""
+        return {directory: directory + ARCHIVE_SUFFIX for directory in (self.bundles, self.scratch)}
 
 
 class RunDirectories(MemberObserver):
@@ -70,9 +72,10 @@ class RunDirectories(MemberObserver):
         for path in (*root.glob(f"{SCRATCH}/*"), *root.glob(f"{BUNDLES}/*")):
             if name := _NAME.fullmatch(path.name.removesuffix(LEDGER_SUFFIX).removesuffix(ARCHIVE_SUFFIX)):
                 paths = self._runs[int(name[1])] = self._paths(name[0])
-                if os.path.exists(paths.scratch):  # a crash left both
-                    Path(paths.archive).unlink(missing_ok=True)
-                paths.is_archived = os.path.exists(paths.archive)
+                for directory, archive in paths.archives.items():
+                    if os.path.exists(directory):  # a crash may have left both
+                        Path(archive).unlink(missing_ok=True)
+                paths.is_archived = any(map(os.path.exists, paths.archives.values()))
             else:  # partly removed, or shared by the runs of an earlier release
                 self._discard(str(path))
         self.state_replaced()
@@ -121,9 +124,11 @@ class RunDirectories(MemberObserver):
         with suppress(OSError):
             os.rmdir(paths.scratch)  # most are empty
         if run is not None and run.status != "succeeded":
-            if self._key:
-                self._remove_plaintext(number, paths)
-            elif os.path.exists(paths.bundles):
+            if self._key and paths.needs_archiving and any(map(os.path.exists, paths.archives)):
+                paths.is_archived, paths.needs_archiving = True, False
+                self._nursery.start_soon(self._archive, number, paths)
+                return
+            if os.path.exists(paths.bundles) or os.path.exists(paths.archives[paths.bundles]):
                 self._retain(number, paths)
                 return
             if paths.is_archived or os.path.exists(paths.scratch) or os.path.exists(paths.scratch + LEDGER_SUFFIX):
@@ -134,41 +139,40 @@ class RunDirectories(MemberObserver):
             self._discard(path)
         if paths.is_archived:
             paths.is_archived = False
-            self._discard(paths.archive)
+            for archive in paths.archives.values():
+                self._discard(archive)
 
-    def _remove_plaintext(self, number: int, paths: RunPaths) -> None:
-        paths.unpacked.clear()
-        self._discard(paths.bundles)
-        if not paths.is_archived and os.path.exists(paths.scratch):
-            paths.is_archived = True
-            self._nursery.start_soon(self._archive_scratch, number, paths)
-
-    async def _archive_scratch(self, number: int, paths: RunPaths) -> None:
-        from graft.maintenance.scratch_archive import write_archive
+    async def _archive(self, number: int, paths: RunPaths) -> None:
+        from graft.maintenance.directory_archive import write_archive
 
         with trio.CancelScope(shield=True):  # `graft run` exits as soon as its run has finished
             async with paths.unpacking:
                 if not paths.is_archived:  # already retried or removed
                     return
-                try:
-                    await trio.to_thread.run_sync(write_archive, paths.scratch, paths.archive, self._key)
-                except (OSError, RecursionError) as error:
-                    log.warning("%s cannot be encrypted, and stays plaintext: %s", paths.scratch, error)
-                else:
-                    self._discard(paths.scratch)
-        self.release(number)  # the run may have been removed meanwhile
+                self._retained.pop(number, None)  # an eviction now would leave a partial archive
+                paths.unpacked.clear()
+                for directory, archive in paths.archives.items():
+                    try:
+                        if os.access(directory, os.F_OK):
+                            await trio.to_thread.run_sync(write_archive, directory, archive, self._key, paths.scratch)
+                            self._discard(directory)
+                    except (OSError, RecursionError) as error:
+                        log.warning("%s cannot be encrypted, and stays plaintext: %s", directory, error)
+        self.release(number)
 
-    async def restore_scratch(self, paths: RunPaths) -> None:
-        """Decrypt an archived scratch directory. Raises StorageError."""
-        from graft.maintenance.scratch_archive import extract_archive
+    async def restore(self, paths: RunPaths) -> None:
+        """Decrypt a run's archived directories. Raises StorageError."""
+        from graft.maintenance.directory_archive import extract_archive
 
         async with paths.unpacking:
-            try:
-                if not os.access(paths.scratch, os.F_OK) and os.access(paths.archive, os.F_OK):
-                    await trio.to_thread.run_sync(extract_archive, paths.archive, paths.scratch, self._key)
-            except OSError as error:
-                raise translate(error, self._root / SCRATCH) from error
-            self._discard(paths.archive)
+            paths.needs_archiving = True
+            for directory, archive in paths.archives.items():
+                try:
+                    if not os.access(directory, os.F_OK) and os.access(archive, os.F_OK):
+                        await trio.to_thread.run_sync(extract_archive, directory, archive, self._key, paths.scratch)
+                except OSError as error:
+                    raise translate(error, Path(directory).parent) from error
+                self._discard(archive)
             paths.is_archived = False
 
     def _awaits_hooks(self, run: Run) -> bool:
@@ -182,6 +186,7 @@ class RunDirectories(MemberObserver):
             oldest = self._retained.pop(next(iter(self._retained)))
             oldest.unpacked.clear()
             self._discard(oldest.bundles)
+            self._discard(oldest.archives[oldest.bundles])
 
     def _discard(self, path: str) -> None:
         """Rename `path` immediately, since a retry may reuse it, and delete it in the background."""

@@ -97,7 +97,7 @@ class WorkspaceWorker:
         with self._waiting[assignment.key, assignment.token] as scope:
             try:
                 if paths.is_archived:
-                    await self._directories.restore_scratch(paths)
+                    await self._directories.restore(paths)
                 if bundle:
                     await self._ensure_unpacked(paths, bundle, self._owner_of(assignment.run_id))
             except GraftError as error:
@@ -111,7 +111,7 @@ class WorkspaceWorker:
         elif problem is None:
             self.start(assignment, settle)
         else:  # the attempt may succeed on another member
-            subject = "run's scratch directory" if paths.is_archived else "flow's bundle"
+            subject = "run's archived files" if paths.is_archived else "flow's bundle"
             title = f"cannot unpack the {subject}: {problem.message}"
             settle(
                 assignment,

@@ -23,6 +23,7 @@ from graft.errors import StoreCorrupt, UsageError
 from graft.files import check_regular, sync_directory
 from graft.ids import LOCAL_MEMBER
 from graft.interfaces import Change, Switch, Turn
+from graft.keys.keyring import import_keyring
 from graft.maintenance.backup_encryption import open_backup
 from graft.maintenance.backup_format import MAGIC, read_files
 from graft.maintenance.file_check import check_files, missing_files
@@ -56,8 +57,10 @@ class RestoreResult:
     is_damaged: bool = False
 
 
-def restore(file: Path, directory: Path) -> RestoreResult:
+def restore(file: Path, directory: Path, keys: Path | None = None) -> RestoreResult:
     """Restore the backup `file` into `directory`, which must be empty or absent.
+
+    `keys` is the keyring of an encrypted directory whose files or logs will be copied into the new one.
 
     Raises:
         UsageError: If `file` is not a backup or `directory` is not empty.
@@ -74,6 +77,9 @@ def restore(file: Path, directory: Path) -> RestoreResult:
         with open_backup(file) as backup:
             header = _read_header(file, backup)
             shutil.rmtree(staging, ignore_errors=True)
+            if keys is not None:
+                staging.mkdir(0o700, parents=True)
+                import_keyring(keys, staging)
             restored = _restore_state(staging, header, decode(backup.read))
             restored = _restore_artifacts(staging, restored, backup)
         os.rename(staging, directory)  # also replaces an empty directory

@@ -221,3 +221,12 @@ def test_streams_detect_truncation_and_extension(size):
     for damaged in (stored[:-16], stored[:-17], stored + b"x"):
         with pytest.raises(StoreCorrupt):
             list(decrypt_stream(cipher, io.BytesIO(damaged)))
+
+
+def test_a_backup_is_encrypted_before_its_directory_is(tmp_path, restart):
+    restart(key=OLD)
+    encoder = BackupEncoder(tmp_path)
+    (tmp_path / "backup").write_bytes(encoder.update(MARKER) + encoder.finish())
+    assert not is_exposed(tmp_path)
+    with open_backup(tmp_path / "backup") as backup:
+        assert backup.read() == MARKER

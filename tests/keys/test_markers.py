@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import shutil
 import subprocess
 import sys
 
@@ -115,6 +116,19 @@ output_path = "$GRAFT_SCRATCH/out"
     graft(flow, "retry", "one", code=1)
 
 
+def test_separately_copied_files_and_logs_are_restored_with_their_keys(tmp_path, flow):
+    flow.write_text(f'nodes.write = {{ run = "echo {MARKER} | tee out", artifacts = ["out"] }}')
+    graft(flow, "run", "flow.toml", "--id", "one")
+    graft(flow, "backup", "state.backup", "--no-files")
+    old = (tmp_path / "data").rename(tmp_path / "old")
+    graft(flow, "restore", "state.backup", "../data", "--keys", "../old/keys.json")
+    for name in ("files", "logs"):
+        shutil.copytree(old / name, tmp_path / "data" / name, dirs_exist_ok=True)
+    assert MARKER in graft(flow, "logs", "one")
+    graft(flow, "artifacts", "one", "get", "write", "--to", "downloads")
+    assert (flow.parent / "downloads/out").read_text() == f"{MARKER}\n"
+
+
 @pytest.fixture
 def location():
     with s3_bucket("markers") as url:
@@ -137,7 +151,7 @@ async def test_a_cluster_leaves_no_marker_in_its_directories_bucket_or_backup(tm
         assert f"TEXT={MARKER}" in logs
         assert KEY not in logs
         await client.backup(backup)
-        await until(lambda: not list(root.glob("*/bundles/*")))
+        await until(lambda: all(path.suffix == ".encrypted" for path in root.glob("*/bundles/*")))
     assert not files_with_marker(root)
     assert MARKER.encode() not in backup.getvalue()
     store = connect(location, "storage.files")

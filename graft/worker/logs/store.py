@@ -181,12 +181,13 @@ class StepLog:
         if self._closed or not self._open():
             return
         assert self._fd is not None
-        is_full = len(data) > self._remaining
+        size = len(data) if self._encryptor is None else self._encryptor.stored_size(data)
+        is_full = size > self._remaining
         if is_full:
             data = data[: data.rfind(b"\n", 0, self._remaining) + 1] + self._full_note("step", self._max_bytes)
-        elif self._run is not None and not self._run.reserve(len(data)):
+        elif self._run is not None and not self._run.reserve(size):
             is_full, data = True, self._full_note("run", self._run.max_bytes)
-        self._remaining -= len(data)
+        self._remaining -= size
         try:
             if self._encryptor is not None:
                 self._encryptor.append(data)
@@ -201,7 +202,7 @@ class StepLog:
         """Overwrite the last lines with a notice that the disk is full."""
         self._closed = True
         if self._key:
-            return  # overwriting would reuse the keystream
+            return  # readers skip a torn frame
         note = self._graft_line("no space left on the disk; further output is discarded")
         size = os.fstat(fd).st_size
         start = max(0, size - TAIL_BYTES)

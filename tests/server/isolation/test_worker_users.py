@@ -101,7 +101,16 @@ async def test_steps_have_their_user_and_no_capabilities(run, namespace, uid):
 
 async def test_a_step_can_access_nothing_of_the_member_or_another_namespace(run, home):
     writer = "nodes.w = { run = 'echo x | tee f $GRAFT_SCRATCH/f', output = 'file', output_path = 'f' }\n"
-    await run("default", writer + "nodes.z = { run = 'false', needs = ['w'] }", status="failed")
+
+    async def inspect(client, run_id):  # a finished run's directories would be archived
+        await until(client.inbox)
+        await check_inaccessible(run, home)
+        await client.cancel(run_id)
+
+    await run("default", writer + "nodes.z = { wait = 'signal', needs = ['w'] }", meanwhile=inspect, status="cancelled")
+
+
+async def check_inaccessible(run, home):
     data = home / "data"
     paths = [data, *home.glob("certs/*.key"), *(path for path in data.rglob("*") if path.lstat().st_uid != TEAM)]
     paths = [path for path in paths if not path.is_relative_to(data / f"files-{TEAM}")]
@@ -161,3 +170,13 @@ async def test_the_member_reads_logs_and_stops_steps(run):
         await until(lambda: not start_time(pid))
 
     await run("team", shell("echo $$; exec sleep 600"), meanwhile=cancel, status="cancelled")
+
+
+async def test_a_retry_can_modify_the_archived_files_of_its_run(run, home):
+    async def retry(client, run_id):
+        assert (await client.wait(run_id)).status == "failed"
+        await until(lambda: not list(home.glob("data/*/*/tries")))
+        await client.retry(run_id)
+
+    script = "echo x | tee -a tries >> $GRAFT_SCRATCH/tries; mkdir first && exit 1; cat tries $GRAFT_SCRATCH/tries"
+    assert await run("team", shell(f"{script}; stat -c %u:%a ."), meanwhile=retry) == [*"xxxx", f"{TEAM}:700"]

@@ -13,6 +13,7 @@ from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
 from graft.cli.render.terminal import note, out_json
 from graft.errors import UsageError
+from graft.maintenance.backup_encryption import is_encrypted_backup
 from graft.maintenance.backup_format import FileCounts, read_file_counts
 from graft.plan.quantities import render_size
 from graft.sdk.backups import back_up_offline, download_backup, open_backup_file
@@ -52,6 +53,8 @@ def command(file: str, no_files: bool, as_json: bool, location: Location) -> Non
             size = back_up_offline(require_data_directory(location.data), path, with_files=not no_files)
     except OSError as error:
         raise UsageError(f"{error.filename or file} cannot be written: {error.strerror or error}") from error
+    if no_files and is_encrypted_backup(path):
+        note("warning: a copy of encrypted files is unreadable without keys.json from the same data directory")
     tally = read_file_counts(path) or FileCounts(0, 0)
     if as_json:
         out_json({"file": str(path), "bytes": size, "files": tally.files, "missing": tally.missing})
@@ -66,8 +69,9 @@ def command(file: str, no_files: bool, as_json: bool, location: Location) -> Non
 @click.argument("file", metavar="FILE")
 @click.argument("directory", metavar="DIR")
 @click.option("--files", "only_files", is_flag=True, help="Only restore stored files that DIR is missing.")
+@click.option("--keys", metavar="FILE", help="The keys.json of encrypted files or logs that you will copy into DIR.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def restore(file: str, directory: str, only_files: bool, as_json: bool) -> int:
+def restore(file: str, directory: str, only_files: bool, keys: str | None, as_json: bool) -> int:
     """Restore the backup FILE to the data directory DIR, which must be empty or absent.
 
     The directory becomes the first member of a new cluster, with all the old runs. `graft serve` continues unfinished
@@ -79,6 +83,8 @@ def restore(file: str, directory: str, only_files: bool, as_json: bool) -> int:
     """
     from graft.server.restore import restore, restore_files
 
+    if only_files and keys:
+        raise UsageError("--keys cannot be combined with --files", hint="an existing directory keeps its keys")
     if only_files:
         count, missing = restore_files(Path(file), require_data_directory(directory))
         if as_json:
@@ -86,7 +92,7 @@ def restore(file: str, directory: str, only_files: bool, as_json: bool) -> int:
         else:
             note(f"restored {_files(count)} to {directory}" + (f"; {file} lacks {missing} more" if missing else ""))
         return exit_codes.FAILED if missing else exit_codes.SUCCEEDED
-    restored = restore(Path(file), Path(directory))
+    restored = restore(Path(file), Path(directory), Path(keys) if keys else None)
     if as_json:
         out_json(
             {"directory": directory, "runs": restored.runs, "log_index": restored.applied, "made_by": restored.made_by}
@@ -94,6 +100,8 @@ def restore(file: str, directory: str, only_files: bool, as_json: bool) -> int:
         )
     else:
         _print_restored(restored, directory)
+    if restored.missing and not restored.has_files and not keys and is_encrypted_backup(Path(file)):
+        note("warning: to read encrypted files that you copy in, restore again with `--keys` and their keys.json")
     return exit_codes.FAILED if restored.is_damaged else exit_codes.SUCCEEDED
 
 
