@@ -107,7 +107,12 @@ async def test_a_step_can_access_nothing_of_the_member_or_another_namespace(run,
         await check_inaccessible(run, home)
         await client.cancel(run_id)
 
-    await run("default", writer + "nodes.z = { wait = 'signal', needs = ['w'] }", meanwhile=inspect, status="cancelled")
+    await run(
+        "default",
+        writer + "nodes.z = { wait = 'approval', ask = 'ok?', needs = ['w'] }",
+        meanwhile=inspect,
+        status="cancelled",
+    )
 
 
 async def check_inaccessible(run, home):
