@@ -10,6 +10,7 @@ from inspect import isasyncgenfunction, iscoroutinefunction, isfunction
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 
 from graft.api.deployments import Deploy
@@ -17,7 +18,7 @@ from graft.api.starts import Start
 from graft.embedded.engine import Embedded, open_embedded
 from graft.engine.graph import Requirements
 from graft.engine.state import State
-from graft.errors import UnknownRun
+from graft.errors import GraftError, UnknownRun
 from graft_dsl import compile_text
 from tests.support.images import image
 from tests.support.waiting import until
@@ -36,11 +37,18 @@ value = "${ 1 + 1 }"
 """
 SHORT = "graft = 1\nname = 'short'\n[nodes.one]\nvalue = '${ 1 }'\n"
 
+
+def check_signal(graft, run):
+    with pytest.raises(GraftError):
+        graft.check_signal(run, "value", 1)
+
+
 READS: dict[str, Callable[[Embedded, str], Any]] = {
     "artifacts": lambda graft, run: graft.artifacts(run),
     "active_runs": lambda graft, run: graft.active_runs(),
     "audit_page": lambda graft, run: graft.audit_page("changes"),
     "cached": lambda graft, run: graft.cached(),
+    "check_signal": check_signal,
     "deployment": lambda graft, run: graft.deployment("short"),
     "deployments": lambda graft, run: graft.deployments(),
     "events": lambda graft, run: list(graft.events(run)),

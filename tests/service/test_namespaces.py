@@ -16,6 +16,7 @@ from graft.api.starts import Start
 from graft.embedded.engine import open_embedded
 from graft.errors import PlanError, StoreCorrupt, UnknownRun, UsageError
 from graft.maintenance.blob_claims import release_claims
+from graft.maintenance.retention import Pruner
 from graft.plan import encode
 from graft.plan.spilled import INLINE_BYTES, spill
 from graft.service.local import LocalService
@@ -55,7 +56,8 @@ async def test_retention_spares_a_flow_of_the_same_name(tmp_path):
             await run(default, VALUE, run_id=run_id)
         for run_id in "abc":
             await run(team, "retention = { keep = 1 }\n" + VALUE, run_id=run_id)
-        await until(lambda: engine.run_ids() == ["team^c", "b", "a"])
+        await Pruner(engine.host).prune()
+        assert engine.run_ids() == ["team^c", "b", "a"]
         query = RunQuery(name="f", where=("compare", ("var", "name"), (("==", ("const", "f")),)))
         assert [[found.run_id async for found in s.find(query)] for s in (default, team)] == [["b", "a"], ["c"]]
         with pytest.raises(UnknownRun):
