@@ -1,4 +1,3 @@
-
 import pytest
 
 from tests.executors.slurm.servers import is_available, open_slurm
