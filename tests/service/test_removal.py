@@ -61,12 +61,11 @@ async def test_every_member_removes_the_run(base: Path) -> None:
                 node.member.runs.run_view("gone1")
             assert node.member.runs.run_ids() == ["live"]
         # Every member sweeps their data, and drops the unused plan.
-        await until(lambda: all(len(node.store.scan("plans")) == 1 for node in cluster.running))
-        await cluster.settled()
-        (number,) = {int.from_bytes(key, "big") for key, _ in leader.store.scan("live")}
+        number = leader.member.runs.number_of(live)
         stores = [node.store for node in cluster.running]  # the state lags behind the log
         await until(lambda: all(runs_in(store) == {run_key(number)} for store in stores))
-        await until(lambda: all(len(store.scan("keys")) == 1 for store in stores))
+        await until(lambda: all(len(store.scan("keys")) == len(store.scan("plans")) == 1 for store in stores))
+        await cluster.settled()
         # The plan is no longer registered, and the id is free.
         again = await cluster.start(SHORT, other, run_id="gone1")
         assert (await cluster.end(other, again)).status == "succeeded"
