@@ -14,7 +14,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
 NAMES = {contract["id"]: contract["name"] for contract in CONTRACTS}
-PURE = {"errors", "ids", "plan", "expressions", "raft", "engine"}
+PURE = {"errors", "ids", "namespaces", "plan", "expressions", "raft", "engine"}
 
 # (file to plant in, the line, the contract that must break). The other contracts may break too.
 BREACHES = [

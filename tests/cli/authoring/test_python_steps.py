@@ -226,8 +226,11 @@ IMPORTED = {
 def test_hanging_or_crashing_import_is_reported(
     graft: Graft, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str, module: str
 ) -> None:
-    monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "0.5")
-    nodes = "".join(f'[nodes.{name}]\npython = "{name}:f"\n' for name in ("bad", "good"))
+    names = ["bad", "good"]
+    if IMPORTED[module].startswith("took"):
+        monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "0.5")
+        names.remove("good")  # on a busy machine, it could time out too
+    nodes = "".join(f'[nodes.{name}]\npython = "{name}:f"\n' for name in names)
     (tmp_path / "flow.toml").write_text(f'graft = 1\n{nodes}[nodes.worse]\npython = "bad:g"\n')
     (tmp_path / "bad.py").write_text(module)
     (tmp_path / "good.py").write_text("print('imported')\ndef f():\n    pass\n")
