@@ -1,4 +1,4 @@
-"""What operators and teams are told about an incomplete set-up."""
+"""Warnings and hints for an incomplete set-up."""
 
 import tempfile
 from pathlib import Path
