@@ -32,7 +32,7 @@ class WorkerSettings:
 
 @frozen
 class NamespacePolicy:
-    """Where and as whom the steps of a namespace run."""
+    """The user, environment and allowed executors of a namespace."""
 
     user: str = ""
     environment: Mapping[str, str] = field(factory=dict, repr=False)
