@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -52,6 +52,7 @@ class Process:
     is_stopped: bool = False
     limit: int | None = None  # maximum file size in bytes, if any
     arguments: list[str] = Factory(list)
+    settings: dict[str, Any] = Factory(dict)  # override those of the fleet
     peers: list[str] | None = None  # overrides the configured peer addresses
 
 
@@ -112,7 +113,7 @@ class Fleet:
             "transport.advertise_address": process.address,
             "resources.worker_environment": "PATH,HOME,PYTHONPATH,CHAOS_MEMBER",
         }
-        words += [f"--set={key}={value}" for key, value in settings.items()]
+        words += [f"--set={key}={value}" for key, value in (settings | process.settings).items()]
         return [sys.executable, "-m", "graft", "serve", *words, *process.arguments]
 
     def kill(self, id: str) -> None:
@@ -196,6 +197,9 @@ class Fleet:
     def client(self, *ids: str, patience_seconds: float = 30.0, role: str = "operator") -> graft.Client:
         """Return a client for the given members, or for all of them by default."""
         addresses = [f"127.0.0.1:{self.processes[id].port}" for id in ids or self.processes]
+        return self.client_at(*addresses, patience_seconds=patience_seconds, role=role)
+
+    def client_at(self, *addresses: str, patience_seconds: float = 30.0, role: str = "operator") -> graft.Client:
         security = None
         if self.certificates is not None:
             security = ClientSecurity(self.certificates.clients[role], NAME)
@@ -319,7 +323,7 @@ async def open_fleet(
         keyed = {key if "." in key else f"engine.{key}": value for key, value in settings.items()}
         fleet = Fleet(base, ids, keyed, relays, plaintext)
         if relays is not None:
-            relays.whose = lambda port: owner(port, fleet)
+            relays.whose = lambda port, relay_port: owner(port, relay_port, fleet)
         try:
             for id in fleet.founders:
                 await fleet.add(id)
@@ -339,9 +343,9 @@ async def open_fleet(
         nursery.cancel_scope.cancel()
 
 
-def owner(port: int, fleet: Fleet) -> str | None:
-    """Return the member that owns a local port, or None for any other process."""
-    inode = _inode(port)
+def owner(port: int, remote_port: int, fleet: Fleet) -> str | None:
+    """Return the member that owns a connection, or None for any other process."""
+    inode = _inode(port, remote_port)
     if inode is None:
         return None
     wanted = f"socket:[{inode}]"
@@ -351,20 +355,22 @@ def owner(port: int, fleet: Fleet) -> str | None:
     return None
 
 
-def _inode(port: int) -> str | None:
+def _inode(port: int, remote_port: int) -> str | None:
     with open("/proc/net/tcp") as table:
         for line in table:
             fields = line.split()
-            if fields[1].endswith(f":{port:04X}") and fields[9] != "0":
+            if fields[1].endswith(f":{port:04X}") and fields[2].endswith(f":{remote_port:04X}") and fields[9] != "0":
                 return fields[9]
     return None
 
 
 def _holds(pid: int, wanted: str) -> bool:
-    try:
-        return any(os.readlink(f"/proc/{pid}/fd/{name}") == wanted for name in os.listdir(f"/proc/{pid}/fd"))
-    except OSError:
-        return False
+    with suppress(OSError):
+        for name in os.listdir(f"/proc/{pid}/fd"):
+            with suppress(OSError):  # closed since the listing
+                if os.readlink(f"/proc/{pid}/fd/{name}") == wanted:
+                    return True
+    return False
 
 
 def cpu_seconds(pid: int) -> float:

@@ -1,18 +1,20 @@
-"""TCP relays between members that can be cut in each direction independently.
+"""TCP relays between members that can be delayed or cut in each direction independently.
 
 Members advertise their relay's address, so all peer traffic passes through it. The caller is identified by its source
 port (`whose`). A cut link stalls data rather than losing it. Healing resumes delivery, or closes the connection if
-`drop` is set.
+`drop` is set. A delay shifts each chunk by the same time, so it adds latency without limiting the message rate.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 import trio
 from attrs import define
 
 CHUNK = 1 << 16
+WINDOW_CHUNKS = 256  # in flight per direction, before the sender feels backpressure
 
 
 @define(eq=False)
@@ -29,21 +31,25 @@ class Relays:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
-        self.whose: Callable[[int], str | None] = lambda port: None
+        self.whose: Callable[[int, int], str | None] = lambda port, relay_port: None
+        self.delay_seconds: Callable[[str | None, str | None], float] = lambda sender, receiver: 0.0
         self._cut: set[tuple[str, str]] = set()  # (from, to)
         self._changed = trio.Event()
         self._links: set[_Link] = set()
-        self._listening: dict[str, trio.CancelScope] = {}
+        self._listening: dict[tuple[str | None, str], trio.CancelScope] = {}
 
-    async def add(self, target: str, port: int) -> str:
-        """Start a relay to `target` on `port`, replacing any previous one, and return its address."""
+    async def add(self, target: str, port: int, source: str | None = None) -> str:
+        """Start a relay to `target` on `port`, replacing any previous one, and return its address.
+
+        With `source`, the relay is an additional one, whose callers all count as `source`.
+        """
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        if target in self._listening:
-            self._listening[target].cancel()
-        scope = self._listening[target] = trio.CancelScope()
+        if (source, target) in self._listening:
+            self._listening[source, target].cancel()
+        scope = self._listening[source, target] = trio.CancelScope()
 
         async def handle(stream: trio.SocketStream) -> None:
-            await self._relay(stream, target, port)
+            await self._relay(stream, source, target, port)
 
         async def listen() -> None:
             with scope:
@@ -77,12 +83,13 @@ class Relays:
         self._changed.set()
         self._changed = trio.Event()
 
-    async def _relay(self, dialled: trio.SocketStream, target: str, port: int) -> None:
-        source = self.whose(dialled.socket.getpeername()[1])
+    async def _relay(self, dialled: trio.SocketStream, source: str | None, target: str, port: int) -> None:
         link = _Link(source, target, trio.CancelScope())
         self._links.add(link)
         try:
             async with dialled:
+                ports = dialled.socket.getpeername()[1], dialled.socket.getsockname()[1]
+                source = link.source = source or self.whose(*ports)
                 with link.scope:
                     await self._passes(source, target)  # connecting over a cut link hangs too
                     async with await trio.open_tcp_stream("127.0.0.1", port) as there, trio.open_nursery() as nursery:
@@ -101,13 +108,23 @@ class Relays:
         receiver: str | None,
         both: trio.CancelScope,
     ) -> None:
-        try:
-            while data := await source.receive_some(CHUNK):
-                await self._passes(sender, receiver)
-                await target.send_all(data)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass
-        both.cancel()
+        sent, in_flight = trio.open_memory_channel[tuple[float, bytes]](WINDOW_CHUNKS)
+
+        async def receive() -> None:
+            with sent, suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+                while data := await source.receive_some(CHUNK):
+                    await self._passes(sender, receiver)
+                    await sent.send((trio.current_time() + self.delay_seconds(sender, receiver), data))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(receive)
+            with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+                async for arrival, data in in_flight:
+                    if arrival > trio.current_time():
+                        await trio.sleep_until(arrival)
+                    await self._passes(sender, receiver)
+                    await target.send_all(data)
+            both.cancel()
 
     async def _passes(self, sender: str | None, receiver: str | None) -> None:
         while (sender, receiver) in self._cut:
