@@ -35,7 +35,7 @@ TIMESTAMPS: Final = frozenset(
 )  # Unix time in milliseconds
 HEXADECIMAL: Final = frozenset({"incarnation", "state_hash"})  # too large for many JSON parsers
 NULL_IF_EMPTY: Final = frozenset(
-    {"paused", "schedule", "member", "item", "cluster", "leader", "address", "zone", "match", "started_by"}
+    {"paused", "schedule", "member", "item", "cluster", "leader", "address", "zone", "region", "match", "started_by"}
 )
 OMITTED: Final = frozenset(
     {"idle", "is_left", "plan", "plan_hash", "flow_base", "steps", "counts"}  # run fields; steps are separate objects

@@ -55,6 +55,7 @@ class MemberView:
         resources: Its machine resources, in the units of `graft.plan.amounts`.
         taken: The part of `resources` that running steps hold.
         executors: The names of its configured executors.
+        hourly_cost: Its `resources.hourly_cost`, or 0 if it declares none.
     """
 
     id: str
@@ -75,6 +76,8 @@ class MemberView:
     resources: Mapping[str, int] = Factory(dict)
     taken: Mapping[str, int] = Factory(dict)
     executors: tuple[str, ...] = ()
+    region: str = ""
+    hourly_cost: float = 0.0
 
 
 @frozen

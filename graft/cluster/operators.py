@@ -79,6 +79,8 @@ class ClusterOperators:
                     resources=dict(record.resources),
                     taken=host.engine.state.ledger.machines.used(server.id),
                     executors=record.executors,
+                    region=record.region,
+                    hourly_cost=record.hourly_cost / 1_000_000,
                 )
             )
         return tuple(views)

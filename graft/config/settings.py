@@ -52,6 +52,7 @@ TCP = "tcp"
 
 is_name = matches(NAME, "1 to 63 letters, digits, '.', '_' or '-', beginning and ending with a letter or digit")
 is_port = between(0, 65535)
+is_region = matches(rf"({NAME})?", "a region name such as eu-west-1")
 is_address = matches(rf"({ADDRESS})?", "an address such as graft-0.example.org:7400")
 is_host = matches(r"[0-9A-Fa-f:.%a-z]+|[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?", "an IP address or a host name")
 is_peer = matches(rf"({NAME}=)?{ADDRESS}", "an address such as 10.0.0.1:7400, or graft-0=10.0.0.1:7400")
@@ -339,6 +340,14 @@ class ResourcesSettings:
     )
     labels: Mapping[str, str] = setting({}, 'Labels for `runs_on`, such as `{ gpu = "a100" }`.', reload=True)
     zone: str = setting("", "The member's zone. Steps prefer members in the same zone.", reload=True)
+    region: str = setting("", "The member's region, such as `eu-west-1`.", reload=True, check=is_region, kw_only=True)
+    hourly_cost: float = setting(
+        0,
+        "What the member costs per hour, in one currency for the whole cluster. Steps prefer cheaper members.",
+        reload=True,
+        check=between(0, 10**9),
+        kw_only=True,
+    )
     worker_processes: int = setting(
         0, "Number of worker processes. 0 means one per CPU, up to 4.", check=between(0, 256)
     )
@@ -394,6 +403,13 @@ class EngineSettings:
         False,
         'Let the leader serve `graft.Client(..., read="lease")` without a quorum round trip while its leader lease '
         "is valid. Must be the same on all members.",
+        kw_only=True,
+    )
+    leader_region: str = setting(
+        "",
+        "The region that the leader moves to when it has a healthy voter. A majority of the voters must agree.",
+        reload=True,
+        check=is_region,
         kw_only=True,
     )
     stop_grace: Seconds = setting(

@@ -112,6 +112,9 @@ class RegisterMember(Command):
     resources: tuple[tuple[str, int], ...] = ()  # machine capacity (`graft.plan.amounts`)
     origin: str = ""  # `DIRECTORY:TAG`: identifies its data directory and its processes (`graft.engine.orphans`)
     executors: tuple[str, ...] = ()  # see `Member.executors`
+    region: str = ""
+    hourly_cost: int = 0  # in millionths
+    leader_region: str = ""  # the region in which this member wants the leader
 
 
 class AttemptSettled(Command):
@@ -575,6 +578,7 @@ RESOURCES_SINCE: Final = 5
 DECIDED_SINCE: Final = 6
 LEADER_SINCE: Final = 10
 BACKFILL_SINCE: Final = 11
+REGIONS_SINCE: Final = 11
 FIELDS_SINCE: Final = 3
 _NEW_FIELDS: Final = {
     "given_items": FIELDS_SINCE,
@@ -596,6 +600,7 @@ _NEW_FIELDS: Final = {
     **dict.fromkeys(("started_by", "audit"), SINCE[AppendAudit]),
     "origin": SINCE[ConfirmStopped],
     "executors": SINCE[ReportJobs],
+    **dict.fromkeys(("region", "hourly_cost", "leader_region"), REGIONS_SINCE),
 }
 """The cluster version that added each field to an existing command. Older releases ignore such fields."""
 

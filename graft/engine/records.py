@@ -349,6 +349,9 @@ class Member(Record):
     resources: tuple[tuple[str, int], ...] = ()  # machine capacity (`graft.plan.amounts`)
     origin: str = ""  # see `RegisterMember`
     executors: tuple[str, ...] = ()  # names of external executors
+    region: str = ""
+    hourly_cost: int = 0  # in millionths
+    leader_region: str = ""  # see `RegisterMember`
 
     def key(self) -> bytes:
         return self.id.encode()

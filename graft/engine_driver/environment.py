@@ -39,6 +39,9 @@ class Offer:
     version: int = 1
     resources: Mapping[str, int] = Factory(dict)
     executors: tuple[str, ...] = (MOCK_EXECUTOR,)  # see `Member.executors`; real ones need `Host.job_runner`
+    region: str = ""
+    hourly_cost: int = 0  # in millionths
+    leader_region: str = ""  # see `RegisterMember`
 
 
 def machine_capacity(cpu: float = 0, memory: int = 0) -> dict[str, int]:

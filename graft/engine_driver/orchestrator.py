@@ -33,6 +33,7 @@ from graft.engine import (
 )
 from graft.engine.commands import (
     CLUSTER_VERSION,
+    REGIONS_SINCE,
     RESOURCES_SINCE,
     SINCE,
     Command,
@@ -173,6 +174,9 @@ class Orchestrator:
             tuple(sorted(offer.resources.items())) if version >= RESOURCES_SINCE else (),
             self.origin if version >= SINCE[ConfirmStopped] else "",
             offer.executors if version >= SINCE[ReportJobs] else (),
+            offer.region if version >= REGIONS_SINCE else "",
+            offer.hourly_cost if version >= REGIONS_SINCE else 0,
+            offer.leader_region if version >= REGIONS_SINCE else "",
             **self.time.stamp(),
         )
 

@@ -9,6 +9,8 @@ import os
 from pathlib import Path
 from typing import Final
 
+from attrs import evolve
+
 from graft import raft
 from graft.cluster.lease_times import LeaseTimes
 from graft.config import Settings
@@ -111,11 +113,20 @@ def run_retention(settings: Settings) -> RunRetention:
 
 def member_capacity(settings: Settings, address: str) -> Offer:
     resources = settings.resources
+    offer = Offer(
+        (("*", 0),),
+        address,
+        dict(resources.labels),
+        zone=resources.zone,
+        version=VERSION,
+        region=resources.region,
+        hourly_cost=round(resources.hourly_cost * 1_000_000),
+        leader_region=settings.engine.leader_region,
+    )
     if "executor" not in resources.roles:
-        return Offer((("*", 0),), address, dict(resources.labels), (), resources.zone, VERSION)
+        return offer
     machine = machine_capacity(resources.cpu, resources.memory) | dict(resources.devices)
-    executors = tuple(sorted(settings.executors))
-    return Offer(resources.kinds(), address, dict(resources.labels), (), resources.zone, VERSION, machine, executors)
+    return evolve(offer, slots=resources.kinds(), resources=machine, executors=tuple(sorted(settings.executors)))
 
 
 def worker_settings(settings: Settings, directory: Path) -> WorkerSettings:

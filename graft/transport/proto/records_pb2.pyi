@@ -278,7 +278,7 @@ class ClusterStatus(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., member: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., first_index: _Optional[int] = ..., last_index: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., state_hash: _Optional[int] = ..., cluster_version: _Optional[int] = ..., store_used_bytes: _Optional[int] = ..., store_quota_bytes: _Optional[int] = ..., has_quorum: _Optional[bool] = ..., graft_version: _Optional[str] = ..., live_runs: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., metrics: _Optional[_Mapping[str, float]] = ...) -> None: ...
 
 class MemberView(_message.Message):
-    __slots__ = ("id", "incarnation", "role", "address", "live", "draining", "labels", "node_types", "zone", "slots", "used", "match", "version", "unknown", "heard_seconds", "resources", "taken", "executors")
+    __slots__ = ("id", "incarnation", "role", "address", "live", "draining", "labels", "node_types", "zone", "slots", "used", "match", "version", "unknown", "heard_seconds", "resources", "taken", "executors", "region", "hourly_cost")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -332,6 +332,8 @@ class MemberView(_message.Message):
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
     TAKEN_FIELD_NUMBER: _ClassVar[int]
     EXECUTORS_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    HOURLY_COST_FIELD_NUMBER: _ClassVar[int]
     id: str
     incarnation: int
     role: str
@@ -350,7 +352,9 @@ class MemberView(_message.Message):
     resources: _containers.ScalarMap[str, int]
     taken: _containers.ScalarMap[str, int]
     executors: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, id: _Optional[str] = ..., incarnation: _Optional[int] = ..., role: _Optional[str] = ..., address: _Optional[str] = ..., live: _Optional[bool] = ..., draining: _Optional[bool] = ..., labels: _Optional[_Mapping[str, str]] = ..., node_types: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., slots: _Optional[_Mapping[str, int]] = ..., used: _Optional[_Mapping[str, int]] = ..., match: _Optional[int] = ..., version: _Optional[int] = ..., unknown: _Optional[bool] = ..., heard_seconds: _Optional[float] = ..., resources: _Optional[_Mapping[str, int]] = ..., taken: _Optional[_Mapping[str, int]] = ..., executors: _Optional[_Iterable[str]] = ...) -> None: ...
+    region: str
+    hourly_cost: float
+    def __init__(self, id: _Optional[str] = ..., incarnation: _Optional[int] = ..., role: _Optional[str] = ..., address: _Optional[str] = ..., live: _Optional[bool] = ..., draining: _Optional[bool] = ..., labels: _Optional[_Mapping[str, str]] = ..., node_types: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., slots: _Optional[_Mapping[str, int]] = ..., used: _Optional[_Mapping[str, int]] = ..., match: _Optional[int] = ..., version: _Optional[int] = ..., unknown: _Optional[bool] = ..., heard_seconds: _Optional[float] = ..., resources: _Optional[_Mapping[str, int]] = ..., taken: _Optional[_Mapping[str, int]] = ..., executors: _Optional[_Iterable[str]] = ..., region: _Optional[str] = ..., hourly_cost: _Optional[float] = ...) -> None: ...
 
 class ChangeResult(_message.Message):
     __slots__ = ("index", "text")

@@ -47,6 +47,8 @@ class ClusterMember:
     role: str
     address: str
     zone: str
+    region: str
+    hourly_cost: float
     is_leader: bool
     live: bool | None
     draining: bool
@@ -128,6 +130,8 @@ def _member(member: MemberView, leader: str, newest: int) -> ClusterMember:
         role=member.role,
         address=member.address,
         zone=member.zone,
+        region=member.region,
+        hourly_cost=member.hourly_cost,
         is_leader=member.id == leader,
         live=None if member.unknown else member.live,
         draining=member.draining,
