@@ -18,6 +18,7 @@ from graft.cluster.changes import MembershipChanges
 from graft.cluster.clocks import ClockSync, ClusterClock
 from graft.cluster.drivers import ClusterSubmitter, GrantorDriver, LeaseDriver
 from graft.cluster.followers import Followers
+from graft.cluster.leader_region import LeaderPreference
 from graft.cluster.lease_times import LeaseTimes
 from graft.cluster.rollback_detection import RollbackNotices
 from graft.engine.commands import DrainMember, ForgetMember, MemberDown, SetClusterConfig, needed_version
@@ -150,6 +151,7 @@ class ClusterMember:
         grantor = GrantorDriver(host, self.rpc, environment.clock, times)
         self.changes = MembershipChanges(host, self.rpc)
         self.followers = Followers(host, self.rpc)
+        self._preference = LeaderPreference(environment.config.election_timeout_seconds)
         RollbackNotices(host, self.rpc)
         StarvationLog(host.driver, environment.clock)
         self._version, self._is_new = environment.config.max_version, False
@@ -177,7 +179,7 @@ class ClusterMember:
 
         A new cluster takes its first leader's limits and the newest version that its founders support, as there is
         nothing to downgrade to. Stale member records are dropped: they remain after a removal, a restore, a quorum
-        recovery, or the adoption of a `graft run` directory.
+        recovery, or the adoption of a `graft run` directory. Leadership moves to the preferred region.
         """
         host = self.host
         if host.engine.state.meta.config is None:
@@ -192,6 +194,9 @@ class ClusterMember:
             configured = {member.id for member in self.configuration.members}
             for member in sorted(set(host.engine.state.members) - configured):
                 await self._retire(member)
+            if target := self._preference.poll(host.driver.status(), host.engine.state.members, trio.current_time()):
+                with suppress(Rejected):  # retried after a backoff
+                    await host.driver.transfer_leadership(target)
             await trio.sleep(BOOTSTRAP_SECONDS if is_founding else REMOVAL_CHECK_SECONDS)
 
     async def wait_bootstrapped(self) -> None:

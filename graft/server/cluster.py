@@ -166,5 +166,5 @@ class Factory:
         self._settings = settings
         if self._discovery is not None and any(key.startswith("discovery.") for key in changed):
             self._discovery.use(make_source(DiscoveryContext(settings, self._address)))
-        if self.cluster is not None and any(key.startswith("resources.") for key in changed):
+        if self.cluster is not None and any(key.startswith(("resources.", "engine.leader_region")) for key in changed):
             await self.cluster.offer(settings)
