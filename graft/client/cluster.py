@@ -114,10 +114,10 @@ class ClusterClient:
 
     async def capacities(self) -> Sequence[MemberView]:
         """List the live members, whose labels and resources determine where steps can run."""
-        return [member for member in await self.members(stale=True) if member.live]
+        return [member for member in await self.members(stale=True) if member.live and member.role != "standby"]
 
     async def add_member(self, member: str, address: str, role: str = "voter") -> ChangeResult:
-        """Add the member at `address` as a `voter` or an `executor`. A voter is a learner until it catches up."""
+        """Add the member at `address` as a `voter` (a learner until it catches up), an `executor` or a `standby`."""
         return await self._change("AddMember", pb.AddMemberRequest(member=member, address=address, role=role))
 
     async def remove_member(self, member: str) -> ChangeResult:
@@ -125,7 +125,7 @@ class ClusterClient:
         return unpack(ChangeResult, await remove_member(self._call, member, self._change_seconds))
 
     async def set_role(self, member: str, role: str) -> ChangeResult:
-        """Promote a learner to `voter`, or demote a voter to `executor`, which is never promoted again."""
+        """Promote a learner or standby to `voter`, or demote a voter to `standby` or, permanently, to `executor`."""
         return await self._change("SetRole", pb.SetRoleRequest(member=member, role=role))
 
     async def transfer(self, target: str = "") -> ChangeResult:

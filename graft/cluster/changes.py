@@ -1,6 +1,6 @@
 """Membership, role, leadership and version changes. Any member forwards them to the leader.
 
-A member joins in two steps: Raft adds it as a learner (or with the `executor` role) and replicates the log, then the
+A member joins in two steps: Raft adds it as a learner (or an executor or a standby) and replicates the log, then the
 member registers its incarnation and capacity. A member that lost its disk rejoins with a new identity, once its old
 lease has expired and the old identity is removed.
 """
@@ -13,10 +13,12 @@ from typing import Any, Final
 import msgspec
 import trio
 
+from graft.cluster.failover import scheduler_update
 from graft.config.settings import ROLES
-from graft.engine.commands import DrainMember
+from graft.engine.commands import SINCE, DrainMember
+from graft.engine.standby_commands import SetStandbys
 from graft.engine_driver.host import Host
-from graft.errors import NoQuorum, Rejected, UsageError
+from graft.errors import NoQuorum, Rejected, UsageError, too_old
 from graft.raft.events import MembershipChange
 from graft.raft.records import RaftMember
 from graft.transport.rpc import PeerRpc
@@ -61,7 +63,7 @@ class MembershipChanges:
         await self._request("remove", member=member)
 
     async def set_role(self, member: str, role: str) -> None:
-        """Promote a caught-up learner to `voter`, or permanently demote a voter to `executor`."""
+        """Promote a standby or caught-up learner to `voter`, or demote a voter to `standby` or `executor`."""
         await self._request("role", member=member, role=role)
 
     async def transfer(self, target: str | None) -> None:
@@ -163,11 +165,27 @@ class MembershipChanges:
         existing = self._host.driver.configuration.find(member)
         if existing is not None and existing.incarnation == incarnation:
             self._report_address(member, address)
+            await self.update_standbys()
             return  # a retry after a lost reply
+        self._check_version(role)
         if existing is not None:
+            if {role, existing.role} == {"voter", "standby"}:
+                role = existing.role  # its settings predate a failover
             await self._remove_predecessor(member)
         self._report_address(member, address)
         await self._host.driver.change_members(MembershipChange("add", member, incarnation, role))
+        await self.update_standbys()
+
+    def _check_version(self, role: str) -> None:
+        if role == "standby" and self._host.driver.version < SINCE[SetStandbys]:
+            raise too_old(self._host.driver.version, SINCE[SetStandbys])
+
+    async def update_standbys(self) -> None:
+        """Bring the scheduler's set of standbys in line with the Raft configuration, as the leader."""
+        host = self._host
+        standbys = scheduler_update(host.driver.configuration, host.engine.state.members)
+        if standbys is not None:
+            await host.propose(SetStandbys(standbys, **host.stamp()))
 
     def _report_address(self, member: str, address: str) -> None:
         for observer in self._host.observers:
@@ -194,7 +212,7 @@ class MembershipChanges:
         existing = self._get_member(member)
         if role not in ROLES:
             raise Rejected(
-                f"cannot change a member's role to {role}", reason="invalid", hint="expected voter or executor"
+                f"cannot change a member's role to {role}", reason="invalid", hint="expected voter, executor or standby"
             )
         if role == existing.role:
             return
@@ -204,7 +222,9 @@ class MembershipChanges:
                 reason="invalid",
                 hint=f"run `graft member rm {member}`, empty its data directory, and rejoin it as a voter",
             )
-        await self._host.driver.change_members(MembershipChange("promote" if role == "voter" else "demote", member))
+        self._check_version(role)
+        op = "promote" if role == "voter" else "demote"
+        await self._host.driver.change_members(MembershipChange(op, member, role=role))
 
     async def _transfer(self, leader: str, target: str | None) -> None:
         """Step down if this member is `leader`, so that a retry sent to its successor has no effect."""

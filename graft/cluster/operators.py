@@ -111,7 +111,7 @@ class ClusterOperators:
     def _role_of(self, member: str) -> str | None:
         """Return a member's role, counting learners as voters, or None if it has not joined."""
         record = self._member.configuration.find(member)
-        return None if record is None else "executor" if record.role == "executor" else "voter"
+        return None if record is None else "voter" if record.role == "learner" else record.role
 
     async def remove_member(self, member: str) -> ChangeResult:
         await self._member.changes.remove(member)

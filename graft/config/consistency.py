@@ -136,6 +136,10 @@ def _check_bootstrap(settings: Settings) -> Iterator[Violation]:
         yield Violation(("discovery", "expect"), "expected either `discovery.founders` or `discovery.expect`, got both")
     if settings.node_id in discovery.initial_set() and "voter" not in settings.resources.roles:
         yield Violation(("resources", "roles"), "expected the role `voter`, because this member is a founder")
+    if "standby" in settings.resources.roles and "voter" in settings.resources.roles:
+        yield Violation(("resources", "roles"), "expected either `voter` or `standby`, got both")
+    if "standby" in settings.resources.roles and not settings.resources.region:
+        yield Violation(("resources", "region"), "expected a region, because this member is a standby")
 
 
 def _check_webhooks(settings: Settings) -> Iterator[Violation]:

@@ -66,7 +66,7 @@ is_fraction = between(0, 1)
 NAME_RANGE = re.compile(r"(.*)\{(0|[1-9]\d{0,5})\.\.(0|[1-9]\d{0,5})\}(.*)")
 MAX_RANGE_SIZE = 99
 TLS_VERSIONS = ("1.2", "1.3")
-ROLES = ("voter", "executor")
+ROLES = ("voter", "executor", "standby")
 LEVELS = ("debug", "info", "warning", "error")
 
 
@@ -308,9 +308,9 @@ class ResourcesSettings:
     """The member's roles and its capacity for running steps."""
 
     roles: tuple[str, ...] = setting(
-        ROLES,
-        "A `voter` stores the state and can lead; an `executor` runs steps. A member without `voter` is never "
-        "promoted.",
+        ("voter", "executor"),
+        "A `voter` stores the state and can lead; an `executor` runs steps. A `standby` only replicates the state and "
+        "stored files, until `graft failover` gives it both other roles.",
         check=subset_of(*ROLES),
     )
     total: int = setting(1024, "Maximum number of concurrent attempts.", reload=True, check=at_least(0))
@@ -361,6 +361,16 @@ class ResourcesSettings:
     build_environments: bool = setting(
         False, "Install the Python dependencies that a flow declares in its script header or `uv.lock`, using uv."
     )
+
+    @property
+    def initial_role(self) -> str:
+        """The role in which the member joins a cluster."""
+        return next((role for role in ("standby", "voter") if role in self.roles), "executor")
+
+    @property
+    def may_run_steps(self) -> bool:
+        """Whether the member runs steps, now or after a failover."""
+        return "executor" in self.roles or "standby" in self.roles
 
     def kinds(self) -> tuple[tuple[str, int], ...]:
         """Return the slot counts by node kind, with the total under `*`."""

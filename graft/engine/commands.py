@@ -21,6 +21,7 @@ from graft.engine.deployment_commands import ActivateVersion, DeployFlow, Remove
 from graft.engine.quota_records import SetQuota
 from graft.engine.receipt_commands import SaveReceipt
 from graft.engine.records import ClusterConfig, config_from, error_from
+from graft.engine.standby_commands import SetStandbys
 from graft.engine.token_commands import AddToken, RevokeTokens
 from graft.engine.trigger_commands import TRIGGER_COMMANDS
 from graft.errors import PlanError
@@ -519,6 +520,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     RetryRun,
     MemberDown,
     DrainMember,
+    SetStandbys,
     ForgetMember,
     SetClusterConfig,
     SetClockOffset,
@@ -561,6 +563,7 @@ SINCE: Final[dict[type[Command], int]] = {
     UpgradeRun: 5,
     SucceedAttempts: 9,
     ConfirmStopped: 11,
+    SetStandbys: 11,
     SaveReceipt: 11,
     ReportJobs: 11,
     ForgetJobs: 11,
@@ -668,7 +671,7 @@ def _decisions(value: Any) -> Any:
 _RESTORE: Final[dict[str, Callable[[Any], Any]]] = {
     "error": error_from,
     "config": config_from,
-    **dict.fromkeys(("roles", "token_ids", "records", "claims"), tuple),
+    **dict.fromkeys(("roles", "token_ids", "records", "claims", "standbys"), tuple),
     "pools": lambda value: tuple(DeclaredPool(**pool) for pool in value),
     **dict.fromkeys(("retention", "audit"), lambda value: None if value is None else tuple(value)),
     **dict.fromkeys(("decisions", "decided"), _decisions),

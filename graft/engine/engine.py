@@ -88,6 +88,7 @@ from graft.engine.receipt_commands import SaveReceipt
 from graft.engine.records import NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
 from graft.engine.scheduler import admission, pools, queue_timeout
 from graft.engine.scheduler.placement import explain_queued
+from graft.engine.standby_commands import SetStandbys
 from graft.engine.state import HASH_KEY, REFILL_TIMER, State
 from graft.engine.token_commands import AddToken, RevokeTokens
 from graft.engine.trigger_commands import FireTrigger, ReportTrigger, UpdateReceipts
@@ -609,6 +610,10 @@ def _drain(engine: Engine, command: DrainMember) -> list[Section]:
     return [(0, partial(members.drain, engine.state, command)), *_handovers(engine.state)]
 
 
+def _set_standbys(engine: Engine, command: SetStandbys) -> list[Section]:
+    return [(0, partial(members.set_standbys, engine.state, command)), *_handovers(engine.state)]
+
+
 def _configure(engine: Engine, command: SetClusterConfig) -> list[Section]:
     return [(0, partial(members.configure, engine.state, command)), *_handovers(engine.state)]
 
@@ -644,6 +649,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     MemberDown: _down,
     ConfirmStopped: _confirm_stopped,
     DrainMember: _drain,
+    SetStandbys: _set_standbys,
     ReportJobs: _report_jobs,
     ForgetJobs: _single_section(lambda engine, command: jobs.forget(engine.state, command)),
     AddToken: _single_section(lambda engine, command: tokens.add(engine.state, command)),

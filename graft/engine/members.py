@@ -20,6 +20,7 @@ from graft.engine.commands import (
 )
 from graft.engine.records import Member
 from graft.engine.scheduler import fairness, pools
+from graft.engine.standby_commands import SetStandbys
 from graft.engine.state import State
 from graft.plan import ErrorRecord
 from graft.statuses import LOST_MEMBER, MAY_STILL_RUN
@@ -94,6 +95,16 @@ def drain(s: State, command: DrainMember) -> str | None:
         member.stopping = member.stopping and command.draining
     dispatch.members_changed(s)
     return None
+
+
+def set_standbys(s: State, command: SetStandbys) -> None:
+    for id in command.standbys:
+        if id not in s.members:  # or its first registration would attract steps
+            s.add(Member(id=id, live=False))
+    for member in s.members.values():
+        s.edit(member)
+        member.standby = member.id in command.standbys
+    dispatch.members_changed(s)
 
 
 def retire(s: State, command: ForgetMember) -> str | None:

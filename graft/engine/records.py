@@ -352,6 +352,7 @@ class Member(Record):
     region: str = ""
     hourly_cost: int = 0  # in millionths
     leader_region: str = ""  # see `RegisterMember`
+    standby: bool = False  # follows its Raft role; see `SetStandbys`
 
     def key(self) -> bytes:
         return self.id.encode()

@@ -116,8 +116,9 @@ class ReadRequested(RaftRecord):
 class MembershipChange(RaftRecord):
     """One operation of a membership change.
 
-    `op` is `add`, `promote` (a caught-up learner), `demote` (voter to executor) or `remove`. Added voters and learners
-    both start as learners and are promoted once caught up. Only `add` requires `incarnation`; elsewhere 0 matches any.
+    `op` is `add`, `promote` (a standby or a caught-up learner), `demote` (a voter to executor, or to the `role`
+    standby) or `remove`. Added voters and learners both start as learners and are promoted once caught up.
+    Only `add` requires `incarnation`; elsewhere 0 matches any.
     """
 
     op: str

@@ -77,14 +77,15 @@ class Entry(RaftRecord):
     data: bytes
 
 
-Role = Literal["voter", "learner", "executor"]
+Role = Literal["voter", "learner", "executor", "standby"]
 
 
 class RaftMember(RaftRecord):
     """One server in the cluster.
 
     `incarnation` is chosen at random with the data directory, so a member that loses its disk is a different server to
-    Raft. A `learner` becomes a voter once it catches up; an `executor` never votes.
+    Raft. A `learner` becomes a voter once it catches up; an `executor` never votes; a `standby` is promoted only on
+    request.
     """
 
     id: str

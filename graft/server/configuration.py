@@ -123,7 +123,7 @@ def member_capacity(settings: Settings, address: str) -> Offer:
         hourly_cost=round(resources.hourly_cost * 1_000_000),
         leader_region=settings.engine.leader_region,
     )
-    if "executor" not in resources.roles:
+    if not resources.may_run_steps:
         return offer
     machine = machine_capacity(resources.cpu, resources.memory) | dict(resources.devices)
     return evolve(offer, slots=resources.kinds(), resources=machine, executors=tuple(sorted(settings.executors)))

@@ -22,7 +22,9 @@ class JoinHandler:
         self._prober.check(request, caller)
         self._prober.check_release(request)
         if request.role not in ROLES:
-            raise UsageError(f"a member cannot join as {request.role[:80]!r}", hint="expected voter or executor")
+            raise UsageError(
+                f"a member cannot join as {request.role[:80]!r}", hint="expected voter, executor or standby"
+            )
         await self._member.changes.join(request.member, request.incarnation, request.role, request.address)
         addresses = known_addresses(self._member) | {self._member.id: self._prober.profile.address}
         members = [pb.MemberView(id=id, address=address) for id, address in sorted(addresses.items())]

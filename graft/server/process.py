@@ -206,7 +206,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
     serving.dispatch.handlers["Cluster"] = {"Probe": prober.handle_probe}
     is_new = not serving.identity.cluster
     if is_new:
-        role = "voter" if "voter" in settings.resources.roles else "executor"
+        role = settings.resources.initial_role
         serving.identity, addresses = await prober.found_or_join(peers, role, serving.log_waiting)
         serving.dispatch.wait_reason = ""
         await prober.save()

@@ -359,8 +359,8 @@ async def _backup(membership: Membership, request: pb.BackupRequest) -> AsyncGen
 
 
 def _role(role: str) -> str:
-    if role not in ("voter", "executor"):
-        raise UsageError(f"unknown role {role!r}", hint="expected voter or executor")
+    if role not in ("voter", "executor", "standby"):
+        raise UsageError(f"unknown role {role!r}", hint="expected voter, executor or standby")
     return role
 
 

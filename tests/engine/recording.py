@@ -31,6 +31,7 @@ from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
 from graft.engine.commands import AddLogChunks, ForgetJobs, StartRun, encode_command
 from graft.engine.deployment_commands import RemoveDeployment
 from graft.engine.quota_records import SetQuota
+from graft.engine.standby_commands import SetStandbys
 from graft.engine.token_commands import AddToken, RevokeTokens
 from graft.statuses import MAY_STILL_RUN
 from graft.system import SystemClock
@@ -263,6 +264,15 @@ async def accounting(base: Path) -> None:
         harness.apply(StartRun(run_id, harness.state.runs[1].plan, b"{}", started_by="ann", audit=(b"{}", 2)))
 
 
+async def standbys(base: Path) -> None:
+    """Queue a run while the only member is a standby, then promote the member."""
+    await trio.lowlevel.checkpoint()
+    harness = started(job())
+    harness.apply(SetStandbys((*harness.state.members, "joining")))
+    harness.apply(StartRun("second", harness.state.runs[1].plan, b"{}"))
+    harness.apply(SetStandbys(("joining",)))
+
+
 async def claims(base: Path) -> None:
     """Release a claim, at first too early."""
     await trio.lowlevel.checkpoint()
@@ -277,6 +287,7 @@ TOGETHER: Final = {
     "accounting": accounting,
     "deployments": deployments,
     "jobs": jobs,
+    "standbys": standbys,
     "log_chunks": log_chunks,
     "members": members,
     "tokens": tokens,

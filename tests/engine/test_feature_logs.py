@@ -30,6 +30,7 @@ STATES = {
     "members": (19, "141e46ae1b7b64d8"),
     "orphans": (18, "a236b741abfc6b04"),
     "schedules": (16, "6ac1c97b143c8763"),
+    "standbys": (7, "1952549c214ef968"),
     "state": (8, "2c4ab86814a3a316"),
     "together": (14, "c47b41484a6f6374"),
     "tokens": (5, "bcfa7ccd69fed622"),

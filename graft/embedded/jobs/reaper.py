@@ -91,7 +91,9 @@ class Reaper:
     def _is_mine(self, job: JobRecord) -> bool:
         """Return whether this member tracked a job last, or is the first that can replace the one that did."""
         members = self._host.engine.state.members.values()
-        able = [member.id for member in members if member.live and has_executor(member, job.executor)]
+        able = [
+            member.id for member in members if member.live and not member.standby and has_executor(member, job.executor)
+        ]
         return self._host.member == (job.member if job.member in able else min(able, default=""))
 
     async def _remove(self, keys: list[str], first: JobRecord | None) -> None:

@@ -75,7 +75,7 @@ class Placement:
 
 def choose(requirements: Requirements, members: Iterable[Member], min_version: int) -> Eligibility:
     """Find the eligible members. If no member is live, steps stay queued instead of being stranded."""
-    live = sorted((member for member in members if member.live), key=lambda member: member.id)
+    live = sorted((member for member in members if member.live and not member.standby), key=lambda member: member.id)
     lacks = {member.id: unmet_requirements(member, requirements, min_version) for member in live}
     able = [member for member in live if not lacks[member.id]]
     open_ = tuple(member.id for member in able if not (member.draining or member.stopping))
@@ -150,7 +150,7 @@ def explain_queued(
         able = sorted(
             member.id
             for member in members.values()
-            if member.live and not unmet_requirements(member, requirements, least)
+            if member.live and not member.standby and not unmet_requirements(member, requirements, least)
         )
         return f"every member that could run it is draining: {_list_members(able)}" if able else "no member is live"
     if not ledger.has_quota(kind):

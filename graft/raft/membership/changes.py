@@ -12,6 +12,12 @@ from graft.raft.replication import proposals
 from graft.raft.state import RaftState
 
 MAX_RETIRED = 1_000
+INITIAL_ROLES: dict[str, Role] = {
+    "voter": "learner",
+    "learner": "learner",
+    "executor": "executor",
+    "standby": "standby",
+}
 
 
 class InvalidChange(Exception):
@@ -50,12 +56,11 @@ def _add(
     existing = old.find(change.id)
     if existing is not None:
         raise InvalidChange("no_change" if existing.incarnation == change.incarnation else "incarnation_in_use")
-    if change.id in members or not change.id or change.role not in ("voter", "learner", "executor"):
+    if change.id in members or not change.id or change.role not in INITIAL_ROLES:
         raise InvalidChange("invalid")
     if (change.id, change.incarnation) in old.retired:
         raise InvalidChange("incarnation_in_use")
-    role: Role = "executor" if change.role == "executor" else "learner"
-    members[change.id] = RaftMember(change.id, change.incarnation, role)
+    members[change.id] = RaftMember(change.id, change.incarnation, INITIAL_ROLES[change.role])
 
 
 def _existing(members: dict[str, RaftMember], change: MembershipChange) -> RaftMember:
@@ -69,9 +74,9 @@ def _promote(
     old: Configuration, members: dict[str, RaftMember], change: MembershipChange, caught_up: Collection[str]
 ) -> None:
     member = _existing(members, change)
-    if member.role != "learner":
+    if member.role not in ("learner", "standby"):
         raise InvalidChange("no_change" if member.role == "voter" else "invalid")
-    if member.id not in caught_up:
+    if member.role == "learner" and member.id not in caught_up:
         raise InvalidChange("not_caught_up")
     members[member.id] = RaftMember(member.id, member.incarnation, "voter")
 
@@ -80,9 +85,10 @@ def _demote(
     old: Configuration, members: dict[str, RaftMember], change: MembershipChange, caught_up: Collection[str]
 ) -> None:
     member = _existing(members, change)
+    role: Role = "standby" if change.role == "standby" else "executor"
     if member.role != "voter":
-        raise InvalidChange("no_change" if member.role == "executor" else "invalid")
-    members[member.id] = RaftMember(member.id, member.incarnation, "executor")
+        raise InvalidChange("no_change" if member.role == role else "invalid")
+    members[member.id] = RaftMember(member.id, member.incarnation, role)
 
 
 def _remove(

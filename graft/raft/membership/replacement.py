@@ -27,7 +27,7 @@ def split_changes(
     changes: Sequence[MembershipChange],
 ) -> tuple[tuple[MembershipChange, ...], tuple[MembershipChange, ...]]:
     """Split changes into voter additions and the rest. The first part is empty if nothing has to wait for it."""
-    additions = tuple(change for change in changes if change.op == "add" and change.role != "executor")
+    additions = tuple(change for change in changes if change.op == "add" and change.role in ("voter", "learner"))
     rest = tuple(change for change in changes if change not in additions)
     return (additions, rest) if any(change.op in REMOVAL_OPS for change in rest) else ((), tuple(changes))
 
@@ -62,7 +62,7 @@ def start(
 def is_added(configuration: Configuration, addition: MembershipChange) -> bool:
     """Return whether an earlier request already added this incarnation as a learner or voter."""
     member = configuration.find(addition.id)
-    return member is not None and member.incarnation == addition.incarnation and member.role != "executor"
+    return member is not None and member.incarnation == addition.incarnation and member.role in ("voter", "learner")
 
 
 def last_step(

@@ -29,7 +29,7 @@ def isolation_warnings(settings: Settings, private_files: Sequence[str] = ()) ->
     """
     if settings.security.plaintext:
         yield "`security.plaintext` gives full access to every process that can connect, including steps"
-    if "executor" not in settings.resources.roles:
+    if not settings.resources.may_run_steps:
         return
     if "*" in settings.resources.worker_environment:
         yield "`*` in `resources.worker_environment` passes the member's credentials to steps; list the variables"
@@ -56,7 +56,7 @@ def isolation_warnings(settings: Settings, private_files: Sequence[str] = ()) ->
 
 def access_warnings(settings: Settings) -> Iterator[str]:
     """Yield a warning for each path that steps need, but that their users cannot reach."""
-    if "executor" not in settings.resources.roles:
+    if not settings.resources.may_run_steps:
         return
     names = {
         settings.resources.worker_user,

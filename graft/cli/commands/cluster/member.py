@@ -103,7 +103,7 @@ def _seconds(text: str) -> float:
 @click.argument("address", metavar="HOST:PORT")
 @click.option(
     "--role",
-    type=click.Choice(["voter", "executor"]),
+    type=click.Choice(["voter", "executor", "standby"]),
     default="voter",
     show_default=True,
     help="The role to join with. The member's `resources.roles` must allow it.",
@@ -142,7 +142,7 @@ def rm(member: str, as_json: bool, location: Location) -> None:
 @json_option
 @location_options
 def promote(member: str, as_json: bool, location: Location) -> None:
-    """Make the learner NAME a voter."""
+    """Make the learner or standby NAME a voter."""
     change = call_cluster(location, lambda client: client.set_role(member, "voter"))
     print_change(change, f"{member} is a voter now", as_json=as_json)
 
