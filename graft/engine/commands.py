@@ -18,6 +18,7 @@ from graft.engine.audit_records import AppendAudit
 from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
 from graft.engine.command_base import Command as Command
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
+from graft.engine.failover_commands import FAILOVER_COMMANDS
 from graft.engine.quota_records import SetQuota
 from graft.engine.receipt_commands import SaveReceipt
 from graft.engine.records import ClusterConfig, config_from, error_from
@@ -544,6 +545,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     *(DeployFlow, ActivateVersion, RemoveDeployment),
     *(AddToken, RevokeTokens, AppendAudit, SetQuota, ClaimBlobs, ReleaseClaims),
     *TRIGGER_COMMANDS,
+    *FAILOVER_COMMANDS,
 )
 CLUSTER_VERSION: Final = 11
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
@@ -569,7 +571,7 @@ SINCE: Final[dict[type[Command], int]] = {
     ForgetJobs: 11,
     **dict.fromkeys((AddToken, RevokeTokens, AppendAudit, SetQuota, ClaimBlobs, ReleaseClaims), 11),
     AddLogChunks: 11,
-    **dict.fromkeys(TRIGGER_COMMANDS, 11),
+    **dict.fromkeys((*TRIGGER_COMMANDS, *FAILOVER_COMMANDS), 11),
     **dict.fromkeys((DeployFlow, ActivateVersion, RemoveDeployment), 11),
 }
 """The cluster version that introduced each command, if later than 1."""

@@ -21,6 +21,7 @@ from graft.engine import (
     deployments,
     dispatch,
     expansion,
+    failover,
     failures,
     hooks,
     jobs,
@@ -184,7 +185,7 @@ class Engine:
         self._result = hash
         return None
 
-    def _start(self, command: StartRun, overlap: Concurrency | None = None) -> str | None:
+    def _start(self, command: StartRun, overlap: Concurrency | None = None, may_repeat: bool = False) -> str | None:
         """Start a run. `overlap` is the policy of the schedule that fired it, if any."""
         s = self.state
         key = id_key(command.run_id)
@@ -204,7 +205,7 @@ class Engine:
         # The pools may have been dropped with the last run that used them.
         pools.declare(s, [pool for pool in pools.declared(graph).items() if pool[0] not in s.pools])
         run = admission.add(s, command.run_id, graph, command.base)
-        run.request = request_digest(command)
+        run.request, run.may_repeat = request_digest(command), may_repeat
         run.schedule, run.scheduled_time, run.backfill = command.schedule, command.moment, command.backfill
         run.no_cache, run.home, run.started_by = command.no_cache, command.leader, command.started_by
         if command.audit:
@@ -647,6 +648,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     ResolveStep: _single_section(lambda engine, command: uncertainty.resolve(engine.state, command)),
     AnswerWait: _single_section(Engine._answer),
     MemberDown: _down,
+    **failover.SECTIONS,
     ConfirmStopped: _confirm_stopped,
     DrainMember: _drain,
     SetStandbys: _set_standbys,

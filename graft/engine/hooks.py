@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from graft.engine import scopes
+from graft.engine import scopes, suspects
 from graft.engine.records import NONE, Run, Step
 from graft.engine.scheduler import admission
 from graft.engine.state import State
@@ -36,6 +36,7 @@ def _begin(s: State, event: str, caller: Run, step: Step | None) -> None:
     caller.hooks += 1
     run = admission.add(s, hook_id(caller.id, caller.hooks), graph, caller.base)
     run.caller = caller.no
+    run.may_repeat = suspects.is_suspect(s, caller)
     s.index_hook(run)
     s.record_event(run.no, 0, NONE, "running", "", 1)
     scopes.start_root(s, scopes.create_root(s, run, _encode(_payload(caller, step))), {}, frozenset())

@@ -35,6 +35,7 @@ STEP: Final[dict[str, dict[str, str]]] = {
         "admit": "ready",
         "cancel": "cancelled",
         "time_out": "timed_out",
+        "doubt": "uncertain",
     },
     "running": {
         "succeed": "succeeded",
@@ -78,6 +79,7 @@ STEP: Final[dict[str, dict[str, str]]] = {
         "queue": "queued",
         "cancel": "cancelled",
         "time_out": "timed_out",
+        "doubt": "uncertain",
     },
     "succeeded": {"reopen": "running"},
     "failed": {"reopen": "running"},

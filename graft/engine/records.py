@@ -170,6 +170,8 @@ class Run(Record):
     upstream: tuple[str, ...] = ()  # the flows whose completions led to it, earliest first
     backfill: int = 0  # see `StartRun`
     started_by: str = ""  # the user, if one started it
+    may_repeat: bool = False  # the old primary may have started it too (`graft.engine.suspects`)
+    cleared: int = 0  # `Meta.failovers` when a user last declared that it is not suspect
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -300,6 +302,7 @@ class Step(Record):
     replaced_undone: int = 0  # of an undo: how many replaced map items it has undone
     job: str = ""  # the key of the `JobRecord` of its attempt on an external executor
     job_status: str = ""  # the executor's job id and state, for display
+    cleared: int = 0  # `Meta.failovers` when it was last found to have had no effect
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -373,6 +376,9 @@ class Meta(Record):
     clock_offset: int = 0  # displayed time minus `wall`, in ms
     rules: int = 0  # see `graft.engine.commands.RULES`
     unconfirmed: tuple[tuple[int, str, str], ...] = ()  # incarnation, member, origin: see `graft.engine.orphans`
+    failovers: int = 0  # forced ones; see `graft.engine.suspects`
+    suspect_below: int = 0  # `next_run` at the latest
+    failover_at: int = 0  # Unix ms
 
     def key(self) -> bytes:
         return b"engine"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from graft.engine import errors, expansion, failures, items, loops, steps, triggers, uncertainty, undo
+from graft.engine import errors, expansion, failures, items, loops, steps, suspects, triggers, uncertainty, undo
 from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
 from graft.engine.graph import AFTER, CATCH
@@ -501,7 +501,7 @@ def _group_error(scope: Scope) -> ErrorRecord | None:
 
 def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> None:
     assert scope.no == 0, f"{scope} is not a root scope"
-    s.move_run(run, ENDING[scope.outcome], scope.reason)
+    s.move_run(run, ENDING[scope.outcome], suspects.final_reason(s, run, scope.outcome, scope.reason))
     run.ended_wall = s.meta.clock
     run.error = error
     run.paused = run.pause_note = ""

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from graft.engine import errors, items, jobs, shared_state
+from graft.engine import errors, items, jobs, shared_state, suspects
 from graft.engine.additions import check_limits, decode_added
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.effects import CancelAttempt, Decide, StartAttempt
@@ -73,7 +73,9 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
     """Create a pending step in a scope."""
     # Including the generation fences off late results from earlier generations.
     token = 0 if s.is_legacy_standalone else (s.runs[scope.run].generation - 1) << GENERATION_BITS
-    step = Step(run=scope.run, scope=scope.no, ordinal=ordinal, token=token)
+    step = Step(
+        run=scope.run, scope=scope.no, ordinal=ordinal, token=token + (s.meta.failovers << suspects.FAILOVER_SHIFT)
+    )
     assert scope.status != "ended", f"cannot create a step in the finished {scope}"
     if (before := s.steps.get(key_of(step))) is not None:
         assert before.earlier, f"{step} already exists"
@@ -127,6 +129,7 @@ def begin_items(s: State, scope: Scope, ordinals: range) -> None:
     if len(ordinals) == 1:
         return
     is_simple = first.status == "queued" and not (first.due or first.concurrency_key or s.run_of(scope).paused)
+    is_simple = is_simple and not suspects.may_have_run(s, first)
     line, rank, clock = s.line_of(first), s.rank_of(first), s.meta.clock
     for ordinal in ordinals[1:]:
         step = create(s, scope, ordinal)
@@ -257,6 +260,24 @@ def _join_queue(s: State, step: Step) -> None:
     step.position = fairness.next_number(s)
     queue_timeout.begin(s, step)
     s.enter_queue(step)
+    if s.meta.failovers and suspects.may_have_run(s, step):
+        hold_suspect(s, step)
+
+
+def hold_suspect(s: State, step: Step) -> None:
+    """Record that a queued or stranded step may have run before a forced failover. A `once` step becomes uncertain."""
+    step.may_have_effect = True
+    if s.node_of(step).effect == "once" and (step.holds_key or not step.concurrency_key):  # else when it has the key
+        _leave_queue(s, step)
+        step.due = 0
+        _mark_uncertain(s, step, suspects.MAY_HAVE_RUN)
+
+
+def _leave_queue(s: State, step: Step) -> None:
+    if step.status == "queued":
+        s.leave_queue(step)
+    elif s.is_stranded(step):
+        s.placement.discard(s.line_of(step).requirements, key_of(step))
 
 
 def start(s: State, step: Step, member: str, line: QueueLine) -> None:
@@ -344,6 +365,7 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
         finish(s, step, step.ending or "cancelled", step.reason, error=_cause(command))
     elif command.status == PARTLY_UNDONE:
         step.attempt, step.lost, step.error = 0, 0, None  # each item has its own retry budget
+        step.cleared = 0
         s.move(step, "lose", "undid an item that a retry or an upgrade replaced")
         _join_queue(s, step)
     elif is_uncertain and node.effect == "once":
@@ -516,10 +538,7 @@ def end(
 ) -> None:
     """Move to a final status without notifying the scope."""
     assert not step.member, f"{step} finished during an attempt"
-    if step.status == "queued":
-        s.leave_queue(step)
-    elif s.is_stranded(step):
-        s.placement.discard(s.line_of(step).requirements, key_of(step))
+    _leave_queue(s, step)
     s.move(step, ENDING[status], reason)
     if step.holds_key:
         s.keys.leave(step.concurrency_key, key_of(step))

@@ -25,6 +25,7 @@ class FireTrigger(Command):
     params: bytes = b"{}"
     key: str = ""  # as in `StartRun`
     audit: tuple[bytes, int] | None = None  # as in `StartRun`
+    may_repeat: bool = False  # the event may have been handled before a forced failover
 
 
 class ReportTrigger(Command):

@@ -17,6 +17,7 @@ from typing import Final
 from graft.engine.commands import StartRun
 from graft.engine.records import Run, id_key
 from graft.engine.state import State
+from graft.engine.suspects import PAUSED
 from graft.engine.trigger_commands import FireTrigger, ReportTrigger, UpdateReceipts
 from graft.engine.trigger_records import Completion, Trigger, TriggerFiring
 from graft.namespaces import namespace_of, unqualified
@@ -60,7 +61,7 @@ def declare(s: State, flow: str, rules: Iterable[bytes]) -> None:
             s.add(Trigger(name=name, flow=flow))
         trigger = s.triggers[name]
         s.edit(trigger)
-        trigger.rule, trigger.problem = rule, ""
+        trigger.rule, trigger.problem = rule, PAUSED if trigger.problem == PAUSED else ""
 
 
 def _source(rule: bytes) -> tuple[str, str]:
@@ -102,7 +103,7 @@ def run_finished(s: State, run: Run) -> None:
         s.add(Completion(event, name, s.index, run.no, run.generation, run.status, run.reason, chain))
 
 
-def fire(s: State, command: FireTrigger, start: Callable[[StartRun], str | None]) -> str | None:
+def fire(s: State, command: FireTrigger, start: Callable[[StartRun, None, bool], str | None]) -> str | None:
     """Handle an event. If `start` rejects the run, nothing is recorded, and the event can be reported again."""
     trigger = s.triggers.get(command.trigger)
     if trigger is None:
@@ -115,9 +116,11 @@ def fire(s: State, command: FireTrigger, start: Callable[[StartRun], str | None]
     completion = s.completions.get(command.event) if follows_flow else None
     if (completion is None) if follows_flow else (s.known_ids.get(receipt) or s.known_ids.get(run_key)):
         return DUPLICATE
+    if trigger.problem == PAUSED:
+        return PAUSED
     if command.outcome == STARTED:
         new = StartRun(command.run_id, version.plan, command.params, version.base, key=command.key, audit=command.audit)
-        if rejection := start(new):
+        if rejection := start(new, None, command.may_repeat):
             return rejection
         run = s.runs[s.known_ids[run_key]]
         run.trigger, run.upstream = trigger.name, () if completion is None else completion.chain
@@ -146,7 +149,7 @@ def _record(s: State, trigger: Trigger, label: str, outcome: str, run_id: str, r
 
 
 def report(s: State, command: ReportTrigger) -> None:
-    if (trigger := s.triggers.get(command.trigger)) is not None:
+    if (trigger := s.triggers.get(command.trigger)) is not None and trigger.problem != PAUSED:
         s.edit(trigger)
         trigger.problem = command.problem
 

@@ -10,7 +10,7 @@ started after the attempt was confirmed stopped, and is repeated otherwise. The 
 
 from __future__ import annotations
 
-from graft.engine import jobs, orphans, steps
+from graft.engine import jobs, orphans, steps, suspects
 from graft.engine.commands import ResolveStep
 from graft.engine.effects import CancelAttempt
 from graft.engine.records import NONE, Scope, Step, digest
@@ -53,7 +53,10 @@ def check_finished(s: State, step: Step, check: Scope) -> None:
 
 
 def _handle_negative_check(s: State, step: Step) -> None:
-    if not step.orphan or s.node_of(step).trust_check:
+    if suspects.may_have_job(s, step) and not s.node_of(step).trust_check:
+        s.move(step, "doubt", suspects.JOB_MAY_RUN)
+        s.call_hook("waiting", s.run_of(step), step)
+    elif not step.orphan or s.node_of(step).trust_check:
         _rerun(s, step, f"{CHECK_VERDICT_PREFIX}that it did not happen")
     elif member := orphans.blocking_member(s, step):
         remedy = f"it is checked again when {member} is back; if {member} is gone for good, use `graft resolve`"
@@ -110,7 +113,7 @@ def resolve(s: State, command: ResolveStep) -> str | None:
     reason = command.why or RESOLVED
     s.edit(step)
     step.child = NONE  # discard the check's result
-    step.orphan = 0
+    step.orphan, step.cleared = 0, s.meta.failovers
     ending = _abandon_job(s, step, reason) if step.job else ""
     if command.did:
         value = command.value or (None if step.out else b"null")  # keep a result from an earlier generation
@@ -139,6 +142,9 @@ def _rerun(s: State, step: Step, reason: str) -> None:
     """Rerun a step that had no effect. If it ran only in an earlier generation, evaluate its expressions first."""
     s.edit(step)
     step.may_have_effect, step.orphan = False, 0
+    step.cleared = s.meta.failovers
+    if step.error == suspects.MAY_HAVE_RUN:
+        step.error = None
     if step.attempt:
         steps.repeat(s, step, reason, step.error)
     else:

@@ -30,6 +30,7 @@ from graft.engine.audit_records import CHANGES, AppendAudit
 from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
 from graft.engine.commands import AddLogChunks, ForgetJobs, StartRun, encode_command
 from graft.engine.deployment_commands import RemoveDeployment
+from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFirings
 from graft.engine.quota_records import SetQuota
 from graft.engine.standby_commands import SetStandbys
 from graft.engine.token_commands import AddToken, RevokeTokens
@@ -282,7 +283,20 @@ async def claims(base: Path) -> None:
         harness.apply(ReleaseClaims((b"claim:a",), before))
 
 
+async def failover(base: Path) -> None:
+    """Force a failover during a job, then clear the run and resume its schedule."""
+    await trio.lowlevel.checkpoint()
+    harness = started(job(), job("later", needs=("pay",)))
+    deploy(harness, schedules=(DAILY,))
+    harness.apply(ForceFailover())
+    harness.join("b")
+    harness.end()
+    harness.apply(ClearRun(1))
+    harness.apply(ResumeFirings())
+
+
 TOGETHER: Final = {
+    "failover": failover,
     "claims": claims,
     "accounting": accounting,
     "deployments": deployments,

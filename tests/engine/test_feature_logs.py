@@ -21,6 +21,7 @@ STATES = {
     "claims": (7, "cf6727cec97fca5d"),
     "deployments": (8, "750a88722aa16ea9"),
     "doubts": (15, "af58b3a57539833c"),
+    "failover": (11, "2491a68330a2d12d"),
     "files": (9, "061fac133d24a49a"),
     "home": (9, "f7a3590286c90932"),
     "hooks": (9, "0364b1d167728efc"),

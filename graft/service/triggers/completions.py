@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator
 
 import trio
 
+from graft.engine.suspects import is_suspect
 from graft.engine.trigger_records import Completion
 from graft.engine.triggers import IGNORED, pending
 from graft.engine_driver.state.reasons import plain_reason
@@ -43,4 +44,4 @@ class CompletionSource:
             "params": escape_input({name: value for name, value in values.params(run.no, 0).items() if name in public}),
             "outputs": values.outputs(run.no) if has_outputs else {},
         }
-        return Event(completion.name, unqualified(run.id), data)
+        return Event(completion.name, unqualified(run.id), data, may_repeat=is_suspect(self._host.engine.state, run))

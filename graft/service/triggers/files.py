@@ -64,7 +64,7 @@ class FileSource:
                 self._handled.add(file.id)
             # Behind a backlog, the scan may be out of date.
             elif file == await trio.to_thread.run_sync(_version_of, file.path, marker, abandon_on_cancel=True):
-                yield _event(file)
+                yield _event(file, trigger.host.engine.state.meta.failover_at)
         if misnamed:
             raise UsageError(f"the name of {min(misnamed)!a} is not UTF-8; rename the file")
 
@@ -103,11 +103,11 @@ def _without_run_data(files: list[FileVersion], data: Path) -> list[FileVersion]
     return [file for file in files if os.path.dirname(file.path) not in hidden]
 
 
-def _event(file: FileVersion) -> Event:
+def _event(file: FileVersion, failover_at: int) -> Event:
     data: dict[str, object] = {"path": file.path, "name": os.path.basename(file.path), "size": file.size}
     with suppress(OverflowError, ValueError, OSError):  # a file can have any timestamp
         data["modified_at"] = datetime.fromtimestamp(file.modified_ns / 1e9, UTC).isoformat(timespec="milliseconds")
-    return Event(file.id, file.path, data)
+    return Event(file.id, file.path, data, may_repeat=bool(failover_at) and file.modified_ns <= failover_at * 1_000_000)
 
 
 def find_files(pattern: str, marker: str) -> Iterator[FileVersion]:

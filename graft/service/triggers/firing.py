@@ -16,6 +16,7 @@ from graft.engine.audit_records import AppendAudit
 from graft.engine.commands import SINCE, StartRun
 from graft.engine.deployed_versions import DeployedVersion
 from graft.engine.scheduler.admission import check_admission
+from graft.engine.suspects import PAUSED
 from graft.engine.trigger_commands import FireTrigger, ReportTrigger
 from graft.engine.triggers import DUPLICATE, FAILED, IGNORED, MAX_TEXT_LENGTH, STARTED, read_receipt, receipt_key
 from graft.engine_driver.host import Host
@@ -41,6 +42,7 @@ class Event:
     label: str
     data: dict[str, Any]
     verdict: Firing | None = None  # why no run can start, if its source knows. `when` takes precedence if there is data
+    may_repeat: bool = False  # it may have been handled before a forced failover
 
 
 @frozen
@@ -77,7 +79,7 @@ class ActiveTrigger:
     async def report(self, problem: str) -> None:
         """Show a problem to users, or clear it with "". Raises Rejected."""
         problem = problem[:MAX_TEXT_LENGTH]
-        if problem != self.problem and self.is_current:
+        if self.problem not in (problem, PAUSED) and self.is_current:
             await self.host.submitter.request(ReportTrigger(self.name, problem, **self.host.stamp()))
 
     def duplicate_of(self, event_id: str) -> Firing | None:
@@ -99,6 +101,8 @@ class ActiveTrigger:
         """
         if duplicate := self.duplicate_of(event.id):
             return duplicate
+        if self.problem == PAUSED:
+            raise RunConflict(f"the trigger is {PAUSED}")
         command = replace(await self._command(event), **self.host.stamp())
         rejection = self._predict_rejection(command) or (await self.host.submitter.request(command)).refused
         if rejection == DUPLICATE:
@@ -131,7 +135,7 @@ class ActiveTrigger:
         except GraftError as error:
             return command(FAILED, " ".join(error.message.split())[:MAX_TEXT_LENGTH])
         record = START_RECORDER.get() if self.host.driver.version >= SINCE[AppendAudit] else None
-        return command(STARTED, "", run_id, params, key, record(run_id) if record else None)
+        return command(STARTED, "", run_id, params, key, record(run_id) if record else None, event.may_repeat)
 
     async def _is_wanted(self, event: Event) -> bool:
         verdict = self.declared.when is None or await self._evaluate(self.declared.when, event, "when")

@@ -1,0 +1,103 @@
+"""Forced failover: continuing from a log whose tail was lost. `graft.engine.suspects` has the rule for `once` steps.
+
+The operator has confirmed that the old members are stopped, so their attempts leave no orphans. No member is live
+afterwards, and nothing can start until one registers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from graft.engine import members, schedules, steps, suspects, uncertainty
+from graft.engine.command_base import Command
+from graft.engine.commands import MemberDown, PauseSchedule, ResolveStep
+from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFirings
+from graft.engine.records import Step
+from graft.engine.state import State
+from graft.statuses import FINAL
+
+NOT_SUSPECT: Final = "the run is not affected by a forced failover"
+
+Sections = list[tuple[int, Callable[[], str | None]]]
+
+
+def _force(s: State) -> Sections:
+    return [(0, partial(_begin, s)), *((run.no, partial(_suspect_run, s, run.no)) for run in s.live_runs())]
+
+
+def _begin(s: State) -> None:
+    meta = s.meta
+    meta.failovers, meta.suspect_below, meta.failover_at = meta.failovers + 1, meta.next_run, meta.clock
+    for _, member in sorted(s.members.items()):
+        members.down(s, MemberDown(member.id, member.incarnation))
+    meta.unconfirmed = ()
+    for name, schedule in sorted(s.schedules.items()):
+        schedules.pause(s, PauseSchedule(name, True, schedule.paused or suspects.PAUSED))
+    for _, trigger in sorted(s.triggers.items()):
+        s.edit(trigger)
+        trigger.problem = suspects.PAUSED
+
+
+def _suspect_run(s: State, run: int) -> None:
+    live = [step for step in s.steps_of_run(run) if step.status not in FINAL]
+    for step in live:
+        s.edit(step)
+        step.token += 1 << suspects.FAILOVER_SHIFT
+        if suspects.may_have_run(s, step):
+            _suspect_step(s, step)
+    for incarnation in sorted({step.orphan for step in live} - {0}):
+        uncertainty.release(s, run, incarnation)
+    for member in sorted({step.member for step in live} - {""}):
+        members.lose_attempts(s, member, run)
+
+
+def _suspect_step(s: State, step: Step) -> None:
+    if step.job and s.node_of(step).effect == "once":
+        job = s.jobs[step.job]
+        s.edit(job)
+        job.is_staged = True  # a job that cannot be found must not be submitted again
+    if step.status == "queued" or s.is_stranded(step):
+        steps.hold_suspect(s, step)
+    elif step.attempt:
+        step.may_have_effect = True
+
+
+def _clear(s: State, command: ClearRun) -> str | None:
+    """Stop suspecting a run. Steps whose attempts are known to have started stay uncertain."""
+    run = s.runs.get(command.run)
+    if run is None or run.status in FINAL:
+        return "the run has ended"
+    if not (run.cleared or suspects.is_suspect(s, run)):
+        return NOT_SUSPECT
+    s.edit(run)
+    run.cleared = s.meta.failovers
+    for step in s.steps_of_run(run.no):
+        if step.status == "uncertain" and step.error == suspects.MAY_HAVE_RUN and not s.is_open(step):
+            uncertainty.resolve(s, ResolveStep(*steps.key_of(step), did=False, why=command.why))
+    return None
+
+
+def paused_names(s: State) -> tuple[list[str], list[str]]:
+    """Return the schedules and the triggers that are paused because of a forced failover."""
+    return (
+        sorted(name for name, schedule in s.schedules.items() if schedule.paused == suspects.PAUSED),
+        sorted(name for name, trigger in s.triggers.items() if trigger.problem == suspects.PAUSED),
+    )
+
+
+def _resume(s: State) -> None:
+    paused_schedules, paused_triggers = paused_names(s)
+    for name in paused_schedules:
+        schedules.pause(s, PauseSchedule(name, False))
+    for name in paused_triggers:
+        s.edit(s.triggers[name])
+        s.triggers[name].problem = ""
+
+
+SECTIONS: Final[dict[type[Command], Callable[[Any, Any], Sections]]] = {
+    ForceFailover: lambda engine, _: _force(engine.state),
+    ClearRun: lambda engine, command: [(command.run, partial(_clear, engine.state, command))],
+    ResumeFirings: lambda engine, _: [(0, partial(_resume, engine.state))],
+}

@@ -1,0 +1,55 @@
+"""Suspect runs: those that the old primary may have advanced in the log tail that a forced failover lost.
+
+The tail is unbounded, so any `once` step of such a run may have run, even one that has no record yet. Marking steps at
+the failover would miss later items, iterations, added nodes and retries. Instead, each becomes uncertain when it would
+join the queue, which is also when the inputs of its check exist.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from graft.engine.graph import JOB
+from graft.engine.records import Run, Step
+from graft.engine.state import State
+from graft.plan import ErrorRecord
+
+MAY_HAVE_RUN: Final = ErrorRecord("failover", "the old primary may have started it")
+PAUSED: Final = "paused by a forced failover; see `graft failover --resume`"
+JOB_MAY_RUN: Final = "a job of the old primary may still be running, so the negative check does not count"
+NOT_UNDONE: Final = "any steps that it did not reach may have run before the forced failover, and were not undone"
+FAILOVER_SHIFT: Final = 52  # a fencing token holds the number of forced failovers above this bit
+
+
+def is_suspect(s: State, run: Run) -> bool:
+    """Return whether the old primary may have run more of `run` than the state shows."""
+    meta = s.meta
+    if run.cleared == meta.failovers:
+        return False
+    return run.no < meta.suspect_below or run.may_repeat or 0 < run.scheduled_time <= meta.failover_at
+
+
+def may_have_run(s: State, step: Step) -> bool:
+    """Return whether a step is a task with a lasting effect that the old primary may have started."""
+    if step.cleared == s.meta.failovers or not is_suspect(s, s.run_of(step)):
+        return False
+    node = s.node_of(step)
+    is_attempt = node.action.is_task and node.layer(s.level_of(step)) is None
+    return is_attempt and (node.effect == "once" or node.undo is not None)
+
+
+def may_have_job(s: State, step: Step) -> bool:
+    """Return whether the old primary may have submitted an external job for a step. Jobs outlive their members."""
+    return may_have_run(s, step) and s.line_of(step).requirements.kind[0] == JOB
+
+
+def final_reason(s: State, run: Run, outcome: str, reason: str) -> str:
+    """Return the reason of a finishing run, with a warning if its compensation may be incomplete.
+
+    A step that was never reached cannot be checked or undone, because its inputs do not exist.
+    """
+    if outcome == "succeeded" or not is_suspect(s, run):
+        return reason
+    blocks = s.plans[run.plan].blocks
+    has_effects = any(block.undoable or any(node.effect == "once" for node in block.nodes) for block in blocks)
+    return "; ".join(filter(None, (reason, NOT_UNDONE))) if has_effects else reason
