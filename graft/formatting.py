@@ -78,3 +78,10 @@ def pretty_json(value: Any, indent: str = "") -> str:
         inner = [f"{compact_json(name)}: {pretty_json(item, deeper)}" for name, item in value.items()]
         return "{\n" + ",\n".join(deeper + item for item in inner) + "\n" + indent + "}"
     return "[\n" + ",\n".join(deeper + pretty_json(item, deeper) for item in value) + "\n" + indent + "]"
+
+
+def cost(amount: float) -> str:
+    """Format a cost without a currency: with two decimals, or up to three significant digits if it is below 1."""
+    exponent = int(f"{amount:e}".partition("e")[2])
+    whole, _, fraction = f"{amount:.{max(2, 2 - exponent)}f}".partition(".")
+    return f"{whole}.{fraction.rstrip('0'):0<2}"

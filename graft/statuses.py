@@ -96,6 +96,7 @@ NOTHING_CAUGHT: Final = "nothing was caught"
 CAUGHT: Final = "a failure started it"
 FINALLY_FAILED: Final = "a finally step failed"
 LOST_RACE: Final = "another need was faster"
+CACHED: Final = "taken from "  # followed by the origin of a cached result
 REUSED: Final = "taken from an earlier run"
 NOTHING_TO_UNDO: Final = "nothing to undo"
 EARLIER_GENERATION: Final = "it may run only once, and ran in an earlier generation of the run"

@@ -51,6 +51,7 @@ CAUSE_CODES: Final = {
     "pool": "waiting for capacity in a pool",
     "key": "waiting for its `concurrency` key",
     "member": "no live member can run it",
+    "placement": "why it was placed on its member",
     "job": "its job is pending or running on an external executor",
     "timer": "waiting for a timer",
     "signal": "waiting for a signal",

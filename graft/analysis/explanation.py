@@ -111,8 +111,23 @@ async def explain_step(source: RunReader, view: RunView, path: str) -> StepExpla
     step_causes = [
         *find_causes(tree, step, events, run_events=run_events, undo=undo),
         *await _changes(source, tree, step),
+        *_placement(tree, step, events),
     ]
     return StepExplanation(tree, step, step_causes, list(upstream_causes(tree, step)), events)
+
+
+def _placement(tree: RunTree, step: StepView, events: Sequence[EventView]) -> list[Cause]:
+    """Return the recorded reasons for a step's member, or else the default rule if there were several members."""
+    if step.placement:
+        return [Cause("placement", step.placement)]
+    if not any(event.what == "running" and event.reason == f"on {step.member}" for event in events):
+        return []
+    node = tree.node(step)
+    eligible = " that match its `runs_on`" if node and node.runs_on else ""
+    rule = f"among the least loaded members{eligible}, the nearest to the run's previous step"
+    if node and node.resources:
+        rule += " with enough free resources, unless one was reserved for it"
+    return [Cause("placement", f"placed on {step.member} by the default rule: {rule}")]
 
 
 async def _changes(source: RunReader, tree: RunTree, step: StepView) -> list[Cause]:

@@ -63,6 +63,8 @@ class StepView:
         item: For a map item, a short label.
         rounds: For a loop, the number of finished iterations.
         left_out: In a brief view, the number of successful items omitted from `children`.
+        cost: The cost of its own finished attempts.
+        placement: Why its latest attempt got its member, or "" if no region, price or placement rule was involved.
     """
 
     path: str
@@ -83,6 +85,8 @@ class StepView:
     item: str = ""
     rounds: int | None = None
     left_out: int = 0
+    cost: float = 0.0
+    placement: str = ""
 
 
 @frozen
@@ -98,6 +102,7 @@ class RunSummary:
         schedule: The schedule that started it, if any. `scheduled_for` is the scheduled time.
         is_left: True if it is paused and its process has exited without recording an interruption.
         started_by: The user who started it, `schedule:NAME` or `trigger:NAME`. Empty for a hook, or if unknown.
+        cost: The cost of all its finished attempts, from the `hourly_cost` of members and executors.
     """
 
     run_id: str
@@ -114,6 +119,7 @@ class RunSummary:
     scheduled_for: int | None = None
     is_left: bool = field(default=False, metadata=LOCAL)
     started_by: str = ""
+    cost: float = 0.0
 
     @property
     def condition(self) -> str:

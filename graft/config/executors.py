@@ -12,7 +12,7 @@ from typing import Final
 
 from attrs import frozen
 
-from graft.config.fields import Seconds, above, at_least, matches, setting
+from graft.config.fields import Seconds, above, at_least, between, matches, setting
 from graft.config.settings import ADDRESS
 from graft.config.sources import Keys
 
@@ -44,6 +44,7 @@ class ExecutorSettings:
         "", "The interpreter that runs jobs. It must have Graft installed.", check=matches(r"[^\0]*", "a program")
     )
     max_jobs: int = setting(1000, "Maximum number of submitted jobs that have not finished.", check=at_least(1))
+    hourly_cost: float = setting(0, "What one job costs per hour while it runs.", check=between(0, 10**9))
     confirm_timeout: Seconds = setting(
         Seconds(600),
         "How long the engine may fail to confirm an outcome or a cancellation before the step becomes uncertain.",

@@ -17,6 +17,7 @@ from msgspec.structs import astuple
 from graft.engine.audit_records import AppendAudit
 from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
 from graft.engine.command_base import Command as Command
+from graft.engine.cost_records import AnnounceLeader
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.failover_commands import FAILOVER_COMMANDS
 from graft.engine.quota_records import SetQuota
@@ -142,6 +143,7 @@ class AttemptSettled(Command):
     reason: str = ""  # set if it succeeded without running
     artifacts: bytes | None = None  # JSON list
     adds: bytes | None = None  # encoded plan (`graft.plan.added_nodes`)
+    cost: float | None = None  # of an external job, so never set before cluster version 11
 
 
 class Decision(msgspec.Struct, frozen=True, array_like=True):
@@ -540,8 +542,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     ConfirmStopped,
     SaveReceipt,
     ReportJobs,
-    ForgetJobs,
-    AddLogChunks,
+    *(ForgetJobs, AddLogChunks, AnnounceLeader),
     *(DeployFlow, ActivateVersion, RemoveDeployment),
     *(AddToken, RevokeTokens, AppendAudit, SetQuota, ClaimBlobs, ReleaseClaims),
     *TRIGGER_COMMANDS,
@@ -567,8 +568,7 @@ SINCE: Final[dict[type[Command], int]] = {
     ConfirmStopped: 11,
     SetStandbys: 11,
     SaveReceipt: 11,
-    ReportJobs: 11,
-    ForgetJobs: 11,
+    **dict.fromkeys((ReportJobs, ForgetJobs, AnnounceLeader), 11),
     **dict.fromkeys((AddToken, RevokeTokens, AppendAudit, SetQuota, ClaimBlobs, ReleaseClaims), 11),
     AddLogChunks: 11,
     **dict.fromkeys((*TRIGGER_COMMANDS, *FAILOVER_COMMANDS), 11),

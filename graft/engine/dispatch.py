@@ -9,7 +9,7 @@ from graft.engine.graph import (
     QueueLine,
 )
 from graft.engine.records import Run, Step
-from graft.engine.scheduler import fairness, machines, pools
+from graft.engine.scheduler import fairness, machines, pools, ranking
 from graft.engine.scheduler.placement import Eligibility, pick
 from graft.engine.state import State
 from graft.ids import StepKey
@@ -49,7 +49,7 @@ def _start_reserved(s: State) -> None:
     for member, line, key in machines.ready(s):
         has_priorities = s.queue.has_priorities
         s.leave_queue(s.steps[key])
-        _start_on(s, s.runs[key[0]], s.steps[key], member, line, has_priorities=has_priorities)
+        _start_on(s, s.runs[key[0]], s.steps[key], member, line, has_priorities=has_priorities, is_reserved=True)
 
 
 def _start_only(s: State, line: QueueLine, key: StepKey) -> bool:
@@ -129,8 +129,14 @@ def _place(s: State, line: QueueLine, key: StepKey) -> None:
     _start_on(s, run, s.steps[key], member, line, has_priorities=has_priorities)
 
 
-def _start_on(s: State, run: Run, step: Step, member: str, line: QueueLine, *, has_priorities: bool) -> None:
-    """Start a dequeued step and charge its run for fair queueing."""
+def _start_on(
+    s: State, run: Run, step: Step, member: str, line: QueueLine, *, has_priorities: bool, is_reserved: bool = False
+) -> None:
+    """Start a dequeued step and charge its run for fair queueing. Regions and prices may override `member`."""
+    if is_reserved:
+        ranking.record_reservation(s, step, member)
+    elif ranking.applies(s, step):
+        member = ranking.assign(s, step, line, s.placement.choice(line.requirements, s.members, s.meta.config))
     if step.reserved_member:
         s.release_machine(step)
     steps.start(s, step, member, line)

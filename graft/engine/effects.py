@@ -88,6 +88,7 @@ class Happened(msgspec.Struct, frozen=True):
     index: int
     wall: int
     events: tuple[HistoryEvent, ...]
+    cost: float = 0.0  # what the entry charged to the run, for metrics; not part of the stored history
 
 
 Effect = StartAttempt | CancelAttempt | Decide | RunEnded | PlansReleased | RunRemoved | Happened

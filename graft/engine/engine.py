@@ -80,6 +80,7 @@ from graft.engine.commands import (
     UpgradeRun,
     as_settled,
 )
+from graft.engine.cost_records import AnnounceLeader
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
@@ -87,7 +88,7 @@ from graft.engine.operations import answers, pause, removal, reopen, upgrade
 from graft.engine.quota_records import SetQuota
 from graft.engine.receipt_commands import SaveReceipt
 from graft.engine.records import NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
-from graft.engine.scheduler import admission, pools, queue_timeout
+from graft.engine.scheduler import admission, pools, queue_timeout, ranking
 from graft.engine.scheduler.placement import explain_queued
 from graft.engine.standby_commands import SetStandbys
 from graft.engine.state import HASH_KEY, REFILL_TIMER, State
@@ -661,6 +662,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     ClaimBlobs: _single_section(lambda engine, command: claims.claim(engine.state, command)),
     ReleaseClaims: _single_section(lambda engine, command: claims.release(engine.state, command)),
     ForgetMember: _forget,
+    AnnounceLeader: _single_section(lambda engine, command: ranking.set_leader(engine.state, command)),
     SetClockOffset: _single_section(Engine._set_clock_offset),
     RemoveRuns: _single_section(Engine._remove),
     SweepRun: _single_section(Engine._sweep),

@@ -20,6 +20,7 @@ import msgspec
 from attrs import frozen
 
 from graft.engine.audit_records import AuditChain
+from graft.engine.cost_records import Choice, Meter, RegionBytes
 from graft.engine.deployed_versions import DeployedVersion, version_from
 from graft.engine.quota_records import Quota
 from graft.engine.record_base import NOT_STORED, meta_key
@@ -172,6 +173,7 @@ class Run(Record):
     started_by: str = ""  # the user, if one started it
     may_repeat: bool = False  # the old primary may have started it too (`graft.engine.suspects`)
     cleared: int = 0  # `Meta.failovers` when a user last declared that it is not suspect
+    cost: float = 0.0  # of the settled attempts of all generations
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -303,6 +305,11 @@ class Step(Record):
     job: str = ""  # the key of the `JobRecord` of its attempt on an external executor
     job_status: str = ""  # the executor's job id and state, for display
     cleared: int = 0  # `Meta.failovers` when it was last found to have had no effect
+    choice: Choice | None = None  # why its latest attempt got its member
+    cost: float = 0.0  # of its settled attempts
+    meter: Meter | None = None  # set during an attempt on a priced member
+    input_bytes: RegionBytes = None  # see `graft.engine.scheduler.locality`
+    output_bytes: RegionBytes = None
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -379,6 +386,7 @@ class Meta(Record):
     failovers: int = 0  # forced ones; see `graft.engine.suspects`
     suspect_below: int = 0  # `next_run` at the latest
     failover_at: int = 0  # Unix ms
+    leader: str = ""  # see `AnnounceLeader`
 
     def key(self) -> bytes:
         return b"engine"
@@ -607,6 +615,11 @@ def decode_record(table: str, data: bytes) -> Record:
             answers: Any = record.buffered_answers
             record.buffered_answers = tuple(BufferedAnswer(**answer) for answer in answers)
             record.previous_plans, record.upstream = tuple(record.previous_plans), tuple(record.upstream)
+        if isinstance(record, Step):
+            record.choice, record.meter = (
+                record.choice and Choice(*record.choice),
+                record.meter and Meter(*record.meter),
+            )
     elif isinstance(record, Scope):
         record.errors = tuple(error for fields in record.errors if (error := error_from(fields)) is not None)
         record.todo = None if record.todo is None else tuple(record.todo)

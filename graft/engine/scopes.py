@@ -17,7 +17,7 @@ from graft.engine.lifecycle import ENDING
 from graft.engine.operations import answers
 from graft.engine.records import ITEMS, NONE, OUT, PARAMS, Run, Scope, Step, close_pause, id_key, run_key
 from graft.engine.retries import find_catch
-from graft.engine.scheduler import concurrency, fairness
+from graft.engine.scheduler import concurrency, fairness, locality
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.plan import ErrorRecord
@@ -184,6 +184,8 @@ def _child_finished(s: State, step: Step) -> None:
         return
     scope.remaining -= 1
     items.count_plain(s, scope, step, 1)
+    if step.output_bytes:
+        locality.add_to_parent(s, scope, step)
     if scope.status == "cancelling":
         failures.record_late_failure(s, scope, step)
     elif scope.kind == "map":
@@ -287,6 +289,8 @@ def _count(target: Step, ended: Step, kind: int) -> None:
     elif kind == CATCH:
         target.catches += 1
     elif ended.status == "succeeded":
+        if ended.output_bytes or target.input_bytes:  # a retry or an upgrade counts the edges again from zero
+            target.input_bytes = locality.combine(target.input_bytes if target.ok else None, ended.output_bytes)
         target.ok += 1
     elif ended.status == "skipped" or ended.neutral:
         target.skipped += 1

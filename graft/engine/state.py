@@ -139,6 +139,7 @@ class State:
         self.agenda: deque[tuple[str, Any]] = deque()
         self.effects: list[Effect] = []
         self.calls: list[tuple[str, Run, Step | None]] = []  # hooks to start at the end of the entry
+        self.charges: dict[int, float] = {}  # by run, for `Happened.cost`
         self._journal: list[tuple[Record, tuple[Any, ...] | None]] = []
         self._events: dict[int, list[HistoryEvent]] = {}
         self._latest: dict[StepKey, int] = {}
@@ -451,7 +452,7 @@ class State:
         self.write("events", events_key(run_no, self.index), data)
         run.events = digest(run.events.to_bytes(8, "big") + data)
         self.dirty[run] = None
-        return Happened(run_no, run.id, self.index, self.meta.clock, events)
+        return Happened(run_no, run.id, self.index, self.meta.clock, events, self.charges.pop(run_no, 0.0))
 
     def rollback(self) -> None:
         """Revert this section and rebuild the indexes. This is O(live records), but rare."""

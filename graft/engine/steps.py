@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from graft.engine import errors, items, jobs, shared_state, suspects
+from graft.engine import costs, errors, items, jobs, shared_state, suspects
 from graft.engine.additions import check_limits, decode_added
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.effects import CancelAttempt, Decide, StartAttempt
@@ -27,7 +27,7 @@ from graft.engine.graph import (
 from graft.engine.lifecycle import ENDING
 from graft.engine.records import ARTIFACTS, NONE, OUT, Scope, Step, value_key
 from graft.engine.retries import DEFERRAL_BACKOFF, SHORTAGE, delay_ms, may_have_happened, may_park, may_retry
-from graft.engine.scheduler import fairness, pools, queue_timeout
+from graft.engine.scheduler import fairness, locality, pools, queue_timeout
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
@@ -220,6 +220,7 @@ def apply_decision(s: State, step: Step, decision: Decision) -> None:
         case "fail":
             finish(s, step, "failed", decision.reason, error=decision.error)
         case "value":
+            locality.forward_inputs(s, step, decision.data)
             finish(s, step, "succeeded", value=decision.data)
         case "sleep":
             _sleep(s, step, s.meta.wall + decision.number)
@@ -298,6 +299,8 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
         pools.take(s, line.uses, key)
     if line.requirements.kind[0] == JOB:
         jobs.begin(s, step, line.requirements.kind[1:])
+    if s.members[member].hourly_cost:
+        costs.start_meter(s, step, line.requirements)
     s.attempts[member][key] = None
     s.effects.append(StartAttempt(key, step.token, step.attempt, member, step.incarnation))
     if items.ends_batch(s, step):
@@ -330,6 +333,8 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
             jobs.detach(s, step, command.error)
             return None
         jobs.clear_doubt(s, step)
+    if step.meter or command.cost:
+        costs.charge(s, step, command)
     ran_on = step.member
     release(s, step)
     _store_artifacts(s, step, command.artifacts)
@@ -349,6 +354,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
         return None
     if len(s.members) > 1:
         _record_locality(s, step, ran_on)
+        locality.record_result(s, step, ran_on, command)
     if graph is None:
         finish(s, step, "succeeded", command.reason, value=command.value)
     else:

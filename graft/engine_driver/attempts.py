@@ -206,11 +206,12 @@ class Attempts:
     def settled(self, assignment: Assignment, outcome: Outcome, version: int) -> None:
         """Queue an outcome in a form that cluster `version` supports. Call `submit` afterwards."""
         is_lost = self._running.pop((assignment.key, assignment.token), False) and outcome.status == "cancelled"
-        is_detached = False
+        is_detached, cost = False, 0.0
         if assignment.job is not None:
             if self.job_attempt(assignment.key, assignment.token) is None:
                 return
-            is_detached = self.jobs.pop(assignment.key).may_run
+            job = self.jobs.pop(assignment.key)
+            is_detached, cost = job.may_run, job.cost
             outcome = Outcome("lost", error=outcome.error) if is_detached else outcome
         elif self.is_stopping and outcome.error is not None and outcome.error.type in STOPPED_TYPES:
             is_lost = True  # the shutdown signal also reached the child process
@@ -231,16 +232,16 @@ class Attempts:
         size = len(outcome.value or b"") + len(outcome.state or b"") + len(outcome.adds or b"")
         self._settling[(assignment.key, assignment.token)] = size
         self.unrecorded_bytes += size
-        is_plain = status == "succeeded" and outcome.is_only_a_value
+        is_plain = status == "succeeded" and outcome.is_only_a_value and not cost
         result = (
             Success(*assignment.key, assignment.token, outcome.value)
             if is_plain
-            else self._settle_command(assignment, outcome, status)
+            else self._settle_command(assignment, outcome, status, cost)
         )
         self._waiting.append(_PendingOutcome(size, result))
         self._waiting_bytes += size
 
-    def _settle_command(self, assignment: Assignment, outcome: Outcome, status: str) -> AttemptSettled:
+    def _settle_command(self, assignment: Assignment, outcome: Outcome, status: str, cost: float) -> AttemptSettled:
         return AttemptSettled(
             *assignment.key,
             token=assignment.token,
@@ -255,6 +256,7 @@ class Attempts:
             reason=outcome.source,
             artifacts=outcome.artifacts,
             adds=outcome.adds,
+            cost=cost or None,
             **self._time.stamp(),
         )
 

@@ -21,6 +21,7 @@ class JobAttempt:
     effect: StartAttempt
     may_run: bool
     has_ended: bool = False
+    cost: float = 0.0  # set when it has ended
 
 
 class JobRunner(Protocol):

@@ -50,6 +50,7 @@ from graft.engine_driver.attempts import Attempts
 from graft.engine_driver.decisions import Decisions
 from graft.engine_driver.engine_time import EngineTime
 from graft.engine_driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer
+from graft.engine_driver.leader_announcement import LeaderAnnouncement
 from graft.engine_driver.orders import Order, ReportReplaced, SubmitCommand
 from graft.engine_driver.result_limits import ResultLimits
 from graft.engine_driver.scheduler import Scheduler
@@ -92,6 +93,7 @@ class Orchestrator:
         self.scheduler = Scheduler(self.engine, self.view, self.values, self.time, site.flow_clock)
         assigner = Assigner(self.engine, self.view, self.values, self.paths, decider, self.limits)
         self.attempts = Attempts(site, self.engine, assigner, self.time)
+        self._announcement = LeaderAnnouncement(self.member, self.engine, self.time)
         self._loader = Loader(self.engine, self.view)
         self._loader.load(site.store)
 
@@ -134,6 +136,7 @@ class Orchestrator:
         self.time.begin_term()
         self.decisions.begin_term()
         self.scheduler.begin_term()
+        self._announcement.begin_term()
 
     def end_term(self) -> None:
         self.time.end_term()
@@ -143,12 +146,14 @@ class Orchestrator:
         """Do one time slice of the leader's work."""
         if not self.time.leads:
             return []
-        return [*self.decisions.poll(), *self.time.poll(), *self.scheduler.poll()]
+        return [*self._announcement.poll(), *self.decisions.poll(), *self.time.poll(), *self.scheduler.poll()]
 
     @property
     def has_more(self) -> bool:
         """True if `poll` has work to do now."""
-        return self.time.leads and (self.decisions.has_more or self.time.has_more or self.scheduler.has_more)
+        return self.time.leads and (
+            self.decisions.has_more or self.time.has_more or self.scheduler.has_more or self._announcement.has_more
+        )
 
     def next_deadline(self) -> float:
         """Return the monotonic time of the next poll, or infinity on a follower."""

@@ -34,6 +34,7 @@ from graft.plan import Node, plan_hash
 from graft.plan.artifacts import is_file
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
+from graft.queries.placement import describe_choice
 from graft.statuses import FINAL, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
 
 MAX_HOOKS: Final = 20  # most recent hook runs shown with their parent
@@ -111,6 +112,7 @@ def summary(run: Run, waiting: str | None = None) -> RunSummary:
         schedule=run.schedule,
         scheduled_for=run.scheduled_time or None,
         started_by=run.started_by or _automatic_starter(run),
+        cost=run.cost,
     )
 
 
@@ -336,6 +338,8 @@ class TreeBuilder:
             item=item,
             rounds=child.created - child.open if child is not None and child.kind == "loop" else None,
             left_out=self._omitted.get(step.child, 0),
+            cost=step.cost,
+            placement=describe_choice(step.choice) if step.choice else "",
         )
 
     def _due_at(self, step: Step) -> int | None:

@@ -56,7 +56,7 @@ def _work_run(recording: RunRecording) -> WorkloadRun:
     assert view.ended_at is not None, "the run has finished"
     added = {addition.path: encode(addition.plan).decode() for addition in view.added}
     steps = {step.path: _work_step(step, recording, added.get(step.path, "")) for step in walk_steps(view.steps)}
-    return WorkloadRun(view.run_id, view.plan_hash, recording.arrived_at, view.ended_at, _key(view), steps)
+    return WorkloadRun(view.run_id, view.plan_hash, recording.arrived_at, view.ended_at, _key(view), steps, view.cost)
 
 
 def _key(view: RunView) -> str:
@@ -79,7 +79,7 @@ def _work_step(step: StepView, recording: RunRecording, adds: str) -> WorkloadSt
     )
     took = (step.ended_at or 0) - (step.started_at or step.ended_at or 0)
     inside = tuple(unquote(child.path[len(step.path) + 1 : -1]) for child in step.children if _is_item(step, child))
-    return WorkloadStep(step.status, max(0, took), attempts, inside, adds)
+    return WorkloadStep(step.status, max(0, took), attempts, inside, adds, step.cost)
 
 
 def _is_item(step: StepView, child: StepView) -> bool:
@@ -122,12 +122,12 @@ def parse_slots(texts: Iterable[str]) -> tuple[tuple[str, int], ...]:
 
 
 def simulate_workload(
-    name: str, members: int, slots: tuple[tuple[str, int], ...]
+    name: str, members: int, slots: tuple[tuple[str, int], ...], hourly_cost: float = 0.0
 ) -> tuple[CapacityResult, ClusterSetup, list[int], int]:
     """Simulate a workload file. Return the result, the cluster, and the recorded run durations and makespan (ms)."""
     plans, runs = read_workload(name)
     setup = ClusterSetup(tuple(f"member-{number}" for number in range(1, members + 1)), slots)
-    result = CapacitySimulation(plans, runs, setup).simulate()
+    result = CapacitySimulation(plans, runs, setup, hourly_cost).simulate()
     recorded = [run.ended_at - run.arrived_at for run in runs]
     makespan = max(run.ended_at for run in runs) - min(run.arrived_at for run in runs)
     return result, setup, recorded, makespan

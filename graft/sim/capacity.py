@@ -31,6 +31,7 @@ from graft.engine.commands import (
     StartRun,
     TimersDue,
 )
+from graft.engine.cost_records import HOUR_MS, MILLIONTHS
 from graft.engine.graph import constant_key, constant_priority
 from graft.engine.records import NONE
 from graft.engine_driver.state.loader import Loader
@@ -74,6 +75,7 @@ class WorkloadStep:
     attempts: tuple[WorkloadAttempt, ...] = ()
     inside: tuple[str, ...] = ()
     adds: str = ""
+    cost: float = 0.0
 
 
 @frozen
@@ -86,6 +88,7 @@ class WorkloadRun:
     ended_at: int
     key: str = ""
     steps: Mapping[str, WorkloadStep] = field(factory=dict, hash=False)
+    cost: float = 0.0
 
 
 @frozen
@@ -95,6 +98,23 @@ class Load:
     at_ms: int
     running: int
     waiting: int
+
+
+@frozen
+class WorkloadCost:
+    """The cost of a simulated workload.
+
+    Attributes:
+        members: The cost of all members over the makespan, busy or idle.
+        jobs: The cost of external jobs, as recorded.
+        runs: What the runs were charged: their share of the members, and their jobs.
+        recorded: What the recorded runs were charged.
+    """
+
+    members: float
+    jobs: float
+    runs: float
+    recorded: float
 
 
 @frozen(eq=False)
@@ -115,12 +135,17 @@ class CapacityResult:
     load: Sequence[Load]
     refused: int
     unfinished: int
+    cost: WorkloadCost
 
 
 class CapacitySimulation:
     """A single-use simulation of a workload. `plans` is keyed by the hashes in the recorded runs."""
 
-    def __init__(self, plans: Mapping[str, Plan], runs: Sequence[WorkloadRun], setup: ClusterSetup) -> None:
+    def __init__(
+        self, plans: Mapping[str, Plan], runs: Sequence[WorkloadRun], setup: ClusterSetup, hourly_cost: float = 0.0
+    ) -> None:
+        self._cluster_hourly_cost = hourly_cost * len(setup.members)
+        self._job_cost = self._run_cost = 0.0
         self._runs, self._plans = sorted(runs, key=lambda run: (run.arrived_at, run.run)), plans
         self._engine = Engine(strict=True)
         self._view = StateView(MemoryStore(), Overlay())
@@ -143,7 +168,9 @@ class CapacitySimulation:
         for id, offer in required_capacities(plans.values(), setup).items():
             labels = tuple(sorted(offer.labels.items()))
             member = RegisterMember(id, 1, offer.slots, labels=labels, version=offer.version, rules=RULES)
-            self._pending.append(replace(member, executors=offer.executors))
+            self._pending.append(
+                replace(member, executors=offer.executors, hourly_cost=round(hourly_cost * MILLIONTHS))
+            )
 
     def simulate(self) -> CapacityResult:
         hashes = {old: self._register(plan) for old, plan in self._plans.items()}
@@ -161,6 +188,12 @@ class CapacitySimulation:
             load=self._load,
             refused=len(self._runs) - len(self._started),
             unfinished=len(self._started) - len(self._durations),
+            cost=WorkloadCost(
+                members=self._cluster_hourly_cost * self._last / HOUR_MS,
+                jobs=self._job_cost,
+                runs=self._run_cost + self._job_cost,
+                recorded=sum(run.cost for run in self._runs),
+            ),
         )
 
     def _register(self, plan: Plan) -> str:
@@ -214,6 +247,7 @@ class CapacitySimulation:
             case Decide(key, generation, level):
                 self._pending.append(Decided(key[0], generation, (self._decision(key, level),)))
             case Happened():
+                self._run_cost += effect.cost
                 for scope, ordinal, status, _, _ in effect.events:
                     if status in ("queued", "ready"):
                         self._queued.setdefault((effect.run, scope, ordinal), self._now)
@@ -260,6 +294,8 @@ class CapacitySimulation:
         attempts = self._recorded(key).attempts or (WorkloadAttempt(0),)
         attempt = attempts[min(self._tries[key], len(attempts) - 1)]
         self._tries[key] += 1
+        if node.executor:
+            self._job_cost += self._recorded(key).cost / len(attempts)
         if attempt.took_ms is not None:
             self._after(attempt.took_ms, partial(self._settle, key, token, attempt))
 

@@ -29,6 +29,7 @@ from graft.engine import Engine
 from graft.engine.audit_records import CHANGES, AppendAudit
 from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
 from graft.engine.commands import AddLogChunks, ForgetJobs, StartRun, encode_command
+from graft.engine.cost_records import AnnounceLeader
 from graft.engine.deployment_commands import RemoveDeployment
 from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFirings
 from graft.engine.quota_records import SetQuota
@@ -41,7 +42,7 @@ from tests.cluster.members import led_by_c, open_cluster
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
 from tests.engine.trigger_scenario import triggers
-from tests.support.engines import EngineHarness
+from tests.support.engines import EngineHarness, flow, task
 from tests.support.recorded_logs import GOLDEN, replay, write_log
 from tests.support.waiting import until
 
@@ -274,6 +275,20 @@ async def standbys(base: Path) -> None:
     harness.apply(SetStandbys(("joining",)))
 
 
+async def costs(base: Path) -> None:
+    """Place a step in the leader's region, lose it there, and finish it on the cheaper of the other members."""
+    await trio.lowlevel.checkpoint()
+    harness = EngineHarness()
+    for member, price in (("a", 7_000_000), ("b", 300_000), ("c", 300_000)):
+        harness.register(member, region=member, hourly_cost=price)
+    harness.apply(AnnounceLeader("c"))
+    harness.start(flow(task("work")))
+    harness.timers(1234)
+    harness.down("c")
+    harness.timers(4321)
+    harness.settle(harness.key("work"))
+
+
 async def claims(base: Path) -> None:
     """Release a claim, at first too early."""
     await trio.lowlevel.checkpoint()
@@ -298,6 +313,7 @@ async def failover(base: Path) -> None:
 TOGETHER: Final = {
     "failover": failover,
     "claims": claims,
+    "costs": costs,
     "accounting": accounting,
     "deployments": deployments,
     "jobs": jobs,

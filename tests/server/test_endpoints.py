@@ -86,6 +86,7 @@ async def test_every_metric_is_measured(tmp_path: Path) -> None:
     declared = {metric.name for metric in load_generator().declared_metrics()}
     # tests/monitoring covers these, which need errors or schedules.
     measured |= {
+        "graft_run_cost_total",
         "graft_step_errors_total",
         "graft_steps_blocked",
         "graft_schedule_late_seconds",

@@ -6,8 +6,10 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from attrs import asdict
+
 from graft.cli.render.terminal import supports_unicode, width
-from graft.formatting import duration
+from graft.formatting import cost, duration
 from graft.sim.capacity import CapacityResult
 from graft.sim.flow.cluster import ClusterSetup
 
@@ -50,6 +52,7 @@ def capacity_lines(
     for kind, total, part in _utilization(result, setup):
         yield f"{kind:20}{part:>10.0%} of {total} slots"
     yield ""
+    yield from _cost_lines(result)
     columns = min(COLUMNS, max(10, width(sys.stdout) - 30))
     shown: dict[str, Callable[[Load], int]] = {
         "running steps": lambda load: load.running,
@@ -61,6 +64,18 @@ def capacity_lines(
         yield f"{result.refused} of the runs were rejected by their flow's `concurrency` limit"
     if result.unfinished:
         yield f"{result.unfinished} of the runs never finished: a resource that they need is never available"
+
+
+def _cost_lines(result: CapacityResult) -> Iterator[str]:
+    costs = result.cost
+    rows = (
+        ("cost of members", costs.members, " including idle time"),
+        ("cost of jobs", costs.jobs, ""),
+        ("charged to runs", costs.runs, ""),
+        ("recorded cost", costs.recorded, "" if costs.members else " (price the simulated members with --hourly-cost)"),
+    )
+    if lines := [f"{name:20}{cost(amount):>10}{remark}" for name, amount, remark in rows if amount]:
+        yield from (*lines, "")
 
 
 def _plot(load: Sequence[tuple[int, int]], makespan: int, columns: int) -> str:
@@ -93,4 +108,5 @@ def capacity_record(
         "slots": {kind: {"there": total, "used": round(part, 4)} for kind, total, part in _utilization(result, setup)},
         "refused": result.refused,
         "unfinished": result.unfinished,
+        "cost": asdict(result.cost),
     }

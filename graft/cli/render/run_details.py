@@ -97,6 +97,8 @@ def extra_fields(view: RunView) -> Iterator[str]:
         value = getattr(view, field.name)
         if field.name in TIMESTAMPS and value:
             value = formatting.timestamp(value)
+        elif field.name == "cost" and value:
+            value = formatting.cost(value)
         if field.name not in RENDERED_FIELDS and value and (field.name, value) != ("generation", 1):
             yield f"{field.name.replace('_', ' ')} {value}"
 

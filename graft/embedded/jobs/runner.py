@@ -21,6 +21,7 @@ from graft.embedded.jobs.reaper import Reaper, project_of
 from graft.embedded.jobs.sessions import Session, Sessions, Target
 from graft.embedded.jobs.settings import JobSettings
 from graft.engine.commands import JobReport, ReportJobs
+from graft.engine.cost_records import HOUR_MS
 from graft.engine.retries import SHORTAGE
 from graft.engine_driver.host import AttemptRunner, Host
 from graft.engine_driver.job_attempts import JobAttempt
@@ -28,6 +29,7 @@ from graft.engine_driver.state.bounded_cache import LruCache
 from graft.errors import GraftError, NoQuorum, Rejected
 from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
 from graft.executors.jobs.command import explain_exit
+from graft.executors.jobs.records import reported_ms
 from graft.executors.jobs.transport import RunOrigin
 from graft.executors.layout import request_name
 from graft.executors.tracking.records import ENGINE_OUTAGE, STORE_OUTAGE, Verdict
@@ -78,6 +80,12 @@ class _Task:
     scope: trio.CancelScope = Factory(trio.CancelScope)  # cancelled to detach
     waiting: trio.CancelScope = Factory(trio.CancelScope)  # cancelled to stop the job
     session: Session | None = None
+    running_since: float = math.inf  # when this member first saw the job running
+
+    def duration_ms(self, report: bytes) -> float:
+        """Return how long the job ran: as it reported, or else as this member observed."""
+        reported = reported_ms(report)
+        return max(0, trio.current_time() - self.running_since) * 1000 if reported is None else reported
 
     def interruptible(self) -> trio.CancelScope:
         self.waiting = trio.CancelScope()
@@ -275,6 +283,8 @@ class ExternalRunner:
                 tracker.detach(key)
                 self._report_doubt(task, verdict.reason if verdict.started else f"it never started: {verdict.reason}")
                 return None
+            if hourly_cost := target.definition.common.hourly_cost:
+                task.attempt.cost = hourly_cost * task.duration_ms(verdict.outcome) / HOUR_MS
             collect = partial(session.transport.collect, key, assignment, verdict.outcome or None)
             outcome = await tracker.retry(collect) if prepared else None
         return outcome or _outcome_of(task, verdict, is_adopted=is_adopted)
@@ -328,6 +338,8 @@ class ExternalRunner:
         return JobReport(task.handle.key, task.assignment.token, is_local=task.context.is_local)
 
     def _report_status(self, task: _Task, target: Target, status: JobStatus) -> None:
+        if status.state == "running":
+            task.running_since = min(task.running_since, trio.current_time())
         reason = status.reason
         if reason.startswith((ENGINE_OUTAGE, STORE_OUTAGE)):
             limit, cause = duration(target.definition.common.confirm_timeout * 1000), reason.removeprefix(ENGINE_OUTAGE)

@@ -17,6 +17,7 @@ from graft.ids import KeyParts, StepKey
 from graft.namespaces import belongs_to, unqualified
 from graft.plan import Node
 from graft.plan.quantities import DURATION_UNITS
+from graft.statuses import CACHED
 from graft.worker.assignment import CacheHit, CacheLookup
 
 DELETE_BATCH_SIZE: Final = 200  # per command
@@ -51,7 +52,7 @@ def _look_up(
         return
     value = view.get("values", value_key_of(key))
     age = _format_age(state.meta.wall - cached.created_at)
-    source = f"taken from {unqualified(cached.run)}/{cached.path}, {age} old"
+    source = f"{CACHED}{unqualified(cached.run)}/{cached.path}, {age} old"
     take(None if value is None else CacheHit(value, source, cached.created_at + state.meta.clock_offset))
 
 

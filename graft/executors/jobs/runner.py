@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 
 import msgspec
 import trio
-from attrs import frozen
+from attrs import Factory, frozen
 from msgspec.structs import replace
 
 from graft.errors import StorageError, UsageError
@@ -59,6 +59,7 @@ class _Job:
     store: JobStore
     owner: str
     key: str
+    started_at: float = Factory(time.monotonic)
 
 
 class Runner:
@@ -200,6 +201,7 @@ class Runner:
         return True
 
     def _publish(self, job: _Job, report: Report) -> None:
+        report = replace(report, took_ms=round((time.monotonic() - job.started_at) * 1000))
         self._retry(partial(job.store.put, layout.outcome_name(job.owner, job.key), encode(report)))
 
     def _retry(self, function: Callable[[], T], seconds: float = REPORT_SECONDS) -> T:

@@ -35,6 +35,7 @@ RUN_OUTCOMES: Final = sorted(FINAL - {"skipped"})
 
 RUNS: Final = Counter("graft_runs_finished_total", "Finished runs.", (*FLOW, "status"))
 RUN_SECONDS: Final = Histogram("graft_run_duration_seconds", "Time from a run's first start to its end.", BOUNDS, FLOW)
+COST: Final = Counter("graft_run_cost_total", "Cost of finished attempts, in the currency of `hourly_cost`.", FLOW)
 LAST_RUN: Final = Gauge(
     "graft_run_last_finished_timestamp_seconds", "End of the latest run, in Unix seconds.", (*FLOW, "status")
 )
@@ -99,6 +100,8 @@ class FlowMetrics(MemberObserver):
             if (run := self._run(batch.run)) is None:
                 return
             live = self._live[batch.run] = _LiveRun(self._labels(run.name))
+        if batch.cost:
+            self._registry.add(COST, batch.cost, *live.flow)
         for event in batch.events:
             if event.ordinal != NONE:
                 self._record_step(live, batch, event)

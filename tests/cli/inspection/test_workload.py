@@ -29,7 +29,7 @@ def test_workload_is_simulated_with_fewer_slots(graft: Graft, monkeypatch: pytes
     written = graft("runs", "--workload")
     Path("runs.jsonl").write_text(written.out)
     records = [json.loads(line) for line in written.out.splitlines()]
-    assert [sorted(each)[:2] for each in records] == [["flow", "plan"], *2 * [["arrived_at", "ended_at"]]]
+    assert [sorted(each)[:2] for each in records] == [["flow", "plan"], *2 * [["arrived_at", "cost"]]]
     told = graft("sim", "--workload", "runs.jsonl", "--slots", "shell=1")
     assert (told.code, told.err) == (0, "")
     assert told.out.startswith("2 runs with 10 attempts on 1 member: ")
@@ -42,6 +42,14 @@ def test_workload_is_simulated_with_fewer_slots(graft: Graft, monkeypatch: pytes
     assert few["took_ms"]["p50"] >= 800 > many["took_ms"]["p50"]
     assert (few["waited_ms"]["p100"] >= 600, many["waited_ms"]["p100"]) == (True, 0)
     assert few["slots"]["run"]["there"] == 1
+    assert "cost" not in told.out
+    priced = ("sim", "--workload", "runs.jsonl", "--slots", "run=2", "--members", "3", "--hourly-cost")
+    report = json.loads(graft(*priced, "3600", "--json").out)
+    busy_ms = sum(one["took_ms"] for run in records[1:] for step in run["steps"].values() for one in step["attempts"])
+    expected = {"members": 3 * report["makespan_ms"] / 1000, "runs": busy_ms / 2000, "jobs": 0, "recorded": 0}
+    assert report["cost"] == pytest.approx(expected)
+    assert "\ncost of members " in graft(*priced, "1").out
+    assert all("expected a price" in graft(*priced, price).err for price in ("nan", "inf", "-1"))
 
 
 @pytest.mark.parametrize(
@@ -63,9 +71,10 @@ def test_workload_is_simulated_with_fewer_slots(graft: Graft, monkeypatch: pytes
         ),
         (
             ("--workload", "empty.jsonl", "--seeds", "3"),
-            "--workload and --seeds are mutually exclusive\n  it takes --members, --slots and --json",
+            "--workload and --seeds are mutually exclusive\n  it takes --members, --slots, --hourly-cost and --json",
         ),
         (("flow.toml", "--slots", "run=2"), "--slots works only with --workload"),
+        (("flow.toml", "--hourly-cost", "2"), "--hourly-cost works only with --workload"),
         ((), "FLOW is missing"),
     ],
 )

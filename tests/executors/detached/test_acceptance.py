@@ -1,6 +1,7 @@
 """The acceptance tests on the example plug-in, and executors in combination with Graft's other features."""
 
 import json
+import time
 from collections import Counter
 
 import pytest
@@ -63,6 +64,23 @@ class TestWithOtherFeatures(WithProject):
         lines = map(json.loads, project.graft("logs", "a", "flaky", "--json").splitlines())
         assert [line["attempt"] for line in lines if line["text"] == "try"] == [1, 2]
         assert jobs(tmp_path) == []
+
+    def test_a_job_costs_its_own_running_time(self, project, tmp_path):
+        project.configure(hourly_cost=3600)
+        started_at = time.monotonic()
+        with project.running(HELD):
+            (job,) = jobs(tmp_path)
+        project.release()
+        until_sync((job / "exit_code").exists)
+        seconds = time.monotonic() - started_at
+        project.graft("resume", "r")
+        run, step = map(json.loads, project.graft("show", "r", "--json").splitlines())
+        assert 0 < run["cost"] == step["cost"] < seconds
+        project.write(project.graft("runs", "--workload"), "runs.jsonl")
+        report = json.loads(project.graft("sim", "--workload", "runs.jsonl", "--json"))
+        assert report["cost"] == pytest.approx(
+            dict.fromkeys(("jobs", "runs", "recorded"), run["cost"]) | {"members": 0}
+        )
 
     def test_undo_and_a_manual_retry(self, project):
         project.write(UNDO)

@@ -38,9 +38,9 @@ CODE = re.compile(r"[Gg][Rr]\d+")
 def command(subject: str | None, step: str | None, stale: bool, as_json: bool, location: Location) -> None:
     """Explain an error code (GR010), a run, or the state of a step (RUN STEP or RUN/STEP).
 
-    For a step, show what it is waiting for, what skipped, stopped or undid it, and why it reran. For a run, show this
-    for each notable step, along with the critical path and a time breakdown. With no arguments, list the error codes.
-    RUN is an id, an id prefix or `last`.
+    For a step, show what it is waiting for, what skipped, stopped or undid it, why it reran, and why it was placed on
+    its member. For a run, explain each notable step, and show the critical path and a time breakdown. With no
+    arguments, list the error codes. RUN is an id, an id prefix or `last`.
     """
     if subject is None or (CODE.fullmatch(subject) and step is None):
         check_stale(stale, location)

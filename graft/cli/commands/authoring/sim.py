@@ -65,6 +65,12 @@ def _seeds(ctx: click.Context, param: click.Parameter, text: str | None) -> rang
     return seeds
 
 
+def _price(ctx: click.Context, param: click.Parameter, price: float | None) -> float | None:
+    if price is not None and not 0 <= price <= 10**9:  # unlike `FloatRange`, this rejects NaN
+        raise click.BadParameter(f"expected a price from 0 to 1000000000, got {price:g}", ctx, param)
+    return price
+
+
 @click.command("sim")
 @click.argument("flow", metavar="[FLOW]", required=False)
 @click.option("--seeds", metavar="N", callback=_seeds, help="Simulate N seeds, or the range A:B.  [default: 500]")
@@ -102,6 +108,7 @@ def _seeds(ctx: click.Context, param: click.Parameter, text: str | None) -> rang
 @click.option("--html", metavar="FILE", help="Also write a self-contained HTML report to FILE.")
 @click.option("--workload", metavar="FILE", help="Replay a file from `graft runs --workload` instead of a FLOW.")
 @click.option("--slots", metavar="KIND=N", multiple=True, help="With --workload: slots per member, such as run=8.")
+@click.option("--hourly-cost", metavar="PRICE", type=float, callback=_price, help="With --workload: price per member.")
 @click.option("--json", "as_json", is_flag=True, help="Print each finding and a final summary as JSON Lines.")
 @outside_option
 @recording_options
@@ -109,6 +116,7 @@ def command(
     flow: str | None,
     workload: str | None,
     slots: tuple[str, ...],
+    hourly_cost: float | None,
     seeds: range | None,
     faults: tuple[str, ...] | None,
     only: tuple[str, ...] | None,
@@ -124,10 +132,14 @@ def command(
     subprocesses blocked. Native code can escape this sandbox.
 
     With --workload, no faults are injected. Recorded runs are replayed with their original arrival times and step
-    durations on the given --members and --slots, to estimate queue times and slot utilization.
+    durations on the given --members and --slots, to estimate queue times, slot utilization and cost.
     """
     if workload is not None:
-        return _run_workload(workload, flow, slots, given | {"seeds": seeds, "faults": faults, "only": only})
+        return _run_workload(
+            workload, flow, slots, hourly_cost or 0.0, given | {"seeds": seeds, "faults": faults, "only": only}
+        )
+    if hourly_cost is not None:
+        raise UsageError("--hourly-cost works only with --workload")
     if flow is None or slots:
         raise UsageError("FLOW is missing" if flow is None else "--slots works only with --workload")
     if given["explore"] and (seeds, given["seed"], given["save_seeds"]) != (None, None, None):
@@ -144,15 +156,20 @@ def command(
     return simulate(flow, options, SimulationReport(flow, options, save_to))
 
 
-def _run_workload(workload: str, flow: str | None, slots: tuple[str, ...], given: dict[str, Any]) -> int:
+def _run_workload(
+    workload: str, flow: str | None, slots: tuple[str, ...], hourly_cost: float, given: dict[str, Any]
+) -> int:
     from graft.cli.render.capacity import capacity_lines, capacity_record
     from graft.sdk.workloads import parse_slots, simulate_workload
 
     others = [name for name, value in given.items() if value and name not in ("members", "as_json", "jobs", "strict")]
     if flow is not None or others:
         what = "a FLOW" if flow is not None else f"--{others[0]}"
-        raise UsageError(f"--workload and {what} are mutually exclusive", hint="it takes --members, --slots and --json")
-    report = simulate_workload(workload, given["members"] or 1, parse_slots(slots))
+        raise UsageError(
+            f"--workload and {what} are mutually exclusive",
+            hint="it takes --members, --slots, --hourly-cost and --json",
+        )
+    report = simulate_workload(workload, given["members"] or 1, parse_slots(slots), hourly_cost)
     if given["as_json"]:
         out_json(capacity_record(*report))
     else:

@@ -1,0 +1,93 @@
+"""Ranking by region and cost of the members on which a step can start now.
+
+Each criterion narrows the candidates for the next:
+
+1. The region that holds most of the step's large inputs.
+2. The lowest hourly cost.
+3. The leader's region, since a worker elsewhere adds a round trip to every step. This yields to load, or naming regions
+   would confine a CPU-bound map to one of them.
+4. The default rule (`placement.pick`).
+
+These are preferences: a step never waits for a better member.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from graft.engine.cost_records import AnnounceLeader, Choice
+from graft.engine.graph import JOB, QueueLine
+from graft.engine.records import Member, Step
+from graft.engine.scheduler.locality import large_inputs
+from graft.engine.scheduler.placement import SLACK, Eligibility, pick
+from graft.engine.scheduler.slot_ledger import TOTAL
+from graft.engine.state import State
+from graft.plan.amounts import CPU, ONE_CPU
+
+
+def set_leader(s: State, command: AnnounceLeader) -> None:
+    s.meta.leader = command.member
+
+
+def applies(s: State, step: Step) -> bool:
+    """Return whether a step's member is ranked. Otherwise the default rule decides, and nothing is recorded."""
+    if step.choice is not None:
+        return True
+    return len(s.members) > 1 and any(member.region or member.hourly_cost for member in s.members.values())
+
+
+def assign(s: State, step: Step, line: QueueLine, eligible: Eligibility) -> str:
+    """Return the best member for a step that is about to start, and record the reasons."""
+    s.edit(step)
+    step.choice = _choose(s, step, line, eligible)
+    return step.choice.member
+
+
+def record_reservation(s: State, step: Step, member: str) -> None:
+    """Record that a step starts on the member that was reserved for it."""
+    if applies(s, step):
+        s.edit(step)
+        step.choice = Choice(member)
+
+
+def _choose(s: State, step: Step, line: QueueLine, eligible: Eligibility) -> Choice:
+    requirements, run, inputs = line.requirements, s.run_of(step), large_inputs(s, step)
+    is_job = requirements.kind[0] == JOB  # it runs elsewhere, so the member's price is irrelevant
+    counted = requirements.kind if is_job else TOTAL
+    available = s.ledger.free_members(requirements.kind, requirements.needs)
+    free = [s.members[id] for id in eligible.members if id in available]
+    local = _minimal(free, lambda member: -inputs.get(member.region, 0))
+    cheapest = local if is_job else _minimal(local, lambda member: member.hourly_cost)
+    finalists = tuple(member.id for member in _near_leader(s, cheapest, counted) or cheapest)
+    picked = pick(requirements, Eligibility(finalists, is_placeable=True), s.ledger, run.near, s.zones, run.home)
+    assert picked is not None, f"{step} can start"
+    member = s.members[picked]
+    is_same_zone = member.zone and member.zone == s.zones.get(run.near)
+    return Choice(
+        picked,
+        len(eligible.members),
+        len(free),
+        input_region=member.region if len(local) < len(free) else "",
+        hourly_cost=member.hourly_cost if len(cheapest) < len(local) else None,
+        leader_region=member.region if len(finalists) < len(cheapest) else "",
+        tie_break="" if len(finalists) == 1 else "near" if picked == run.near else "zone" if is_same_zone else "load",
+    )
+
+
+def _minimal(members: list[Member], key: Callable[[Member], int]) -> list[Member]:
+    least = min(map(key, members))
+    return [member for member in members if key(member) == least]
+
+
+def _near_leader(s: State, members: list[Member], kind: str) -> list[Member]:
+    """Return the members in the leader's region that lead the least loaded one by less than an attempt per CPU."""
+    leader = s.members.get(s.meta.leader)
+    if leader is None or not leader.region or all(member.region == leader.region for member in members):
+        return []
+    least = min(s.ledger.used(member.id, kind) for member in members)
+    return [
+        member
+        for member in members
+        if member.region == leader.region
+        and s.ledger.used(member.id, kind) - least < max(SLACK + 1, dict(member.resources).get(CPU, 0) // ONE_CPU)
+    ]
