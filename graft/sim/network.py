@@ -11,7 +11,7 @@ stream.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from attrs import frozen
@@ -35,13 +35,15 @@ class Rates:
 
 
 RELIABLE = Rates()
+ROUND_TRIP_US = 80_000  # between regions
 
 
 class _Link:
-    __slots__ = ("clogs", "cuts", "deaf", "held", "in_flight", "rates", "recent")
+    __slots__ = ("clogs", "cuts", "deaf", "distance_us", "held", "in_flight", "rates", "recent")
 
     def __init__(self) -> None:
         self.rates: Rates | None = None  # overrides the network's rates
+        self.distance_us = 0  # added to every delay
         self.cuts = 0
         self.clogs = 0
         self.deaf = 0
@@ -70,6 +72,12 @@ class Network:
         self._is_answer = is_response
         self._links: dict[Pair, _Link] = {}
 
+    def set_regions(self, regions: Mapping[str, str]) -> None:
+        """Add wide-area latency between members of different regions. Healing does not remove it."""
+        for source, target in both_ways(regions, regions):
+            if regions[source] != regions[target]:
+                self._link((source, target)).distance_us = ROUND_TRIP_US // 2
+
     def send(self, source: str, target: str, message: Any) -> None:
         link = self._links.get((source, target))
         if link is None:
@@ -78,7 +86,7 @@ class Network:
         if link.recent is not None:
             link.recent.append(message)
         noise = self._rng.u64()
-        delay = rates.floor_us + self._rng.exponential(rates.delay_us)
+        delay = link.distance_us + rates.floor_us + self._rng.exponential(rates.delay_us)
         if link.cuts:
             self._fired["net.cut"] += 1
         elif link.deaf and self._is_answer(message):
@@ -94,7 +102,7 @@ class Network:
                 self._fired["net.duplicate"] += 1
                 link.in_flight += 1
                 # Use 24 more bits of the same draw to delay the copy by up to twenty times the mean.
-                later = rates.floor_us + (rates.delay_us * 20 * (noise >> 40) >> 24)
+                later = link.distance_us + rates.floor_us + (rates.delay_us * 20 * (noise >> 40) >> 24)
                 heap.after(later, self._arrive, link, source, target, message)
 
     def _arrive(self, link: _Link, source: str, target: str, message: Any) -> None:

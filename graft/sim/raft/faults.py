@@ -28,6 +28,9 @@ class SimulationPlan:
     voters: int = 3
     learners: int = 0
     spares: int = 2  # machines that are not members yet
+    standbys: int = 0
+    regions: str = ""  # one letter per machine: voters, learners, standbys, spares
+    preferred: str = ""  # the leader's preferred region
     safety_us: int = 8 * SECOND
     max_events: int = 2_500  # in the safety phase
     faults: tuple[Fault, ...] = ()

@@ -102,7 +102,8 @@ def _choose_core(world: World) -> list[str]:
     """Choose the members to heal. Without check-quorum an isolated leader never steps down, so heal them all."""
     rng = stream(world.plan.seed, "core")
     skip_rate = 700 if world.plan.check_quorum and world.plan.pre_vote else 0
-    core = [id for id in sorted(world.members) if world.members[id].identity in world.ledger.promises]
+    survivors = world.ledger.promises.keys() - world.ledger.lost
+    core = [id for id in sorted(world.members) if world.members[id].identity in survivors]
     for id in rng.sample(core, len(core)):
         rest = [other for other in core if other != id]
         if rng.chance(skip_rate) and _is_enough(world, rest):

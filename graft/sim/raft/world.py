@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
+from string import ascii_lowercase
 from typing import Any
 
 from graft.raft.messages import AppendReply, HeartbeatReply, ReadIndexReply, SnapshotReply, VoteReply
-from graft.raft.records import Configuration, RaftMember
+from graft.raft.records import Configuration, RaftMember, Role
 from graft.sim.clocks import MemberClock
 from graft.sim.heap import Heap
 from graft.sim.network import Network
@@ -35,6 +36,8 @@ class World:
             self.heap, stream(plan.seed, "network"), self._deliver, self.fired, is_response=_is_response
         )
         self.network.rates = plan.rates
+        self.regions = dict(zip(ascii_lowercase, plan.regions, strict=False))
+        self.network.set_regions(self.regions)
         self.context = SimulationContext(plan, self.heap, self.network, Trace(keep_trace), self.fired)
         self.ledger, self.note = self.context.ledger, self.context.note
         self.history: list[Operation] = []
@@ -47,15 +50,15 @@ class World:
 
     def _bootstrap(self) -> None:
         plan, rng = self.plan, stream(self.plan.seed, "clock")
-        count = plan.voters + plan.learners + plan.spares
-        ids = [chr(ord("a") + number) for number in range(count)]
-        servers = tuple(RaftMember(id, 1) for id in ids[: plan.voters])
-        executors = tuple(RaftMember(id, 1, "executor") for id in ids[plan.voters : plan.voters + plan.learners])
-        founding = Configuration(servers + executors)
+        counts: Counter[Role] = Counter({"voter": plan.voters, "executor": plan.learners, "standby": plan.standbys})
+        ids = ascii_lowercase[: counts.total() + plan.spares]
+        founding = Configuration(
+            tuple(RaftMember(id, 1, role) for id, role in zip(ids, counts.elements(), strict=False))
+        )
         for number, id in enumerate(ids):
             clock = MemberClock(rng.below(plan.skew_us + 1) + 1, rng.between(-plan.drift_ppm, plan.drift_ppm))
             self.members[id] = SimulatedMember(self.context, id, clock)
-            if number < plan.voters + plan.learners:
+            if number < counts.total():
                 self.members[id].founders = founding
                 self.heap.after(1_000, self.members[id].start)
 
