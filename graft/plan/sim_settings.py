@@ -40,6 +40,16 @@ FULL_TIER_FAULTS: Final[dict[str, str]] = {
 }
 """Faults that only the full tier can inject."""
 
+REGION_LOSS: Final = "region_loss"
+FAILOVER: Final = "failover"
+FORCED_FAILOVER: Final = "forced_failover"
+REGION_FAULTS: Final[dict[str, str]] = {
+    REGION_LOSS: "all members in one of three regions go down until their leases expire",
+    FAILOVER: "an operator switches to the standby region",
+    FORCED_FAILOVER: "the primary is destroyed, and a standby takes over without the latest log entries",
+}
+"""Faults that change the shape of the simulated cluster, and are therefore off by default."""
+
 FAULTS: Final[dict[str, str]] = {
     "crash": "a member crashes and restarts within two seconds",
     "outage": "a member crashes and stays down until its lease expires",
@@ -56,6 +66,7 @@ FAULTS: Final[dict[str, str]] = {
     "executor_outage": "the external executors are unreachable, sometimes beyond `confirm_timeout`; core tier only",
     "no_answer": "an approval or a signal never arrives",
     **{name: f"{text}; full tier only" for name, text in FULL_TIER_FAULTS.items()},
+    **{name: f"{text}; only if named, core tier only" for name, text in REGION_FAULTS.items()},
 }
 """The faults that `graft sim` can inject."""
 
@@ -67,6 +78,7 @@ FAULT_CLASSES: Final[dict[str, tuple[str, ...]]] = {
     "steps": ("step_error", "lost_reply"),
     "executors": ("preemption", "executor_outage"),
     "people": ("no_answer", "paused_run"),
+    "regions": tuple(REGION_FAULTS),
 }
 """Named groups of faults."""
 

@@ -220,7 +220,8 @@ def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions
         result = first.simulator.replay(trial)
         return _report_run(flow, first, result, result.findings, reporter)
     tiers = [first]
-    if options.has_both_tiers and not first.simulator.baseline.findings:
+    spans_regions = bool(first.simulator.scenario.cluster.setup.regions)  # which the full tier cannot simulate
+    if options.has_both_tiers and not spans_regions and not first.simulator.baseline.findings:
         tiers.append(TierRuns.of(compiled, evolve(options, tier=FULL)))
         reporter.tier_ready(tiers[-1])
     for tier in tiers:

@@ -18,6 +18,7 @@ from graft.sim.executors import command as executors_command
 from graft.sim.raft.bugbank import BUGS, BY_NAME, KINDS, Bug, planted, shipped
 from graft.sim.raft.faults import SimulationPlan, draw, loads
 from graft.sim.raft.phases import Result, run
+from graft.sim.raft.region_plans import draw_regional
 from graft.sim.raft.shrink import shrink
 from graft.sim.raft.sweep import BugSearch, Summary, search_all, sweep
 from graft.sim.sweeps import BLOCK, make_parser, select_seeds
@@ -49,6 +50,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--only", metavar="NAMES", help="with --bugs: comma-separated bug names")
     parser.add_argument("--ranges", metavar="N", type=int, default=RANGES, help="with --bugs: number of seed ranges")
     parser.add_argument("--table", metavar="FILE", type=Path, help="with --bugs: write the table into this page")
+    parser.add_argument("--regions", action="store_true", help="draw plans with a region loss or a failover")
     parser.add_argument("--engine", action="store_true", help="simulate the workflow engine (see --engine --help)")
     parser.add_argument("--executors", action="store_true", help="simulate external jobs (see --executors --help)")
     return parser
@@ -60,8 +62,9 @@ def _parser() -> argparse.ArgumentParser:
 def _sweep(options: argparse.Namespace) -> int:
     seeds = select_seeds(options)
     print(f"seeds {seeds.start}:{seeds.stop}", flush=True)
-    total = sweep(seeds, options.jobs, _progress(len(seeds)) if not options.quiet else lambda summary: None)
-    return _report(total)
+    on_progress = _progress(len(seeds)) if not options.quiet else lambda summary: None
+    total = sweep(seeds, options.jobs, on_progress, draw_regional if options.regions else draw)
+    return _report(total, regions=options.regions)
 
 
 def _progress(count: int) -> Callable[[Summary], None]:
@@ -78,14 +81,15 @@ def _progress(count: int) -> Callable[[Summary], None]:
     return report
 
 
-def _report(total: Summary) -> int:
+def _report(total: Summary, *, regions: bool = False) -> int:
     for name, count in sorted(total.fired.items()):
         print(f"  {name:34} {count:>10,}")
     rate = total.events / total.seconds if total.seconds else 0
     print(f"{total.seeds:,} seeds, {total.events:,} events, {rate:,.0f} events per second per core")
     for seed, rule, text in total.failures:
-        print(f"\nseed {seed}: {rule}: {text.strip()[:2000]}\n  python -m graft.sim --shrink {seed}")
-    missing = total.missing()
+        print(f"\nseed {seed}: {rule}: {text.strip()[:2000]}")
+        print(f"  python -m graft.sim --shrink {seed}{' --regions' if regions else ''}")
+    missing = [] if regions else total.missing()
     if missing:
         print(f"not covered: {', '.join(missing)}")
     return 1 if total.failures or missing else 0
@@ -97,7 +101,8 @@ def _report(total: Summary) -> int:
 def _replay(options: argparse.Namespace) -> int:
     text = options.replay or options.shrink
     bug = BY_NAME[options.bug] if options.bug else None
-    plan = loads(text) if text.startswith("{") else (bug.draw if bug else draw)(int(text))
+    draw_plan = draw_regional if options.regions else bug.draw if bug else draw
+    plan = loads(text) if text.startswith("{") else draw_plan(int(text))
     context: AbstractContextManager[None] = planted(bug) if bug else nullcontext()
     with context:
         keep = None if options.trace == 0 else options.trace

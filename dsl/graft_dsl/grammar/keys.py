@@ -184,7 +184,9 @@ SIM_ROUTE = Fields(
 SIM = Fields(
     {
         "members": KeySpec(Integer(1, 7), "the cluster size (default: 3)"),
-        "faults": KeySpec(ListOf(OneOf((*FAULTS, *FAULT_CLASSES))), "the faults to inject (default: all)"),
+        "faults": KeySpec(
+            ListOf(OneOf((*FAULTS, *FAULT_CLASSES))), "the faults to inject (default: all but `regions`)"
+        ),
         "params": KeySpec(TableOf(Anything()), "params for all runs"),
         "runs": KeySpec(ListOf(SIM_RUN, min_length=1), "concurrent runs to simulate (default: one)"),
         "mock": KeySpec(TableOf(MOCK, "name of a step"), "mock behavior, by step"),

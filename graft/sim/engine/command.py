@@ -5,8 +5,10 @@ from __future__ import annotations
 import argparse
 import shlex
 from collections import Counter
+from functools import partial
 
 from graft.sim.engine.bugs import BUGS, find_bug
+from graft.sim.engine.regions import draw_regional
 from graft.sim.engine.runner import TrialResult, run_trial
 from graft.sim.engine.shrinking import shrink_trial
 from graft.sim.engine.trial import KINDS, draw, loads
@@ -18,11 +20,12 @@ MIN_SEEDS_FOR_COVERAGE = 2_000
 
 def main(args: list[str]) -> int:
     parser = make_parser("python -m graft.sim --engine", "Simulate the workflow engine.", seeds="0:500")
+    parser.add_argument("--regions", action="store_true", help="add region losses and failovers to each seed")
     options = parser.parse_args(args)
     if options.bugs:
         return _bugs(options.limit)
     if options.replay or options.shrink:
-        return _replay(options.replay or options.shrink, shrink=bool(options.shrink))
+        return _replay(options.replay or options.shrink, shrink=bool(options.shrink), regions=options.regions)
     return _sweep(options)
 
 
@@ -30,14 +33,17 @@ def _sweep(options: argparse.Namespace) -> int:
     seeds = select_seeds(options)
     print(f"engine, seeds {seeds.start}:{seeds.stop}", flush=True)
     fired, commands, done, failures = Counter[str](), 0, 0, 0
-    for block in map_blocks(run_seeds, seeds, options.jobs):
+    for block in map_blocks(partial(run_seeds, regions=options.regions), seeds, options.jobs):
         for result in block:
             done, commands, fired = done + 1, commands + result.commands, fired + result.fired
             if result.rule:
                 failures += 1
                 seed = result.trial.seed
                 print(f"\nseed {seed}: {result.text.strip()[-2000:]}", flush=True)
-                print(f"  python -m graft.sim --engine --shrink {seed}", flush=True)
+                print(
+                    f"  python -m graft.sim --engine --shrink {seed}{' --regions' if options.regions else ''}",
+                    flush=True,
+                )
         if not options.quiet and done % 1_000 < BLOCK:
             print(f"  {done} of {len(seeds)}, {failures} failed", flush=True)
     missing = sorted(KINDS.keys() - fired.keys()) if done >= MIN_SEEDS_FOR_COVERAGE else []
@@ -47,12 +53,12 @@ def _sweep(options: argparse.Namespace) -> int:
     return 1 if failures or missing else 0
 
 
-def run_seeds(seeds: list[int]) -> list[TrialResult]:
-    return [run_trial(draw(seed)) for seed in seeds]
+def run_seeds(seeds: list[int], *, regions: bool = False) -> list[TrialResult]:
+    return [run_trial((draw_regional if regions else draw)(seed)) for seed in seeds]
 
 
-def _replay(text: str, *, shrink: bool) -> int:
-    result = run_trial(loads(text) if text.startswith("{") else draw(int(text)))
+def _replay(text: str, *, shrink: bool, regions: bool) -> int:
+    result = run_trial(loads(text) if text.startswith("{") else (draw_regional if regions else draw)(int(text)))
     if shrink and result.rule:
         result = shrink_trial(result)
     print(result.text.strip() or "all invariants held")

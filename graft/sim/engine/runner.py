@@ -9,6 +9,7 @@ from attrs import Factory, frozen
 
 from graft.engine import Engine, items
 from graft.engine.commands import decode_command
+from graft.sim.engine import regions
 from graft.sim.engine.harness import load, load_and_apply, store
 from graft.sim.engine.injectors import answer_all, heal, inject, start_run
 from graft.sim.engine.reference_model import FlatFlow
@@ -34,7 +35,8 @@ class TrialResult:
 
 
 def run_trial(trial: Trial) -> TrialResult:
-    world = EngineWorld(trial)
+    has_regions = any(fault.kind in regions.INJECTORS for fault in trial.faults)
+    world = regions.RegionWorld(trial, _start) if has_regions else EngineWorld(trial)
     rule = text = ""
     try:
         with patched([(items, "BATCH", stream(trial.seed, "batch").choice(BATCHES))]):
@@ -51,13 +53,19 @@ def _failure_key(error: Exception) -> str:
     return f"{type(error).__name__} in {frames[-1].name}:{frames[-1].line}"
 
 
-def run_world(world: EngineWorld) -> None:
-    """Run a new world's trial to completion, raising any invariant violation."""
+def _start(world: EngineWorld) -> None:
     trial = world.trial
     world.register("a", labels=(("gpu", "a100"), ("zone", "eu")))
     for fault in trial.faults:
-        world.call_later(fault.delay_us // 1000, inject, world, fault)
+        injector = regions.RegionWorld.inject if fault.kind in regions.INJECTORS else inject
+        world.call_later(fault.delay_us // 1000, injector, world, fault)
     start_run(world, trial.plan, "r", key_of(trial.plan.root.concurrency, stream(trial.seed, "key")))
+
+
+def run_world(world: EngineWorld) -> None:
+    """Run a new world's trial to completion, raising any invariant violation."""
+    trial = world.trial
+    _start(world)
     _run_until_idle(world)
     if trial.is_flat:
         check_rules(world)

@@ -13,7 +13,7 @@ from heapq import heappop, heappush
 from types import MappingProxyType
 from typing import Any, Final, Protocol
 
-from attrs import frozen
+from attrs import Factory, frozen
 from msgspec.structs import replace
 
 from graft import raft
@@ -21,6 +21,7 @@ from graft.engine import Applied, Happened
 from graft.engine.commands import AttemptSettled, Command, RegisterPlan, SucceedAttempts, as_settled
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.records import MOCK_EXECUTOR
+from graft.engine.standby_commands import SetStandbys
 from graft.engine_driver.environment import Offer
 from graft.ids import StepKey
 from graft.interfaces import Clock
@@ -137,6 +138,8 @@ class ClusterSetup:
     epoch_ms: int = EPOCH_MS
     tier: Callable[[], Tier] = HeapTier
     executors: tuple[str, ...] = (MOCK_EXECUTOR,)  # see `Member.executors`
+    regions: Mapping[str, str] = Factory(dict)  # by member
+    standbys: tuple[str, ...] = ()  # the last of `members`
 
 
 class FlowCluster:
@@ -159,7 +162,12 @@ class FlowCluster:
         self.time: Clock = RaftTime(self.heap)
         self.skipped_us = 0
         self.network = Network(self.heap, stream(seed, "network"), self._deliver, self.fired)
-        self.founders = tuple(raft.RaftMember(id, number + 1, "voter") for number, id in enumerate(members))
+        self.network.set_regions(setup.regions)
+        self.destroyed = set[str]()  # the members that never restart
+        self.founders = tuple(
+            raft.RaftMember(id, number + 1, "standby" if id in setup.standbys else "voter")
+            for number, id in enumerate(members)
+        )
         self.clocks = {id: FlowClock(self) for id in members}
         self.capacities = required_capacities([plan], setup)
         self.processes: dict[str, FlowMember] = {}
@@ -170,7 +178,7 @@ class FlowCluster:
         self._reported: dict[int, int] = {}  # last reported index, per run: one entry may change several
         self._reported_at = 0  # the event count at the last report
         self._tokens: dict[StepKey, int] = {}  # the newest token of each step
-        self._applied = 0  # the highest index that any member has applied
+        self.applied_index = 0  # the highest index that any member has applied
         self._due: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._wakeup_us = 0  # heap time
         self.listener: TrafficListener | None = None
@@ -229,12 +237,18 @@ class FlowCluster:
 
     def applied(self, index: int, command: Command, applied: Applied) -> None:
         """Check that an applied entry did not accept the result of a superseded attempt."""
-        if index <= self._applied:
+        if index <= self.applied_index:
             return
-        self._applied = index
+        self.applied_index = index
         for result in accepted_results(command, applied):
             newest = self._tokens.get((result.run, result.scope, result.ordinal), 0)
             assert result.token >= newest, f"accepted the result of attempt {result.token} after {newest} started"
+
+    def forget_after(self, index: int) -> None:
+        """Forget the entries that a forced failover lost. Their fencing tokens must still be exceeded."""
+        self.applied_index = min(self.applied_index, index)
+        self._states = {applied: state for applied, state in self._states.items() if applied <= index}
+        self._reported = {run: min(reported, index) for run, reported in self._reported.items()}
 
     @property
     def is_exhausted(self) -> bool:
@@ -329,7 +343,13 @@ def required_capacities(plans: Iterable[Plan], setup: ClusterSetup) -> dict[str,
         {name: values[i % len(values)] for name, values in label_values.items()} for i in range(len(setup.members))
     ]
     return {
-        id: Offer(setup.slots, labels=member_labels, resources=machine, executors=setup.executors)
+        id: Offer(
+            setup.slots,
+            labels=member_labels,
+            resources=machine,
+            executors=setup.executors,
+            region=setup.regions.get(id, ""),
+        )
         for id, member_labels in zip(setup.members, labels, strict=True)
     }
 
@@ -363,6 +383,9 @@ def bootstrap_cluster(plan: Plan, setup: ClusterSetup) -> BootstrappedCluster:
         )
 
     cluster.run_until(is_ready)
+    if setup.standbys:
+        cluster.submit(SetStandbys(setup.standbys), lambda applied: None)
+        cluster.run_until(lambda: not cluster.pending_requests)
     cluster.run_until(lambda: len({process.applied for process in processes}) == 1)
     for process in processes:
         process.checkpoint()

@@ -41,6 +41,9 @@ DURATIONS: Final[dict[str, tuple[int, int]]] = {
     "failed_write": (500, 2_000),
     "rotten_entry": (500, 2_000),
     "lost_disk": (500, 3_000),
+    "region_loss": (8_000, 15_000),
+    "failover": (200, 2_000),  # the downtime of the old primary afterwards
+    "forced_failover": (0, 2_000),  # the lag of the standby
 }
 """The minimum and maximum duration of each cluster fault, in milliseconds."""
 
@@ -167,7 +170,7 @@ def _crash(world: FaultTarget, fault: Fault, member: str, rng: SplitMix) -> Undo
 
 
 def restart(world: FaultTarget, victim: str) -> None:
-    if not world.cluster.processes[victim].alive:
+    if not world.cluster.processes[victim].alive and victim not in world.cluster.destroyed:
         world.log("restarts", victim, closes=DOWN)
         world.cluster.restart(victim)
 

@@ -167,7 +167,7 @@ class InvariantChecker:
     def check_effect(self, effect: SideEffect) -> None:
         """Check the invariants after a step took effect."""
         planned = self._planned.get(effect.name)
-        times = sum(other.key == effect.key and other.name == effect.name for other in self._effects.all)
+        times = sum(other.key == effect.key and other.name == effect.name for other in self._effects.current())
         if planned is not None and not effect.undoes and times > 1:
             self._report_repeat(effect.name, planned.node)
         while self._models.wrong_undos:

@@ -13,6 +13,7 @@ import msgspec
 
 from graft.engine.commands import AnswerWait, Command, ResolveStep, RetryRun
 from graft.engine.records import NONE, Step
+from graft.engine.suspects import MAY_HAVE_RUN
 from graft.engine_driver.state.answers import form_answer
 from graft.errors import AbsentValue
 from graft.ids import StepKey
@@ -46,6 +47,8 @@ class Operators:
         self._simulation, self._seed, self._steps, self._known = simulation, seed, steps, known
         self.cluster: FlowCluster
         self.unblocked: list[str] = []
+        self._interventions = 0
+        self._history = 0  # the number of forced failovers
 
     def schedule_answer(self, process: FlowMember, key: StepKey, path: str, failure: str) -> None:
         """Schedule the answer to a waiting step. The injected failure is `rejected`, `no_answer` or ""."""
@@ -78,7 +81,15 @@ class Operators:
             value = msgspec.json.encode(form_answer(action, path, payload, "ann", orchestrator.values.clock))
             answer = AnswerWait(key[0], path, key[1], key[2], value=value, why="approved by ann")
         verb = f"sends the signal `{action.signal}` to" if action.signal else "rejects" if failure else "approves"
-        self.cluster.after(delay, self._perform, f"{verb} `{_display_path(process, step)}`", answer)
+        self.cluster.after(delay, self._answer, self._history, f"{verb} `{_display_path(process, step)}`", answer)
+
+    def _answer(self, history: int, action: str, answer: AnswerWait) -> None:
+        if history == self._history:
+            self._perform(action, answer)
+
+    def discard_answers(self) -> None:
+        """Discard the scheduled answers after a forced failover, which may have lost their steps."""
+        self._history += 1
 
     def _payload(self, action: WaitAction, name: str) -> Any:
         """Return the form values of an approval, or the payload of a signal."""
@@ -94,12 +105,13 @@ class Operators:
 
     def unblock(self, run: int) -> bool:
         """Retry or resolve one blocked step. Return False if there is none that an operator can help."""
-        if self._simulation.unattended or len(self.unblocked) >= MAX_INTERVENTIONS:
+        if self._simulation.unattended or self._interventions >= MAX_INTERVENTIONS:
             return False
         for leader, step, path in self._blocked_steps(run):
             if _has_invalid_inputs(step) and path in self.unblocked:
                 continue
             self.unblocked.append(path)
+            self._interventions += step.error != MAY_HAVE_RUN  # a forced failover affects any number of steps
             command, action = self._intervention(leader, step), f"retries `{path}`"
             if isinstance(command, ResolveStep):
                 action = f"resolves `{path}`: it {'took' if command.did else 'did not take'} effect"

@@ -124,6 +124,10 @@ class FlowProcess:
     def propose(self, command: Command, done: Callable[[Applied], None]) -> None:
         self.run_callback(self.replica.propose, command, done, lambda error: None)
 
+    def request(self, event: Callable[[int], ev.Event]) -> None:
+        """Send an operator's request to Raft, ignoring the response."""
+        self.run_callback(self.replica.request, event, lambda _: None, lambda error: None)
+
     # Event loop
 
     def run_callback(self, call: Callable[..., None], *args: Any) -> None:
@@ -164,7 +168,8 @@ class FlowProcess:
     def _write(self, transaction: Transaction) -> None:
         self.cluster.before_operation(self.id, "write")
         is_torn = self.tears_next_write and bool(transaction.batch.entries)
-        if is_torn and len(self.cluster.founders) == 1:
+        founders = self.cluster.founders
+        if is_torn and (len(founders) == 1 or founders[-1].role == "standby"):  # a failover may leave it alone
             raise PowerOff  # the real log discards a torn frame; only a member with peers can survive corruption too
         self.store.commit(transaction.batch)
         if is_torn:

@@ -117,6 +117,7 @@ class EffectLedger:
 
     def __init__(self) -> None:
         self.all: list[SideEffect] = []
+        self.failover_at: int | None = None  # the length of `all` at a forced failover
         self.attempt_counts = Counter[str]()
         self.nodes: dict[str, Node] = {}
         self.peaks = Counter[str]()  # the most concurrent attempts, by step name
@@ -130,10 +131,21 @@ class EffectLedger:
     def attempts(self, name: str) -> int:
         return sum(count for path, count in self.attempt_counts.items() if known_name(path, self.nodes) == name)
 
+    def current(self) -> list[SideEffect]:
+        """Return all effects but those undone before a forced failover, which the new primary may rightly repeat."""
+        if not self.failover_at:
+            return self.all
+        before, after = self.all[: self.failover_at], self.all[self.failover_at :]
+        return _uncompensated(before) + after
+
     def uncompensated(self) -> list[SideEffect]:
         """Return the effects that were not compensated."""
-        undone = {effect.undoes for effect in self.all if effect.undoes}
-        return [effect for effect in self.all if not effect.undoes and effect.key not in undone]
+        return _uncompensated(self.current())
+
+
+def _uncompensated(effects: list[SideEffect]) -> list[SideEffect]:
+    undone = {effect.undoes for effect in effects if effect.undoes}
+    return [effect for effect in effects if not effect.undoes and effect.key not in undone]
 
 
 @define(eq=False)

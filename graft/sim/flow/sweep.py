@@ -20,6 +20,7 @@ from graft.plan.sim_settings import (
     FAULTS,
     FREEZE,
     FULL_TIER_FAULTS,
+    REGION_FAULTS,
     Mock,
     Simulation,
     fault_kinds,
@@ -33,6 +34,7 @@ from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.mock_values import is_unconstrained
 from graft.sim.flow.real_steps import real_step_gaps, with_lost_result
+from graft.sim.flow.regions import with_regions
 from graft.sim.flow.scenarios import draw_trial, prepare_scenario, run_baseline
 from graft.sim.flow.steps import known_name, step_name
 from graft.sim.flow.symptoms import Symptom
@@ -78,15 +80,18 @@ class FlowSimulator:
                 raise UsageError(f"unknown fault `{name}`", hint=available)
             if not set(kinds).intersection(fault_kinds(name)):
                 raise UsageError(f"the core tier does not support the fault `{name}`", hint="use `--tier full`")
+            if tier is not HeapTier and REGION_FAULTS.keys() & fault_kinds(name):
+                raise UsageError(f"the full tier does not support the fault `{name}`", hint="use `--tier core`")
         chosen = tuple(kind for name in simulation.faults for kind in fault_kinds(name) if kind in kinds)
-        setup = ClusterSetup(tuple(MEMBERS[: simulation.members]), tier=tier)
+        chosen = chosen or tuple(kind for kind in kinds if kind not in REGION_FAULTS)
+        setup = with_regions(ClusterSetup(tuple(MEMBERS[: simulation.members]), tier=tier), chosen)
         slots = max(dict(setup.slots)["*"], -(-simulation.min_slots // simulation.members))
         setup = evolve(setup, slots=(("*", slots),))
         if tier is HeapTier:  # the full tier runs jobs as ordinary attempts
             setup = evolve(setup, executors=("*",))
         scene = prepare_scenario(plan, simulation, setup)
         freezes = FREEZE in simulation.faults or any(step.node.effect == "once" for step in scene.planned.values())
-        return cls(scene, tuple(kind for kind in chosen or kinds if freezes or kind != FREEZE), run_baseline(scene))
+        return cls(scene, tuple(kind for kind in chosen if freezes or kind != FREEZE), run_baseline(scene))
 
     @property
     def profile(self) -> RunProfile:

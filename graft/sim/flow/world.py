@@ -21,7 +21,7 @@ from graft.errors import AbsentValue, UsageError
 from graft.expressions import ProgramCache
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
-from graft.plan.sim_settings import LOST_REPLY, NO_ANSWER, Mock, Simulation
+from graft.plan.sim_settings import FORCED_FAILOVER, LOST_REPLY, NO_ANSWER, REGION_FAULTS, Mock, Simulation
 from graft.queries.waits import WaitInspector
 from graft.sim.faults import Fault, PowerOff
 from graft.sim.flow.cluster import BootstrappedCluster, FlowCluster
@@ -33,6 +33,7 @@ from graft.sim.flow.invariants import Finding, InvariantChecker, PlannedStep
 from graft.sim.flow.jobs import MockExecutors
 from graft.sim.flow.models import ServiceModel, ServiceModels
 from graft.sim.flow.operators import Operators
+from graft.sim.flow.regions import RegionFaults
 from graft.sim.flow.runs import RunStart, SimulatedRun, display_path, display_run
 from graft.sim.flow.steps import ERRORS, PREEMPTION, MockAttempt, MockWorker, error_message, known_name
 from graft.sim.flow.symptoms import Symptom, SymptomLog
@@ -155,7 +156,7 @@ class FlowResult:
 
 
 class FlowWorld:
-    """A running simulation. Implements `StepObserver` and `FaultTarget`."""
+    """A running simulation. Implements `StepObserver` and `RegionTarget`."""
 
     def __init__(self, scenario: Scenario, trial: FlowTrial) -> None:
         self.scenario, self.trial = scenario, trial
@@ -183,6 +184,7 @@ class FlowWorld:
         self._reason = ""  # the last run status reason in the trace
         self._coverage = CoverageRecorder(scenario.planned)
         self._symptoms = SymptomLog(scenario.gated)
+        self._regions = RegionFaults(self)
         self.moments = 0
         self.started_us = founded.at_us
         self.is_finished = False
@@ -236,7 +238,8 @@ class FlowWorld:
             raise PowerOff
 
     def _inject(self, fault: Fault, member: str) -> None:
-        undo = None if self.is_finished else inject(self, fault, member)
+        injector = self._regions.inject if fault.kind in REGION_FAULTS else partial(inject, self)
+        undo = None if self.is_finished else injector(fault, member)
         if undo is None:
             self._active_faults -= 1
             return
@@ -247,6 +250,18 @@ class FlowWorld:
             undo()
 
         self.cluster.heap.after(fault.for_us, revert)
+
+    def rewind(self, survivor: FlowMember) -> None:
+        """Reopen the runs and waits that finished only in the log tail that a forced failover lost."""
+        state, paths = survivor.orchestrator.engine.state, survivor.orchestrator.paths
+        self.steps.effects.failover_at = len(self.steps.effects.all)
+        self.operators.discard_answers()
+        live = {record.no: record for record in state.live_runs()}
+        for run in (run for run in self.runs if run.no in live):
+            run.status = "cancelling" if live[run.no].status == "cancelling" else "running"
+            for key, step in sorted(state.steps.items()):
+                if step.run == run.no and step.awaits_answer:
+                    self._step_waiting(survivor, key, display_path(run.start.id, paths.path(*key)), step.reason)
 
     def _mock(self, path: str) -> Mock:
         simulation = self.scenario.simulation
@@ -438,7 +453,8 @@ class FlowWorld:
             process = cluster.start(id, founded.stores[id].copy())
             process.orchestrator.view.cache_plan(founded.graph)
             process.take_over(founded.incarnations[id])
-        cluster.processes[stream(self.trial.seed, "leader").choice(founded.members)].campaign()
+        voters = [peer.id for peer in cluster.founders if peer.role == "voter"]
+        cluster.processes[stream(self.trial.seed, "leader").choice(voters)].campaign()
         self._start_run()
 
     def _start_run(self) -> None:
@@ -457,7 +473,10 @@ class FlowWorld:
         cluster.heap.after(POLL_US, self._poll)
 
     def _start(self, run: SimulatedRun) -> None:
-        self.cluster.submit(run.start.command, partial(self._started, run))
+        if self._regions.active == FORCED_FAILOVER:  # the standby might never learn of the run
+            self.cluster.after(POLL_US, self._start, run)
+        else:
+            self.cluster.submit(run.start.command, partial(self._started, run))
 
     def _started(self, run: SimulatedRun, applied: Applied) -> None:
         refused = None if applied.refused == EXISTS else applied.refused  # a retry after a lost reply
@@ -479,12 +498,13 @@ class FlowWorld:
 
     def _poll(self) -> None:
         """Detect completion or deadlock, and skip idle time."""
-        if all(run.is_finished for run in self.runs) and not self.steps.running and not self._has_hooks():
+        is_busy = self.steps.running or self._regions.active
+        if all(run.is_finished for run in self.runs) and not is_busy and not self._has_hooks():
             self.is_finished = True
             self.checker.check_final(self.runs, is_fault_free=not self.injected and not self.trial.fails_on_purpose)
             return
         self.cluster.heap.after(POLL_US, self._poll)
-        if not self.run or self._active_faults or not self._is_quiescent():
+        if not self.run or self._active_faults or self._regions.active or not self._is_quiescent():
             return
         idle_us = self.cluster.next_due_us()
         if idle_us is None:
@@ -498,7 +518,10 @@ class FlowWorld:
 
     def _help(self) -> bool:
         """Ask the operators to unblock an idle run. Return False if they cannot."""
-        return any(self.operators.unblock(run.no) for run in self.runs)
+        runs, leader = [run.no for run in self.runs], self.cluster.leader
+        if self.cluster.destroyed and leader is not None:  # a forced failover also blocks hooks
+            runs += [run.no for run in leader.orchestrator.engine.state.live_runs() if run.caller]
+        return any(map(self.operators.unblock, runs))
 
     def _has_hooks(self) -> bool:
         """Return whether a hook may still be making progress."""
@@ -510,7 +533,8 @@ class FlowWorld:
 
     def _is_quiescent(self) -> bool:
         """Return whether all members are caught up, every assigned attempt is running, and no run is paused."""
-        leader, processes = self.cluster.leader, self.cluster.processes.values()
+        leader = self.cluster.leader
+        processes = [process for id, process in self.cluster.processes.items() if id not in self.cluster.destroyed]
         return (
             leader is not None
             and not self.cluster.pending_requests

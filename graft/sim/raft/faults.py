@@ -190,10 +190,13 @@ GAPS: dict[str, dict[str, tuple[int, int]]] = {
 }
 """Further kinds, used in about a third of runs. They have a separate stream, so they do not change other draws."""
 
+REGIONAL: dict[str, tuple[int, int]] = {"outage": (200, 3_000), "isolate": (200, 3_000)}
+"""The temporary faults of the class `region`, which only `graft.sim.raft.region_plans` draws."""
+
 
 def span(group: str, kind: str) -> tuple[int, int]:
     """Return the duration range of a fault kind, in milliseconds."""
-    return (KINDS[group] | GAPS.get(group, {}))[kind]
+    return (REGIONAL if group == "region" else KINDS[group] | GAPS.get(group, {}))[kind]
 
 
 def draw(seed: int, **fixed: Any) -> SimulationPlan:

@@ -15,6 +15,7 @@ from attrs import frozen
 
 from graft.raft.records import Configuration
 from graft.sim.raft.chaos import inject
+from graft.sim.raft.chaos.regions import prefer_region
 from graft.sim.raft.clients import SimulatedClient
 from graft.sim.raft.faults import SimulationPlan
 from graft.sim.raft.invariants import Violation
@@ -69,6 +70,8 @@ def _run(world: World) -> None:
     for client in clients:
         client.think()
     world.operator.start()
+    if plan.preferred:
+        prefer_region(world)
     for fault in plan.faults:
         heap.at(fault.delay_us, inject, world, fault)
     while heap.now_us < plan.safety_us and world.context.events < plan.max_events:

@@ -14,7 +14,7 @@ from typing import Final
 from attrs import evolve
 
 from graft.raft.log import OVERHEAD_BYTES
-from graft.sim.network import RELIABLE
+from graft.sim.network import RELIABLE, ROUND_TRIP_US
 from graft.sim.raft.faults import SimulationPlan
 from graft.sim.raft.invariants import Violation
 from graft.sim.raft.member import SimulatedMember
@@ -132,7 +132,7 @@ def _follower(world: World, leader: SimulatedMember) -> SimulatedMember | None:
 
 def _always_allowed_us(plan: SimulationPlan) -> int:
     """Return a fixed allowance, which saves simulating a fresh cluster for most bursts."""
-    return 12 * plan.disk_us + 2 * plan.apply_us + 10_000
+    return 12 * plan.disk_us + 2 * plan.apply_us + 10_000 + (3 * ROUND_TRIP_US if plan.regions else 0)
 
 
 def _allowed_us(plan: SimulationPlan, leader: SimulatedMember) -> int:
@@ -144,6 +144,8 @@ def _allowed_us(plan: SimulationPlan, leader: SimulatedMember) -> int:
         voters=voters,
         learners=len(members) - voters,
         spares=0,
+        standbys=0,
+        regions="",
         clients=0,
         faults=(),
         rates=RELIABLE,

@@ -41,7 +41,8 @@ def _shrink_pass(shrinker: Shrinker[SimulationPlan, Result]) -> None:
     defaults = SimulationPlan(plan.seed)
     try_values("rates", _IN_ORDER, defaults.rates)
     for name in QUIET:
-        try_values(name, getattr(defaults, name))
+        if name != "voters" or not plan.regions:  # fewer voters might not survive the region loss
+            try_values(name, getattr(defaults, name))
     try_values("clients", *range(1, plan.clients))
     for i, fault in enumerate(shrinker.best.plan.faults):
         faults = shrinker.best.plan.faults

@@ -9,13 +9,14 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 from attrs import Factory, define
 
 from graft.raft.buggify import POINTS
 from graft.sim.raft.bugbank import BY_NAME, hunt
 from graft.sim.raft.chaos import FUSES, INJECTORS
-from graft.sim.raft.faults import draw
+from graft.sim.raft.faults import SimulationPlan, draw
 from graft.sim.raft.phases import run
 from graft.sim.sweeps import map_blocks, open_pool
 
@@ -64,7 +65,7 @@ class Summary:
         return sorted(REQUIRED - set(self.fired) - (RARE if self.seeds < MIN_SEEDS_FOR_RARE else set()))
 
 
-def run_seeds(seeds: Sequence[int]) -> Summary:
+def run_seeds(seeds: Sequence[int], draw: Callable[[int], SimulationPlan] = draw) -> Summary:
     """Run each seed's plan, in this process."""
     summary = Summary()
     start = time.process_time()
@@ -79,10 +80,15 @@ def run_seeds(seeds: Sequence[int]) -> Summary:
     return summary
 
 
-def sweep(seeds: Iterable[int], jobs: int, on_progress: Callable[[Summary], None] = lambda summary: None) -> Summary:
+def sweep(
+    seeds: Iterable[int],
+    jobs: int,
+    on_progress: Callable[[Summary], None] = lambda summary: None,
+    draw: Callable[[int], SimulationPlan] = draw,
+) -> Summary:
     """Run seeds in `jobs` processes, reporting the running total after each block."""
     total = Summary()
-    for summary in map_blocks(run_seeds, seeds, jobs):
+    for summary in map_blocks(partial(run_seeds, draw=draw), seeds, jobs):
         total.add(summary)
         on_progress(total)
     return total

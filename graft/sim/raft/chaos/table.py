@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from graft.sim.faults import Fault, Undo
-from graft.sim.raft.chaos import clocks, disks, links, load, membership, processes, versions
+from graft.sim.raft.chaos import clocks, disks, links, load, membership, processes, regions, versions
 from graft.sim.raft.chaos.common import RaftInjector
 from graft.sim.raft.world import World
 
@@ -25,7 +25,8 @@ def inject(world: World, fault: Fault) -> None:
     if world.healing:
         return
     world.note("fault", fault.kind)
-    undo = INJECTORS[fault.kind](world, fault, fault.rng())
+    injector = regions.INJECTORS.get(fault.kind) or INJECTORS[fault.kind]
+    undo = injector(world, fault, fault.rng())
     if undo is not None:
         world.heap.after(fault.for_us, _end, world, fault, undo)
 
