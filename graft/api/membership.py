@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Protocol
 
 from attrs import Factory, frozen
@@ -46,7 +46,7 @@ class MemberView:
     """A member of a cluster.
 
     Attributes:
-        role: `voter`, `learner` or `executor`.
+        role: `voter`, `learner`, `executor` or `standby`.
         live: True if the replicated state lists the member as live.
         draining: True if it accepts no new work, because it was drained or is shutting down.
         match: The highest log index known to be replicated to it, or 0 if unknown.
@@ -55,6 +55,9 @@ class MemberView:
         resources: Its machine resources, in the units of `graft.plan.amounts`.
         taken: The part of `resources` that running steps hold.
         executors: The names of its configured executors.
+        lag_entries: The number of log entries that a standby lacks. Like the next two, it is None if unknown.
+        lag_seconds: The age of the newest point up to which a standby has every write and stored file.
+        missing_files: The number of stored files that a standby has yet to copy.
         hourly_cost: Its `resources.hourly_cost`, or 0 if it declares none.
     """
 
@@ -78,6 +81,17 @@ class MemberView:
     executors: tuple[str, ...] = ()
     region: str = ""
     hourly_cost: float = 0.0
+    lag_entries: int | None = None
+    lag_seconds: float | None = None
+    missing_files: int | None = None
+
+
+@frozen
+class FailoverProgress:
+    """The state of a planned failover, with a message for the operator."""
+
+    is_done: bool
+    text: str
 
 
 @frozen
@@ -127,7 +141,7 @@ class Membership(Protocol):
     async def members(self, *, stale: bool = False) -> tuple[MemberView, ...]: ...
 
     async def add_member(self, member: str, address: str, role: str) -> ChangeResult:
-        """Add a `voter` or an `executor`. A voter is a learner until it has caught up."""
+        """Add a `voter`, an `executor` or a `standby`. A voter is a learner until it has caught up."""
 
     async def remove_member(self, member: str) -> ChangeResult: ...
 
@@ -138,6 +152,9 @@ class Membership(Protocol):
 
     async def drain(self, member: str, *, undo: bool = False) -> ChangeResult:
         """Stop assigning work to a member, or start again with `undo`."""
+
+    async def advance_failover(self, regions: Sequence[str], *, allow_missing_files: bool = False) -> FailoverProgress:
+        """Start or continue a planned failover to `regions`."""
 
     async def raise_version(self, version: int) -> ChangeResult:
         """Raise the cluster version. 0 selects the newest that all members support."""

@@ -11,7 +11,7 @@ from graft.api.audit import AuditPage
 from graft.api.codec import Codec, Shape
 from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView, VersionView
 from graft.api.logs import LogLine
-from graft.api.membership import ChangeResult, ClusterStatus, KeyStatus, MemberView
+from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView
 from graft.api.quotas import QuotaView
 from graft.api.receipts import Receipt
 from graft.api.resources import ResourceView
@@ -41,7 +41,7 @@ from graft.plan.triggers import DeclaredTrigger, decode_trigger, encode_trigger
 
 RECORDS: Final[tuple[type, ...]] = (
     *(RunSummary, RunView, AddedNodes, StepView, StepResult, StepProgress, Inputs, MapView, EventView, LogLine),
-    *(ClusterStatus, MemberView, ChangeResult, KeyStatus),
+    *(ClusterStatus, MemberView, ChangeResult, KeyStatus, FailoverProgress),
     ResourceView,
     TokenView,
     Receipt,

@@ -79,6 +79,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "snapshot": "Take a snapshot on a member.",
         "backup": "Back up a cluster to a file.",
         "restore": "Restore a data directory from a backup.",
+        "failover": "Move a cluster to its standby region.",
         "recover": "Rebuild a cluster from one member after losing quorum.",
         "doctor": "Check a data directory for corruption.",
         "compact": "Reclaim the disk space of removed runs.",

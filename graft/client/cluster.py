@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, Self
 
 import trio
 
-from graft.api.membership import ChangeResult, ClusterStatus, KeyStatus, MemberView
+from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView
 from graft.api.wire import unpack
 from graft.client.addresses import parse_addresses
 from graft.client.asyncio_support import supports_asyncio
@@ -135,6 +135,11 @@ class ClusterClient:
     async def drain(self, member: str, *, undo: bool = False) -> ChangeResult:
         """Stop assigning new work to a member, or start again with `undo`."""
         return await self._change("Drain", pb.DrainRequest(member=member, undo=undo))
+
+    async def advance_failover(self, *regions: str, allow_missing_files: bool = False) -> FailoverProgress:
+        """Start or continue a planned failover to the standbys in `regions`. Repeat it until the result `is_done`."""
+        request = pb.FailoverRequest(regions=regions, allow_missing_files=allow_missing_files)
+        return unpack(FailoverProgress, await self._call("Cluster", "Failover", request, self._change_seconds))
 
     async def raise_version(self, version: int = 0) -> ChangeResult:
         """Raise the cluster version, by default to the newest that all members support."""

@@ -7,7 +7,7 @@ lease has expired and the old identity is removed.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -65,6 +65,16 @@ class MembershipChanges:
     async def set_role(self, member: str, role: str) -> None:
         """Promote a standby or caught-up learner to `voter`, or demote a voter to `standby` or `executor`."""
         await self._request("role", member=member, role=role)
+
+    async def swap_roles(self, changes: Sequence[MembershipChange]) -> bool:
+        """Promote and demote members atomically. Return False if any of them already has its new role."""
+        try:
+            await self._request("swap", changes=[(change.op, change.id, change.role) for change in changes])
+        except Rejected as error:
+            if error.reason != "no_change":
+                raise
+            return False
+        return True
 
     async def transfer(self, target: str | None) -> None:
         """Transfer leadership to `target` or the best candidate, and wait until this member sees the result.
@@ -226,6 +236,9 @@ class MembershipChanges:
         op = "promote" if role == "voter" else "demote"
         await self._host.driver.change_members(MembershipChange(op, member, role=role))
 
+    async def _swap(self, changes: Sequence[tuple[str, str, str]]) -> None:
+        await self._host.driver.change_members(*(MembershipChange(op, id, role=role) for op, id, role in changes))
+
     async def _transfer(self, leader: str, target: str | None) -> None:
         """Step down if this member is `leader`, so that a retry sent to its successor has no effect."""
         if target is not None and (role := self._get_member(target).role) != "voter":
@@ -271,6 +284,7 @@ _OPERATIONS: Final[dict[str, Callable[..., Awaitable[None]]]] = {
     "join": MembershipChanges._join,
     "remove": MembershipChanges._remove,
     "role": MembershipChanges._role,
+    "swap": MembershipChanges._swap,
     "transfer": MembershipChanges._transfer,
     "version": MembershipChanges._version,
 }

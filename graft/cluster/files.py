@@ -161,7 +161,7 @@ class FileExchange:
         rpc.on(KIND, self._receive)
 
     async def run(self) -> None:
-        """Serve peers until cancelled. Voters and learners also mirror all referenced files, to survive member loss."""
+        """Serve peers until cancelled. All but executors also mirror the referenced files, to survive member loss."""
         backoff = FIRST_MIRROR_SECONDS
         async with trio.open_nursery() as self._nursery:
             try:
@@ -226,7 +226,8 @@ class FileExchange:
         if self._shared is not None and await self._shared.download(sha256):
             return True
         members = sorted(
-            self._host.engine.state.members.values(), key=lambda member: (member.id != source, not member.live)
+            self._host.engine.state.members.values(),
+            key=lambda member: (member.id != source, not member.live, member.standby),
         )
         for member in members:
             if member.id != self._host.member and member.address and await self._pull(member.address, sha256):

@@ -57,6 +57,7 @@ class LogArchiver(MemberObserver):
         self._changed: dict[str, None] = {}  # run ids, oldest change first
         self._offsets: dict[int, dict[str, int] | None] = {}  # of live runs, by number
         self._origin = ""  # that `_offsets` belongs to
+        self._errors = 0
         self._lock = trio.Lock()
         host.observers.append(self)
 
@@ -85,10 +86,12 @@ class LogArchiver(MemberObserver):
             idle_seconds = THROTTLE_FACTOR * (trio.current_time() - started_at)
             await trio.sleep(min(max(INTERVAL_SECONDS, idle_seconds), MAX_INTERVAL_SECONDS))
 
-    async def flush(self) -> None:
-        """Archive what the changed runs have logged, stopping at the first error."""
+    async def flush(self) -> bool:
+        """Archive what the changed runs have logged. Stop and return False at the first error."""
+        errors = self._errors
         while self._is_supported and await self._archive_changed():
             pass
+        return self._errors == errors
 
     async def _archive_changed(self) -> bool:
         """Archive one chunk of each changed run. Return True if that worked and some have more."""
@@ -101,6 +104,7 @@ class LogArchiver(MemberObserver):
                 try:
                     unfinished = await self._archive(run_ids)
                 except (GraftError, OSError, trio.TooSlowError):
+                    self._errors += 1
                     return False  # no quorum, a full disk or a storage outage, all of which the member reports
                 finally:
                     self._changed |= dict.fromkeys(unfinished)

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable
+import math
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from typing import Final
 
 import trio
 from attrs import evolve
 
-from graft.api.membership import ChangeResult, ClusterStatus, KeyStatus, MemberView
+from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView
 from graft.cluster.member import ClusterMember
+from graft.cluster.standby import Standbys
 from graft.errors import Unreachable, UsageError
 from graft.maintenance.backup import Backups
 from graft.maintenance.key_rotation import MemberKeys
@@ -34,7 +36,9 @@ class ClusterOperators:
         invite: Callable[[str, str], Awaitable[str]],
         warnings: Callable[[], tuple[str, ...]],
         keys: MemberKeys | None = None,
+        standbys: Standbys | None = None,
     ) -> None:
+        self._standbys = standbys
         self._member, self._cluster, self._invite = member, cluster, invite
         self._backups, self._warnings = backups, warnings
         self._keys = keys or MemberKeys(None, member.id)
@@ -83,7 +87,23 @@ class ClusterOperators:
                     hourly_cost=record.hourly_cost / 1_000_000,
                 )
             )
-        return tuple(views)
+        return self._with_lags(views)
+
+    def _with_lags(self, views: Sequence[MemberView]) -> tuple[MemberView, ...]:
+        by_id, newest = {view.id: view for view in views}, max((view.match for view in views), default=0)
+        for id, lag in self._standbys.lags().items() if self._standbys else ():
+            by_id[id] = evolve(
+                by_id[id],
+                lag_entries=newest - by_id[id].match if by_id[id].match else None,
+                lag_seconds=round(lag.seconds, 3) if math.isfinite(lag.seconds) else None,
+                missing_files=lag.missing_files,
+            )
+        return tuple(by_id.values())
+
+    async def advance_failover(self, regions: Sequence[str], *, allow_missing_files: bool = False) -> FailoverProgress:
+        if self._standbys is None:
+            raise UsageError("this member cannot coordinate a failover", hint="connect to a `graft serve` process")
+        return await self._standbys.fail_over(regions, allow_missing_files=allow_missing_files)
 
     async def add_member(self, member: str, address: str, role: str) -> ChangeResult:
         """Invite the empty member at `address` to join as `role`, and wait until it has. Raises `NoQuorum`.

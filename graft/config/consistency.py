@@ -138,6 +138,8 @@ def _check_bootstrap(settings: Settings) -> Iterator[Violation]:
         yield Violation(("resources", "roles"), "expected the role `voter`, because this member is a founder")
     if "standby" in settings.resources.roles and "voter" in settings.resources.roles:
         yield Violation(("resources", "roles"), "expected either `voter` or `standby`, got both")
+    if "standby" in settings.resources.roles and discovery.expect:
+        yield Violation(("discovery", "expect"), "expected 0, because a standby cannot found a cluster")
     if "standby" in settings.resources.roles and not settings.resources.region:
         yield Violation(("resources", "region"), "expected a region, because this member is a standby")
 

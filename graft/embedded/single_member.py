@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from typing import Any
+from typing import Any, NoReturn
 
-from graft.api.membership import ChangeResult, ClusterStatus, KeyStatus, MemberView
+from graft.api.membership import ClusterStatus, KeyStatus, MemberView
 from graft.embedded.engine import Embedded
 from graft.errors import RunConflict
 from graft.maintenance.backup import Backups
@@ -54,10 +54,11 @@ class SingleMember:
     def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
         return self._backups.stream(with_files=with_files)
 
-    async def _reject(self, *args: Any, **kwargs: Any) -> ChangeResult:
+    async def _reject(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise RunConflict(
             "this is a `graft run` process, which does not support cluster changes",
             hint="run `graft serve` to make the data directory the first member of a cluster",
         )
 
     add_member = remove_member = set_role = transfer = drain = raise_version = take_snapshot = _reject
+    advance_failover = _reject

@@ -81,21 +81,36 @@ class SpaceMonitor:
             return SpaceReport(Level.PAUSING, full.message)
         return SpaceReport(level_of(usage), describe(usage))
 
-    def _fullest(self) -> tuple[str, SpaceReport]:
+    def _current_reports(self) -> dict[str, SpaceReport]:
         now = self._clock.monotonic()
         known = {member: report for member, (report, at) in self._reports.items() if now - at < REPORT_TTL_SECONDS}
         known[self._host.member] = self._own
-        return max(known.items(), key=lambda pair: (pair[1].level, pair[0]))
+        return known
+
+    def _is_standby(self, member: str) -> bool:
+        peer = self._host.driver.configuration.find(member)
+        return peer is not None and peer.role == "standby"
+
+    def _fullest(self) -> tuple[str, SpaceReport]:
+        """Return the report that limits the cluster, which is never another member's if that is a standby."""
+        reports = self._current_reports().items()
+        limiting = (pair for pair in reports if pair[0] == self._host.member or not self._is_standby(pair[0]))
+        return max(limiting, key=lambda pair: (pair[1].level, pair[0]))
 
     def warnings(self) -> tuple[str, ...]:
-        """Return a warning about the fullest store, if it is low on space."""
-        member, report = self._fullest()
-        return (self._describe(member, report),) if report.level else ()
+        """Return warnings about the fullest store and those of standbys, if they are low on space."""
+        fullest, _ = self._fullest()
+        return tuple(
+            self._describe(member, report)
+            for member, report in self._current_reports().items()
+            if report.level and (member == fullest or self._is_standby(member))
+        )
 
     def _describe(self, member: str, report: SpaceReport) -> str:
         where = "the store" if self._rpc is None else f"the store of {member}"
         full = "full" if report.level == Level.PAUSING else "nearly full"
-        return f"{where} is {full}: {report.text}{_CONSEQUENCES[Level(report.level)]}"
+        consequence = "" if self._is_standby(member) else _CONSEQUENCES[Level(report.level)]
+        return f"{where} is {full}: {report.text}{consequence}"
 
     # Admission control
 

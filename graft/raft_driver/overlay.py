@@ -26,6 +26,7 @@ class Overlay:
 
     def __init__(self) -> None:
         self.next_bytes = 0  # added since the last batch started
+        self.on_write: Callable[[list[Change]], None] | None = None  # observes each batch
         self._writing_bytes = 0
         self._next = _layer()
         self._writing: _Layer = {}
@@ -83,7 +84,10 @@ class Overlay:
             for key, value in bucket.items()
         ]
         assert not any(map(callable, map(itemgetter(2), changes))), "lazy changes were not drained"
-        return cast("list[Change]", changes)
+        batch = cast("list[Change]", changes)
+        if self.on_write is not None:
+            self.on_write(batch)
+        return batch
 
     def end_write(self) -> None:
         self._writing, self._writing_bytes = {}, 0

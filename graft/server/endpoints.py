@@ -28,7 +28,13 @@ from graft.transport.peers import PeerHub, PeerStatus
 from graft.version import __version__
 
 if TYPE_CHECKING:
+    from graft.cluster.standby import Lag
     from graft.server.lifecycle import MemberProcess
+
+
+def _standby_lags(serving: MemberProcess) -> list[tuple[str, Lag]]:
+    return [] if serving.standbys is None else list(serving.standbys.lags().items())
+
 
 PROCESS_METRICS: Final[tuple[Reading[MemberProcess], ...]] = (
     Reading(Gauge("graft_info", "Graft version; always 1.", ("version",)), lambda serving: {__version__: 1}),
@@ -40,6 +46,14 @@ PROCESS_METRICS: Final[tuple[Reading[MemberProcess], ...]] = (
     Reading(
         Gauge("graft_certificate_expires_timestamp_seconds", "Expiry of the certificate chain, in Unix seconds."),
         lambda serving: {} if (at := serving.certificate_expires_at()) is None else at.timestamp(),
+    ),
+    Reading(
+        Gauge("graft_standby_lag_seconds", "Age of a standby's recovery point; +Inf if unknown.", ("peer",)),
+        lambda serving: {id: lag.seconds for id, lag in _standby_lags(serving)},
+    ),
+    Reading(
+        Gauge("graft_standby_missing_files", "Stored files that a standby has yet to copy, if known.", ("peer",)),
+        lambda serving: {id: lag.missing_files for id, lag in _standby_lags(serving) if lag.missing_files is not None},
     ),
 )
 

@@ -14,6 +14,7 @@ from graft.cluster.files import FileExchange
 from graft.cluster.log_archiver import LogArchiver
 from graft.cluster.member import ClusterMember
 from graft.cluster.operators import ClusterOperators
+from graft.cluster.standby import Standbys
 from graft.config import Settings
 from graft.engine.commands import DrainMember
 from graft.errors import GraftError
@@ -51,6 +52,7 @@ class MemberProcess:
         self.tls: TlsFiles | None = None
         self.monitor = Monitor(settings)
         self.archiver: LogArchiver | None = None
+        self.standbys: Standbys | None = None
         self.audit: AuditTrail | None = None
         self.files: FileExchange | None = None
         self.http_addresses: tuple[str, ...] = ()  # addresses of the HTTP endpoints

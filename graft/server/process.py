@@ -24,6 +24,7 @@ from graft.cluster.log_archiver import LogArchiver
 from graft.cluster.member import ClusterMember
 from graft.cluster.operators import ClusterOperators
 from graft.cluster.shared_files import SharedFiles
+from graft.cluster.standby import Standbys
 from graft.config import Settings
 from graft.config.consistency import is_single_node
 from graft.config.namespaces import namespace_settings
@@ -235,6 +236,8 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         if parts.objects is not None:
             shared = SharedFiles(collector, parts.objects, serving.identity.cluster, tell)
         files = serving.files = FileExchange(member.host, member.rpc, copy, shared)
+        serving.archiver = LogArchiver(member.host, files.replicate)
+        serving.standbys = Standbys(member, None if shared else files.fetch, serving.archiver.flush)
         job_settings = JobSettings(parts.directory, hosting.worker, settings.executors, is_server=True)
         jobs = await stack.enter_async_context(open_jobs(member.host, job_settings))
         environments = RunEnvironments(member.host, worker, hosts, jobs, parts.directory)
@@ -249,7 +252,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
             starting.cancel_scope.cancel()
         nursery.start_soon(files.run)  # noqa: ASYNC113 - no need to wait for start-up
         nursery.start_soon(collector.run)  # noqa: ASYNC113
-        serving.archiver = LogArchiver(member.host, files.replicate)
+        nursery.start_soon(serving.standbys.run)  # noqa: ASYNC113
         nursery.start_soon(serving.archiver.run)  # noqa: ASYNC113
         if is_new and serving.identity.founders:
             await member.wait_bootstrapped()
@@ -399,7 +402,9 @@ def _install_handlers(
 
     backups = Backups(collector, parts.directory, files.fetch, parts.objects)
     keys = MemberKeys(parts.directory, member.id, parts.objects)
-    operators = ClusterOperators(member, serving.identity.cluster, backups, invite, serving.warnings, keys)
+    operators = ClusterOperators(
+        member, serving.identity.cluster, backups, invite, serving.warnings, keys, serving.standbys
+    )
     serving.operators = operators
     probing = {"Probe": prober.handle_probe, "Join": JoinHandler(prober, member)}
     service = LocalService(

@@ -19,6 +19,7 @@ from graft.cluster.files import FileExchange, ReplicatingWorker
 from graft.cluster.lease_times import LeaseTimes
 from graft.cluster.member import ClusterMember
 from graft.cluster.shared_files import SharedFiles
+from graft.cluster.standby import Standbys
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine_driver.environment import MemberEnvironment, Offer
 from graft.engine_driver.host import AttemptRunner
@@ -108,6 +109,8 @@ class Node:
             shared = SharedFiles(self.collector, self.cluster.shared, "test", lambda _, text: told.append(text))
         self.exchange = exchange = FileExchange(self.member.host, self.member.rpc, self.cluster.copy, shared)
         async with trio.open_nursery() as nursery:
+            self.standbys = Standbys(self.member, None if shared else exchange.fetch, flush_logs)
+            nursery.start_soon(self.standbys.run)
             nursery.start_soon(exchange.run)
             await self.member.run(ReplicatingWorker(worker, exchange, nursery), task_status=task_status)
 
@@ -210,6 +213,12 @@ class Cluster:
         await until(equal)
         hashes = {node.id: node.member.host.engine.state_hash() for node in self.running}
         assert len(set(hashes.values())) == 1, hashes
+
+
+async def flush_logs() -> bool:
+    """Succeed at once, since these members store no step logs."""
+    await trio.lowlevel.checkpoint()
+    return True
 
 
 def is_final(node: Node, run_id: str) -> bool:

@@ -100,7 +100,7 @@ def query(tmp_path, cluster):
 async def check_series_exist(query):
     """Check that each rule's selectors match series that have the labels in its summary."""
     for rule in RULES.split("- alert: ")[1:]:
-        if not rule.startswith("GraftCertificateExpiring"):  # this cluster has no certificates
+        if not rule.startswith(("GraftCertificate", "GraftStandby")):  # this cluster has neither
             for selector in re.findall(r"graft_\w+(?:\{.*?\})?", rule):
                 series, *_ = await until(partial(query, selector), SECONDS)
                 assert set(re.findall(r"\$labels\.(\w+)", rule)) <= series.keys(), rule

@@ -36,6 +36,13 @@ groups:
         annotations:
           summary: "{{ $labels.peer }} is behind the leader"
           runbook: docs/how-to/alerts.md#graftfollowerlagging
+      - alert: GraftStandbyLagging
+        expr: min by (job, peer) (graft_standby_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby {{ $labels.peer }} is over a minute behind"
+          runbook: docs/how-to/alerts.md#graftstandbylagging
       - alert: GraftCommitsSlow
         expr: histogram_quantile(0.99, rate(graft_commit_seconds_bucket[5m])) > 0.5
         for: 10m

@@ -20,6 +20,7 @@ from graft.transport.proto.records_pb2 import ClusterStatus as ClusterStatus
 from graft.transport.proto.records_pb2 import MemberView as MemberView
 from graft.transport.proto.records_pb2 import ChangeResult as ChangeResult
 from graft.transport.proto.records_pb2 import KeyStatus as KeyStatus
+from graft.transport.proto.records_pb2 import FailoverProgress as FailoverProgress
 from graft.transport.proto.records_pb2 import ResourceView as ResourceView
 from graft.transport.proto.records_pb2 import TokenView as TokenView
 from graft.transport.proto.records_pb2 import Receipt as Receipt
@@ -225,6 +226,14 @@ class TransferRequest(_message.Message):
     TARGET_FIELD_NUMBER: _ClassVar[int]
     target: str
     def __init__(self, target: _Optional[str] = ...) -> None: ...
+
+class FailoverRequest(_message.Message):
+    __slots__ = ("regions", "allow_missing_files")
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_MISSING_FILES_FIELD_NUMBER: _ClassVar[int]
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    allow_missing_files: bool
+    def __init__(self, regions: _Optional[_Iterable[str]] = ..., allow_missing_files: _Optional[bool] = ...) -> None: ...
 
 class DrainRequest(_message.Message):
     __slots__ = ("member", "undo")

@@ -286,7 +286,7 @@ class ClusterStatus(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., member: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., first_index: _Optional[int] = ..., last_index: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., state_hash: _Optional[int] = ..., cluster_version: _Optional[int] = ..., store_used_bytes: _Optional[int] = ..., store_quota_bytes: _Optional[int] = ..., has_quorum: _Optional[bool] = ..., graft_version: _Optional[str] = ..., live_runs: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., metrics: _Optional[_Mapping[str, float]] = ...) -> None: ...
 
 class MemberView(_message.Message):
-    __slots__ = ("id", "incarnation", "role", "address", "live", "draining", "labels", "node_types", "zone", "slots", "used", "match", "version", "unknown", "heard_seconds", "resources", "taken", "executors", "region", "hourly_cost")
+    __slots__ = ("id", "incarnation", "role", "address", "live", "draining", "labels", "node_types", "zone", "slots", "used", "match", "version", "unknown", "heard_seconds", "resources", "taken", "executors", "region", "hourly_cost", "lag_entries", "lag_seconds", "missing_files")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -342,6 +342,9 @@ class MemberView(_message.Message):
     EXECUTORS_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
     HOURLY_COST_FIELD_NUMBER: _ClassVar[int]
+    LAG_ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    LAG_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FILES_FIELD_NUMBER: _ClassVar[int]
     id: str
     incarnation: int
     role: str
@@ -362,7 +365,10 @@ class MemberView(_message.Message):
     executors: _containers.RepeatedScalarFieldContainer[str]
     region: str
     hourly_cost: float
-    def __init__(self, id: _Optional[str] = ..., incarnation: _Optional[int] = ..., role: _Optional[str] = ..., address: _Optional[str] = ..., live: _Optional[bool] = ..., draining: _Optional[bool] = ..., labels: _Optional[_Mapping[str, str]] = ..., node_types: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., slots: _Optional[_Mapping[str, int]] = ..., used: _Optional[_Mapping[str, int]] = ..., match: _Optional[int] = ..., version: _Optional[int] = ..., unknown: _Optional[bool] = ..., heard_seconds: _Optional[float] = ..., resources: _Optional[_Mapping[str, int]] = ..., taken: _Optional[_Mapping[str, int]] = ..., executors: _Optional[_Iterable[str]] = ..., region: _Optional[str] = ..., hourly_cost: _Optional[float] = ...) -> None: ...
+    lag_entries: int
+    lag_seconds: float
+    missing_files: int
+    def __init__(self, id: _Optional[str] = ..., incarnation: _Optional[int] = ..., role: _Optional[str] = ..., address: _Optional[str] = ..., live: _Optional[bool] = ..., draining: _Optional[bool] = ..., labels: _Optional[_Mapping[str, str]] = ..., node_types: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., slots: _Optional[_Mapping[str, int]] = ..., used: _Optional[_Mapping[str, int]] = ..., match: _Optional[int] = ..., version: _Optional[int] = ..., unknown: _Optional[bool] = ..., heard_seconds: _Optional[float] = ..., resources: _Optional[_Mapping[str, int]] = ..., taken: _Optional[_Mapping[str, int]] = ..., executors: _Optional[_Iterable[str]] = ..., region: _Optional[str] = ..., hourly_cost: _Optional[float] = ..., lag_entries: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., missing_files: _Optional[int] = ...) -> None: ...
 
 class ChangeResult(_message.Message):
     __slots__ = ("index", "text")
@@ -385,6 +391,14 @@ class KeyStatus(_message.Message):
     key_count: int
     created_at: int
     def __init__(self, member: _Optional[str] = ..., master_key: _Optional[str] = ..., data_key: _Optional[str] = ..., key_count: _Optional[int] = ..., created_at: _Optional[int] = ...) -> None: ...
+
+class FailoverProgress(_message.Message):
+    __slots__ = ("is_done", "text")
+    IS_DONE_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    is_done: bool
+    text: str
+    def __init__(self, is_done: _Optional[bool] = ..., text: _Optional[str] = ...) -> None: ...
 
 class ResourceView(_message.Message):
     __slots__ = ("kind", "name", "limit", "used", "waiting", "rate", "holders")

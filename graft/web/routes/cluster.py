@@ -39,6 +39,8 @@ class ClusterMember:
     Attributes:
         live: Null if it is unknown, because there is no quorum.
         lag: The number of log entries by which it trails the most advanced member, if known.
+        lag_seconds: The age of a standby's recovery point, if known.
+        missing_files: The number of stored files that a standby has yet to copy, if known.
         heard_seconds: The time since the leader last heard from it.
         slots: Its concurrency limit by node kind, where `*` is the total. `used` has the slots in use.
     """
@@ -53,6 +55,8 @@ class ClusterMember:
     live: bool | None
     draining: bool
     lag: int | None
+    lag_seconds: float | None
+    missing_files: int | None
     heard_seconds: float | None
     labels: Mapping[str, str]
     slots: Mapping[str, int]
@@ -136,6 +140,8 @@ def _member(member: MemberView, leader: str, newest: int) -> ClusterMember:
         live=None if member.unknown else member.live,
         draining=member.draining,
         lag=newest - member.match if member.match else None,
+        lag_seconds=member.lag_seconds,
+        missing_files=member.missing_files,
         heard_seconds=member.heard_seconds,
         labels=member.labels,
         slots=member.slots,

@@ -31,6 +31,7 @@ def test_all_expected_commands_are_registered() -> None:
         "lsp",
         "import",
         "prune",
+        "failover",
         "recover",
         "rm",
         "status",

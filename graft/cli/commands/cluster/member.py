@@ -73,7 +73,7 @@ def ls(stale: bool, as_json: bool, location: Location) -> None:
     metavar="DURATION",
     default="2m",
     show_default=True,
-    callback=lambda _ctx, _param, text: _seconds(text),
+    callback=lambda _ctx, _param, text: parse_timeout(text),
     help="Maximum wait, such as `30s` or `2m`. A plain number is in seconds.",
 )
 @json_option
@@ -91,7 +91,7 @@ def wait(member: str, seconds: float, as_json: bool, location: Location) -> None
         out(plain_text(f"{member} has joined and has the log up to {view.match}"))
 
 
-def _seconds(text: str) -> float:
+def parse_timeout(text: str) -> float:
     try:
         return max(0.0, float(text)) if text.replace(".", "", 1).isdecimal() else float(convert("duration", text))
     except ValueError as error:
@@ -233,6 +233,12 @@ def _version(status: ClusterStatus, members: Sequence[MemberView]) -> str:
     return f"{status.cluster_version} (graft {status.graft_version}){due}"
 
 
+def _standby_lag(member: MemberView) -> str:
+    seconds = "unknown" if member.lag_seconds is None else f"{member.lag_seconds:.1f} s"
+    entries, files = ("unknown" if count is None else count for count in (member.lag_entries, member.missing_files))
+    return f"{member.id} in {member.region or 'no region'}: lag {seconds}, missing entries {entries}, files {files}"
+
+
 def _print_status(status: ClusterStatus, members: Sequence[MemberView]) -> None:
     paint = Paint.of(sys.stdout)
     quorum = "" if status.has_quorum else paint("  no quorum: writes are rejected, and this status may be stale", "red")
@@ -246,6 +252,7 @@ def _print_status(status: ClusterStatus, members: Sequence[MemberView]) -> None:
         ("store", f"{render_size(status.store_used_bytes)} of {render_size(status.store_quota_bytes)}"),
         ("live runs", f"{status.live_runs}"),
         ("version", _version(status, members)),
+        *(("standby", _standby_lag(member)) for member in members if member.role == "standby"),
     ]
     for name, text in rows:
         out(f"{paint(name.ljust(11), 'dim')}  {plain_text(text) if name != 'leader' else text}")
