@@ -66,12 +66,13 @@ class LeadershipOracle:
                 self._check_promotions(watch.configuration, decode(entry.data))
 
     def _check_promotions(self, old: Configuration, new: Configuration) -> None:
-        """Check that every new voter is a caught-up learner."""
+        """Check that every new voter is a caught-up learner, or a standby, whose lag the operator checks."""
         roles = {(m.id, m.incarnation): m.role for m in old.members}
         for joining in new.members:
             member = (joining.id, joining.incarnation)
             before = roles.get(member)
-            if joining.role == "voter" and before != "voter" and (before != "learner" or member not in self._ready):
+            is_eligible = before in ("voter", "standby") or (before == "learner" and member in self._ready)
+            if joining.role == "voter" and not is_eligible:
                 text = f"{self.process.identity} promoted {member} ({before or 'not a member'})"
                 raise Violation("S21", f"{text}, which acknowledged {self._acked.get(member, 0)} of {self._log_ends}")
 
