@@ -7,6 +7,8 @@ from typing import Protocol
 
 from attrs import Factory, frozen
 
+from graft.api.regions import RegionReport
+
 
 @frozen
 class ClusterStatus:
@@ -139,6 +141,9 @@ class Membership(Protocol):
     async def status(self) -> ClusterStatus: ...
 
     async def members(self, *, stale: bool = False) -> tuple[MemberView, ...]: ...
+
+    async def regions(self) -> RegionReport:
+        """Report which region losses the cluster would survive. Requires a quorum."""
 
     async def add_member(self, member: str, address: str, role: str) -> ChangeResult:
         """Add a `voter`, an `executor` or a `standby`. A voter is a learner until it has caught up."""

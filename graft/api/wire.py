@@ -14,6 +14,7 @@ from graft.api.logs import LogLine
 from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView
 from graft.api.quotas import QuotaView
 from graft.api.receipts import Receipt
+from graft.api.regions import RegionLoss, RegionReport
 from graft.api.resources import ResourceView
 from graft.api.results import CachedView
 from graft.api.runs import (
@@ -42,6 +43,7 @@ from graft.plan.triggers import DeclaredTrigger, decode_trigger, encode_trigger
 RECORDS: Final[tuple[type, ...]] = (
     *(RunSummary, RunView, AddedNodes, StepView, StepResult, StepProgress, Inputs, MapView, EventView, LogLine),
     *(ClusterStatus, MemberView, ChangeResult, KeyStatus, FailoverProgress),
+    *(RegionLoss, RegionReport),
     ResourceView,
     TokenView,
     Receipt,

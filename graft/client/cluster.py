@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, Self
 import trio
 
 from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView
+from graft.api.regions import RegionReport
 from graft.api.wire import unpack
 from graft.client.addresses import parse_addresses
 from graft.client.asyncio_support import supports_asyncio
@@ -107,6 +108,10 @@ class ClusterClient:
         """List the members of the cluster."""
         reply = await self._call("Cluster", "Members", pb.MembersRequest(read=self._call.consistency(stale)))
         return tuple(unpack(MemberView, member) for member in reply.members)
+
+    async def regions(self) -> RegionReport:
+        """Report which region losses the cluster and its blobs would survive. Requires a quorum."""
+        return unpack(RegionReport, await self._call("Cluster", "Regions", pb.StatusRequest()))
 
     async def topology(self) -> tuple[str, Sequence[MemberView]]:
         """Return the leader's name and the members, as last seen by the connected member."""

@@ -11,7 +11,10 @@ import trio
 from attrs import evolve
 
 from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView
+from graft.api.regions import RegionReport
+from graft.cluster.leader_region import preferred_region
 from graft.cluster.member import ClusterMember
+from graft.cluster.region_survey import RegionSurvey, region_warnings
 from graft.cluster.standby import Standbys
 from graft.errors import Unreachable, UsageError
 from graft.maintenance.backup import Backups
@@ -37,17 +40,22 @@ class ClusterOperators:
         warnings: Callable[[], tuple[str, ...]],
         keys: MemberKeys | None = None,
         standbys: Standbys | None = None,
+        survey: RegionSurvey | None = None,
     ) -> None:
         self._standbys = standbys
         self._member, self._cluster, self._invite = member, cluster, invite
         self._backups, self._warnings = backups, warnings
         self._keys = keys or MemberKeys(None, member.id)
+        self._survey = survey
 
     async def status(self) -> ClusterStatus:
         host = self._member.host
         has_quorum = host.driver.leader is not None
         status = await cluster_status(host, self._member.space, cluster=self._cluster, has_quorum=has_quorum)
-        return evolve(status, warnings=status.warnings + self._warnings())
+        return evolve(status, warnings=status.warnings + tuple(region_warnings(host)) + self._warnings())
+
+    async def regions(self) -> RegionReport:
+        return RegionReport() if self._survey is None else await self._survey.report()
 
     async def members(self, *, stale: bool = False) -> tuple[MemberView, ...]:
         if not stale:
@@ -145,7 +153,11 @@ class ClusterOperators:
 
     async def transfer(self, target: str) -> ChangeResult:
         await self._member.changes.transfer(target or None)
-        return self._changed(f"{self._member.host.driver.leader} is the leader")
+        leader, members = self._member.host.driver.leader, self._member.host.engine.state.members
+        region = preferred_region(self._member.configuration, members)
+        if region and (record := members.get(leader or "")) is not None and record.region != region:
+            return self._changed(f"{leader} is the leader until a voter in the preferred region {region} takes over")
+        return self._changed(f"{leader} is the leader")
 
     async def drain(self, member: str, *, undo: bool = False) -> ChangeResult:
         await self._member.changes.drain(member, undo)

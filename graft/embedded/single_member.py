@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator
 from typing import Any, NoReturn
 
 from graft.api.membership import ClusterStatus, KeyStatus, MemberView
+from graft.api.regions import RegionReport
 from graft.embedded.engine import Embedded
 from graft.errors import RunConflict
 from graft.maintenance.backup import Backups
@@ -24,6 +25,9 @@ class SingleMember:
 
     async def status(self) -> ClusterStatus:
         return await cluster_status(self._host, self._space, cluster="", has_quorum=True)
+
+    async def regions(self) -> RegionReport:
+        return RegionReport()
 
     async def members(self, *, stale: bool = False) -> tuple[MemberView, ...]:
         host = self._host

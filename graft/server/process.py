@@ -23,6 +23,7 @@ from graft.cluster.files import FileConnections, FileExchange, ReplicatingWorker
 from graft.cluster.log_archiver import LogArchiver
 from graft.cluster.member import ClusterMember
 from graft.cluster.operators import ClusterOperators
+from graft.cluster.region_survey import RegionSurvey
 from graft.cluster.shared_files import SharedFiles
 from graft.cluster.standby import Standbys
 from graft.config import Settings
@@ -242,7 +243,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         jobs = await stack.enter_async_context(open_jobs(member.host, job_settings))
         environments = RunEnvironments(member.host, worker, hosts, jobs, parts.directory)
         await nursery.start(environments.run)
-        web_host = _install_handlers(parts, member, prober, files, collector, environments)
+        web_host = _install_handlers(parts, member, prober, files, collector, environments, nursery)
         async with trio.open_nursery() as starting:
             starting.start_soon(log_waiting, member, prober.foreign_members, tell)
             carrying = ReplicatingWorker(confinement.wrap(environments, nursery), files, nursery)
@@ -393,6 +394,7 @@ def _install_handlers(
     files: FileExchange,
     collector: FileCollector,
     environments: RunEnvironments,
+    nursery: trio.Nursery,
 ) -> WebHost:
     """Install the gRPC handlers, and return the same services for the web front end."""
     serving = parts.serving
@@ -402,8 +404,10 @@ def _install_handlers(
 
     backups = Backups(collector, parts.directory, files.fetch, parts.objects)
     keys = MemberKeys(parts.directory, member.id, parts.objects)
+    survey = RegionSurvey(member, files.fetch if parts.objects is None else None)
+    nursery.start_soon(survey.run)
     operators = ClusterOperators(
-        member, serving.identity.cluster, backups, invite, serving.warnings, keys, serving.standbys
+        member, serving.identity.cluster, backups, invite, serving.warnings, keys, serving.standbys, survey
     )
     serving.operators = operators
     probing = {"Probe": prober.handle_probe, "Join": JoinHandler(prober, member)}

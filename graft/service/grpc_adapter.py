@@ -120,6 +120,7 @@ def cluster_handlers(membership: Membership) -> Mapping[str, Any]:
     table: dict[str, Callable[[Membership, Any], Any]] = {
         "Status": lambda cluster, _: cluster.status(),
         "Members": lambda cluster, request: cluster.members(stale=request.read == pb.STALE),
+        "Regions": lambda cluster, _: cluster.regions(),
         "AddMember": lambda cluster, request: cluster.add_member(
             _member(request), request.address, _role(request.role or "voter")
         ),

@@ -10,6 +10,7 @@ from attrs import frozen
 
 from graft.api.membership import ClusterStatus, MemberView
 from graft.api.protocol import RunReader, Service
+from graft.api.regions import RegionReport
 from graft.namespaces import DEFAULT_NAMESPACE
 
 
@@ -44,6 +45,9 @@ class Backend(Protocol):
 
     async def status(self) -> ClusterStatus | None:
         """Return the status of the cluster, even without a quorum, or None for a local data directory."""
+
+    async def regions(self) -> RegionReport:
+        """Report which region losses the cluster would survive. Raises `NoQuorum`."""
 
     async def members(self) -> Sequence[MemberView]:
         """List the members, even without a quorum. A local data directory has none."""

@@ -208,6 +208,8 @@ async def check_owner_access(teams, home, issued):
         responses = await call_routes(http, home, values, ["GET"])
         assert (await http.get("/runs/live", params={"namespace": home})).json()["started_by"] == f"{home}-operator"
     failed = {route.name: response.text for route, response in responses.items() if not response.is_success}
+    if home != "default":
+        assert "forbidden" in failed.pop("get_regions")  # needs a cluster-wide role
     assert failed.keys() <= {"get_approval_form", "list_items", "get_flow_changes"}, failed  # not for these arguments
 
 

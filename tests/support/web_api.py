@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 import httpx2
 import trio
 
+from graft.api.regions import RegionReport
 from graft.api.starts import Start
 from graft.security.grants import roles_in
 from graft.service.local import LocalService
@@ -28,6 +29,9 @@ class EngineBackend:
 
     async def status(self):
         return None
+
+    async def regions(self) -> RegionReport:
+        return RegionReport()
 
     async def members(self):
         return ()

@@ -3,6 +3,7 @@
 from attrs import evolve
 
 from graft.api.membership import ClusterStatus, MemberView
+from graft.api.regions import RegionLoss, RegionReport
 from graft.api.starts import Start
 from graft.clock import now_ms
 
@@ -46,3 +47,12 @@ async def test_the_cluster_without_a_quorum(api):
     cluster = await api.read("/cluster")
     assert [(member["live"], member["lag"]) for member in cluster["members"]] == [(True, 0), (False, 5), (None, None)]
     assert (cluster["resources"], cluster["executors"]) == (None, [{"name": "gpu", "members": ["a"]}])
+
+
+async def test_region_losses(api):
+    async def regions():
+        return RegionReport("east", (RegionLoss("east", ("a",), "lost", "at_risk"),))
+
+    api.backend.regions = regions
+    loss = {"region": "east", "members": ["a"], "quorum": "lost", "blobs": "at_risk", "notes": []}
+    assert await api.read("/cluster/regions") == {"leader_region": "east", "losses": [loss]}

@@ -21,6 +21,8 @@ from graft.transport.proto.records_pb2 import MemberView as MemberView
 from graft.transport.proto.records_pb2 import ChangeResult as ChangeResult
 from graft.transport.proto.records_pb2 import KeyStatus as KeyStatus
 from graft.transport.proto.records_pb2 import FailoverProgress as FailoverProgress
+from graft.transport.proto.records_pb2 import RegionLoss as RegionLoss
+from graft.transport.proto.records_pb2 import RegionReport as RegionReport
 from graft.transport.proto.records_pb2 import ResourceView as ResourceView
 from graft.transport.proto.records_pb2 import TokenView as TokenView
 from graft.transport.proto.records_pb2 import Receipt as Receipt

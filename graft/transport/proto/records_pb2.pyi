@@ -400,6 +400,28 @@ class FailoverProgress(_message.Message):
     text: str
     def __init__(self, is_done: _Optional[bool] = ..., text: _Optional[str] = ...) -> None: ...
 
+class RegionLoss(_message.Message):
+    __slots__ = ("region", "members", "quorum", "blobs", "notes")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    QUORUM_FIELD_NUMBER: _ClassVar[int]
+    BLOBS_FIELD_NUMBER: _ClassVar[int]
+    NOTES_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    members: _containers.RepeatedScalarFieldContainer[str]
+    quorum: str
+    blobs: str
+    notes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, region: _Optional[str] = ..., members: _Optional[_Iterable[str]] = ..., quorum: _Optional[str] = ..., blobs: _Optional[str] = ..., notes: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class RegionReport(_message.Message):
+    __slots__ = ("leader_region", "losses")
+    LEADER_REGION_FIELD_NUMBER: _ClassVar[int]
+    LOSSES_FIELD_NUMBER: _ClassVar[int]
+    leader_region: str
+    losses: _containers.RepeatedCompositeFieldContainer[RegionLoss]
+    def __init__(self, leader_region: _Optional[str] = ..., losses: _Optional[_Iterable[_Union[RegionLoss, _Mapping]]] = ...) -> None: ...
+
 class ResourceView(_message.Message):
     __slots__ = ("kind", "name", "limit", "used", "waiting", "rate", "holders")
     KIND_FIELD_NUMBER: _ClassVar[int]

@@ -12,6 +12,7 @@ from attrs import frozen
 from graft.api.membership import ClusterStatus, Membership, MemberView
 from graft.api.operations import Operation, Resume, Retry
 from graft.api.protocol import Service
+from graft.api.regions import RegionReport
 from graft.api.runs import InboxItem
 from graft.client import Client
 from graft.errors import GraftError
@@ -72,6 +73,11 @@ class ConnectedBackend:
 
     async def status(self) -> ClusterStatus | None:
         return None if self.cluster is None else await self.cluster.status()
+
+    async def regions(self) -> RegionReport:
+        if self.cluster is None or not any(member.region for member in await self.cluster.members(stale=True)):
+            return RegionReport()  # older releases lack the method
+        return await self.cluster.regions()
 
     async def members(self) -> Sequence[MemberView]:
         return () if self.cluster is None else await list_members(self.cluster)

@@ -15,6 +15,7 @@ import trio
 from graft.api.membership import MemberView
 from graft.api.operations import Approve, Operation, Pause, Reject, Resume
 from graft.api.protocol import RunReader, Service
+from graft.api.regions import RegionReport
 from graft.api.tokens import USER_PREFIX, TokenView
 from graft.errors import Denied, RunConflict
 from graft.sdk.connection import Notify
@@ -46,6 +47,9 @@ class DirectoryBackend:
 
     async def status(self) -> None:
         return None
+
+    async def regions(self) -> RegionReport:
+        return RegionReport()
 
     async def members(self) -> Sequence[MemberView]:
         return ()

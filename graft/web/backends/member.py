@@ -9,6 +9,7 @@ from functools import partial
 from graft.api.membership import ClusterStatus, MemberView
 from graft.api.operations import Operation, operation_name
 from graft.api.protocol import Service
+from graft.api.regions import RegionReport
 from graft.client import Client
 from graft.namespaces import DEFAULT_NAMESPACE, stored_name
 from graft.sdk.location import RETRY_SECONDS, Location
@@ -58,6 +59,9 @@ class MemberBackend:
 
     async def status(self) -> ClusterStatus:
         return await self._host.membership.status()
+
+    async def regions(self) -> RegionReport:
+        return await self._host.membership.regions()
 
     async def members(self) -> Sequence[MemberView]:
         return await list_members(self._host.membership)

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from attrs import frozen
 
 from graft.api.membership import ClusterStatus, MemberView
+from graft.api.regions import RegionReport
 from graft.api.resources import ResourceView
 from graft.errors import NoQuorum
 from graft.web.routing import Call, Route
@@ -101,6 +102,11 @@ async def get_cluster(call: Call) -> ClusterOverview:
     )
 
 
+async def get_regions(call: Call) -> RegionReport:
+    """Report which region losses the cluster and its blobs would survive."""
+    return await call.backend.regions()
+
+
 async def _resources(call: Call) -> Sequence[ResourceView] | None:
     try:
         async with call.backend.reading(call.caller) as reader:
@@ -149,4 +155,7 @@ def _member(member: MemberView, leader: str, newest: int) -> ClusterMember:
     )
 
 
-ROUTES = (Route("GET", "/cluster", get_cluster, "Cluster/Status"),)
+ROUTES = (
+    Route("GET", "/cluster", get_cluster, "Cluster/Status"),
+    Route("GET", "/cluster/regions", get_regions, "Cluster/Regions"),
+)

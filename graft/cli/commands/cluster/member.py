@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
+import attrs
 import click
 
 from graft import exit_codes
@@ -16,13 +17,15 @@ from graft.analysis.cluster_upgrade import (
     upgrade_record,
 )
 from graft.api.json_records import member_record, status_record
+from graft.api.regions import RegionReport
 from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import suggesting_stale, warn_stale
 from graft.cli.render.activity import MEMBER_COLUMNS, member_row
+from graft.cli.render.regions import print_regions
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import Paint, note, out, out_json
-from graft.errors import UsageError
+from graft.errors import GraftError, UsageError
 from graft.plan.quantities import render_size
 from graft.plan.types import convert
 from graft.safe_text import plain_text
@@ -212,18 +215,35 @@ def finalize_upgrade(plan: bool, as_json: bool, location: Location) -> None:
 def status_command(as_json: bool, location: Location) -> int:
     """Show a cluster's leader, log, storage and members.
 
+    If members have regions, also shows which region losses the cluster and its blobs would survive.
+
     Queries --server, or the process that owns the data directory. Exits with 6 if the responding member has no quorum.
     """
 
-    async def body(client: Client) -> tuple[ClusterStatus, Sequence[MemberView]]:
-        return await client.status(), await client.members(stale=True)
+    async def body(client: Client) -> tuple[ClusterStatus, Sequence[MemberView], RegionReport | None]:
+        status, members = await client.status(), await client.members(stale=True)
+        has_regions = status.has_quorum and any(member.region for member in members)
+        return status, members, await _regions(client) if has_regions else None
 
-    status, members = call_cluster(location, body)
+    status, members, regions = call_cluster(location, body)
     if as_json:
-        out_json(status_record(status) | {"members": [member_record(member, stale=True) for member in members]})
+        record = status_record(status) | {"members": [member_record(member, stale=True) for member in members]}
+        out_json(record | {"regions": None if regions is None else attrs.asdict(regions)})
     else:
         _print_status(status, members)
+        if regions is not None:
+            out()
+            print_regions(regions)
     return exit_codes.SUCCEEDED if status.has_quorum else exit_codes.UNREACHABLE
+
+
+async def _regions(client: Client) -> RegionReport | None:
+    """Return the region report if it is available. Unlike the rest of the status, it needs a cluster-wide role."""
+    try:
+        return await client.regions()
+    except GraftError as error:
+        note(plain_text(f"region losses were not checked: {error.message}"))
+        return None
 
 
 def _version(status: ClusterStatus, members: Sequence[MemberView]) -> str:
