@@ -12,6 +12,7 @@ import msgspec
 
 from graft.plan import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
 from graft.plan.executors import LOCAL_EXECUTORS
+from graft_dsl.checks.affinity import build_affinity
 from graft_dsl.checks.cache import build_cache
 from graft_dsl.checks.resources import build_concurrency, build_priority
 from graft_dsl.declarations import MISSING, BlockDecl, FlowDecl, NodeDecl, ParamDecl
@@ -133,6 +134,7 @@ _FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     "repeat": ("repeat", _repeat),
     "priority": ("priority", build_priority),
     "concurrency": ("concurrency", build_concurrency),
+    "affinity": ("affinity", build_affinity),
     "cache": ("cache", build_cache),
     "artifacts": ("artifacts", tuple),
     "resources": ("resources", lambda options: tuple(entry for entry in _pairs(options) if entry[1])),

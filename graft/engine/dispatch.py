@@ -9,7 +9,7 @@ from graft.engine.graph import (
     QueueLine,
 )
 from graft.engine.records import Run, Step
-from graft.engine.scheduler import fairness, machines, pools, ranking
+from graft.engine.scheduler import affinity, fairness, machines, pools, ranking
 from graft.engine.scheduler.placement import Eligibility, pick
 from graft.engine.state import State
 from graft.ids import StepKey
@@ -71,7 +71,7 @@ def _start_single_run(s: State) -> bool:
         return s.queue.is_empty()
     line, run = single[0], s.runs[single[1]]
     choice = s.placement.choice(line.requirements, s.members, s.meta.config)
-    if not choice.is_placeable:
+    if not choice.is_placeable or line.requirements.affinity:  # a spread changes the choice with each start
         return False
     if (member := _member_for(s, run, line, choice)) is None:
         return True
@@ -85,6 +85,8 @@ def _start_single_run(s: State) -> bool:
 
 def _member_for(s: State, run: Run, line: QueueLine, choice: Eligibility) -> str | None:
     """Pick the member for a run's next step, or return None if no slot is free."""
+    if line.preferred is not None:
+        choice = affinity.prefer(s, line, choice)
     return pick(line.requirements, choice, s.ledger, run.near, s.zones, run.home)
 
 
@@ -136,10 +138,13 @@ def _start_on(
     if is_reserved:
         ranking.record_reservation(s, step, member)
     elif ranking.applies(s, step):
-        member = ranking.assign(s, step, line, s.placement.choice(line.requirements, s.members, s.meta.config))
+        choice = s.placement.choice(line.requirements, s.members, s.meta.config)
+        member = ranking.assign(s, step, line, affinity.prefer(s, line, choice))
     if step.reserved_member:
         s.release_machine(step)
     steps.start(s, step, member, line)
+    if step.affinity is not None:
+        affinity.record_start(s, step, step.affinity)
     fairness.charge(s, run, has_priorities=has_priorities)
 
 

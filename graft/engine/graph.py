@@ -7,10 +7,12 @@ from typing import Final, Literal, NamedTuple
 
 from attrs import evolve, field, frozen
 
-from graft.engine.records import NONE, Scope
+from graft.engine.affinity_records import Binding, Rules, Spread
+from graft.engine.records import NONE, Member, Scope
 from graft.namespaces import qualify
 from graft.plan import Block, Concurrency, Node, Plan, Tree, decode, plan_hash
 from graft.plan.actions import ValueAction, evaluated_fields
+from graft.plan.affinity import anchor_names
 from graft.plan.amounts import Amounts
 from graft.plan.hooks import hook_plan
 from graft.plan.joins import RULES
@@ -37,6 +39,15 @@ class Requirements(NamedTuple):
     kind: str
     labels: tuple[tuple[str, str], ...] = ()
     needs: Amounts = ()
+    affinity: Rules | tuple[()] = ()  # required rules; an empty tuple is cheaper to hash, and still sorts
+
+    @property
+    def spreads(self) -> tuple[Spread, ...]:
+        return self.affinity.spreads if self.affinity else ()
+
+    def admits(self, member: Member) -> bool:
+        """Return whether a member meets the affinity rules other than spreads."""
+        return not self.affinity or all(constraint.admits(member) for constraint in self.affinity.constraints)
 
 
 Uses = tuple[tuple[str, int], ...]
@@ -48,6 +59,12 @@ class QueueLine(NamedTuple):
 
     requirements: Requirements
     uses: Uses = ()
+    preferred: Rules | None = None
+
+    def bound_to(self, binding: Binding) -> QueueLine:
+        """Return this line with a step's affinity rules."""
+        required, preferred = (rules if any(rules) else None for rules in binding[:2])
+        return QueueLine(self.requirements._replace(affinity=required or ()), self.uses, preferred)
 
 
 @frozen
@@ -108,6 +125,7 @@ class PlanGraph:
     hash: str
     blocks: tuple[BlockGraph, ...]
     hooks: Mapping[str, PlanGraph] = field(factory=dict, hash=False)
+    anchors: frozenset[str] | None = None  # see `anchor_names`
 
 
 def plan_graph(plan: Plan, hash: str) -> PlanGraph:
@@ -124,7 +142,8 @@ def plan_graph(plan: Plan, hash: str) -> PlanGraph:
         if checks:
             blocks[number] = evolve(blocks[number], checks={i: len(blocks) + n for n, i in enumerate(checks)})
             blocks += [_check_graph(check, blocks[number]) for check in checks.values()]
-    return PlanGraph(plan, hash, tuple(blocks), {hook.name: _hook_graph(plan, hook) for hook in plan.hooks})
+    hooks = {hook.name: _hook_graph(plan, hook) for hook in plan.hooks}
+    return PlanGraph(plan, hash, tuple(blocks), hooks, anchor_names(plan))
 
 
 def added_graph(data: bytes) -> PlanGraph:

@@ -148,6 +148,8 @@ def no_slot_idles(s: State) -> None:
     for line in s.queue.lines():
         choice = choose(line.requirements, s.members.values(), min_version)
         assert choice.is_placeable, f"{line} waits for a slot that no member has"
+        if line.requirements.spreads:
+            choice = s.placement.peek(line.requirements, s.members, s.meta.config)
         if all(has_capacity(s, *claim) for claim in line.uses):
             assert pick(line.requirements, choice, s.ledger, "", {}) is None, f"{line} waits and a slot is free"
 

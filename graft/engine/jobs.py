@@ -104,7 +104,7 @@ def hand_over(s: State, step: Step, avoid: str = "") -> bool:
 
 def _release_member(s: State, step: Step) -> None:
     if s.is_attached(step):
-        kind, _, needs = s.line_of(step).requirements
+        kind, _, needs, _ = s.line_of(step).requirements
         s.ledger.release(step.member, kind, needs)
     s.edit(step)
     step.incarnation = 0

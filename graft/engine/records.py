@@ -19,6 +19,7 @@ import attrs
 import msgspec
 from attrs import frozen
 
+from graft.engine.affinity_records import Binding
 from graft.engine.audit_records import AuditChain
 from graft.engine.cost_records import Choice, Meter, RegionBytes
 from graft.engine.deployed_versions import DeployedVersion, version_from
@@ -244,6 +245,7 @@ class Scope(Record):
     source: int = 0  # the scope whose added plan defines `block`; 0 for a plan of the run
     plan: int = 0  # index for `Run.plan_at`
     plain: int = 0  # count of `Step.is_plain` items; too low if the map predates rules 7
+    spread_counts: tuple[tuple[str, str, str, int], ...] = ()  # steps by `Spread.name`, `Spread.over` and domain
 
     def key(self) -> bytes:
         return scope_key(self.run, self.no)
@@ -310,6 +312,7 @@ class Step(Record):
     meter: Meter | None = None  # set during an attempt on a priced member
     input_bytes: RegionBytes = None  # see `graft.engine.scheduler.locality`
     output_bytes: RegionBytes = None
+    affinity: Binding | None = None  # its rules, as resolved when it was last queued
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -620,7 +623,9 @@ def decode_record(table: str, data: bytes) -> Record:
                 record.choice and Choice(*record.choice),
                 record.meter and Meter(*record.meter),
             )
+            record.affinity = record.affinity and msgspec.convert(record.affinity, Binding)
     elif isinstance(record, Scope):
+        record.spread_counts = tuple((name, over, domain, count) for name, over, domain, count in record.spread_counts)
         record.errors = tuple(error for fields in record.errors if (error := error_from(fields)) is not None)
         record.todo = None if record.todo is None else tuple(record.todo)
     elif isinstance(record, Member):

@@ -118,7 +118,7 @@ class State:
         # Indexes
         self.keys_of_run: dict[int, set[tuple[int, ...]]] = {}  # keys of its scopes and steps
         self.queue = FairQueue()
-        self.placement = Placement()
+        self.placement = Placement(self.scopes)
         self.zones: dict[str, str] = {}  # by member
         self.ledger = SlotLedger()
         self.pool_ledger, self.has_type_limits = PoolLedger(), False
@@ -277,7 +277,8 @@ class State:
         scope = self.scopes[step.run, step.scope]
         lines = self.plan_in(scope).blocks[scope.block].lines
         line = lines[step.ordinal if scope.node == NONE else scope.node]
-        return with_type_claims(line, self.node_of(step)) if self.has_type_limits else line
+        line = with_type_claims(line, self.node_of(step)) if self.has_type_limits else line
+        return line if step.affinity is None else line.bound_to(step.affinity)
 
     def retry_of(self, step: Step) -> Retry | None:
         """Return the node's retry policy, or else the cluster default, which does not apply to `once` steps."""
@@ -539,7 +540,7 @@ class State:
             self.default_retry = Retry(attempts=config.retry_attempts, initial_ms=config.retry_backoff_ms)
 
     def reindex(self) -> None:
-        self.queue, self.ledger, self.placement = FairQueue(), SlotLedger(), Placement()
+        self.queue, self.ledger, self.placement = FairQueue(), SlotLedger(), Placement(self.scopes)
         self.pool_ledger, self.keys, self.refill_at = PoolLedger(), KeyIndex(), 0
         self.listeners = Listeners(self._is_waiting)
         self.has_type_limits = has_type_pools(self.pools)

@@ -27,7 +27,7 @@ from graft.engine.graph import (
 from graft.engine.lifecycle import ENDING
 from graft.engine.records import ARTIFACTS, NONE, OUT, Scope, Step, value_key
 from graft.engine.retries import DEFERRAL_BACKOFF, SHORTAGE, delay_ms, may_have_happened, may_park, may_retry
-from graft.engine.scheduler import fairness, locality, pools, queue_timeout
+from graft.engine.scheduler import affinity, fairness, locality, pools, queue_timeout
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
@@ -87,6 +87,9 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
             before.state_update,
         )
         step.orphan = before.orphan if before.may_have_effect else 0
+        step.affinity = before.affinity
+        if s.plan_in(scope).anchors:  # it may succeed without another attempt
+            step.ran_on = before.ran_on
     s.add(step)
     s.edit(scope)
     scope.open += 1
@@ -130,6 +133,7 @@ def begin_items(s: State, scope: Scope, ordinals: range) -> None:
         return
     is_simple = first.status == "queued" and not (first.due or first.concurrency_key or s.run_of(scope).paused)
     is_simple = is_simple and not suspects.may_have_run(s, first)
+    is_simple = is_simple and first.affinity is None
     line, rank, clock = s.line_of(first), s.rank_of(first), s.meta.clock
     for ordinal in ordinals[1:]:
         step = create(s, scope, ordinal)
@@ -165,6 +169,7 @@ def open_scope(s: State, step: Step, block: int) -> Scope:
     scope.source, scope.plan = parent.source, parent.plan
     if (before := s.scopes.get((step.run, step.child))) is not None:  # retain the effects of earlier generations
         scope.no, scope.retained_bound = before.no, before.retained_bound
+        scope.spread_counts = before.spread_counts
         s.delete(before)
     else:
         run.next_scope += 1
@@ -260,6 +265,7 @@ def _join_queue(s: State, step: Step) -> None:
     assert step.status == "queued", f"{step} is not queued"
     step.position = fairness.next_number(s)
     queue_timeout.begin(s, step)
+    affinity.bind(s, step)
     s.enter_queue(step)
     if s.meta.failovers and suspects.may_have_run(s, step):
         hold_suspect(s, step)

@@ -91,6 +91,8 @@ def _all_edges_ended(s: State, scope: Scope, step: Step) -> bool:
     if scope.node != NONE or step.ordinal == UNDO:
         return True
     graph, i = s.graph_of(scope), step.ordinal
+    if (anchors := s.plan_in(scope).anchors) and graph.nodes[i].name in anchors:
+        return False
     ended = step.ok + step.bad + step.skipped + step.afters + step.catches
     return ended >= graph.needs[i] + graph.afters[i] + graph.catches[i] and i not in graph.raced
 

@@ -12,6 +12,7 @@ from attrs import evolve
 from graft.engine.graph import plan_graph
 from graft.engine.records import NONE, Scope
 from graft.engine_driver.state.values import Values
+from graft.errors import PlanError
 from graft.plan import Block, Node, Plan, encode
 from graft.plan.added_nodes import (
     COPIES,
@@ -33,7 +34,10 @@ def added_plan(values: Values, scope: Scope, adds: bytes) -> bytes:
         embed_plan(added, flow) if isinstance(added, Plan) else plan_of_next(flow, _resolve_requests(enclosing, added))
     )
     parent = values.plan(scope.run).plan
-    plan = evolve(with_executor(plan, parent.executor), namespace=parent.namespace)
+    try:
+        plan = evolve(with_executor(plan, parent.executor), namespace=parent.namespace)
+    except PlanError as error:
+        raise InvalidAddition(error.message) from None
     try:
         plan_graph(plan, "")
     except Exception as error:  # user code may have corrupted the sending process

@@ -15,6 +15,7 @@ import msgspec
 from attrs import evolve, field, frozen
 
 from graft.plan.actions import SleepAction
+from graft.plan.affinity import required_anchors
 from graft.plan.joins import DEFAULT_JOIN
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.records import Block, Node, Plan
@@ -98,6 +99,11 @@ def plan_of_next(flow: Block, requests: Iterable[tuple[Plan, Node, NextNode]]) -
     names = _names_of_copies(node.name for _, node, _ in unique.values())
     nodes: list[Node] = []
     for name, (plan, node, request) in zip(names, unique.values(), strict=True):
+        if anchor := next(required_anchors(plan, node), None):
+            raise InvalidAddition(
+                f"a copy of `{node.name}` cannot wait for `{anchor}`, as its `affinity` requires: "
+                "put both in a group and add that"
+            )
         nodes += _copy_node(opened.relocate(plan, node), request, name)
     return _group_in(flow, tuple(nodes), opened.blocks, COPIES)
 

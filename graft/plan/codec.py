@@ -51,6 +51,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
         "executor": 11,
         "executor_options": 11,
         "local_executor": 11,
+        "affinity": 11,
     },
     ForEach: {"each_key": 3},
     Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5},

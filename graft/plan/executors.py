@@ -13,6 +13,8 @@ from typing import Final
 
 from attrs import evolve
 
+from graft.errors import PlanError
+from graft.plan.affinity import constrained_nodes
 from graft.plan.records import Node, Plan
 
 LOCAL_EXECUTORS: Final = ("thread", "process")
@@ -33,6 +35,12 @@ def with_executor(plan: Plan, executor: str) -> Plan:
     """
     if executor in ("", plan.executor):
         return plan
+    for node in () if executor in LOCAL_EXECUTORS else constrained_nodes(plan):
+        if any(_executors(_move(node, executor))):
+            raise PlanError(
+                f"`{node.name}` cannot move to the executor {executor}: a required `affinity` depends on its member",
+                hint="move the rule into `prefer`, or set `executor` on the other nodes instead",
+            )
 
     def moved(nodes: tuple[Node, ...]) -> tuple[Node, ...]:
         return tuple(_move(node, executor) for node in nodes)

@@ -13,6 +13,7 @@ from attrs import field, frozen
 
 from graft.namespaces import DEFAULT_NAMESPACE, qualify
 from graft.plan.actions import Action
+from graft.plan.affinity import AffinityRule
 from graft.plan.amounts import Amounts
 from graft.plan.caching import Cache
 from graft.plan.error_types import GROUP
@@ -151,6 +152,7 @@ class Node:
     executor: str = ""  # the external executor that runs its attempts as jobs (`graft.plan.executors`)
     executor_options: tuple[tuple[str, str | int], ...] = ()  # sorted; `time` is in seconds
     local_executor: str = ""  # `thread` or `process` from `--executor`, which overrides the action's `isolation`
+    affinity: tuple[AffinityRule, ...] = ()
 
     @property
     def requests_process(self) -> bool:

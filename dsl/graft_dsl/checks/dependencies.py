@@ -19,6 +19,7 @@ from graft.expressions.trees import NODE_FIELDS
 from graft.plan.records import Layer
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
 from graft_dsl.diagnostics import MAX_SUGGESTIONS, At, DiagnosticReport, NoteAt
+from graft_dsl.grammar.affinity import written_anchors
 from graft_dsl.suggest import quoted
 
 FIELDS = frozenset(NODE_FIELDS)
@@ -54,6 +55,8 @@ def link_flow(flow: FlowDecl) -> bool:
         for node in (*block.nodes.values(), *block.finals.values()):
             _need_edges(links, block, node)
             _catch_edges(links, block, node)
+            if "affinity" in node.keys:
+                _affinity_edges(links, block, node)
             for leaf in node.leaves:
                 _reference_edges(links, block, node, leaf)
             for attached in node.attached.values():
@@ -197,6 +200,14 @@ def _catch_edges(links: Links, block: BlockDecl, node: NodeDecl) -> None:
         elif node not in target.caught:
             target.caught.append(node)
             links.edges(target)[node.name] = Dependency("catch", at)
+
+
+def _affinity_edges(links: Links, block: BlockDecl, node: NodeDecl) -> None:
+    """Order a node after its anchors. `graft_dsl.checks.affinity` reports the invalid ones."""
+    for path, name in written_anchors(node.keys["affinity"]):
+        source, waiting = resolve_node(block, node, name)
+        if source is not None and source is not waiting and source.final == waiting.final:
+            _join_edge(links.edges(waiting), name, "after", (*node.at, *path))
 
 
 def _reference_edges(links: Links, block: BlockDecl, node: NodeDecl, leaf: Expr, *, is_attached: bool = False) -> None:

@@ -17,6 +17,7 @@ from graft.plan.actions import ACTIONS, TASK_KINDS
 from graft.plan.error_types import FAMILIES, PLAIN, InvalidErrorType, canonical_pattern, matches
 from graft.plan.quantities import render_duration
 from graft.plan.types import assignable, element_type, head, optional, render_type
+from graft_dsl.checks.affinity import check_affinity
 from graft_dsl.checks.cache import check_cache
 from graft_dsl.checks.dependencies import resolve_node
 from graft_dsl.checks.effects import check_effects
@@ -89,6 +90,8 @@ class _Checker:
         node.each = out
         node.out = out if items is None else self.map_type(node, items, out)
         check_effects(self.flow, node)
+        if "affinity" in keys:
+            check_affinity(self.flow, block, node)
         if "cache" in keys:
             check_cache(self.flow, self.typing, block, node)
         for attached in node.attached.values():

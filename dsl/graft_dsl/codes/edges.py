@@ -364,4 +364,21 @@ CODES: tuple[Code, ...] = (
         """,
         fix=("undo = { run = 'rm -f out/lock' }", "undo = { run = 'rm -f out/lock', cwd = '.' }"),
     ),
+    code(
+        "GR221",
+        "affinity rule cannot be enforced",
+        """
+        `same_as` and `apart_from` name a task that runs on one member and finishes first, so not a map, a loop or a
+        group. A required rule cannot name a cached step or involve an external executor.
+        """,
+        """
+        [nodes.build]
+        run = 'make'
+        cache = '1d'
+        [nodes.test]
+        run = 'make test'
+        affinity = { same_as = 'build' }
+        """,
+        fix=("{ same_as = 'build' }", "{ prefer = { same_as = 'build' } }"),
+    ),
 )

@@ -13,6 +13,7 @@ from graft_dsl.checks.dependencies import resolve_node
 from graft_dsl.compiler import FlowAnalysis
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
 from graft_dsl.diagnostics import Diagnostic
+from graft_dsl.grammar.affinity import written_anchors
 from graft_dsl.toml.locations import Path as KeyPath
 from graft_dsl.toml.syntax import Header, Pair, scan, string_offsets
 
@@ -131,12 +132,13 @@ def _texts(analysis: FlowAnalysis, flow: FlowDecl) -> Iterator[tuple[Mention, No
     for block in flow.blocks():
         for node in (*block.nodes.values(), *block.finals.values()):
             for at, name in _named(node):
-                target = block.find(name) if isinstance(name, str) else None
+                target = resolve_node(block, node, name)[0] if isinstance(name, str) else None
                 if target is not None and at in values:
                     yield Mention(*values[at], "text"), target
 
 
 def _named(node: NodeDecl) -> Iterator[tuple[KeyPath, Any]]:
+    yield from (((*node.at, *path), name) for path, name in written_anchors(node.written.get("affinity")))
     needs, catches = node.written.get("needs"), node.written.get("catch")
     for number, name in enumerate(needs if isinstance(needs, list) else ()):
         yield (*node.at, "needs", number), name

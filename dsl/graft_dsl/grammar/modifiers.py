@@ -11,6 +11,7 @@ from typing import Literal, get_args
 from attrs import frozen
 
 from graft.plan.joins import DEFAULT_JOIN, JOINS
+from graft_dsl.grammar.affinity import AFFINITY
 from graft_dsl.grammar.shapes import (
     Anything,
     AttachedNode,
@@ -277,6 +278,14 @@ COMMON: tuple[Modifier, ...] = (
         'runs_on = { gpu = "*", zone = "eu" }',
         "every",
         is_inner=True,
+    ),
+    Modifier(
+        "affinity",
+        AFFINITY,
+        "tasks",
+        "per item",
+        "placement relative to other steps; a string is short for `same_as`",
+        'affinity = { spread = "zones" }',
     ),
     Modifier(
         "undo",

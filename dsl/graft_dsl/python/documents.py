@@ -370,7 +370,7 @@ class _Writer:
         Parameters shadow options of the same name. A trailing underscore selects the option.
         """
         names = [name for name, *_ in signature.params]
-        own = {key: value for key, value in call.kwargs.items() if key in names or not _is_key(key, names)}
+        own = {key: value for key, value in call.kwargs.items() if key in names or not _is_key(key, names, signature)}
         free = [name for name in names if name not in own]
         if len(call.args) > len(free) and not call.args_optional:
             text = f"too many positional arguments: expected {len(free)}, got {len(call.args)}"
@@ -429,7 +429,11 @@ class _Writer:
         return ""
 
     def _value(self, shape: Shape, value: Any, at: KeyPath) -> Any:
-        if isinstance(value, Planned) and isinstance(shape, Name):
+        if isinstance(value, Planned) and isinstance(_scalar_shape(shape), Name):
+            visible = (node for block in _blocks(self.block) for node in (*block.nodes, *block.finals))
+            namesakes = (node for node in visible if node.name == value._node.name)
+            if "affinity" in at[-4:] and next(namesakes, value._node) is not value._node:
+                raise Misuse(f"`{value._node.name}` names another step here", "rename one of them", code="GR221")
             return value._node.name
         if isinstance(value, range) or (isinstance(shape, Items) and _is_written_with_cast(value)):
             value = Reference(tree_of(value))
@@ -552,6 +556,10 @@ class _Writer:
         return tree
 
 
+def _scalar_shape(shape: Shape) -> Shape:
+    return shape.keys[shape.shorthand].shape if isinstance(shape, Fields) and shape.shorthand else shape
+
+
 def _is_written_with_cast(literal: Any) -> bool:
     """Return whether a literal becomes an expression. Records and large containers stay tables of typed parts."""
     if not needs_cast(literal) or class_kind(literal.__class__) == "record":
@@ -586,8 +594,10 @@ def _annotated(hint: Any) -> tuple[Any, list[ParamKeys]]:
     return type_, [item for item in extras if isinstance(item, ParamKeys)]
 
 
-def _is_key(name: str, params: list[str]) -> bool:
+def _is_key(name: str, params: list[str], signature: Signature) -> bool:
     """Return whether an unmatched keyword argument is a step option, possibly misspelled."""
+    if signature.accepts_any and not name.endswith("_") and "affinity" in (name, closest(name, MODIFIERS)):
+        return False  # earlier releases pass it to `**kwargs`
     if name.endswith("_") or name in MODIFIERS:
         return True
     return closest(name, params) is None and closest(name, MODIFIERS) is not None

@@ -12,6 +12,7 @@ from typing import Final
 from graft.engine import scopes
 from graft.engine.graph import BlockGraph
 from graft.engine.records import NONE, Scope, Step
+from graft.engine.scheduler import affinity
 from graft.engine.state import State
 from graft.plan.migration import shape
 from graft.statuses import PLACEABLE
@@ -97,6 +98,8 @@ def _leave_line(s: State, step: Step) -> None:
 def _enter_line(s: State, step: Step) -> None:
     if step.concurrency_key:
         s.keys.freed[step.concurrency_key] = None  # the limit may have been raised
+    if step.status == "queued" or s.is_stranded(step):
+        affinity.bind(s, step)
     if step.status == "queued":
         s.enter_queue(step)
     elif s.is_stranded(step):

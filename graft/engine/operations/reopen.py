@@ -12,7 +12,7 @@ from graft.engine.operations import answers
 from graft.engine.operations.pause import MAX_PAUSES
 from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.records import NONE, OUT, UNDO, Run, Scope, Step, run_key, value_key
-from graft.engine.scheduler import admission, fairness
+from graft.engine.scheduler import admission, affinity, fairness
 from graft.engine.scheduler.concurrency import limit_of
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
@@ -219,6 +219,8 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
             s.children.pop((child.run, child.no), None)
             s.drop_scope(child)
     step.may_have_effect = not is_undone and has_lasting_effect(s, step)
+    if not step.may_have_effect:
+        affinity.unbind(s, step)
     step.earlier = step.may_have_effect or step.child != NONE
     if step.earlier:
         scope = s.scope_of(step)

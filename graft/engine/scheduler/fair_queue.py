@@ -18,6 +18,7 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
+from graft.engine.affinity_records import Spread
 from graft.engine.graph import QueueLine, Requirements, Uses
 from graft.engine.scheduler.placement import Eligibility
 from graft.engine.scheduler.queue import ReadyQueue
@@ -176,6 +177,7 @@ class FairQueue:
         self.changed: dict[str, None] = {}  # pools
         self.unblocked: set[int] = set()  # lines whose pool claims can be met
         self._groups: dict[Requirements, _LineGroup] = {}
+        self._spreads: dict[Spread, dict[Requirements, None]] = {}
         self._bundles: dict[Uses, _Bundle] = {}
         self._numbers: dict[QueueLine, int] = {}
         self._lines: dict[int, QueueLine] = {}
@@ -220,6 +222,8 @@ class FairQueue:
         if group is None:
             group = self._groups[line.requirements] = _LineGroup()
             self.unclassified[line.requirements] = None
+            for spread in line.requirements.spreads:
+                self._spreads.setdefault(spread, {})[line.requirements] = None
         group.lines.add(number)
         if group.slots is not None:
             self.classes[group.slots].add(number)
@@ -307,6 +311,10 @@ class FairQueue:
         if not group.lines:
             del self._groups[line.requirements]
             self.unclassified.pop(line.requirements, None)
+            for spread in line.requirements.spreads:
+                del self._spreads[spread][line.requirements]
+                if not self._spreads[spread]:
+                    del self._spreads[spread]
         bundle.lines.remove(number)
         if not bundle.lines:
             self._drop_bundle(line.uses)
@@ -365,6 +373,16 @@ class FairQueue:
         self.unclassified = dict.fromkeys(self._groups)
         for group in self._groups.values():
             group.slots = None
+
+    def spread_changed(self, spread: Spread) -> None:
+        """Invalidate the classification of the lines that require `spread`."""
+        for requirements in self._spreads.get(spread, ()):
+            group = self._groups[requirements]
+            if group.slots is not None:
+                self.classes[group.slots] -= group.lines
+                if not self.classes[group.slots]:
+                    del self.classes[group.slots]
+                group.slots = self.unclassified[requirements] = None
 
     # Pools
 

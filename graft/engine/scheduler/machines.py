@@ -20,7 +20,7 @@ from graft.ids import StepKey
 
 def try_reserve(s: State, line: QueueLine, key: StepKey) -> bool:
     """Reserve a machine for the next step if it fits nowhere and has waited long enough."""
-    step, reserved, (kind, _, needs) = s.steps[key], s.ledger.machines.reserved, line.requirements
+    step, reserved, (kind, _, needs, _) = s.steps[key], s.ledger.machines.reserved, line.requirements
     if not needs or step.reserved_member or s.meta.next_position - step.position < STARVATION_THRESHOLD:
         return False
     eligible = s.placement.choice(line.requirements, s.members, s.meta.config).members
@@ -32,11 +32,15 @@ def try_reserve(s: State, line: QueueLine, key: StepKey) -> bool:
 
 
 def ready(s: State) -> Iterator[tuple[str, QueueLine, StepKey]]:
-    """Yield the steps that can start on their reserved machine. A step blocked on a pool loses its reservation."""
+    """Yield the steps that can start on their reserved machine.
+
+    A step loses its reservation if it is blocked on a pool, or if its spread now excludes the machine.
+    """
     for member, key in sorted(s.ledger.machines.reserved.items()):
         step = s.steps[key]
         line = s.line_of(step)
-        if not all(pools.has_capacity(s, *claim) for claim in line.uses):
+        eligible = s.placement.choice(line.requirements, s.members, s.meta.config).members
+        if member not in eligible or not all(pools.has_capacity(s, *claim) for claim in line.uses):
             s.release_machine(step)
         elif s.ledger.machines.has_capacity(member, line.requirements.needs) and s.ledger.can_start(
             member, line.requirements.kind

@@ -17,10 +17,11 @@ from typing import Final
 
 import msgspec
 
+from graft.engine.affinity_records import Rules, Spread
 from graft.engine.graph import JOB, Requirements
-from graft.engine.records import ANY_EXECUTOR, MOCK_EXECUTOR, ClusterConfig, Member
+from graft.engine.records import ANY_EXECUTOR, MOCK_EXECUTOR, ClusterConfig, Member, Scope
 from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
-from graft.ids import StepKey
+from graft.ids import ScopeKey, StepKey
 from graft.plan.amounts import Amounts, render_amounts
 from graft.statuses import UNPLACEABLE
 
@@ -40,7 +41,8 @@ class Eligibility(msgspec.Struct, frozen=True):
 class Placement:
     """An index of eligible members and stranded steps, by requirements."""
 
-    def __init__(self) -> None:
+    def __init__(self, scopes: Mapping[ScopeKey, Scope]) -> None:
+        self._scopes = scopes
         self.stranded: dict[Requirements, dict[StepKey, None]] = {}
         self._choices: dict[Requirements, Eligibility] = {}
 
@@ -53,7 +55,9 @@ class Placement:
     ) -> Eligibility:
         choice = self._choices.get(requirements)
         if choice is None:
-            choice = self._choices[requirements] = self.peek(requirements, members, config)
+            choice = self.peek(requirements, members, config)
+            if not requirements.affinity:  # such requirements vary by run, so the cache would grow without bound
+                self._choices[requirements] = choice
         return choice
 
     def peek(
@@ -61,7 +65,30 @@ class Placement:
     ) -> Eligibility:
         """Return the eligible members without updating the cache."""
         min_version = 0 if config is None else config.min_version
-        return self._choices.get(requirements) or choose(requirements, members.values(), min_version)
+        choice = self._choices.get(requirements) or choose(requirements, members.values(), min_version)
+        if not (requirements.spreads and choice.members):
+            return choice
+        # Members that are down count too, or an outage would silently put two replicas in one zone.
+        due = [
+            member
+            for member in members.values()
+            if not (member.draining or member.standby or unmet_requirements(member, requirements, min_version))
+            and requirements.admits(member)
+        ]
+        for spread in requirements.spreads:
+            due = self.least_used(spread, due)
+        ids = sorted(member.id for member in due)
+        open_ = tuple(id for id in ids if id in choice.members)
+        reason = "" if open_ else f"its spread waits for {_list_members(ids)} to come back, or be drained or removed"
+        return Eligibility(open_, is_placeable=True, reason=reason)
+
+    def least_used(self, spread: Spread, members: list[Member]) -> list[Member]:
+        """Return the members whose domain has the fewest steps. Those without a zone count only if none has one."""
+        stored = self._scopes[spread.run, spread.scope].spread_counts
+        counts = {domain: count for name, over, domain, count in stored if (name, over) == (spread.name, spread.over)}
+        members = [member for member in members if spread.domain_of(member)] or members
+        least = min((counts.get(spread.domain_of(member), 0) for member in members), default=0)
+        return [member for member in members if counts.get(spread.domain_of(member), 0) == least]
 
     def strand(self, requirements: Requirements, key: StepKey) -> None:
         self.stranded.setdefault(requirements, {})[key] = None
@@ -77,6 +104,11 @@ def choose(requirements: Requirements, members: Iterable[Member], min_version: i
     """Find the eligible members. If no member is live, steps stay queued instead of being stranded."""
     live = sorted((member for member in members if member.live and not member.standby), key=lambda member: member.id)
     lacks = {member.id: unmet_requirements(member, requirements, min_version) for member in live}
+    if requirements.affinity and requirements.affinity.constraints and live:
+        lacks = {member.id: lacks[member.id] for member in live if requirements.admits(member)}
+        if all(lacks.values()):
+            return Eligibility((), is_placeable=False, reason=_describe_constraints(requirements.affinity, lacks))
+        live = [member for member in live if member.id in lacks]
     able = [member for member in live if not lacks[member.id]]
     open_ = tuple(member.id for member in able if not (member.draining or member.stopping))
     if able or not live:
@@ -90,7 +122,7 @@ def choose(requirements: Requirements, members: Iterable[Member], min_version: i
 
 def unmet_requirements(member: Member, requirements: Requirements, min_version: int) -> tuple[str, ...]:
     """Return the requirements that a member does not meet."""
-    kind, required, needs = requirements
+    kind, required, needs, _ = requirements
     slots, labels = dict(member.slots), dict(member.labels)
     lacks = []
     if member.version < min_version:
@@ -113,6 +145,13 @@ def has_executor(member: Member, name: str) -> bool:
     """Return whether a member runs steps and can submit them to an external executor."""
     is_offered = not {name, ANY_EXECUTOR, MOCK_EXECUTOR}.isdisjoint(member.executors)
     return is_offered and (TOTAL, 0) not in member.slots
+
+
+def _describe_constraints(rules: Rules, lacks: dict[str, tuple[str, ...]]) -> str:
+    """Describe unsatisfiable affinity rules. `lacks` covers the live members that they admit."""
+    unmet = [f"{member} lacks {' and '.join(lacking)}" for member, lacking in list(lacks.items())[:MAX_NAMED]]
+    cause = "; ".join(unmet) or "no available member qualifies"
+    return f"{UNPLACEABLE}affinity requires {Rules(rules.constraints).describe()}: {cause}"
 
 
 def _describe_largest(members: Sequence[Member], needs: Amounts) -> str:
@@ -142,15 +181,18 @@ def explain_queued(
     ledger: SlotLedger,
 ) -> str:
     """Describe what a queued step is waiting for, or return "" if it can start."""
-    kind, _, needs = requirements
-    if not choice.is_placeable:
+    kind, _, needs, _ = requirements
+    if choice.reason:
         return choice.reason
     if not choice.members:
         least = 0 if config is None else config.min_version
         able = sorted(
             member.id
             for member in members.values()
-            if member.live and not member.standby and not unmet_requirements(member, requirements, least)
+            if member.live
+            and not member.standby
+            and requirements.admits(member)
+            and not unmet_requirements(member, requirements, least)
         )
         return f"every member that could run it is draining: {_list_members(able)}" if able else "no member is live"
     if not ledger.has_quota(kind):
@@ -159,7 +201,8 @@ def explain_queued(
     if not free and kind[0] == JOB:
         return f"the limit of {MAX_JOBS} jobs on {kind[1:]} is reached on {_list_members(choice.members)}"
     if not free:
-        return f"no slot for {kind} steps is free on {_list_members(choice.members)}"
+        rules = f" (affinity requires {requirements.affinity.describe()})" if requirements.affinity else ""
+        return f"no slot for {kind} steps is free on {_list_members(choice.members)}{rules}"
     if needs and not ledger.machines.with_capacity(free, needs):
         if reserved := [member for member in free if ledger.machines.has_capacity(member, needs)]:
             return f"{_list_members(reserved)} is reserved for a larger step"
@@ -185,7 +228,7 @@ def pick(
     For `near` and `home`, see `Run`. `zones` maps members to zones.
     """
     assert choice.is_placeable, "a stranded line is not in the queue"
-    kind, _, needs = requirements
+    kind, _, needs, _ = requirements
     if not ledger.has_quota(kind):
         return None
     members = ledger.machines.with_capacity(choice.members, needs) if needs else choice.members

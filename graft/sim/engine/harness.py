@@ -70,6 +70,7 @@ from graft.plan import DeclaredPool, ErrorRecord, Plan, StateField, decode, enco
 from graft.plan.migration import align_plan, compare_plans, nodes_to_rerun
 from graft.plan.schedules import DeclaredSchedule, encode_schedule, scheduled_run_id
 from graft.plan.state import apply_reducers
+from graft.sim.engine.affinity_model import AffinityModel, check_spread_counts
 from graft.sim.engine.cache_model import CacheModel
 from graft.sim.engine.effects import EffectModel
 from graft.statuses import APPROVAL, FINAL
@@ -107,6 +108,7 @@ class EngineHarness:
         self.last_events: dict[tuple[int, int, int], tuple[str, str, int]] = {}  # the last event of each step and run
         self.effects = EffectModel()
         self.results = CacheModel()
+        self.affinity = AffinityModel()
 
     # Driver
 
@@ -140,6 +142,7 @@ class EngineHarness:
                     self.ended[effect.run_id] = effect.status
                     self.effects.end(effect.run, effect.status, self.engine.state.runs[effect.run].reason)
         started = [effect.key for effect in applied.effects if isinstance(effect, StartAttempt)]
+        self.affinity.observe(self.engine.state, [self.attempts[key] for key in started])
         if started:
             self._check_limits(started)
             self._check_needs(started)
@@ -254,6 +257,7 @@ class EngineHarness:
         store(self.engine, self.stored)
         check_stored(self.engine, self.stored)
         self.results.check(self.stored)
+        check_spread_counts(self.engine.state, self.stored)
 
     def restart(self) -> None:
         """Reload the engine from the store and register a new incarnation."""

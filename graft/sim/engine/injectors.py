@@ -25,6 +25,7 @@ from graft.engine.commands import (
 from graft.engine.records import NONE, decode_record, run_key
 from graft.ids import StepKey
 from graft.plan import DeclaredPool, Plan, decode, encode
+from graft.plan.affinity import anchor_names
 from graft.plan.migration import as_written
 from graft.plan.schedules import DeclaredSchedule
 from graft.sim.engine.plans import SIGNALS, change_plan
@@ -33,6 +34,7 @@ from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix
 
 MEMBERS: Final = ("a", "b", "c")
+ZONES: Final = {"a": "eu", "b": "eu", "c": "us"}  # for plans with affinity rules
 CAPACITIES: Final[tuple[dict[str, Any], ...]] = (
     {},
     {"labels": (("gpu", "a100"),), "resources": (("cpu", 3000), ("memory", 4))},
@@ -308,7 +310,8 @@ def register(world: EngineWorld, rng: SplitMix) -> None:
     if member in world.incarnations:
         world.crashed.add(world.incarnations[member])
     slots = (("*", rng.between(0, 4)), ("run", rng.between(0, 2)))
-    assert world.register(member, slots, **rng.choice(CAPACITIES)).refused is None
+    zone = {} if anchor_names(world.trial.plan) is None else {"zone": ZONES[member]}
+    assert world.register(member, slots, **rng.choice(CAPACITIES) | zone).refused is None
 
 
 def offer(world: EngineWorld, rng: SplitMix) -> None:
@@ -378,6 +381,10 @@ def heal(world: EngineWorld) -> None:
         if world.incarnations[member] in world.crashed:
             world.down(member)
     world.register("z", (("*", 100),), **EVERYTHING)
+    if anchor_names(world.trial.plan) is not None:  # steps may require particular members
+        for member, zone in ZONES.items():
+            world.register(member, (("*", 2),), zone=zone, **EVERYTHING)
+            world.drain_member(member, draining=False)
     for effect in world.attempts.values():  # including those that hang
         world.call_later(2000, world.end_attempt, effect, ("failed", "exit.1", b""), 0)
 
@@ -392,4 +399,7 @@ def answer_all(world: EngineWorld) -> int:
     for key in waiting:
         assert state.steps.get(key) is None or state.steps[key].reason, f"{key} is waiting without a reason"
         resolve_step(world, key, True)
-    return len(waiting) + len(asked)
+    contradictory = [key for key, step in sorted(state.steps.items()) if step.affinity and state.is_stranded(step)]
+    for key in contradictory:
+        world.cancel(*key)
+    return len(waiting) + len(asked) + len(contradictory)

@@ -1,0 +1,68 @@
+"""Affinity rules as resolved for one step (`graft.engine.scheduler.affinity`)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal, NamedTuple
+
+if TYPE_CHECKING:
+    from graft.engine.records import Member
+
+
+class Constraint(NamedTuple):
+    """A member or zone to use or avoid. `unknown` admits no member."""
+
+    kind: Literal["same_as", "apart_from", "zone", "unknown"]
+    value: str
+    anchor: str
+
+    def admits(self, member: Member) -> bool:
+        if self.kind == "zone":
+            return member.zone == self.value
+        return self.kind != "unknown" and (member.id == self.value) == (self.kind == "same_as")
+
+    def describe(self) -> str:
+        if self.kind == "unknown":
+            return f"to know where `{self.anchor}` ran, but its result is not from an attempt of this run"
+        prefix = {"same_as": "member", "apart_from": "a member other than", "zone": "zone"}[self.kind]
+        return f"{prefix} {self.value}, where `{self.anchor}` ran"
+
+
+class Spread(NamedTuple):
+    """A set of steps to distribute evenly over *domains*: members or zones. `scope` stores their counts."""
+
+    run: int
+    scope: int
+    name: str
+    over: str
+
+    def domain_of(self, member: Member) -> str:
+        return member.zone if self.over == "zones" else member.id
+
+    def describe(self) -> str:
+        return f"an even spread over {self.over}"
+
+
+class Rules(NamedTuple):
+    """The required or the preferred rules of a step."""
+
+    constraints: tuple[Constraint, ...] = ()
+    spreads: tuple[Spread, ...] = ()
+
+    def describe(self) -> str:
+        return " and ".join([rule.describe() for rule in self.constraints] + [rule.describe() for rule in self.spreads])
+
+
+class Binding(NamedTuple):
+    """A step's resolved rules. Once it starts, `domains` holds its domain in each of the `spreads`."""
+
+    required: Rules = Rules()
+    preferred: Rules = Rules()
+    domains: tuple[str, ...] = ()
+
+    @property
+    def spreads(self) -> tuple[Spread, ...]:
+        return self.required.spreads + self.preferred.spreads
+
+    def describe(self) -> str:
+        parts = (("requires", self.required), ("prefers", self.preferred))
+        return "; ".join(f"affinity {verb} {rules.describe()}" for verb, rules in parts if any(rules))
