@@ -11,15 +11,15 @@ BUGS: Final[tuple[Bug, ...]] = (
         "learner1",
         "a learner is promoted immediately",
         edit("raft.membership.joint_consensus:promote_learners", "and s.lead.progress[m.id].caught_up", ""),
-        edit("raft.membership.changes:_promote", "if member.id not in caught_up:", "if False:"),
+        edit("raft.membership.changes:_promote", "member.id not in caught_up:", "False:"),
     ),
     synthetic(
         "learner2",
         "a new member votes at once",
         edit(
             "raft.membership.changes:_add",
-            'if change.role == "executor" else "learner"',
-            'if change.role == "executor" else "voter"',
+            "INITIAL_ROLES[change.role]",
+            'INITIAL_ROLES[change.role].replace("learner", "voter")',
         ),
     ),
     synthetic(
@@ -64,7 +64,7 @@ BUGS: Final[tuple[Bug, ...]] = (
     synthetic(
         "learner8",
         "manual promotion skips the catch-up check",
-        edit("raft.membership.changes:_promote", "if member.id not in caught_up:", "if False:"),
+        edit("raft.membership.changes:_promote", "member.id not in caught_up:", "False:"),
     ),
     synthetic(
         "learner9",
