@@ -17,6 +17,7 @@ from graft.engine.commands import Command
 from graft.engine.failover_commands import ForceFailover, ResumeFirings
 from graft.engine.standby_commands import SetStandbys
 from graft.engine.state import State
+from graft.engine.suspects import NOT_UNDONE
 from graft.ids import StepKey
 from graft.plan import Node
 from graft.sim.engine.effects import EffectModel, Position
@@ -49,6 +50,9 @@ class FailoverEffects(EffectModel):
     def forget(self, position: Position) -> None:
         super().forget(position)
         self.lost = {other: name for other, name in self.lost.items() if other[: len(position)] != position}
+
+    def end(self, run: int, status: str, reason: str) -> None:
+        super().end(run, status, reason.removesuffix(f"; {NOT_UNDONE}"))
 
     def inherit(self, primary: FailoverEffects, next_run: int) -> None:
         """Record the primary's `once` effects in the runs below `next_run` and in their hooks."""

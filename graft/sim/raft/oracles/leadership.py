@@ -119,7 +119,9 @@ class LeadershipOracle:
         if target is None or target.role != "voter":
             raise Violation("S26", f"{self.process.identity} sent TimeoutNow to non-voter {message.target}")
         acked = max((match for (id, _), match in self._acked.items() if id == message.target), default=0)
-        if acked < watch.last:
+        # A leader that a failover has demoted cannot wait for the entries in flight.
+        own = watch.configuration.find(self.process.identity[0])
+        if acked < (watch.commit if own is not None and own.role == "standby" else watch.last):
             text = f"{self.process.identity} sent TimeoutNow to {message.target}"
             raise Violation("S26", f"{text}, which has acknowledged {acked} of {watch.last}")
 
@@ -187,4 +189,5 @@ def _is_done(change: ev.MembershipChange, configuration: Configuration) -> bool:
         return member is not None and member.incarnation == change.incarnation
     if change.op == "remove":
         return member is None or member.incarnation != change.incarnation != 0
-    return member is not None and member.role == ("voter" if change.op == "promote" else "executor")
+    demoted = "standby" if change.role == "standby" else "executor"
+    return member is not None and member.role == ("voter" if change.op == "promote" else demoted)
