@@ -71,8 +71,10 @@ T = TypeVar("T")
 class Client(AccountingClient, TokenClient, DeploymentClient):
     """An async connection to a Graft cluster, or to the process that owns a data directory.
 
-    Any member accepts any request. If one fails, the client tries the next address, and takes care that no request is
-    applied twice. Use it as an async context manager under asyncio or Trio::
+    Any member accepts any request. The client uses the first address or, if the members have regions, the nearest
+    healthy one. If that fails, it tries another, and takes care that no request is applied twice.
+
+    Use it as an async context manager under asyncio or Trio::
 
         async with graft.Client("10.0.0.1:7400", "10.0.0.2:7400", security=security) as client:
             run_id = await client.start(plan, {"order": 7}, bundle="flows")
@@ -407,7 +409,12 @@ class Client(AccountingClient, TokenClient, DeploymentClient):
 
         The connected member keeps the address in use, because its advertised one may be reachable only by peers.
         """
-        current, address = (await self.status()).member, self.address
+
+        async def identify(channel: Channel, _: int) -> tuple[str, str]:
+            reply = await channel.call("Cluster", "Status", pb.StatusRequest(), timeout=self._call.seconds)
+            return reply.member, channel.address
+
+        current, address = await self._call.link.retry(identify)
         members = await self.members(stale=True)
         return {view.id: address if view.id == current else (view.live and view.address) or None for view in members}
 

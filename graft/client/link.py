@@ -1,10 +1,11 @@
-"""A connection to any one member, with failover to the next address.
+"""A connection to one member at a time: the nearest healthy one, with failover to the others.
 
 Each channel lives in a dedicated task, so that whichever task finds it broken can close it.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 from attrs import define
 
+from graft.client import routing
 from graft.client.address_errors import AddressErrors
 from graft.errors import Denied, GraftError, Rejected, Unreachable
 from graft.namespaces import DEFAULT_NAMESPACE
@@ -31,6 +33,10 @@ FATAL: Final = frozenset(
 MIN_BACKOFF, MAX_BACKOFF = 0.02, 1.0  # seconds
 STEADY_SECONDS: Final = 20.0
 """A stream that lasts this long must have been connected, so its retry deadline starts over."""
+REROUTE_SECONDS: Final = 30.0  # how often a link in use looks for a nearer member
+REROUTE_SAMPLES: Final = 3
+QUARANTINE_SECONDS: Final = 60.0
+"""How long routing avoids a member after a failed request, since it may still pass health checks."""
 
 T = TypeVar("T")
 
@@ -39,6 +45,10 @@ def is_transient(error: GraftError) -> bool:
     if isinstance(error, Denied):  # the certificate may have been renewed since this connection was opened
         return error.reason == "unauthenticated"
     return isinstance(error, Unreachable) or (isinstance(error, Rejected) and error.reason in TRANSIENT_REASONS)
+
+
+def needs_routing(addresses: Sequence[str]) -> bool:
+    return len(addresses) > 1
 
 
 def _rate_limit_delay(error: GraftError, deadline: float) -> float | None:
@@ -76,14 +86,17 @@ class Link:
         self._nursery = nursery
         self._security, self._limits = security, limits
         self._patience_seconds = patience_seconds
-        self._next = 0  # index of the address to try next
+        self._order = list(addresses)  # the address in use comes first, and the one that failed most recently last
+        self._quarantined_until = dict.fromkeys(addresses, -math.inf)
+        self._is_routed = needs_routing(addresses)  # False once the members turn out to have no regions
+        self._reroute_at = math.inf
         self._current: _OpenChannel | None = None
         self._connecting = trio.Lock()
 
     @property
     def address(self) -> str:
         """The address in use, or the next one to try."""
-        return self._current.address if self._current is not None else self.addresses[self._next]
+        return self._order[0]
 
     async def retry(self, attempt: Callable[[Channel, int], Awaitable[T]], *, streams: bool = False) -> T:
         """Call `attempt(channel, count)` on successive addresses until it succeeds or fails permanently.
@@ -124,29 +137,66 @@ class Link:
                 await trio.sleep(min(MAX_BACKOFF, MIN_BACKOFF * 2 ** min(attempts - len(self.addresses), 10)))
 
     async def channel(self) -> Channel:
-        """Return the open channel, connecting first if necessary. Raises Unreachable."""
+        """Return the open channel, selecting a member first if necessary."""
         if self._current is not None:  # avoid the lock's checkpoint
+            if trio.current_time() >= self._reroute_at:
+                self._reroute_at = trio.current_time() + REROUTE_SECONDS
+                self._nursery.start_soon(self._reroute, self._current)
             return self._current.channel
         async with self._connecting:
-            if self._current is None:
-                self._current = await self._nursery.start(self._run_channel, self.addresses[self._next])
-            return self._current.channel
+            if self._is_routed and self._current is None:
+                await self._route(None, samples=1)
+            current = self._current or self._use(await self._nursery.start(self._run_channel, self.address))
+            return current.channel
+
+    def _use(self, opened: _OpenChannel) -> _OpenChannel:
+        self._current = opened
+        self._order.sort(key=lambda address: address != opened.address)
+        if needs_routing(self.addresses):
+            self._reroute_at = trio.current_time() + REROUTE_SECONDS
+        return opened
+
+    async def _route(self, current: _OpenChannel | None, samples: int) -> None:
+        """Switch from `current` to the nearest healthy member, reusing the connection that measured it."""
+        first, now = self.address, trio.current_time()
+        candidates = [first, *(address for address in self._order[1:] if self._quarantined_until[address] <= now)]
+        if not needs_routing(candidates):
+            return
+        channels = {} if current is None else {current.address: current}
+
+        async def measure(address: str) -> routing.Probe | None:
+            if address not in channels:
+                channels[address] = await self._nursery.start(self._run_channel, address)
+            return await routing.probe(channels[address].channel, samples)
+
+        try:
+            probes = await routing.survey(candidates, measure)
+            if self._current is not current:  # a request failed over in the meantime
+                return
+            self._is_routed = not routing.is_unrouted(probes)
+            best = routing.nearest(probes) if self._is_routed else first
+            if best in probes and (current is None or probes[best].is_healthy):
+                self._use(channels[best])
+        finally:
+            for opened in channels.values():
+                if opened not in (current, self._current):
+                    opened.retired.set()
+
+    async def _reroute(self, current: _OpenChannel) -> None:
+        """Send later requests to a better member, if there is one. Open streams stay where they are."""
+        await self._route(current, REROUTE_SAMPLES)
+        if self._current is not current:
+            await trio.sleep(self._limits.call_timeout_seconds)  # an attempt may be between two of its calls
+            current.retired.set()
 
     async def _run_channel(self, address: str, *, task_status: Any) -> None:  # noqa: ASYNC114 - not started by a context manager
-        started = False
-        try:
-            async with open_channel(
-                address, security=self._security, limits=self._limits, namespace=self.namespace
-            ) as channel:
-                retired = trio.Event()
-                task_status.started(_OpenChannel(channel, address, retired))
-                started = True
-                await retired.wait()
-                await channel.wait_idle()
-        except GraftError:
-            if not started:
-                self._next = (self._next + 1) % len(self.addresses)
-                raise
+        async with open_channel(
+            address, security=self._security, limits=self._limits, namespace=self.namespace
+        ) as channel:
+            retired = trio.Event()
+            task_status.started(_OpenChannel(channel, address, retired))
+            await retired.wait()
+            await channel.wait_idle()
 
     def close(self) -> None:
         if self._current is not None:
@@ -154,8 +204,8 @@ class Link:
             self._current = None
 
     def fail_over(self, channel: Channel | None) -> None:
-        """Switch to the next address after a failure on `channel`. Its other calls may still finish."""
+        """Switch to another address after a failure on `channel`. Its other calls may still finish."""
         if channel is not None and self._current is not None and self._current.channel is channel:
-            self._current.retired.set()
-            self._current = None
-            self._next = (self._next + 1) % len(self.addresses)
+            self.close()
+            self._quarantined_until[self.address] = trio.current_time() + QUARANTINE_SECONDS
+            self._order.append(self._order.pop(0))

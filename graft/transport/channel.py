@@ -22,6 +22,7 @@ from graft.system import SystemEntropy
 from graft.transport.alerts import alert_name, alert_to_error, decode_rejection
 from graft.transport.breaker import CircuitBreaker
 from graft.transport.client_call import ClientCall
+from graft.transport.health import CHECK
 from graft.transport.http2 import GraftProtocol
 from graft.transport.limits import Limits
 from graft.transport.methods import METHODS, Method
@@ -105,7 +106,7 @@ class Channel:
         self._calls += 1
         try:
             with trio.move_on_after(seconds):
-                spec = METHODS[f"{service}/{method}"]
+                spec = CHECK if (service, method) == (CHECK.service, CHECK.name) else METHODS[f"{service}/{method}"]
                 await self._connect()
                 return await self._unary(spec, request, seconds)
         finally:

@@ -86,6 +86,7 @@ class ClientCall:
             f"{self._method.service}/{self._method.name}",
             "https" if connection.transport.get_extra_info("ssl_object") else "http",
             "localhost" if self._address.startswith("unix:") else self._address,
+            self._method.package,
         )
         headers = [*add_namespace(headers, self._namespace), ("grpc-encoding", "gzip"), ACCEPT_ENCODING]
         if self._seconds is not None:

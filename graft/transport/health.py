@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from typing import Any
 
 import trio
@@ -10,13 +10,32 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 from grpclib.health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
+from graft.security.roles import CALLERS
+from graft.transport.methods import Method
+
 SERVING, NOT_SERVING, UNKNOWN = 1, 2, 3  # values of HealthCheckResponse.ServingStatus
+ROUTING_SERVICE = "graft.routing"
+"""A name that only members with a region know, and only in `Check`. It is serving while the member has a leader."""
+CHECK = Method(
+    "Health",
+    "Check",
+    HealthCheckRequest,
+    HealthCheckResponse,
+    client_streaming=False,
+    server_streaming=False,
+    callers=CALLERS["READERS"],
+    mutates=False,
+    is_incompressible=False,
+    is_concurrent=False,
+    package="grpc.health.v1",
+)
 
 
 class Health:
-    """The serving status of a server and its services."""
+    """The serving status of a server and its services. `has_leader` enables `ROUTING_SERVICE`."""
 
-    def __init__(self, *, serving: bool = True) -> None:
+    def __init__(self, *, serving: bool = True, has_leader: Callable[[], bool] | None = None) -> None:
+        self._has_leader = has_leader
         self._states = {"": serving}
         self._registered: frozenset[str] = frozenset()
         self._changed = trio.Event()
@@ -32,6 +51,8 @@ class Health:
         self._changed = trio.Event()
 
     async def check(self, request: Any, caller: object = None) -> Any:
+        if request.service == ROUTING_SERVICE and self._has_leader is not None:
+            return HealthCheckResponse(status="SERVING" if self._states[""] and self._has_leader() else "NOT_SERVING")
         if request.service not in self._states and request.service not in self._registered:
             raise GRPCError(Status.NOT_FOUND, f"unknown service {request.service[:200]}")
         return self._reply(request.service)
@@ -51,4 +72,4 @@ class Health:
         return HealthCheckResponse(status=state)
 
 
-__all__ = ["Health", "HealthCheckRequest", "HealthCheckResponse"]
+__all__ = ["CHECK", "ROUTING_SERVICE", "SERVING", "Health", "HealthCheckRequest", "HealthCheckResponse"]

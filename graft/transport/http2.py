@@ -72,12 +72,12 @@ def _h2_config(client_side: bool) -> H2Configuration:
     )
 
 
-def request_headers(method: str, scheme: str = "https", authority: str = "graft") -> Headers:
+def request_headers(method: str, scheme: str = "https", authority: str = "graft", package: str = PACKAGE) -> Headers:
     """Return the headers that start a call of `Service/Method`."""
     return [
         (":method", "POST"),
         (":scheme", scheme),
-        (":path", f"/{PACKAGE}.{method}"),
+        (":path", f"/{package}.{method}"),
         (":authority", authority),
         ("te", "trailers"),
         ("content-type", "application/grpc"),

@@ -33,6 +33,7 @@ class Method:
     mutates: bool
     is_incompressible: bool  # replies are never compressed
     is_concurrent: bool  # streamed requests are handled concurrently, and replies may be out of order
+    package: str = PACKAGE
 
 
 def _describe_method(descriptor: MethodDescriptor) -> Method:

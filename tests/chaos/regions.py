@@ -44,6 +44,16 @@ class Regions:
         for id in self.layout[region]:
             self.fleet.start(id)
 
+    async def wait_joined(self) -> None:
+        """Wait until the founders are live, and every member has received part of the log."""
+
+        async def all_joined() -> bool:
+            statuses = await self.fleet.statuses()
+            return sum(status.applied > 0 for status in statuses.values()) == len(self.fleet.processes)
+
+        await self.fleet.all_live(*self.fleet.founders, seconds=START_SECONDS)
+        await until(all_joined, START_SECONDS)
+
     async def client_in(self, region: str, *ids: str, **options: Any) -> graft.Client:
         """Return a client located in `region`. In contrast, `Fleet.client` bypasses the relays."""
         members = ids or tuple(self.fleet.processes)
@@ -86,13 +96,8 @@ async def open_regions(
             (await fleet.add(id)).settings["resources.roles"] = "standby"
         for id, process in fleet.processes.items():
             process.settings["resources.region"] = regions.region_of[id]
-
-        async def all_joined() -> bool:
-            return sum(status.applied > 0 for status in (await fleet.statuses()).values()) == len(fleet.processes)
-
         if start:
             for region in layout:
                 regions.start(region)
-            await fleet.all_live(*founders, seconds=START_SECONDS)
-            await until(all_joined, START_SECONDS)
+            await regions.wait_joined()
         yield regions

@@ -45,13 +45,13 @@ class ServerProcess(Protocol):
 
 
 def replacements(processes: Mapping[str, ServerProcess]) -> list[Replacement]:
-    """Return the patches that route client connections to simulated members."""
+    """Return the patches that route client connections to simulated members, which are all equally near."""
 
     @asynccontextmanager
     async def open_channel(address: str, **_: Any) -> AsyncIterator[SimulatedChannel]:
         yield SimulatedChannel(processes, address)
 
-    return [(link, "open_channel", open_channel)]
+    return [(link, "open_channel", open_channel), (link, "needs_routing", lambda addresses: False)]
 
 
 class SimulatedChannel:
