@@ -7,6 +7,7 @@ from typing import ClassVar, Final, Generic, TypeVar
 
 from attrs import field, frozen
 
+from graft.api.anomalies import Anomaly, RunAssessment
 from graft.api.logs import LogLine
 from graft.api.runs import ArtifactView, EventView, RunView, StepView
 
@@ -139,8 +140,18 @@ class SampleQuery(Inspection[EventSlice]):
     limit: int = MAX_PAGE
 
 
+@frozen
+class AssessmentQuery(Inspection[RunAssessment]):
+    """A query for a run's anomalies and its estimated time remaining."""
+
+    name = "assessment"
+    result = RunAssessment
+
+    run_id: str
+
+
 INSPECTIONS: Final[Mapping[str, type]] = {
-    query.name: query for query in (OutlineQuery, ItemQuery, EventQuery, SampleQuery)
+    query.name: query for query in (OutlineQuery, ItemQuery, EventQuery, SampleQuery, AssessmentQuery)
 }
 
 
@@ -231,5 +242,6 @@ def take_page(lines: Iterable[LocatedLine], limit: int) -> tuple[tuple[LocatedLi
 RECORDS: Final[tuple[type, ...]] = (
     *INSPECTIONS.values(),
     *(RunOutline, ItemCounts, ItemSlice, EventSlice),
+    *(RunAssessment, Anomaly),
     *(LogQuery, LogPosition, LogSlice, LocatedLine),
 )

@@ -47,6 +47,7 @@ from graft.plan.actions import SLOTS as KIND_SLOTS
 from graft.queries.history import FILES, LOGS
 from graft.raft_driver import Founding, RaftDriver, sole_member
 from graft.security.encryption import KEY_FILE, SecretCipher
+from graft.service.anomalies import AnomalyHooks
 from graft.service.runs import Runs
 from graft.service.triggers.watcher import POLLED_KINDS, TriggerWatcher
 from graft.statuses import FINAL, PERSON
@@ -71,6 +72,7 @@ class Embedded(Runs):
         super().__init__(host)
         self.host, self.space = host, space
         self.collector, self._sweeper = collector, sweeper
+        self.anomalies = AnomalyHooks(host, self)
         self.environments: RunEnvironments | None = None
         self._started_at = host.engine.state.meta.now  # engine time
 
@@ -213,13 +215,13 @@ async def _open_engine(
                     await host.serve_standalone(_with_bundles(runner, host, directory, nursery), stopped_at)
                     if not ephemeral:
                         nursery.start_soon(_record_liveness, lock)
-                    for task in (host.lead, space.run, sweeper.run, collector.run, indexer.run):
+                    engine = Embedded(host, space, sweeper, collector)
+                    engine.candidates, engine.environments = indexer, environments
+                    for task in (host.lead, space.run, sweeper.run, collector.run, indexer.run, engine.anomalies.run):
                         nursery.start_soon(task)
                     for duty in (space.lead, sweeper.lead, sweeper.expire_results_periodically, Pruner(host).lead):
                         nursery.start_soon(run_forever, duty)
                     nursery.start_soon(TriggerWatcher(host).lead)
-                    engine = Embedded(host, space, sweeper, collector)
-                    engine.candidates, engine.environments = indexer, environments
                     nursery.start_soon(run_forever, engine.quotas.lead)  # clears those that `graft serve` left
                     try:
                         yield engine

@@ -36,6 +36,7 @@ from graft.errors import GraftError, StorageError
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
 from graft.plan.schedules import scheduled_run_id
+from graft.service.anomalies import unassessed_runs
 from graft.statuses import FINAL, INTERRUPTED
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
@@ -94,6 +95,15 @@ class RunEnvironments(MemberObserver):
             # `Host.serve_standalone` interrupts everything but hooks.
             if root in self._orphans and (run.caller or self.own is None):
                 self._interrupt(run)
+
+        for run_id in self._unassessed():
+            if not self._has_server_environment(run_id):
+                self._orphans.add(run_id)
+                self._adopt_if_unchanged(run_id, [] if self.own is None else [self.own])
+
+    def _unassessed(self) -> set[str]:
+        """Return the finished runs that still need their environment, for an `anomaly` hook."""
+        return {run.id for run in self._host.view.heads_of(unassessed_runs(self._host)) if run.status in FINAL}
 
     def _has_server_environment(self, run_id: str) -> bool:
         if self._fingerprints.read(run_id) is not None:
@@ -234,7 +244,7 @@ class RunEnvironments(MemberObserver):
 
     def _sweep(self) -> None:
         runs = list(self._host.engine.state.live_runs())
-        live = {root_run_id(run.id) for run in runs} | self._requests.keys()
+        live = {root_run_id(run.id) for run in runs} | self._requests.keys() | self._unassessed()
         if not self.is_standalone:  # a member has joined, and would run steps in its own environment
             for run in runs:
                 if root_run_id(run.id) in self._bindings:

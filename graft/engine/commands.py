@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import astuple
 
+from graft.engine.anomaly_commands import ReportAnomalies
 from graft.engine.audit_records import AppendAudit
 from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
 from graft.engine.command_base import Command as Command
@@ -542,7 +543,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     ConfirmStopped,
     SaveReceipt,
     ReportJobs,
-    *(ForgetJobs, AddLogChunks, AnnounceLeader),
+    *(ForgetJobs, AddLogChunks, AnnounceLeader, ReportAnomalies),
     *(DeployFlow, ActivateVersion, RemoveDeployment),
     *(AddToken, RevokeTokens, AppendAudit, SetQuota, ClaimBlobs, ReleaseClaims),
     *TRIGGER_COMMANDS,
@@ -570,7 +571,7 @@ SINCE: Final[dict[type[Command], int]] = {
     SaveReceipt: 11,
     **dict.fromkeys((ReportJobs, ForgetJobs, AnnounceLeader), 11),
     **dict.fromkeys((AddToken, RevokeTokens, AppendAudit, SetQuota, ClaimBlobs, ReleaseClaims), 11),
-    AddLogChunks: 11,
+    **dict.fromkeys((AddLogChunks, ReportAnomalies), 11),
     **dict.fromkeys((*TRIGGER_COMMANDS, *FAILOVER_COMMANDS), 11),
     **dict.fromkeys((DeployFlow, ActivateVersion, RemoveDeployment), 11),
 }
@@ -680,7 +681,7 @@ _RESTORE: Final[dict[str, Callable[[Any], Any]]] = {
     **dict.fromkeys(("given", "given_items", "slots", "resources", "labels"), _pairs),
     "reports": lambda value: tuple(map(JobReport._make, value)),
     **dict.fromkeys(("executors", "jobs", "triggers", "receipts"), tuple),
-    **dict.fromkeys(("runs", "cache_key", "results", "again", "inside", "chunks"), _pairs),
+    **dict.fromkeys(("runs", "cache_key", "results", "again", "inside", "chunks", "anomalies"), _pairs),
     "successes": lambda value: tuple(map(Success._make, value)),
     **dict.fromkeys(("excluded", "node_types", "plans", "schedules", "unused_flows", "unused_pools"), tuple),
 }

@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Any, Final
 
 from graft.engine import (
+    anomalies,
     audit,
     cache,
     claims,
@@ -39,6 +40,7 @@ from graft.engine import (
     uncertainty,
     write_back,
 )
+from graft.engine.anomaly_commands import ReportAnomalies
 from graft.engine.audit_records import CHANGES, AppendAudit
 from graft.engine.cache import Row
 from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
@@ -669,6 +671,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     SaveReceipt: _single_section(lambda engine, command: receipts.save(engine.state, command)),
     ForgetResults: _single_section(Engine._forget_results),
     AddLogChunks: _single_section(lambda engine, command: log_chunks.add(engine.state, command)),
+    ReportAnomalies: _single_section(lambda engine, command: anomalies.report(engine.state, command)),
     DropPlans: _single_section(lambda engine, command: removal.drop_plans(engine.state, command)),
     DeployFlow: _single_section(Engine._deploy),
     ActivateVersion: _single_section(lambda engine, command: deployments.activate(engine.state, command)),

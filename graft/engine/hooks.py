@@ -8,6 +8,7 @@ removed until the hook finishes.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 
 import msgspec
 
@@ -24,11 +25,15 @@ _encode = msgspec.json.Encoder().encode
 def sections(s: State) -> Iterator[tuple[int, Callable[[], None]]]:
     """Yield a section for each hook triggered by this entry."""
     while s.calls:
-        call = s.calls.pop(0)
-        yield 0, lambda call=call: _begin(s, *call)  # type: ignore[misc]
+        yield 0, partial(_begin_call, s, *s.calls.pop(0))
 
 
-def _begin(s: State, event: str, caller: Run, step: Step | None) -> None:
+def _begin_call(s: State, event: str, caller: Run, step: Step | None) -> None:
+    begin(s, event, caller, _payload(caller, step))
+
+
+def begin(s: State, event: str, caller: Run, payload: dict[str, object]) -> None:
+    """Start the hook that `caller` has for `event`."""
     graph = s.plans[caller.plan].hooks[event]
     s.plans[graph.hash] = graph
     s.write("plans", bytes.fromhex(graph.hash), encode(graph.plan))
@@ -39,7 +44,7 @@ def _begin(s: State, event: str, caller: Run, step: Step | None) -> None:
     run.may_repeat = suspects.is_suspect(s, caller)
     s.index_hook(run)
     s.record_event(run.no, 0, NONE, "running", "", 1)
-    scopes.start_root(s, scopes.create_root(s, run, _encode(_payload(caller, step))), {}, frozenset())
+    scopes.start_root(s, scopes.create_root(s, run, _encode(payload)), {}, frozenset())
 
 
 def _payload(run: Run, step: Step | None) -> dict[str, object]:

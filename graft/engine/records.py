@@ -44,6 +44,7 @@ ANSWER: Final = 5  # an answer to a wait, by the digest of its id: see `answer_k
 QUESTION: Final = 6  # prompt of an approval step
 UNDO_INPUTS: Final = 7  # of the run (scope 0, ordinal NONE): see `graft.engine_driver.state.undo_inputs`
 LOG_CHUNK: Final = 8  # record of archived step logs (scope NONE), by the low bits of its log index
+ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `graft.engine.anomaly_commands`
 ADDED: Final = 31  # plan added by a step, under the scope it opened (ordinal NONE)
 ARTIFACTS: Final = 30  # artifacts of a step's latest attempt, as a JSON list
 DROPPED: Final = 4  # scope dropped by a retry (ordinal NONE), which the history still refers to

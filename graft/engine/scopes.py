@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from graft.engine import errors, expansion, failures, items, loops, steps, suspects, triggers, uncertainty, undo
+from graft.engine.anomaly_commands import unassessed_key
 from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
 from graft.engine.graph import AFTER, CATCH
@@ -21,6 +22,7 @@ from graft.engine.scheduler import concurrency, fairness, locality
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.plan import ErrorRecord
+from graft.plan.hooks import ANOMALY_EVENT
 from graft.plan.joins import READY, RULES
 from graft.statuses import (
     BAD,
@@ -517,6 +519,8 @@ def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> Non
     s.known_ids[id_key(run.id)] = run.no
     s.effects.append(RunEnded(run.no, run.id, run.status))
     triggers.run_finished(s, run)
+    if ANOMALY_EVENT in s.plans[run.plan].hooks:
+        s.write("keys", unassessed_key(run.no), run_key(run.no))
     if run.status in HOOKS:
         s.call_hook(HOOKS[run.status], run)
 

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from graft.engine import cache, triggers
+from graft.engine.anomaly_commands import ReportAnomalies, anomaly_key
 from graft.engine.claim_commands import ReleaseClaims
 from graft.engine.commands import (
     AddLogChunks,
@@ -74,6 +75,10 @@ def wants(s: State, command: Command) -> list[Want]:
             loads += [Want("id", key) for run_id, _, _ in chunks if (key := id_key(run_id)) not in s.known_ids]
         case ReleaseClaims(claims=claims):
             loads += [Want("id", key) for key in claims if key not in s.known_ids]
+        case ReportAnomalies(run_no=run, plan=plan, anomalies=anomalies):
+            loads.append(Want("record", run))  # first, since its drain may evict the plan and the ids
+            loads += [Want("plan", plan)] if plan else []
+            loads += [Want("id", anomaly_key(run, anomaly_id)) for anomaly_id, _ in anomalies]
         case RemoveRuns(runs=runs):
             loads += [Want("record", run) for run, _ in runs]
         case SweepRun(run=run, limit=limit) if run in s.removed:

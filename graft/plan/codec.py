@@ -22,6 +22,7 @@ from graft.errors import PlanError, PlanFormatUnknown
 from graft.plan.actions import ACTIONS, Action, ExecAction, PythonAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE, WORKSPACES_SINCE
 from graft.plan.caching import Cache
+from graft.plan.hooks import ANOMALY_EVENT, ANOMALY_SINCE
 from graft.plan.joins import RULES
 from graft.plan.params import Param
 from graft.plan.pools import Concurrency, DeclaredPool
@@ -123,6 +124,8 @@ def needed_version(plan: Plan) -> int:
     """Return the lowest cluster version that supports `plan`."""
     nodes = [node for block in plan.blocks for node in (*block.nodes, *block.finals)]
     least = PYTHON_FORM_SINCE if has_python_operations(plan) else 1
+    if any(hook.name == ANOMALY_EVENT for hook in plan.hooks):
+        least = max(least, ANOMALY_SINCE)
     return max(*map(_version_of, (*nodes, *plan.hooks)), *map(_fields_version, (plan, *plan.blocks)), least)
 
 

@@ -12,11 +12,15 @@ from attrs import evolve
 
 from graft.plan.records import Block, Node, Plan
 
+ANOMALY_EVENT: Final = "anomaly"
+ANOMALY_SINCE: Final = 11  # the cluster version
+
 EVENTS: Final[dict[str, str]] = {
     "success": "the run succeeded",
     "failure": "the run failed or timed out",
     "waiting": "a step needs an approval or is uncertain",
     "give_up": "a step exhausted its retries and is parked",
+    ANOMALY_EVENT: "a duration, result size, item count or the failure rate is unusual for the flow",
 }
 """The trigger of each hook, by its name in `[on]`."""
 

@@ -60,10 +60,12 @@ from graft.storage import DiskReader, open_reader
 from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
+    from graft.api.anomalies import RunAssessment
     from graft.api.audit import AuditPage
     from graft.api.deployments import DeploymentSummary, DeploymentView
     from graft.api.inspection import Inspection
     from graft.api.tokens import TokenView
+    from graft.queries.anomalies.assessor import Assessor
     from graft.queries.inspection.inspector import Inspector
     from graft.raft_driver.overlay import Overlay
 
@@ -207,6 +209,23 @@ class RunReader:
         from graft.queries.inspection.inspector import Inspector  # lazy: most commands do not need it
 
         return Inspector(self._view, self._values, self._waits, self._summary, self._checkpoint)
+
+    async def assess(self, run_id: str, now: int | None) -> RunAssessment:
+        """Compare a run with earlier ones. `now` (wall ms) is None if the engine has stopped. Raises UnknownRun."""
+        try:
+            assessment = await self.assessor.assess(self._run(run_id), now)
+        except StoreCorrupt:
+            self._run(run_id)  # it may have been removed during the scan
+            raise
+        if assessment.remaining_ms is not None and self.summary(run_id).waiting is not None:
+            return evolve(assessment, remaining_ms=None)
+        return assessment
+
+    @cached_property
+    def assessor(self) -> Assessor:
+        from graft.queries.anomalies.assessor import Assessor  # lazy: most commands do not need it
+
+        return Assessor(self._view, self._values, lambda: self.candidates, self._checkpoint)
 
     def resources(self, namespace: str | None = None) -> list[ResourceView]:
         """List pools, concurrency keys and machine resources."""

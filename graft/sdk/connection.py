@@ -241,6 +241,7 @@ async def _wait_for_other_runs(engine: Embedded, calls: SocketCalls, interrupts:
 
 async def _wait_for_hooks(engine: Embedded, interrupts: Interrupts, notify: Notify, consequence: str) -> None:
     """Wait a limited time for hooks, skipping those whose next retry is too late. They do not affect the exit code."""
+    await engine.anomalies.flush()
     if not engine.active_hooks():
         return
     started_at = trio.current_time()

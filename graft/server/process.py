@@ -224,7 +224,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         AsyncExitStack() as stack,
     ):
         member = serving.member = known.member = _make_member(parts, worker)
-        await stack.enter_async_context(serving.monitor.observe(member.host, serving.identity.cluster, nursery))
+        await stack.enter_async_context(serving.monitor.observe(member, serving.identity.cluster, nursery))
         nursery.start_soon(serving.warn_daily)
         nursery.start_soon(parts.audit.run, member.host)  # noqa: ASYNC113 - records queue until it runs
         nursery.start_soon(serving.exit_on_duplicate)

@@ -118,8 +118,11 @@ class StateReader(ABC):
         return _mark(self._stopped_at(), self._local(self._history.run_view(self._stored(run_id), around, brief=brief)))
 
     async def inspect(self, query: Inspection[T]) -> T:
-        from graft.api.inspection import OutlineQuery
+        from graft.api.inspection import AssessmentQuery, OutlineQuery
 
+        if isinstance(query, AssessmentQuery):
+            now = self._now() if self._stopped_at() is None else None
+            return cast("T", await self._history.assess(self._stored(query.run_id), now))
         stored = evolve(cast("Any", query), run_id=self._stored(query.run_id))
         stopped_at, result = self._stopped_at(), self._local(await self._history.inspect(stored))
         if isinstance(query, OutlineQuery):

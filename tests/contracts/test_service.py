@@ -10,7 +10,7 @@ from attrs import evolve
 
 from graft.api import operations
 from graft.api.deployed_bundles import package_flow
-from graft.api.inspection import EventQuery, ItemQuery, LogQuery, OutlineQuery, SampleQuery
+from graft.api.inspection import AssessmentQuery, EventQuery, ItemQuery, LogQuery, OutlineQuery, SampleQuery
 from graft.api.protocol import RunReader, Service
 from graft.api.receipts import Receipt
 from graft.api.run_query import RunQuery
@@ -178,6 +178,7 @@ async def test_inspecting_a_run(harness):
         assert (await reader.inspect(OutlineQuery("r", at=0))).view.counts == {"pending": 3}
         assert (await reader.inspect(ItemQuery("r", "each"))).steps == run.steps[2].children
         assert (await reader.inspect(EventQuery("r", reverse=True))).events == events[::-1]
+        assert (await reader.inspect(AssessmentQuery("r"))).remaining_ms is None
         assert (await reader.inspect(SampleQuery("r"))).events == events
         (logs,) = await reader.log_slices(LogQuery("r"))
         assert [located.line for located in logs.lines] == await collect(reader.logs("r"))

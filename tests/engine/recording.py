@@ -26,6 +26,7 @@ from graft.api.validation import parse_params
 from graft.cli import main as graft
 from graft.embedded.engine import Embedded, open_embedded
 from graft.engine import Engine
+from graft.engine.anomaly_commands import ReportAnomalies
 from graft.engine.audit_records import CHANGES, AppendAudit
 from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
 from graft.engine.commands import AddLogChunks, ForgetJobs, StartRun, encode_command
@@ -35,6 +36,7 @@ from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFiring
 from graft.engine.quota_records import SetQuota
 from graft.engine.standby_commands import SetStandbys
 from graft.engine.token_commands import AddToken, RevokeTokens
+from graft.plan import Block, Plan
 from graft.statuses import MAY_STILL_RUN
 from graft.system import SystemClock
 from graft_dsl import Compiled, compile_file, compile_text
@@ -289,6 +291,18 @@ async def costs(base: Path) -> None:
     harness.settle(harness.key("work"))
 
 
+async def anomalies(base: Path) -> None:
+    """Report an anomaly of a live run, and again with a second one after it has finished."""
+    await trio.lowlevel.checkpoint()
+    harness = EngineHarness()
+    harness.register()
+    harness.start(Plan("flow", (Block("flow", "flow", (task("a"),)),), hooks=(task("anomaly"),)))
+    plan = harness.engine.state.runs[1].plan
+    harness.apply(ReportAnomalies(1, 1, plan, ((7, b"{}"),), False))
+    harness.settle((1, 0, 0), "succeeded")
+    harness.apply(ReportAnomalies(1, 1, plan, ((7, b"{}"), (8, b"{}")), True))
+
+
 async def claims(base: Path) -> None:
     """Release a claim, at first too early."""
     await trio.lowlevel.checkpoint()
@@ -315,6 +329,7 @@ TOGETHER: Final = {
     "claims": claims,
     "costs": costs,
     "accounting": accounting,
+    "anomalies": anomalies,
     "deployments": deployments,
     "jobs": jobs,
     "standbys": standbys,

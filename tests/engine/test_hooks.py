@@ -22,7 +22,9 @@ RECIPES = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "hooks.md"
 HOUR_MS = 3_600_000
 
 
-def with_hooks(*nodes: Node, events: tuple[str, ...] = tuple(sorted(EVENTS)), **options: Any) -> Plan:
+def with_hooks(
+    *nodes: Node, events: tuple[str, ...] = tuple(sorted(EVENTS.keys() - {"anomaly"})), **options: Any
+) -> Plan:
     hooks = tuple(Node(event, PythonAction("shop:tell"), **options) for event in events)
     return Plan("flow", flow(*nodes).blocks, hooks=hooks)
 
@@ -187,6 +189,7 @@ def test_hooks_require_version_4() -> None:
     plan = with_hooks(task("a"))
     assert decode(encode(plan)) == plan
     assert needed_version(RegisterPlan(encode(plan))) == 4
+    assert needed_version(RegisterPlan(encode(with_hooks(task("a"), events=("anomaly",))))) == 11
     assert needed_version(RegisterPlan(encode(flow(task("a"))))) == 1
     assert b"hooks" not in encode(flow(task("a")))
     assert needed_version(StartRun("r", "ab", b"{}")) == 1

@@ -264,7 +264,7 @@ env = { KEY = "${ params.key }" }
 run = "printenv KEY; printenv KEY >&2; false"
 """
     await api.run(flow, params={"key": "hunter2-hunter2"})
-    whole = ["", "/graph", "/timeline", "/explanation", "/events", "/history", "/logs", "/logs/download"]
+    whole = ["", "/graph", "/timeline", "/explanation", "/assessment", "/events", "/history", "/logs", "/logs/download"]
     for suffix in [*whole, "/step?path=each[0]", "/items?path=each", "/logs/stream", "/events/stream"]:
         response = await api.get(f"/runs/r{suffix}")
         assert (response.status_code, "hunter2" in response.text) == (200, False), suffix

@@ -62,11 +62,19 @@ RUN_STATUS: Any = ("enum", ("succeeded", "failed", "cancelled", "timed_out", "ru
 """A group's `finally` nodes see `running`."""
 RUN: Any = ("record", (("id", "string"), ("name", "string"), ("started_at", "datetime")))
 STEP: Any = ("record", (("path", "string"), ("reason", "string")))
+ANOMALY: Any = (
+    "record",
+    (
+        *((name, "string") for name in ("kind", "node", "path", "message")),
+        *(("value", "int"), ("usual", "int"), ("is_running", "bool")),
+    ),
+)
 RUN_IN_HOOK: Any = {
     "success": (),
     "failure": (("error", ERROR),),
     "waiting": (("step", STEP),),
     "give_up": (("step", STEP), ("error", ERROR)),
+    "anomaly": (("anomaly", ANOMALY),),
 }
 """Additional fields of `run` by hook. `success` also has `outputs`."""
 RUN_IN_FINALLY: Any = ("record", (*RUN[1], ("status", RUN_STATUS), ("error", ("optional", ERROR))))

@@ -16,6 +16,7 @@ HOOK_MESSAGES: Final = {
     "failure": ("failure", "${ run.name } failed", "Run ${ run.id } failed: ${ run.error.title }"),
     "waiting": ("warning", "${ run.name } needs attention", "${ run.id }/${ run.step.path }: ${ run.step.reason }"),
     "give_up": ("failure", "${ run.name } gave up", "${ run.id }/${ run.step.path }: ${ run.step.reason }"),
+    "anomaly": ("warning", "${ run.name } has an anomaly", "Run ${ run.id }: ${ run.anomaly.message }"),
 }
 """The default level, title and body, by hook."""
 

@@ -111,6 +111,12 @@ groups:
         annotations:
           summary: "Steps of {{ $labels.flow_namespace }}/{{ $labels.flow }} wait long to start"
           runbook: docs/how-to/alerts.md#graftqueuewaithigh
+      - alert: GraftFlowAnomaly
+        expr: sum by (job, namespace, flow_namespace, flow, kind) (increase(graft_anomalies_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.flow_namespace }}/{{ $labels.flow }} has an anomaly: {{ $labels.kind }}"
+          runbook: docs/how-to/alerts.md#graftflowanomaly
       - alert: GraftScheduleLate
         expr: min by (job, namespace, flow_namespace, flow) (graft_schedule_late_seconds) > 300
         labels: {severity: warning}

@@ -23,6 +23,7 @@ from graft.plan.tags import displayed
 from graft.statuses import PERSON, STORE_FULL
 
 if TYPE_CHECKING:
+    from graft.api.anomalies import RunAssessment
     from graft.api.runs import EventView, RunView, StepProgress
 
 RENDERED_FIELDS: Final = OMITTED | {
@@ -85,6 +86,18 @@ def end_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
         yield [("hooks", "bold")]
         for hook in view.hooks:
             yield [("  ", ""), *headline(hook, unicode=unicode)]
+
+
+def assessment_lines(assessment: RunAssessment) -> Iterator[list[Span]]:
+    """Render a run's anomalies and its estimated time remaining, if it has any."""
+    if assessment.anomalies:
+        yield []
+        yield [("anomalies", "bold"), (" (only the first steps were checked)" * assessment.is_partial, "dim")]
+        yield from ([(f"  {anomaly.message}", "yellow")] for anomaly in assessment.anomalies)
+    if (remaining := assessment.remaining_ms) is not None:
+        text = f"about {formatting.duration(remaining)} remaining" if remaining else "expected to finish soon"
+        yield []
+        yield [(text, "dim")]
 
 
 def extra_fields(view: RunView) -> Iterator[str]:

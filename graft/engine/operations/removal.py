@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from graft.engine.commands import DropPlans, RemoveRuns, SweepRun
 from graft.engine.effects import RunRemoved
-from graft.engine.records import ANSWER, QUESTION, REMOVED, FlowRetention, Run, id_key, run_key
+from graft.engine.records import ANOMALY, ANSWER, QUESTION, REMOVED, FlowRetention, Run, id_key, run_key
 from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.engine.triggers import pinned_runs
@@ -50,7 +50,7 @@ def sweep(s: State, command: SweepRun, rows: Sequence[tuple[str, bytes, bytes]])
     assert len(rows) <= command.limit, "too many rows were loaded"
     for table, key, value in rows:
         s.delete_row(table, key, value)
-        if table == "values" and key[-1] in (ANSWER, QUESTION):
+        if table == "values" and key[-1] in (ANSWER, QUESTION, ANOMALY):
             s.write("keys", key, None)
     if len(rows) >= command.limit:
         return False

@@ -32,6 +32,8 @@ class HookLookup(Lookup):
         if (step := self._payload.get("step")) is not None:
             path = self._paths.path(self._run, step["scope"], step["ordinal"])
             table["step"] = {"path": path, "reason": step["reason"].removeprefix(APPROVAL)}
+        elif "anomaly" in self._payload:
+            table["anomaly"] = self._payload["anomaly"]
         elif table["status"] == "succeeded":
             table["outputs"] = self._values.outputs(self._run)
         return table

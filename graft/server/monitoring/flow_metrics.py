@@ -12,6 +12,7 @@ from typing import Final
 
 from attrs import Factory, define
 
+from graft.api.anomalies import KINDS
 from graft.engine.effects import Happened, HistoryEvent
 from graft.engine.records import NONE, Run, Step
 from graft.engine.state import State
@@ -47,6 +48,7 @@ ATTEMPT_SECONDS: Final = Histogram("graft_step_duration_seconds", "Duration of a
 QUEUE_SECONDS: Final = Histogram(
     "graft_step_queue_wait_seconds", "Time that an attempt waited for a slot, pool or concurrency key.", BOUNDS, FLOW
 )
+ANOMALIES: Final = Counter("graft_anomalies_total", "Anomalies detected in runs.", (*FLOW, "kind"))
 BLOCKED: Final = Gauge(
     "graft_steps_blocked", "Steps that are `parked`, `uncertain` or `unplaceable`.", (*FLOW, "reason")
 )
@@ -77,6 +79,8 @@ class FlowMetrics(MemberObserver):
             labels = self._flows[flow] = (namespace_of(flow), unqualified(flow))
             for status in RUN_OUTCOMES:  # `increase()` misses the first event of a series that does not start at zero
                 self._registry.add(RUNS, 0, *labels, status)
+            for kind in KINDS:
+                self._registry.add(ANOMALIES, 0, *labels, kind)
         return self._flows.get(flow, (OTHER, OTHER))
 
     def _run(self, number: int) -> Run | None:
@@ -87,6 +91,9 @@ class FlowMetrics(MemberObserver):
     def run_finished(self, number: int) -> None:
         if (run := self._run(number)) is not None and run.status in FINAL:
             self._registry.set(LAST_RUN, run.ended_wall / 1000, *self._labels(run.name), run.status)
+
+    def count_anomaly(self, flow: str, kind: str) -> None:
+        self._registry.add(ANOMALIES, 1, *self._labels(flow), kind)
 
     def state_replaced(self) -> None:
         self._live.clear()

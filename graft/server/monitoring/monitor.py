@@ -1,4 +1,4 @@
-"""The wiring of flow metrics, run logs and traces into a member."""
+"""The wiring of flow metrics, run logs, anomaly detection and traces into a member."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from graft.cluster.member import ClusterMember
 from graft.config import Settings
-from graft.engine_driver.host import AttemptRunner, Host
+from graft.engine_driver.host import AttemptRunner
 from graft.errors import UsageError
 from graft.observability.instruments import Measurements, Registry
 from graft.server.monitoring.flow_metrics import FlowMetrics
 from graft.server.monitoring.run_log import RunLog
 from graft.server.monitoring.tracing import DROPPED, TracedWorker, Tracer
+from graft.service.anomalies import AnomalyCounter, AnomalyHooks
 
 if TYPE_CHECKING:
     from graft.server.monitoring.otlp import OtlpExporter
@@ -33,13 +35,15 @@ class Monitor:
         self._registry.add(DROPPED, 0)
 
     @asynccontextmanager
-    async def observe(self, host: Host, cluster: str, nursery: trio.Nursery) -> AsyncIterator[None]:
+    async def observe(self, member: ClusterMember, cluster: str, nursery: trio.Nursery) -> AsyncIterator[None]:
         """Observe a member's runs, and export the pending traces on exit."""
-        settings = self._settings
+        settings, host, runs = self._settings, member.host, member.runs
         host.observers.append(RunLog(host, cluster))
+        nursery.start_soon(AnomalyHooks(host, runs).run)  # noqa: ASYNC113 - no need to wait for start-up
         if settings.observability.http_listen:
             self._metrics = FlowMetrics(host, self._registry, settings.observability.max_flow_labels)
             host.observers.append(self._metrics)
+            nursery.start_soon(AnomalyCounter(host, runs, self._metrics.count_anomaly).run)  # noqa: ASYNC113
         if self._exporter is None:
             yield
             return

@@ -171,7 +171,7 @@ class EngineHarness:
                 if step is not None and (status, reason) == (step.status, step.reason) and not state.is_open(step):
                     needs_operator = status == "uncertain" or reason.startswith(APPROVAL)
                     waits[run.no, "waiting"] += needs_operator and "waiting" in state.plans[run.plan].hooks
-        actual = {key: count for key, count in called.items() if key[1] != "waiting"}
+        actual = {key: count for key, count in called.items() if key[1] not in ("waiting", "anomaly")}
         assert actual == expected, f"expected hooks {expected}, got {actual}"
         assert waits <= called, f"expected hooks for the waits {waits}, got {called}"
 

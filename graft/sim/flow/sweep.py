@@ -172,7 +172,8 @@ class FlowSimulator:
         gaps: list[Gap] = [*invariant_gaps(self.scenario.simulation, nodes, covered)]
         gaps += key_gaps(self.scenario.cluster.graph.plan, self.scenario.simulation, self.scenario.planned)
         gaps += self.variants.gaps(covered)
-        nodes |= {hooks.step_name(hook.name): hook for hook in self.scenario.cluster.graph.plan.hooks}
+        declared = self.scenario.cluster.graph.plan.hooks  # a simulated flow has no history, and so no anomalies
+        nodes |= {hooks.step_name(hook.name): hook for hook in declared if hook.name != hooks.ANOMALY_EVENT}
         gaps += real_step_gaps(self.scenario, covered)
         return report_coverage(nodes, covered, gaps)
 

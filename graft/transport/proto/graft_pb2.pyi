@@ -30,10 +30,13 @@ from graft.transport.proto.records_pb2 import OutlineQuery as OutlineQuery
 from graft.transport.proto.records_pb2 import ItemQuery as ItemQuery
 from graft.transport.proto.records_pb2 import EventQuery as EventQuery
 from graft.transport.proto.records_pb2 import SampleQuery as SampleQuery
+from graft.transport.proto.records_pb2 import AssessmentQuery as AssessmentQuery
 from graft.transport.proto.records_pb2 import RunOutline as RunOutline
 from graft.transport.proto.records_pb2 import ItemCounts as ItemCounts
 from graft.transport.proto.records_pb2 import ItemSlice as ItemSlice
 from graft.transport.proto.records_pb2 import EventSlice as EventSlice
+from graft.transport.proto.records_pb2 import RunAssessment as RunAssessment
+from graft.transport.proto.records_pb2 import Anomaly as Anomaly
 from graft.transport.proto.records_pb2 import LogQuery as LogQuery
 from graft.transport.proto.records_pb2 import LogPosition as LogPosition
 from graft.transport.proto.records_pb2 import LogSlice as LogSlice
@@ -451,30 +454,34 @@ class LogSliceRequest(_message.Message):
     def __init__(self, query: _Optional[_Union[_records_pb2.LogQuery, _Mapping]] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class InspectRequest(_message.Message):
-    __slots__ = ("read", "outline", "items", "events", "sample")
+    __slots__ = ("read", "outline", "items", "events", "sample", "assessment")
     READ_FIELD_NUMBER: _ClassVar[int]
     OUTLINE_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     SAMPLE_FIELD_NUMBER: _ClassVar[int]
+    ASSESSMENT_FIELD_NUMBER: _ClassVar[int]
     read: Read
     outline: _records_pb2.OutlineQuery
     items: _records_pb2.ItemQuery
     events: _records_pb2.EventQuery
     sample: _records_pb2.SampleQuery
-    def __init__(self, read: _Optional[_Union[Read, str]] = ..., outline: _Optional[_Union[_records_pb2.OutlineQuery, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemQuery, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventQuery, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.SampleQuery, _Mapping]] = ...) -> None: ...
+    assessment: _records_pb2.AssessmentQuery
+    def __init__(self, read: _Optional[_Union[Read, str]] = ..., outline: _Optional[_Union[_records_pb2.OutlineQuery, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemQuery, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventQuery, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.SampleQuery, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.AssessmentQuery, _Mapping]] = ...) -> None: ...
 
 class InspectReply(_message.Message):
-    __slots__ = ("outline", "items", "events", "sample")
+    __slots__ = ("outline", "items", "events", "sample", "assessment")
     OUTLINE_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     SAMPLE_FIELD_NUMBER: _ClassVar[int]
+    ASSESSMENT_FIELD_NUMBER: _ClassVar[int]
     outline: _records_pb2.RunOutline
     items: _records_pb2.ItemSlice
     events: _records_pb2.EventSlice
     sample: _records_pb2.EventSlice
-    def __init__(self, outline: _Optional[_Union[_records_pb2.RunOutline, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemSlice, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ...) -> None: ...
+    assessment: _records_pb2.RunAssessment
+    def __init__(self, outline: _Optional[_Union[_records_pb2.RunOutline, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemSlice, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.RunAssessment, _Mapping]] = ...) -> None: ...
 
 class ArtifactsRequest(_message.Message):
     __slots__ = ("run_id", "read")

@@ -524,6 +524,12 @@ class SampleQuery(_message.Message):
     limit: int
     def __init__(self, run_id: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
 
+class AssessmentQuery(_message.Message):
+    __slots__ = ("run_id",)
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    def __init__(self, run_id: _Optional[str] = ...) -> None: ...
+
 class RunOutline(_message.Message):
     __slots__ = ("view", "seq", "counts", "collapsed", "is_truncated", "artifacts")
     VIEW_FIELD_NUMBER: _ClassVar[int]
@@ -574,6 +580,36 @@ class EventSlice(_message.Message):
     has_more: bool
     total: int
     def __init__(self, events: _Optional[_Iterable[_Union[EventView, _Mapping]]] = ..., has_more: _Optional[bool] = ..., total: _Optional[int] = ...) -> None: ...
+
+class RunAssessment(_message.Message):
+    __slots__ = ("anomalies", "remaining_ms", "baseline_runs", "is_partial")
+    ANOMALIES_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
+    BASELINE_RUNS_FIELD_NUMBER: _ClassVar[int]
+    IS_PARTIAL_FIELD_NUMBER: _ClassVar[int]
+    anomalies: _containers.RepeatedCompositeFieldContainer[Anomaly]
+    remaining_ms: int
+    baseline_runs: int
+    is_partial: bool
+    def __init__(self, anomalies: _Optional[_Iterable[_Union[Anomaly, _Mapping]]] = ..., remaining_ms: _Optional[int] = ..., baseline_runs: _Optional[int] = ..., is_partial: _Optional[bool] = ...) -> None: ...
+
+class Anomaly(_message.Message):
+    __slots__ = ("kind", "node", "path", "value", "usual", "message", "is_running")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    USUAL_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    IS_RUNNING_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    node: str
+    path: str
+    value: int
+    usual: int
+    message: str
+    is_running: bool
+    def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., path: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., message: _Optional[str] = ..., is_running: _Optional[bool] = ...) -> None: ...
 
 class LogQuery(_message.Message):
     __slots__ = ("run_id", "path", "offsets", "time", "reverse", "search", "resume", "limit", "max_files", "anchor", "archived_except", "nested")

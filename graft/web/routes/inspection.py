@@ -29,7 +29,8 @@ from graft.analysis.inspection.runs import run_detail, run_graph
 from graft.analysis.inspection.steps import read_items, read_step
 from graft.analysis.inspection.timeline import read_explanation, read_timeline
 from graft.analysis.inspection.tree import read_shape
-from graft.api.inspection import EventQuery, ItemQuery, OutlineQuery, SampleQuery
+from graft.api.anomalies import RunAssessment
+from graft.api.inspection import AssessmentQuery, EventQuery, ItemQuery, OutlineQuery, SampleQuery
 from graft.api.protocol import RunReader
 from graft.clock import now_ms
 from graft.errors import AbsentValue, UsageError
@@ -166,6 +167,11 @@ async def stream_events(call: Call, run_id: str, cursor: Cursor = "") -> Respons
     return event_stream(call, poll, lambda after: ("events", run_id, after), cursor)
 
 
+async def get_assessment(call: Call, reader: RunReader, run_id: str) -> RunAssessment:
+    """Return the anomalies of a run and its estimated time remaining."""
+    return await _coalesce(call, lambda: reader.inspect(AssessmentQuery(run_id)))
+
+
 async def get_flow_grid(reader: RunReader, name: str, limit: Annotated[int, Meta(ge=1, le=100)] = 25) -> FlowGrid:
     """Return the status and duration of each step in the latest runs of a flow."""
     return await read_grid(reader, name, limit, now_ms())
@@ -186,6 +192,7 @@ ROUTES = (
     Route("GET", "/runs/{run_id}/history", get_history, "Workflows/Events"),
     Route("GET", "/runs/{run_id}/timeline", get_timeline, "Workflows/Inspect"),
     Route("GET", "/runs/{run_id}/explanation", get_explanation, "Workflows/Inspect"),
+    Route("GET", "/runs/{run_id}/assessment", get_assessment, "Workflows/Inspect"),
     Route("GET", "/runs/{run_id}/stream", stream_run, "Workflows/Watch", media_type=EVENT_STREAM, schema=RunUpdate),
     Route(
         "GET",

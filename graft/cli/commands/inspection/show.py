@@ -8,15 +8,17 @@ from typing import TYPE_CHECKING
 
 import click
 
+from graft.analysis.assessments import assessment_fields, fetch_assessment
 from graft.analysis.outline import plan_path, run_nodes
 from graft.analysis.step_details import StepDetails, fetch_step_details
+from graft.api.anomalies import RunAssessment
 from graft.api.json_records import run_record, step_records, walk_steps
 from graft.api.protocol import RunReader
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, run_argument
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
-from graft.cli.render.run_details import run_lines
+from graft.cli.render.run_details import assessment_lines, run_lines
 from graft.cli.render.step_details import detail_record, step_lines
 from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import out_json, supports_unicode
@@ -46,12 +48,12 @@ def command(
     inputs, attempts, result or error, and log tail. Large values are summarized; --json prints them in full.
     """
 
-    async def body(source: RunReader) -> StepDetails | tuple[RunView, Sequence[StepProgress]]:
+    async def body(source: RunReader) -> StepDetails | tuple[RunView, Sequence[StepProgress], RunAssessment]:
         brief = not (everything or as_json)
         view, named = await find_target(source, run or "last", step, brief=brief, summarize=not as_json)
         updates = await source.progress(view.run_id) if may_have_progress(view) else ()
         return (
-            (view, updates)
+            (view, updates, await fetch_assessment(source, view.run_id))
             if named is None
             else await fetch_step_details(source, view, find_step(view, named), updates, summarize=not as_json)
         )
@@ -80,12 +82,19 @@ def may_have_progress(view: RunView) -> bool:
 
 
 def show_run(
-    view: RunView, updates: Sequence[StepProgress] = (), *, everything: bool, as_json: bool, stale: bool
+    view: RunView,
+    updates: Sequence[StepProgress],
+    assessment: RunAssessment,
+    *,
+    everything: bool,
+    as_json: bool,
+    stale: bool,
 ) -> None:
     if as_json:
-        out_json(run_record(view, stale=stale))
+        out_json(run_record(view, stale=stale) | assessment_fields(assessment))
         for record in step_records(view, updates, stale=stale):
             out_json(record)
         return
     now = now_ms()
     print_lines(run_lines(view, now, updates, everything=everything, unicode=supports_unicode(sys.stdout)))
+    print_lines(assessment_lines(assessment))

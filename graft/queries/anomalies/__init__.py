@@ -1,0 +1,1 @@
+"""Anomalies and time estimates, derived on demand from the history of a flow."""

@@ -1,0 +1,158 @@
+"""The leader's periodic assessment of runs, for `anomaly` hooks and metrics. Without either, it assesses nothing.
+
+Hooks and metrics have separate tasks and time budgets. Under load, hooks are delayed but never dropped, while metrics
+cover a sample of the runs.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+import trio
+from attrs import asdict
+
+from graft.api.anomalies import Anomaly
+from graft.engine.anomaly_commands import UNASSESSED, ReportAnomalies, anomaly_key
+from graft.engine.records import Run, digest
+from graft.engine_driver.host import Host
+from graft.engine_driver.observer import MemberObserver
+from graft.engine_driver.state.bounded_cache import LruCache
+from graft.errors import Rejected
+from graft.plan.hooks import ANOMALY_EVENT
+from graft.queries.history import RunReader
+from graft.statuses import FINAL
+
+log = logging.getLogger("graft.cluster")
+
+POLL_SECONDS: Final = 1.0
+BURST_SECONDS: Final = 0.02  # of work between two pauses
+HOOK_SHARE: Final = 0.2  # of the leader's time
+METRIC_SHARE: Final = 0.02
+MAX_BACKLOG: Final = 1000  # finished runs that wait to be counted
+REMEMBERED_ANOMALIES: Final = 10_000
+
+
+def unassessed_runs(host: Host) -> list[int]:
+    """Return the finished runs whose `anomaly` hook may yet start. Some may have been removed or retried."""
+    return [int.from_bytes(number, "big") for _, number in host.view.scan("keys", *UNASSESSED)]
+
+
+class AnomalyHooks:
+    """The reporter of anomalies in the runs that have an `anomaly` hook."""
+
+    def __init__(self, host: Host, reader: RunReader) -> None:
+        self._host, self._reader, self._active = host, reader, _ActiveRuns(host)
+
+    async def run(self) -> None:
+        """Report anomalies whenever this member is the leader, until cancelled."""
+        await _poll(self._host, self._due_runs, self._submit, HOOK_SHARE)
+
+    async def flush(self) -> None:
+        """Start the hooks of the finished runs now, because the process is about to exit."""
+        with suppress(Rejected):  # the next owner reports them
+            for number in unassessed_runs(self._host):
+                if (report := await self._report(number)) is not None:
+                    await self._host.propose(report)
+
+    def _due_runs(self) -> list[int]:
+        state = self._host.engine.state
+        plans = {plan for plan, graph in state.plans.items() if ANOMALY_EVENT in graph.hooks}
+        live = self._active.select(run for run in state.live_runs() if run.plan in plans) if plans else []
+        return [*live, *unassessed_runs(self._host)]
+
+    async def _submit(self, number: int) -> None:
+        if (report := await self._report(number)) is not None:
+            self._active.forget(number)  # so that the next poll repeats a lost report
+            self._host.driver.propose(report, refused=lambda error: None)
+
+    async def _report(self, number: int) -> ReportAnomalies | None:
+        """Assess a run, and return a command if there is anything to record."""
+        host = self._host
+        if (run := host.view.run(number)) is None:
+            return ReportAnomalies(number, 0, "", (), True, **host.stamp())
+        new = tuple(
+            (_id_of(anomaly), msgspec.json.encode(asdict(anomaly)))
+            for anomaly in await _find_anomalies(host, self._reader, run)
+            if host.view.get("keys", anomaly_key(number, _id_of(anomaly))) is None
+        )
+        if not new and run.status not in FINAL:
+            return None
+        return ReportAnomalies(number, run.generation, run.plan, new, run.status in FINAL, **host.stamp())
+
+
+class AnomalyCounter(MemberObserver):
+    """An observer that calls `count` with the flow and the kind of each anomaly, once per process."""
+
+    def __init__(self, host: Host, reader: RunReader, count: Callable[[str, str], None]) -> None:
+        self._host, self._reader, self._count, self._active = host, reader, count, _ActiveRuns(host)
+        self._finished = deque[int](maxlen=MAX_BACKLOG)
+        self._counted = LruCache[tuple[int, int], bool](REMEMBERED_ANOMALIES)
+
+    def run_finished(self, number: int) -> None:
+        if self._host.leads:
+            self._finished.append(number)
+
+    async def run(self) -> None:
+        """Count anomalies whenever this member is the leader, until cancelled."""
+        self._host.observers.append(self)
+        await _poll(self._host, self._due_runs, self._check, METRIC_SHARE)
+
+    def _due_runs(self) -> list[int]:
+        due = [*self._active.select(self._host.engine.state.live_runs()), *self._finished]
+        self._finished.clear()
+        return due
+
+    async def _check(self, number: int) -> None:
+        if (run := self._host.view.run(number)) is not None:
+            for anomaly in await _find_anomalies(self._host, self._reader, run):
+                if not self._counted.get(key := (number, _id_of(anomaly))):
+                    self._counted.put(key, True)
+                    log.warning("run %s has an anomaly: %s", run.id, f"{anomaly.kind} {anomaly.node}".strip())
+                    self._count(run.name, anomaly.kind)
+
+
+class _ActiveRuns:
+    """A filter for the live runs that have a running attempt, or new events since the previous poll."""
+
+    def __init__(self, host: Host) -> None:
+        self._host, self._digests = host, dict[int, int]()
+
+    def select(self, runs: Iterable[Run]) -> list[int]:
+        busy = {key[0] for attempts in self._host.engine.state.attempts.values() for key in attempts}
+        before, self._digests = self._digests, {run.no: run.events for run in runs if run.status != "queued"}
+        return [number for number, events in self._digests.items() if number in busy or before.get(number) != events]
+
+    def forget(self, number: int) -> None:
+        self._digests.pop(number, None)
+
+
+async def _poll(
+    host: Host, due: Callable[[], list[int]], check: Callable[[int], Awaitable[None]], share: float
+) -> None:
+    """Check the runs that are due, forever, using at most `share` of the time."""
+    while True:
+        await trio.sleep(POLL_SECONDS)
+        resumed_at = trio.current_time()
+        for number in due() if host.leads else ():
+            if (worked := trio.current_time() - resumed_at) > BURST_SECONDS:
+                await trio.sleep(worked / share - worked)
+                resumed_at = trio.current_time()
+            await check(number)
+
+
+async def _find_anomalies(host: Host, reader: RunReader, run: Run) -> Sequence[Anomaly]:
+    try:
+        return (await reader.assessor.assess(run, host.environment.flow_clock.wall())).anomalies
+    except Exception:  # one unreadable run must not stop every leader in turn
+        if host.view.run(run.no) is not None:  # otherwise it was removed during the scan
+            log.exception("cannot check run %s for anomalies", run.id)
+        return ()
+
+
+def _id_of(anomaly: Anomaly) -> int:
+    return digest(f"{anomaly.kind} {anomaly.node}".encode())

@@ -1,0 +1,32 @@
+"""The statistics, on synthetic samples and on recorded runs of the examples."""
+
+import random
+
+from graft.queries.anomalies.baselines import TOLERANCES
+from graft.queries.anomalies.outliers import OUTCOMES_NEEDED, failure_jump, usual_range
+
+
+def limit(samples):
+    return usual_range(samples, TOLERANCES["slow_step"]).high
+
+
+def test_limit_ignores_incidents_but_allows_for_variation():
+    assert limit([10_000] * 16 + [900_000] * 4) == 30_000
+    assert limit([10_000] * 15 + [900_000] * 5) > 900_000
+    assert limit([2500, 5000, 10_000, 20_000, 40_000]) > 100_000
+    assert limit([0] * 5) == 2000
+
+
+def jumps(outcomes):
+    return [end for end in range(len(outcomes)) if failure_jump(outcomes[end::-1][:OUTCOMES_NEEDED])]
+
+
+def test_steady_failure_rates_are_rarely_flagged():
+    rng = random.Random(1)
+    for rate in (0.02, 0.2, 0.5, 1):
+        assert len(jumps([rng.random() < rate for _ in range(1000)])) < 5
+
+
+def test_each_rise_is_flagged_once():
+    assert jumps(([False] * 150 + [True] * 50) * 2) == [152, 352]
+    assert jumps([False] * 150 + [True, False, False, False] * 30) == [158]
