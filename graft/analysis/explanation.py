@@ -120,7 +120,8 @@ def _placement(tree: RunTree, step: StepView, events: Sequence[EventView]) -> li
     """Return the recorded reasons for a step's member, or else the default rule if there were several members."""
     if step.placement:
         return [Cause("placement", step.placement)]
-    if not any(event.what == "running" and event.reason == f"on {step.member}" for event in events):
+    was_placed = any(event.what == "running" and event.reason == f"on {step.member}" for event in events)
+    if not was_placed or step.status in ("queued", "waiting"):
         return []
     node = tree.node(step)
     eligible = " that match its `runs_on`" if node and node.runs_on else ""

@@ -32,9 +32,10 @@ class Choice(NamedTuple):
     """The reasons for an attempt's member. A criterion is set only if it ruled out a candidate."""
 
     member: str
-    eligible: int = 0  # members that met its requirements and placement rules
+    eligible: int = 0  # members that met its requirements and required affinity rules
     free: int = 0  # those with free capacity; 0 if the member was reserved
     input_region: str = ""
     hourly_cost: int | None = None
     leader_region: str = ""
     tie_break: str = ""  # load | near | zone
+    is_preferred: bool = False  # by affinity rules

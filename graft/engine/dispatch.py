@@ -138,8 +138,7 @@ def _start_on(
     if is_reserved:
         ranking.record_reservation(s, step, member)
     elif ranking.applies(s, step):
-        choice = s.placement.choice(line.requirements, s.members, s.meta.config)
-        member = ranking.assign(s, step, line, affinity.prefer(s, line, choice))
+        member = ranking.assign(s, step, line)
     if step.reserved_member:
         s.release_machine(step)
     steps.start(s, step, member, line)

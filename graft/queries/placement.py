@@ -6,6 +6,8 @@ from typing import Final
 
 from graft import formatting
 from graft.engine.cost_records import MILLIONTHS, Choice
+from graft.engine.records import Step
+from graft.engine.state import State
 
 _TIE_BREAKS: Final = {
     "load": "it had the lowest load",
@@ -14,7 +16,15 @@ _TIE_BREAKS: Final = {
 }
 
 
-def describe_choice(choice: Choice) -> str:
+def describe_placement(step: Step) -> str:
+    """Describe a step's latest placement, or return "" if none was recorded or it is waiting for another."""
+    if step.choice is None or step.status == "queued" or State.is_stranded(step):
+        return ""
+    rules = step.affinity.describe() if step.affinity else ""
+    return _describe_choice(step.choice) + (f" ({rules})" if rules else "")
+
+
+def _describe_choice(choice: Choice) -> str:
     """Describe why an attempt got its member, listing the criteria in the order in which they applied."""
     prefix = f"placed on {choice.member}"
     if not choice.free:
@@ -23,7 +33,7 @@ def describe_choice(choice: Choice) -> str:
         return f"{prefix}, the only eligible member"
     if choice.free == 1:
         return f"{prefix}, the only one of {choice.eligible} eligible members with free capacity"
-    reasons = []
+    reasons = ["it best matched the preferred affinity"] if choice.is_preferred else []
     if choice.input_region:
         reasons.append(f"its region {choice.input_region} held the most input data")
     if choice.hourly_cost is not None:

@@ -34,7 +34,7 @@ from graft.plan import Node, plan_hash
 from graft.plan.artifacts import is_file
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
-from graft.queries.placement import describe_choice
+from graft.queries.placement import describe_placement
 from graft.statuses import FINAL, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
 
 MAX_HOOKS: Final = 20  # most recent hook runs shown with their parent
@@ -339,7 +339,7 @@ class TreeBuilder:
             rounds=child.created - child.open if child is not None and child.kind == "loop" else None,
             left_out=self._omitted.get(step.child, 0),
             cost=step.cost,
-            placement=describe_choice(step.choice) if step.choice else "",
+            placement=describe_placement(step),
         )
 
     def _due_at(self, step: Step) -> int | None:

@@ -46,6 +46,7 @@ from graft.sim.flow.cluster import ClusterSetup, required_capacities
 from graft.statuses import BAD, NO_ANSWER, OutcomeStatus
 from graft.storage.memory import MemoryStore
 
+UNLIMITED: Final = 1 << 62  # of each resource, since a workload does not record machine sizes
 TRUE: Final = b"true"  # a placeholder result
 FALSE: Final = b"false"  # a check's result when its step had no effect
 
@@ -167,7 +168,10 @@ class CapacitySimulation:
         self._last = 0  # the last time that a run or attempt finished
         for id, offer in required_capacities(plans.values(), setup).items():
             labels = tuple(sorted(offer.labels.items()))
-            member = RegisterMember(id, 1, offer.slots, labels=labels, version=offer.version, rules=RULES)
+            resources = tuple((name, UNLIMITED) for name in sorted(offer.resources))
+            member = RegisterMember(
+                id, 1, offer.slots, labels=labels, version=offer.version, rules=RULES, resources=resources
+            )
             self._pending.append(
                 replace(member, executors=offer.executors, hourly_cost=round(hourly_cost * MILLIONTHS))
             )

@@ -6,6 +6,8 @@ from graft import formatting
 from graft.engine.commands import RULES, RegisterMember
 from graft.engine.cost_records import HOUR_MS
 from graft.plan import Retry
+from graft.sim.capacity import CapacitySimulation, WorkloadAttempt, WorkloadRun, WorkloadStep
+from graft.sim.flow.cluster import ClusterSetup
 from tests.support.engines import EngineHarness, flow, task
 
 CAPACITY = {"slots": (("*", 100), ("python", 8), ("run", 0)), "resources": (("cpu", 16_000), ("gpu", 2))}
@@ -67,3 +69,10 @@ def test_a_lost_attempt_counts_but_an_outage_does_not():
 def test_costs_are_shown_without_exponents():
     amounts = (0, 0.5, 0.096, 0.000001234, 0.99999, 1234.567)
     assert list(map(formatting.cost, amounts)) == ["0.00", "0.50", "0.096", "0.00000123", "1.00", "1234.57"]
+
+
+def test_a_simulated_workload_runs_and_prices_steps_with_resources():
+    run = WorkloadRun("r", "p", 0, 1, steps={"a": WorkloadStep("succeeded", attempts=(WorkloadAttempt(HOUR_MS),))})
+    plans, setup = {"p": flow(task("a", resources=(("cpu", 1000),)))}, ClusterSetup(("a", "b"), (("*", 4),))
+    result = CapacitySimulation(plans, [run], setup, hourly_cost=8).simulate()
+    assert (result.unfinished, result.cost.members, result.cost.runs) == (0, 16, 2)

@@ -20,7 +20,7 @@ STATES = {
     "backfills": (19, "c94c9f7a06a56418"),
     "cache": (15, "31149d10c1a9a2e9"),
     "claims": (7, "cf6727cec97fca5d"),
-    "costs": (10, "35f961f7c09e7d0d"),
+    "costs": (10, "2e5aa5a1c13a08da"),
     "deployments": (8, "750a88722aa16ea9"),
     "doubts": (15, "af58b3a57539833c"),
     "failover": (11, "2491a68330a2d12d"),

@@ -3,12 +3,19 @@
 import msgspec
 import pytest
 
+from graft.engine import costs
 from graft.engine.cost_records import AnnounceLeader
 from graft.engine.records import MOCK_EXECUTOR
+from graft.engine.scheduler import ranking
 from graft.plan import Node
 from graft.plan.actions import ValueAction
 from graft.plan.spilled import blob_reference
-from graft.queries.placement import describe_choice
+from graft.queries.placement import describe_placement
+from graft.sim.engine.affinity_trials import draw_with_affinity
+from graft.sim.engine.ranking_world import RankingWorld
+from graft.sim.engine.runner import check_replay, run_world
+from graft.sim.engine.trial import draw
+from tests.engine.test_affinity import plan
 from tests.support.engines import EngineHarness, ForEach, GroupAction, flow, group, task
 
 ITEMS = ForEach(("const", None))
@@ -34,7 +41,7 @@ def members(harness):
 
 def reason(harness, name):
     harness.reload()
-    return describe_choice(harness.engine.state.steps[harness.key(name)].choice)
+    return describe_placement(harness.engine.state.steps[harness.key(name)])
 
 
 def test_members_fill_in_order_of_price():
@@ -122,3 +129,39 @@ def test_inputs_pass_through_values_maps_and_groups():
     for key in list(harness.attempts):
         harness.settle(key, value=blob(0.5))
     assert members(harness) == ["us"]
+
+
+def test_a_preferred_affinity_outranks_the_price():
+    harness = cluster((1, 2, 3))
+    harness.start(plan(a="", b="affinity.prefer.apart_from = ['a']"))
+    harness.settle(harness.key("a"))
+    assert reason(harness, "b").endswith(
+        "it best matched the preferred affinity; of those, it was the cheapest (2.00 per hour) "
+        "(affinity prefers a member other than ap, where `a` ran)"
+    )
+
+
+def sweep(seeds, draw_trial=draw):
+    for seed in seeds:
+        world = RankingWorld(draw_trial(seed))
+        run_world(world)
+        check_replay(world)
+
+
+def test_generated_plans_satisfy_the_invariants():
+    sweep(range(40))
+    sweep(range(20), draw_with_affinity)
+
+
+@pytest.mark.parametrize(
+    ("module", "name", "bug", "message"),
+    [
+        (ranking, "large_inputs", lambda *_: {}, "closer to the inputs"),
+        (ranking, "applies", lambda *_: False, "is cheaper"),
+        (costs, "dominant_share", lambda *_: 1, "charged"),
+    ],
+)
+def test_the_invariants_find_planted_bugs(monkeypatch, module, name, bug, message):
+    monkeypatch.setattr(module, name, bug)
+    with pytest.raises(AssertionError, match=message):
+        sweep(range(500))

@@ -1,6 +1,6 @@
 """Ranking by region and cost of the members on which a step can start now.
 
-Each criterion narrows the candidates for the next:
+After any preferred affinity rules, each criterion narrows the candidates for the next:
 
 1. The region that holds most of the step's large inputs.
 2. The lowest hourly cost.
@@ -18,6 +18,7 @@ from collections.abc import Callable
 from graft.engine.cost_records import AnnounceLeader, Choice
 from graft.engine.graph import JOB, QueueLine
 from graft.engine.records import Member, Step
+from graft.engine.scheduler import affinity
 from graft.engine.scheduler.locality import large_inputs
 from graft.engine.scheduler.placement import SLACK, Eligibility, pick
 from graft.engine.scheduler.slot_ledger import TOTAL
@@ -31,15 +32,15 @@ def set_leader(s: State, command: AnnounceLeader) -> None:
 
 def applies(s: State, step: Step) -> bool:
     """Return whether a step's member is ranked. Otherwise the default rule decides, and nothing is recorded."""
-    if step.choice is not None:
+    if step.choice is not None or step.affinity is not None:
         return True
     return len(s.members) > 1 and any(member.region or member.hourly_cost for member in s.members.values())
 
 
-def assign(s: State, step: Step, line: QueueLine, eligible: Eligibility) -> str:
+def assign(s: State, step: Step, line: QueueLine) -> str:
     """Return the best member for a step that is about to start, and record the reasons."""
     s.edit(step)
-    step.choice = _choose(s, step, line, eligible)
+    step.choice = _choose(s, step, line)
     return step.choice.member
 
 
@@ -50,13 +51,15 @@ def record_reservation(s: State, step: Step, member: str) -> None:
         step.choice = Choice(member)
 
 
-def _choose(s: State, step: Step, line: QueueLine, eligible: Eligibility) -> Choice:
+def _choose(s: State, step: Step, line: QueueLine) -> Choice:
     requirements, run, inputs = line.requirements, s.run_of(step), large_inputs(s, step)
     is_job = requirements.kind[0] == JOB  # it runs elsewhere, so the member's price is irrelevant
     counted = requirements.kind if is_job else TOTAL
     available = s.ledger.free_members(requirements.kind, requirements.needs)
-    free = [s.members[id] for id in eligible.members if id in available]
-    local = _minimal(free, lambda member: -inputs.get(member.region, 0))
+    eligible = s.placement.choice(requirements, s.members, s.meta.config)
+    free = available.intersection(eligible.members)
+    preferred = [s.members[id] for id in affinity.prefer(s, line, eligible).members if id in free]
+    local = _minimal(preferred, lambda member: -inputs.get(member.region, 0))
     cheapest = local if is_job else _minimal(local, lambda member: member.hourly_cost)
     finalists = tuple(member.id for member in _near_leader(s, cheapest, counted) or cheapest)
     picked = pick(requirements, Eligibility(finalists, is_placeable=True), s.ledger, run.near, s.zones, run.home)
@@ -67,10 +70,11 @@ def _choose(s: State, step: Step, line: QueueLine, eligible: Eligibility) -> Cho
         picked,
         len(eligible.members),
         len(free),
-        input_region=member.region if len(local) < len(free) else "",
+        input_region=member.region if len(local) < len(preferred) else "",
         hourly_cost=member.hourly_cost if len(cheapest) < len(local) else None,
         leader_region=member.region if len(finalists) < len(cheapest) else "",
         tie_break="" if len(finalists) == 1 else "near" if picked == run.near else "zone" if is_same_zone else "load",
+        is_preferred=len(preferred) < len(free),
     )
 
 

@@ -97,7 +97,9 @@ class PastState(RunState):
     """The records of a run as of the event `seq`, once `load` has returned."""
 
     def __init__(self, view: StateView, values: Values, run: Run) -> None:
-        super().__init__(view, values, replace(run, error=None, out=0, pause_note="", paused="", generation=1))
+        super().__init__(
+            view, values, replace(run, error=None, out=0, pause_note="", paused="", generation=1, cost=0.0)
+        )
         self.seq = 0
         self._current = run
         self._steps: dict[int, dict[int, _PastStep]] = {0: {}}
