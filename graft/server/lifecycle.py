@@ -57,7 +57,7 @@ class MemberProcess:
         self.files: FileExchange | None = None
         self.http_addresses: tuple[str, ...] = ()  # addresses of the HTTP endpoints
         self.operators: ClusterOperators | None = None
-        self.health = Health(serving=False, has_leader=self._has_leader if settings.resources.region else None)
+        self.health = Health(serving=False, has_leader=self._has_leader, has_region=self._has_region)
         self.dispatch = ServiceRouter(identity.member)
         self.address = settings.transport.advertise_address
         self.process = SystemEntropy().u64() | 1  # never 0, which means absent
@@ -72,6 +72,10 @@ class MemberProcess:
         return Hello(
             identity.cluster, identity.member, identity.incarnation, self.address, configuration.VERSION, self.process
         )
+
+    def _has_region(self) -> bool:
+        """Return whether a region is set. Once the member runs, a reload can change that."""
+        return bool((self.settings.resources if self.member is None else self.member.host.orchestrator.offer).region)
 
     def _has_leader(self) -> bool:
         return self.member is not None and self.member.host.driver.leader is not None

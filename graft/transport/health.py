@@ -32,10 +32,16 @@ CHECK = Method(
 
 
 class Health:
-    """The serving status of a server and its services. `has_leader` enables `ROUTING_SERVICE`."""
+    """The serving status of a server and its services. The callbacks are for `ROUTING_SERVICE`."""
 
-    def __init__(self, *, serving: bool = True, has_leader: Callable[[], bool] | None = None) -> None:
-        self._has_leader = has_leader
+    def __init__(
+        self,
+        *,
+        serving: bool = True,
+        has_leader: Callable[[], bool] = lambda: True,
+        has_region: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._has_leader, self._has_region = has_leader, has_region
         self._states = {"": serving}
         self._registered: frozenset[str] = frozenset()
         self._changed = trio.Event()
@@ -51,7 +57,7 @@ class Health:
         self._changed = trio.Event()
 
     async def check(self, request: Any, caller: object = None) -> Any:
-        if request.service == ROUTING_SERVICE and self._has_leader is not None:
+        if request.service == ROUTING_SERVICE and self._has_region():
             return HealthCheckResponse(status="SERVING" if self._states[""] and self._has_leader() else "NOT_SERVING")
         if request.service not in self._states and request.service not in self._registered:
             raise GRPCError(Status.NOT_FOUND, f"unknown service {request.service[:200]}")

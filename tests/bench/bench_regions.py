@@ -22,14 +22,14 @@ from tests.chaos.regions import Regions, open_regions
 
 ROUND_TRIP_SECONDS: Final = 0.08
 DISTANT_SECONDS: Final = 0.5
-LENGTH, REPEATS = 50, 3
+LENGTH: Final = 50
 
 
-async def step_seconds(client: Client, base: Path) -> float:
+async def step_seconds(client: Client, base: Path, repeats: int = 3) -> float:
     """Return the median time per step of a chain."""
     plan, samples = chain(LENGTH), []
     async with client:
-        for _ in range(REPEATS):
+        for _ in range(repeats):
             started_at = time.perf_counter()
             run = await client.wait(await client.start(plan, base=base))
             samples.append((time.perf_counter() - started_at) / LENGTH)
@@ -72,7 +72,7 @@ async def standby(base: Path) -> None:
     async with open_regions(base, layout, standby="west", round_trip_seconds=DISTANT_SECONDS, start=False) as regions:
 
         async def measure() -> float:
-            return await step_seconds(regions.fleet.client(await regions.fleet.leader()), base)
+            return await step_seconds(regions.fleet.client(await regions.fleet.leader()), base, repeats=21)
 
         regions.start("east")
         await regions.fleet.all_live()

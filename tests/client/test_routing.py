@@ -3,6 +3,7 @@
 import itertools
 import math
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 import trio
@@ -47,10 +48,11 @@ class FakeChannel:
 
     async def call(self, service, method, request):
         member = self.member
+        health = Health(has_leader=lambda: member.has_leader, has_region=lambda: member.has_region)
         member.checks += 1
         await trio.sleep(member.round_trip)
         try:
-            return await Health(has_leader=(lambda: member.has_leader) if member.has_region else None).check(request)
+            return await health.check(request)
         except GRPCError as error:
             raise GraftError(error.message) from None
 
@@ -187,9 +189,10 @@ async def probe_server(health):
 
 
 async def test_probes_of_a_real_server():
+    regional = partial(Health, has_region=lambda: True)
     assert await probe_server(Health()) == routing.UNROUTED
-    assert (await probe_server(Health(has_leader=lambda: True))).is_healthy
-    for health in (Health(has_leader=lambda: False), Health(serving=False, has_leader=lambda: True)):
+    assert (await probe_server(regional())).is_healthy
+    for health in (regional(has_leader=lambda: False), regional(serving=False)):
         result = await probe_server(health)
         assert not result.is_healthy
         assert result != routing.UNROUTED
