@@ -161,6 +161,9 @@ class Membership(Protocol):
     async def advance_failover(self, regions: Sequence[str], *, allow_missing_files: bool = False) -> FailoverProgress:
         """Start or continue a planned failover to `regions`."""
 
+    async def resume_firings(self) -> FailoverProgress:
+        """Resume the schedules and triggers that a forced failover paused, in all namespaces."""
+
     async def raise_version(self, version: int) -> ChangeResult:
         """Raise the cluster version. 0 selects the newest that all members support."""
 

@@ -146,6 +146,11 @@ class ClusterClient:
         request = pb.FailoverRequest(regions=regions, allow_missing_files=allow_missing_files)
         return unpack(FailoverProgress, await self._call("Cluster", "Failover", request, self._change_seconds))
 
+    async def resume_firings(self) -> FailoverProgress:
+        """Resume the schedules and triggers that a forced failover paused, in all namespaces."""
+        request = pb.FailoverRequest(resume=True)
+        return unpack(FailoverProgress, await self._call("Cluster", "Failover", request, self._change_seconds))
+
     async def raise_version(self, version: int = 0) -> ChangeResult:
         """Raise the cluster version, by default to the newest that all members support."""
         return await self._change("RaiseVersion", pb.RaiseVersionRequest(version=version))

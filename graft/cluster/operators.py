@@ -19,6 +19,7 @@ from graft.cluster.standby import Standbys
 from graft.errors import Unreachable, UsageError
 from graft.maintenance.backup import Backups
 from graft.maintenance.key_rotation import MemberKeys
+from graft.service.failover import resume_firings
 from graft.service.status import cluster_status
 
 JOIN_SECONDS: Final = 30.0
@@ -162,6 +163,10 @@ class ClusterOperators:
     async def drain(self, member: str, *, undo: bool = False) -> ChangeResult:
         await self._member.changes.drain(member, undo)
         return self._changed(f"{member} accepts work again" if undo else f"{member} is draining")
+
+    async def resume_firings(self) -> FailoverProgress:
+        await self._member.runs.fresh()
+        return await resume_firings(self._member.host)
 
     async def raise_version(self, version: int) -> ChangeResult:
         await self._member.changes.raise_version(version)

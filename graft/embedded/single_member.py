@@ -65,4 +65,4 @@ class SingleMember:
         )
 
     add_member = remove_member = set_role = transfer = drain = raise_version = take_snapshot = _reject
-    advance_failover = _reject
+    advance_failover = resume_firings = _reject

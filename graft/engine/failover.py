@@ -14,9 +14,10 @@ from graft.engine import members, schedules, steps, suspects, uncertainty
 from graft.engine.command_base import Command
 from graft.engine.commands import MemberDown, PauseSchedule, ResolveStep
 from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFirings
-from graft.engine.records import Step
+from graft.engine.operations import pause
+from graft.engine.records import Run, Step
 from graft.engine.state import State
-from graft.statuses import FINAL
+from graft.statuses import FINAL, PERSON
 
 NOT_SUSPECT: Final = "the run is not affected by a forced failover"
 
@@ -51,6 +52,16 @@ def _suspect_run(s: State, run: int) -> None:
         uncertainty.release(s, run, incarnation)
     for member in sorted({step.member for step in live} - {""}):
         members.lose_attempts(s, member, run)
+    _pause_if_undoable(s, s.runs[run])
+
+
+def _pause_if_undoable(s: State, run: Run) -> None:
+    """Pause a run that could otherwise succeed although the old primary has compensated it."""
+    finished = (step for step in s.steps_of_run(run.no) if step.status == "succeeded")
+    if run.status == "running" and any(s.node_of(step).undo is not None for step in finished):
+        if run.paused:
+            pause.unpause(s, run)  # some pauses end automatically
+        pause.pause(s, run, PERSON, PERSON, note=suspects.MAY_BE_UNDONE)
 
 
 def _suspect_step(s: State, step: Step) -> None:

@@ -18,6 +18,7 @@ MAY_HAVE_RUN: Final = ErrorRecord("failover", "the old primary may have started 
 PAUSED: Final = "paused by a forced failover; see `graft failover --resume`"
 JOB_MAY_RUN: Final = "a job of the old primary may still be running, so the negative check does not count"
 NOT_UNDONE: Final = "any steps that it did not reach may have run before the forced failover, and were not undone"
+MAY_BE_UNDONE: Final = "by a forced failover: the old primary may have undone its finished steps"
 FAILOVER_SHIFT: Final = 52  # a fencing token holds the number of forced failovers above this bit
 
 

@@ -50,10 +50,14 @@ async def _resolve_step_path(source: RunReader, run_id: str, name: str) -> str:
 
 
 async def preview_resolution(
-    source: RunReader, run: str, step_name: str | None, did: bool, result: str | None
+    source: RunReader, run: str, step_name: str | None, did: bool, result: str | None, remaining: bool = False
 ) -> tuple[str, str, str]:
     """Validate a resolution and return (run id, step path, description)."""
     view, name = await find_target(source, run, step_name)
+    if remaining and name is None:
+        from graft.service.resolution import REMAINING_STEPS
+
+        return view.run_id, REMAINING_STEPS, f"resolve {view.run_id} ({view.name}): its remaining steps run normally"
     if name is None:
         raise UsageError(f"specify a step of run {view.run_id}", hint=f"`graft show {view.run_id}` lists them")
     if view.status in FINAL:
@@ -100,7 +104,13 @@ def _readers(plan: Plan, path: str) -> list[str]:
 
 
 async def resolve_step(engine: Service, run_id: str, path: str, *, did: bool, result: str | None, reason: str) -> None:
-    if (await engine.get(run_id)).paused:
+    from graft.engine.suspects import MAY_BE_UNDONE
+
+    view = await engine.get(run_id)
+    if view.paused and view.reason.endswith(MAY_BE_UNDONE):
+        hint = f"run `graft unpause {run_id}` if they are still in effect, or else cancel it"
+        raise RunConflict(f"run {run_id} is {view.reason}", hint=hint)
+    if view.paused:
         await engine.submit(Resume(run_id))
     answer = _answer(did)
     await engine.submit(Resolve(run_id, path=path, answer=answer, reason=reason, result=result or ""))

@@ -11,6 +11,7 @@ import trio
 from graft.cluster.member import ClusterMember
 from graft.errors import UsageError
 from graft.server.change_log import ChangeLog, observe
+from graft.server.identity import check_not_fenced
 from graft.server.prober import EMPTY_HINT, Peers, Prober
 from graft.transport.peers import PeerHub
 
@@ -55,18 +56,33 @@ async def track_addresses(member: ClusterMember, hub: PeerHub) -> None:
         await trio.sleep(POLL_SECONDS)
 
 
+def _has_standby(member: ClusterMember) -> bool:
+    return any(peer.role == "standby" for peer in member.configuration.members)
+
+
+def _all_addresses(member: ClusterMember, prober: Prober, peers: Peers) -> set[str]:
+    return {*peers(), *prober.identity.met, *known_addresses(member).values()}
+
+
+async def check_not_superseded(member: ClusterMember, prober: Prober, peers: Peers) -> None:
+    """Raise UsageError if a standby has taken over. Call this before the member votes, serves or runs steps."""
+    if _has_standby(member):
+        await prober.announce(_all_addresses(member, prober, peers))
+    check_not_fenced(prober.identity)
+
+
 async def announce(
     member: ClusterMember, prober: Prober, hub: PeerHub, peers: Peers, has_joined: Callable[[], bool]
 ) -> None:
     """Probe the peers until this member has joined, and whenever it has no leader.
 
-    A leader probes disconnected peers instead, including discovered addresses, since either side may have moved. Raises
-    UsageError like `Prober.announce`.
+    A leader probes disconnected peers instead, including discovered addresses, since either side may have moved. So do
+    followers if a standby could have taken over. Raises UsageError like `Prober.announce`.
     """
     while True:
         if not has_joined() or member.host.driver.leader is None:
-            await prober.announce({*peers(), *prober.identity.met, *known_addresses(member).values()})
-        elif member.host.driver.leads:
+            await prober.announce(_all_addresses(member, prober, peers))
+        elif member.host.driver.leads or _has_standby(member):
             statuses = hub.statuses()
             if not all(peer.connected for peer in statuses):
                 connected = {peer.address for peer in statuses if peer.connected}

@@ -69,6 +69,8 @@ def propose(
 
     If no `founders` are configured, use the first `expect` members to discover each other.
     """
+    if me.superseded:  # former founders must wait for the cluster that replaced theirs
+        return ()
     known = {peer.member: peer.incarnation for peer in seen.values()} | {me.member: me.incarnation}
     names = tuple(founders) or (tuple(known) if expect and len(known) == expect else ())
     if me.member not in names or any(name not in known for name in names) or _conflicts_with_agreement(me, names):
@@ -121,6 +123,8 @@ def _enter_running_cluster(me: DirectoryIdentity, running: Sequence[PeerState]) 
 
 
 def _describe_wait(me: DirectoryIdentity, founders: Sequence[str], expect: int, seen: Mapping[str, PeerState]) -> str:
+    if me.superseded:
+        return "waiting for the cluster that took over in the forced failover"
     if _conflicts_with_agreement(me, founders):
         return (
             f"this directory already agreed to found with {', '.join(me.agreed)}, but the settings have changed: "

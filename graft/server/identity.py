@@ -28,6 +28,7 @@ from graft.system import SystemEntropy
 
 FILE: Final = "member.json"
 FORMAT: Final = 1
+FAILOVER_FIELDS: Final = ("superseded", "promoting_from", "fenced_by", "rejoins_as")  # stored only if set
 LOST_HINT: Final = (
     "start with an empty data directory and join again, or restore a backup if this was the only member; "
     "without the file this member cannot tell which cluster it belongs to"
@@ -43,6 +44,10 @@ class DirectoryIdentity:
         agreed: The sorted founder names that this directory has proposed and is bound to.
         forgot: If set, a description of the data loss that makes the directory unusable.
         met: Peer addresses at the time of joining, for use until the log has been read.
+        superseded: The earlier clusters that forced failovers have replaced, oldest first.
+        promoting_from: During a forced failover, the time up to which the old log is known (Unix ms).
+        fenced_by: The address of the member that reported `cluster` as superseded.
+        rejoins_as: The role in which a formerly fenced member joins, regardless of its settings.
     """
 
     member: str
@@ -52,6 +57,10 @@ class DirectoryIdentity:
     agreed: tuple[str, ...] = ()
     forgot: str = ""
     met: tuple[str, ...] = ()
+    superseded: tuple[str, ...] = ()
+    promoting_from: int = 0
+    fenced_by: str = ""
+    rejoins_as: str = ""
 
 
 def cluster_id(name: str, founders: Iterable[raft.RaftMember], nonce: int = 0) -> str:
@@ -73,7 +82,19 @@ def load_identity(directory: Path) -> DirectoryIdentity | None:
         agreed = tuple(str(name) for name in fields.get("agreed", ()))
         member, incarnation, cluster = str(fields["member"]), int(fields["incarnation"]), str(fields["cluster"])
         met = tuple(str(address) for address in fields.get("met", ()))
-        return DirectoryIdentity(member, incarnation, cluster, founders, agreed, str(fields.get("forgot", "")), met)
+        return DirectoryIdentity(
+            member,
+            incarnation,
+            cluster,
+            founders,
+            agreed,
+            str(fields.get("forgot", "")),
+            met,
+            tuple(map(str, fields.get("superseded", ()))),
+            int(fields.get("promoting_from", 0)),
+            str(fields.get("fenced_by", "")),
+            str(fields.get("rejoins_as", "")),
+        )
     except FileNotFoundError:
         return None
     except OSError as error:
@@ -97,6 +118,7 @@ def save_identity(directory: Path, identity: DirectoryIdentity) -> None:
         "forgot": identity.forgot,
         "met": list(identity.met),
     }
+    fields |= {name: value for name in FAILOVER_FIELDS if (value := getattr(identity, name))}
     path, temporary = directory / FILE, directory / (FILE + ".new")
     try:
         with open(temporary, "wb") as file:
@@ -122,6 +144,23 @@ def check_no_data_loss(identity: DirectoryIdentity) -> None:
     """Raise StorageError if the directory is known to have been rolled back."""
     if identity.forgot:
         raise data_loss_error(identity.forgot)
+
+
+def check_not_fenced(identity: DirectoryIdentity) -> None:
+    """Raise UsageError if a forced failover has superseded the directory's cluster."""
+    if identity.fenced_by:
+        raise UsageError(
+            f"{identity.member} is fenced: a forced failover replaced its cluster with that of {identity.fenced_by}",
+            hint="run `graft failover REGION --rejoin` with its settings and the new primary's region, then start it",
+        )
+
+
+def check_can_start(identity: DirectoryIdentity) -> None:
+    """Raise UsageError if the directory is fenced, or in the middle of a forced failover."""
+    check_not_fenced(identity)
+    if identity.promoting_from:
+        hint = "repeat the `graft failover --force` command"
+        raise UsageError(f"the forced failover to {identity.member} was interrupted", hint=hint)
 
 
 def check_name(identity: DirectoryIdentity, expected: str, directory: Path) -> None:
@@ -157,6 +196,7 @@ def ensure_identity(directory: Path, store: Store, settings: Settings) -> Direct
     if is_single_node(settings) and is_of_many(store):
         hint = "configure certificates or `security.plaintext`, so that it can reach the others"
         raise UsageError(f"{directory} belongs to a cluster with several members", hint=hint)
+    check_can_start(identity)
     check_no_data_loss(identity)
     return identity
 

@@ -20,7 +20,7 @@ from graft.observability.audit import Audit, AuditRecord, RepeatFilter
 from graft.security.tls import ClientSecurity
 from graft.server import bootstrap
 from graft.server.bootstrap import FoundCluster, JoinCluster, PeerState, Wait
-from graft.server.identity import DirectoryIdentity, assign_cluster
+from graft.server.identity import DirectoryIdentity, assign_cluster, check_not_fenced
 from graft.transport.calls import Caller
 from graft.transport.channel import open_channel
 from graft.transport.compatibility import INCOMPATIBLE, member_conflict
@@ -153,12 +153,28 @@ class Prober:
         self._invited_as = ""
         self._repeats = RepeatFilter()
         self._changed = trio.Event()  # set on new peer state or an invitation
+        self._fenced = trio.Event()
         self.foreign_members: dict[str, str] = {}
 
     async def save(self) -> None:
         """Persist the current identity. Raises StorageError."""
         async with self._persist_lock:
             await trio.to_thread.run_sync(self._persist, self.identity)
+
+    async def _fence_if_superseded(self, message: Any) -> None:
+        """Fence this member durably if the sender's cluster has replaced its own (`graft.server.fencing`)."""
+        if message.cluster and self.identity.cluster and self.identity.cluster in message.superseded:
+            self.identity = evolve(self.identity, fenced_by=message.address)
+            with trio.CancelScope(shield=True):
+                try:
+                    await self.save()
+                finally:
+                    self._fenced.set()
+
+    async def exit_when_fenced(self) -> None:
+        """Raise UsageError once this member is fenced."""
+        await self._fenced.wait()
+        check_not_fenced(self.identity)
 
     # Incoming probes
 
@@ -171,6 +187,7 @@ class Prober:
             Rejected: If the caller is a duplicate process or has been replaced.
         """
         self.check(request, caller)
+        await self._fence_if_superseded(request)
         await self._check_duplicate(request, caller)
         await self._check_replaced(request)
         self._accept_invitation(request.role)
@@ -187,6 +204,7 @@ class Prober:
             leader=self._cluster.leader or "",
             state="running" if self.identity.cluster else "founding" if founders else "empty",
             address=self.profile.address,
+            superseded=self.identity.superseded,
             process=self.profile.process,
         )
 
@@ -250,6 +268,8 @@ class Prober:
 
     def _record_peer(self, message: Any) -> None:
         """Record a peer. If two addresses share a name, prefer the one in a cluster, to avoid founding a second."""
+        if message.cluster in self.identity.superseded:
+            return
         seen = PeerState(
             message.member, message.incarnation, message.address, message.cluster, decode_founders(message.founders)
         )
@@ -294,6 +314,7 @@ class Prober:
             cluster=self.identity.cluster,
             address=self.profile.address,
             process=self.profile.process,
+            superseded=self.identity.superseded,
             role=role,
         )
         async with open_channel(address, security=self._security) as channel:
@@ -302,6 +323,7 @@ class Prober:
         if channel.peer not in ("", reply.member):
             text = f"the peer claims to be {reply.member}, but its certificate identifies {channel.peer}"
             self._reject_impostor(text, address, channel.peer)
+        await self._fence_if_superseded(reply)
         self.check_release(reply)
         return reply
 
@@ -323,7 +345,7 @@ class Prober:
         logged, logged_at, backoff = "", -LOG_INTERVAL_SECONDS, INITIAL_BACKOFF_SECONDS
         while True:
             probed = set(peers())
-            problems = await self._probe_all([address for address in probed if address != self.profile.address])
+            problems = await self._probe_all(list({*probed, *self.identity.met} - {self.profile.address}))
             self._changed = trio.Event()  # the decision below covers everything received so far
             decision = bootstrap.decide(
                 self.identity, self.profile.cluster_name, self.profile.founders, self.profile.expect, self._seen
@@ -332,7 +354,7 @@ class Prober:
                 self.identity = assign_cluster(self.identity, decision.cluster, decision.founders)
                 return self._remember_peers({peer.member: peer.address for peer in self._seen.values()})
             if isinstance(decision, JoinCluster):
-                outcome = await self._join(decision, self._invited_as or role)
+                outcome = await self._join(decision, self._invited_as or self.identity.rejoins_as or role)
                 if not isinstance(outcome, str):
                     return self._remember_peers(outcome)
             else:
@@ -414,7 +436,7 @@ class Prober:
         failure = ""
         for address in decision.addresses:
             try:
-                await self.send_probe(address)  # an invitation does not reveal the sender's release
+                probe = await self.send_probe(address)  # an invitation does not reveal the sender's release
                 async with open_channel(address, security=self._security) as channel:
                     reply = await channel.call("Cluster", "Join", request, timeout=JOIN_SECONDS)
             except (Unreachable, Rejected) as error:
@@ -425,7 +447,7 @@ class Prober:
             if reply.cluster != decision.cluster:  # its data directory was replaced since the probe
                 failure = f"{address}: its cluster changed from {decision.cluster} to {reply.cluster}"
                 continue
-            self.identity = assign_cluster(self.identity, reply.cluster)
+            self.identity = evolve(assign_cluster(self.identity, reply.cluster), superseded=tuple(probe.superseded))
             return {member.id: member.address for member in reply.members if member.address}
         return failure
 

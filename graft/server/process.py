@@ -53,7 +53,7 @@ from graft.security.certificate_check import check_certificate
 from graft.security.encryption import KEY_FILE, SecretCipher
 from graft.security.tls import ClientSecurity, ServerSecurity
 from graft.server import configuration
-from graft.server.background import LogSink, announce, log_changes, log_waiting, track_addresses
+from graft.server.background import LogSink, announce, check_not_superseded, log_changes, log_waiting, track_addresses
 from graft.server.cluster_view import KnownCluster
 from graft.server.configuration import (
     cluster_limits,
@@ -208,12 +208,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
     serving.dispatch.handlers["Cluster"] = {"Probe": prober.handle_probe}
     is_new = not serving.identity.cluster
     if is_new:
-        role = settings.resources.initial_role
-        serving.identity, addresses = await prober.found_or_join(peers, role, serving.log_waiting)
-        serving.dispatch.wait_reason = ""
-        await prober.save()
-        for id, address in addresses.items():
-            parts.hub.set_address(id, address)
+        await _found_or_join(parts, prober, peers)
     BlobDirectory(parts.directory / FILES).clear_leftovers()
     hosting = host_settings(settings, parts.directory)
     confinement = _confine_steps(parts, settings, hosting)
@@ -223,7 +218,10 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         trio.open_nursery() as nursery,
         AsyncExitStack() as stack,
     ):
-        member = serving.member = known.member = _make_member(parts, worker)
+        member = _make_member(parts, worker)
+        await check_not_superseded(member, prober, peers)
+        serving.member = known.member = member
+        nursery.start_soon(prober.exit_when_fenced)
         await stack.enter_async_context(serving.monitor.observe(member, serving.identity.cluster, nursery))
         nursery.start_soon(serving.warn_daily)
         nursery.start_soon(parts.audit.run, member.host)  # noqa: ASYNC113 - records queue until it runs
@@ -287,6 +285,16 @@ async def _open_http(parts: _Components, member: ClusterMember, host: WebHost) -
             url = await stack.enter_async_context(parts.web(host))
             log(INFO, f"{member.id} serves the web UI and the HTTP API on {url}")
         yield
+
+
+async def _found_or_join(parts: _Components, prober: Prober, peers: Peers) -> None:
+    serving = parts.serving
+    role = serving.settings.resources.initial_role
+    serving.identity, addresses = await prober.found_or_join(peers, role, serving.log_waiting)
+    serving.dispatch.wait_reason = ""
+    await prober.save()
+    for id, address in addresses.items():
+        parts.hub.set_address(id, address)
 
 
 def _make_prober(parts: _Components, known: KnownCluster) -> Prober:

@@ -12,13 +12,15 @@ import trio
 from attrs import frozen
 
 from graft import raft
+from graft.blobs import BlobDirectory
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine_driver.environment import MemberEnvironment, Offer
 from graft.engine_driver.host import Host
 from graft.errors import Rejected, UsageError
 from graft.interfaces import Store
+from graft.queries.history import FILES
 from graft.raft_driver import Founding, RaftDriver
-from graft.server.identity import DirectoryIdentity, cluster_id, load_identity, save_identity
+from graft.server.identity import DirectoryIdentity, check_can_start, cluster_id, load_identity, save_identity
 from graft.storage import SnapshotDirectory, open_store
 from graft.storage.directory import Layout
 from graft.system import SystemClock, SystemEntropy
@@ -54,10 +56,10 @@ class RecoveryResult:
 
 def preview_recovery(directory: Path) -> RecoveryPreview:
     """Preview `recover`. Raises the same errors, including StoreHeld if the member is running."""
-    identity = _require_identity(directory)
+    identity = require_identity(directory)
     store = open_store(directory, command="graft recover")
     try:
-        host = _make_host(directory, identity, store)
+        host = make_host(directory, identity, store)
         lost = _other_members(directory, identity, host)
         status, view = host.driver.status(), host.view
         runs, live = sum(1 for _ in view.heads()), len(view.live_runs())
@@ -66,20 +68,20 @@ def preview_recovery(directory: Path) -> RecoveryPreview:
         store.close()
 
 
-def _require_identity(directory: Path) -> DirectoryIdentity:
+def require_identity(directory: Path) -> DirectoryIdentity:
     """Load the directory's identity. Raises UsageError if it does not belong to a cluster."""
     if not directory.is_dir():
         raise UsageError(f"there is no directory {directory}", hint="specify a member's data directory")
     identity = load_identity(directory)
-    if identity is None or not identity.cluster or not Layout(directory).store.exists():
+    if identity is None or not identity.cluster or not (identity.fenced_by or Layout(directory).store.exists()):
         raise UsageError(
             f"{directory} does not belong to a cluster",
-            hint="`graft recover` is for a member whose cluster has lost its quorum",
+            hint="specify the data directory of a member whose cluster has lost its quorum",
         )
     return identity
 
 
-def _make_host(directory: Path, identity: DirectoryIdentity, store: Store) -> Host:
+def make_host(directory: Path, identity: DirectoryIdentity, store: Store) -> Host:
     site = MemberEnvironment(
         Founding(identity.member, ()),
         store,
@@ -87,6 +89,7 @@ def _make_host(directory: Path, identity: DirectoryIdentity, store: Store) -> Ho
         SystemEntropy(),
         snapshots=SnapshotDirectory(Layout(directory).snapshots),
         config=raft.Config(id=identity.member, max_version=CLUSTER_VERSION),
+        blobs=BlobDirectory(directory / FILES),
     )
     return Host(site, Offer(()))
 
@@ -98,7 +101,7 @@ def _other_members(directory: Path, identity: DirectoryIdentity, host: Host) -> 
     if local is None or local.role != "voter":
         raise UsageError(
             f"{identity.member} is not a voter, so it may be missing acknowledged writes",
-            hint="recover the directory of a voter",
+            hint="recover the directory of a voter; for a standby, use `graft failover --force`",
         )
     others = tuple(member.id for member in configuration.members if member.id != local.id)
     if not others and not configuration.joint:
@@ -109,25 +112,29 @@ def _other_members(directory: Path, identity: DirectoryIdentity, host: Host) -> 
     return others
 
 
+def successor_identity(identity: DirectoryIdentity, host: Host) -> DirectoryIdentity:
+    """Return the identity of this directory as the founder of a new cluster."""
+    local = raft.RaftMember(identity.member, host.driver.identity.incarnation, "voter")
+    cluster = cluster_id(identity.cluster.rpartition("-")[0], [local], host.incarnation)
+    return DirectoryIdentity(local.id, local.incarnation, cluster, (local,), superseded=identity.superseded)
+
+
 async def recover(directory: Path) -> RecoveryResult:
     """Make this directory the sole member of a new cluster. Raises UsageError, StorageError or Rejected."""
-    identity = _require_identity(directory)
+    identity = require_identity(directory)
     store = open_store(directory, command="graft recover")
     try:
-        host = _make_host(directory, identity, store)
+        host = make_host(directory, identity, store)
         lost = _other_members(directory, identity, host)
-        local = raft.RaftMember(identity.member, host.driver.identity.incarnation, "voter")
-        name = identity.cluster.rpartition("-")[0]
-        new_identity = DirectoryIdentity(
-            local.id, local.incarnation, cluster_id(name, [local], host.incarnation), (local,)
-        )
+        check_can_start(identity)
+        new_identity = successor_identity(identity, host)
         with trio.fail_after(RECOVER_SECONDS):
             async with trio.open_nursery() as nursery:
                 await nursery.start(host.driver.run)
                 await _force_sole_member(directory, identity, new_identity, host.driver)
                 await host.driver.read_index()
                 nursery.cancel_scope.cancel()
-        return RecoveryResult(new_identity.cluster, local.id, lost, host.driver.applied)
+        return RecoveryResult(new_identity.cluster, identity.member, lost, host.driver.applied)
     except* Rejected as group:
         raise group.exceptions[0] from None  # noqa: ASYNC123 - there is only one
     finally:

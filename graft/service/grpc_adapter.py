@@ -128,8 +128,10 @@ def cluster_handlers(membership: Membership) -> Mapping[str, Any]:
         "SetRole": lambda cluster, request: cluster.set_role(_member(request), _role(request.role)),
         "Transfer": lambda cluster, request: cluster.transfer(request.target),
         "Drain": lambda cluster, request: cluster.drain(_member(request), undo=request.undo),
-        "Failover": lambda cluster, request: cluster.advance_failover(
-            tuple(request.regions), allow_missing_files=request.allow_missing_files
+        "Failover": lambda cluster, request: (
+            cluster.resume_firings()
+            if request.resume
+            else cluster.advance_failover(tuple(request.regions), allow_missing_files=request.allow_missing_files)
         ),
         "RaiseVersion": lambda cluster, request: cluster.raise_version(request.version),
         "TakeSnapshot": lambda cluster, _: cluster.take_snapshot(),

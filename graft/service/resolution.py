@@ -11,7 +11,9 @@ from graft.plan import Node
 from graft.plan.types import problems, read_json, render_type
 
 DID: Final = "did"
-ANSWERS: Final = (DID, "did_not")
+DID_NOT: Final = "did_not"
+ANSWERS: Final = (DID, DID_NOT)
+REMAINING_STEPS: Final = "*"  # as a path: the steps that are uncertain, or would be, only because of a forced failover
 
 
 def validate_resolution(node: Node, answer: str, result: str) -> bytes | None:

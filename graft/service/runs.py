@@ -35,6 +35,7 @@ from graft.engine.commands import (
 )
 from graft.engine.effects import Happened
 from graft.engine.engine import request_digest
+from graft.engine.failover_commands import ClearRun
 from graft.engine.graph import plan_graph
 from graft.engine.operations.answers import TOO_LATE, waiting_step
 from graft.engine.records import NONE, Run, Step, answer_key, digest
@@ -69,7 +70,7 @@ from graft.service.audit.context import START_RECORDER
 from graft.service.deployments import DeploymentOperations
 from graft.service.plan_registry import PlanRegistry
 from graft.service.receipts import Receipts
-from graft.service.resolution import DID, validate_resolution
+from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS, validate_resolution
 from graft.service.reused_results import check_reused_results
 from graft.service.schedules import ScheduleOperations
 from graft.service.upgrades import plan_upgrade
@@ -381,6 +382,10 @@ class Runs(RunReader):
     ) -> None:
         """Record whether an uncertain or parked step took effect. `answer` is `did` or `did_not`."""
         run, host = self._run(run_id), self._host
+        if (path, answer, result) == (REMAINING_STEPS, DID_NOT, ""):
+            applied = await host.submitter.request(ClearRun(run.no, format_attribution(by, reason), **host.stamp()))
+            self._raise_if_rejected(applied.refused, run, took_effect=False)
+            return
         key = self._key(run, path)
         node = self._paths.node(self._values.scope(run.no, key[1]), key[2])
         value = validate_resolution(node, answer, result)

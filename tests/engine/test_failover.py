@@ -111,6 +111,8 @@ def test_undos_and_hooks(driven):
     driven.start(with_hooks(task("a", undo=back(effect="once")), task("b"), events=("failure",), effect="once"))
     finish(driven, "a")
     fail_over(driven)
+    assert (driven.engine.state.runs[1].pause_note, names(driven)) == (suspects.MAY_BE_UNDONE, [])
+    driven.unpause()
     driven.settle(out(driven, "b"), "failed")
     assert (uncertain(driven), names(driven)) == (["a.undo"], [])
     driven.resolve(*driven.engine.state.blocked, False)

@@ -35,7 +35,18 @@ MAX_TARGETS: Final = 1000
 
 # The fields of requests and responses that are recorded.
 TARGETS: Final = ("run_id", "run_ids", "name", "schedule", "schedules", "member", "target", "ids", "node", "bundle")
-DETAILS: Final = ("act", "path", "answer", "role", "roles", "version", "undo", "regions", "allow_missing_files")
+DETAILS: Final = (
+    "act",
+    "path",
+    "answer",
+    "role",
+    "roles",
+    "version",
+    "undo",
+    "regions",
+    "allow_missing_files",
+    "resume",
+)
 
 
 class AuditedRequest:

@@ -14,8 +14,10 @@ from attrs import evolve
 
 from graft import raft
 from graft.cluster.failover import Done, Swap, participants, scheduler_update
+from graft.engine.commands import UnpauseRun
 from graft.engine.failover_commands import ForceFailover
 from graft.engine.standby_commands import SetStandbys
+from graft.engine.suspects import MAY_BE_UNDONE
 from graft.errors import UsageError
 from graft.plan.sim_settings import FAILOVER, FORCED_FAILOVER, REGION_FAULTS, REGION_LOSS
 from graft.raft import events as ev
@@ -184,9 +186,12 @@ class RegionFaults:
         offline = cluster.processes[best.id] = _OfflineProcess(cluster, best.id, best.store.crash(), rng)
         offline.recover(raft.Configuration(members))
         self._world.rewind(offline)
+        paused = [run.no for run in offline.orchestrator.engine.state.live_runs() if run.pause_note == MAY_BE_UNDONE]
         cluster.power_off(offline)
         for process in running:
             cluster.restart(process.id)
+        for run in paused:  # the operator reviews them
+            cluster.submit(UnpauseRun(run), lambda applied: None)
 
     def _most_complete(self, members: list[str]) -> FlowProcess:
         processes = map(self._process, members)

@@ -121,7 +121,7 @@ class Hello(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., member: _Optional[str] = ..., incarnation: _Optional[int] = ..., target: _Optional[str] = ..., address: _Optional[str] = ..., version: _Optional[int] = ..., process: _Optional[int] = ...) -> None: ...
 
 class ProbeRequest(_message.Message):
-    __slots__ = ("cluster_name", "member", "incarnation", "founders", "cluster", "address", "process", "role")
+    __slots__ = ("cluster_name", "member", "incarnation", "founders", "cluster", "address", "process", "role", "superseded")
     CLUSTER_NAME_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -130,6 +130,7 @@ class ProbeRequest(_message.Message):
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
+    SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
     cluster_name: str
     member: str
     incarnation: int
@@ -138,10 +139,11 @@ class ProbeRequest(_message.Message):
     address: str
     process: int
     role: str
-    def __init__(self, cluster_name: _Optional[str] = ..., member: _Optional[str] = ..., incarnation: _Optional[int] = ..., founders: _Optional[_Iterable[str]] = ..., cluster: _Optional[str] = ..., address: _Optional[str] = ..., process: _Optional[int] = ..., role: _Optional[str] = ...) -> None: ...
+    superseded: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster_name: _Optional[str] = ..., member: _Optional[str] = ..., incarnation: _Optional[int] = ..., founders: _Optional[_Iterable[str]] = ..., cluster: _Optional[str] = ..., address: _Optional[str] = ..., process: _Optional[int] = ..., role: _Optional[str] = ..., superseded: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ProbeReply(_message.Message):
-    __slots__ = ("member", "incarnation", "cluster", "founders", "version", "leader", "state", "address", "process")
+    __slots__ = ("member", "incarnation", "cluster", "founders", "version", "leader", "state", "address", "process", "superseded")
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
@@ -151,6 +153,7 @@ class ProbeReply(_message.Message):
     STATE_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
+    SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
     member: str
     incarnation: int
     cluster: str
@@ -160,7 +163,8 @@ class ProbeReply(_message.Message):
     state: str
     address: str
     process: int
-    def __init__(self, member: _Optional[str] = ..., incarnation: _Optional[int] = ..., cluster: _Optional[str] = ..., founders: _Optional[_Iterable[str]] = ..., version: _Optional[int] = ..., leader: _Optional[str] = ..., state: _Optional[str] = ..., address: _Optional[str] = ..., process: _Optional[int] = ...) -> None: ...
+    superseded: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, member: _Optional[str] = ..., incarnation: _Optional[int] = ..., cluster: _Optional[str] = ..., founders: _Optional[_Iterable[str]] = ..., version: _Optional[int] = ..., leader: _Optional[str] = ..., state: _Optional[str] = ..., address: _Optional[str] = ..., process: _Optional[int] = ..., superseded: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class JoinRequest(_message.Message):
     __slots__ = ("cluster_name", "member", "incarnation", "address", "role", "version")
@@ -233,12 +237,14 @@ class TransferRequest(_message.Message):
     def __init__(self, target: _Optional[str] = ...) -> None: ...
 
 class FailoverRequest(_message.Message):
-    __slots__ = ("regions", "allow_missing_files")
+    __slots__ = ("regions", "allow_missing_files", "resume")
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     ALLOW_MISSING_FILES_FIELD_NUMBER: _ClassVar[int]
+    RESUME_FIELD_NUMBER: _ClassVar[int]
     regions: _containers.RepeatedScalarFieldContainer[str]
     allow_missing_files: bool
-    def __init__(self, regions: _Optional[_Iterable[str]] = ..., allow_missing_files: _Optional[bool] = ...) -> None: ...
+    resume: bool
+    def __init__(self, regions: _Optional[_Iterable[str]] = ..., allow_missing_files: _Optional[bool] = ..., resume: _Optional[bool] = ...) -> None: ...
 
 class DrainRequest(_message.Message):
     __slots__ = ("member", "undo")

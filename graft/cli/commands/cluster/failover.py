@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from graft.cli.commands.cluster.forced_failover import forced_options
 from graft.cli.commands.cluster.member import json_option, parse_timeout
 from graft.cli.options.cluster import call_cluster
 from graft.cli.options.location import location_options
@@ -14,7 +15,7 @@ from graft.sdk.location import Location
 
 
 @click.command("failover", short_help="Move a cluster to its standby region.")
-@click.argument("regions", metavar="REGION...", nargs=-1, required=True)
+@click.argument("regions", metavar="[REGION]...", nargs=-1)
 @click.option(
     *("--timeout", "seconds"),
     metavar="DURATION",
@@ -26,6 +27,7 @@ from graft.sdk.location import Location
 @click.option("--allow-missing-files", is_flag=True, help="Do not wait for stored files that cannot be copied.")
 @json_option
 @location_options
+@forced_options
 def command(
     regions: tuple[str, ...], seconds: float, allow_missing_files: bool, as_json: bool, location: Location
 ) -> None:
@@ -33,6 +35,9 @@ def command(
 
     Nothing is lost, and running steps finish where they are. Once the command succeeds, the old region can be stopped.
     If it is interrupted or times out (exit code 1), run it again.
+
+    If the primary is lost, stop one standby and run this on its machine with --force, which first shows what may be
+    lost. Then use --rejoin on the other members, and finally --resume.
     """
     text = call_cluster(
         location, lambda client: fail_over(client, regions, seconds, note, allow_missing_files=allow_missing_files)

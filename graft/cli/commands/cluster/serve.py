@@ -113,6 +113,14 @@ def _flags(
         flags["discovery.founders"] = Flag(list(founders), "--founder")
     if plaintext:
         flags["security.plaintext"] = Flag(True, "--plaintext")
+    return flags | parse_assignments(assignments)
+
+
+def parse_assignments(assignments: tuple[str, ...]) -> dict[str, Any]:
+    """Convert `--set` options to settings."""
+    from graft.config import Flag
+
+    flags: dict[str, Any] = {}
     for assignment in assignments:
         key, equals, value = assignment.partition("=")
         if not equals:

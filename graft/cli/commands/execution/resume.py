@@ -175,6 +175,11 @@ def retry(
 @click.argument("step_name", metavar="[STEP]", required=False, type=StepName())
 @click.option("--did/--did-not", "did", default=None, help="Whether the step took effect.")
 @click.option("--result", metavar="JSON", help="With --did: the result to pass to dependent steps.")
+@click.option(
+    "--remaining",
+    is_flag=True,
+    help="With --did-not, after a forced failover: all steps that are not known to have started.",
+)
 @reason_option()
 @continuing_options
 @verbosity_options
@@ -184,6 +189,7 @@ def resolve(
     step_name: str | None,
     did: bool | None,
     result: str | None,
+    remaining: bool,
     reason: str,
     plan_only: bool,
     no_wait: bool,
@@ -199,9 +205,11 @@ def resolve(
     """
     if did is None:
         raise UsageError("specify whether the step took effect", hint="--did or --did-not")
+    if remaining and (did or result or step_name):
+        raise UsageError("--remaining requires --did-not, and takes no STEP or --result")
     with Interrupts() as interrupts:
         if plan_only:
-            note(read(location, lambda source: preview_resolution(source, run, step_name, did, result))[2])
+            note(read(location, lambda source: preview_resolution(source, run, step_name, did, result, remaining))[2])
             return exit_codes.SUCCEEDED
         from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
 
@@ -209,7 +217,7 @@ def resolve(
 
         async def body(engine: Service) -> int:
             if not submitted:
-                run_id, path, intention = await preview_resolution(engine, run, step_name, did, result)
+                run_id, path, intention = await preview_resolution(engine, run, step_name, did, result, remaining)
                 await resolve_step(engine, run_id, path, did=did, result=result, reason=reason)
                 verbosity.announce([intention])  # only now, because the engine may reject it
                 submitted.append(run_id)
