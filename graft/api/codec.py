@@ -86,7 +86,7 @@ class Codec:
         if compiled is None:
             fields = self.shapes(record)
             compiled = self._cache[record] = _Compiled(
-                attrgetter(*(name for name, _ in fields)),
+                _tuple_getter([name for name, _ in fields]),
                 tuple((name, shape.pack, shape.unpack, shape.is_optional) for name, shape in fields),
                 _message_class(record),
             )
@@ -112,6 +112,11 @@ class Codec:
                 value = getattr(message, name)
                 values[name] = value if convert is None else convert(value)
         return record(**values)
+
+
+def _tuple_getter(names: list[str]) -> Callable[[Any], tuple[Any, ...]]:
+    """Return an `attrgetter` that returns a tuple even for fewer than two names."""
+    return attrgetter(*names) if len(names) > 1 else lambda record: tuple(getattr(record, name) for name in names)
 
 
 def _elementwise(convert: Convert | None) -> Convert | None:

@@ -2,11 +2,12 @@
 
 ::
 
-    wait for the standbys -> swap roles -> wait for the old voters' attempts -> wait for the last files
+    wait for the standbys -> swap roles -> wait for the old region's attempts -> wait for the last files
 
 The swap is one joint-consensus change that promotes the standbys and demotes the voters. The outgoing leader then hands
 over leadership, and its successor updates the scheduler (`scheduler_update`). Demoted members keep their leases, so
-their attempts finish normally.
+their attempts finish normally. Executor-only members are left for the operator to drain: they may be the only ones with
+some resource, and a failback could not tell an automatic drain from a deliberate one.
 
 No progress is stored: each action follows from the cluster's state, so a failover can be abandoned or repeated at any
 point. Promoting first and demoting later was rejected, because an interruption would leave a quorum that needs both
@@ -15,7 +16,7 @@ regions.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from attrs import frozen
 
@@ -35,6 +36,8 @@ class Participant:
         is_settled: Whether that role is final and known to the scheduler.
         attempts: The number of attempts that it runs.
         backlog: What it has yet to replicate, as a predicate such as "lacks 2 files". Empty if it has caught up.
+        is_registered: Whether it has reported its region, which a new member does only once it has the log.
+        is_drained: Whether an operator has drained it.
     """
 
     id: str
@@ -43,6 +46,9 @@ class Participant:
     is_settled: bool = True
     attempts: int = 0
     backlog: str = ""
+    is_registered: bool = True
+    is_live: bool = True
+    is_drained: bool = False
 
 
 @frozen
@@ -64,6 +70,8 @@ class Done:
 
 def next_action(regions: Collection[str], members: Sequence[Participant]) -> Wait | Swap | Done:
     """Return the next action that moves all votes to `regions`. Raises UsageError if that is impossible."""
+    if joining := [member.id for member in members if member.role == "standby" and not member.is_registered]:
+        return Wait(f"still joining as a standby: {', '.join(joining)}")  # or only part of its region would vote
     targets = select_targets(regions, members)
     if any(not member.is_settled for member in members):
         return Wait("a membership change is in progress")
@@ -76,14 +84,52 @@ def next_action(regions: Collection[str], members: Sequence[Participant]) -> Wai
             f"there is no standby in {', '.join(sorted(regions))}",
             hint="to move only the leader, use `graft member transfer`",
         )
+    voting = {member.region for member in targets if member.role == "voter"}
+    if not demoted and (added := set(regions) - voting):  # probably meant as `graft failover FROM TO`
+        raise UsageError(
+            f"this would keep every voter in {', '.join(sorted(voting))}, so it is not a failover",
+            hint=f"name only the destination ({', '.join(sorted(added))}), or add voters with `graft member promote`",
+        )
     if backlogs := [f"{member.id} {member.backlog}" for member in targets if member.backlog]:
         return Wait("; ".join(backlogs))
     if promoted:
         promotions = (MembershipChange("promote", id) for id in promoted)
         return Swap((*promotions, *(MembershipChange("demote", id, role="standby") for id in demoted)))
-    if busy := [member.id for member in members if member.role == "standby" and member.attempts]:
-        return Wait(f"steps are still running on {', '.join(busy)}")
+    return _wait_until_idle(select_sources(regions, members))
+
+
+def _wait_until_idle(sources: Sequence[Participant]) -> Wait | Done:
+    executors = (member for member in sources if member.role == "executor")
+    if active := [member.id for member in executors if member.is_live and not member.is_drained]:
+        return Wait(
+            f"the voters have moved, but steps can still start on {', '.join(active)}; "
+            "run `graft member drain` for each"
+        )
+    if busy := [member.id for member in sources if member.attempts]:
+        return Wait(f"the voters have moved, but steps are still running on {', '.join(busy)}")
     return Done()
+
+
+def select_sources(regions: Collection[str], members: Sequence[Participant]) -> list[Participant]:
+    """Return the members that may be stopped after the swap: the standbys, and the executors in their regions.
+
+    A member without a region could be in any of them.
+    """
+    old = {member.region for member in members if member.role == "standby"}
+    others = (member for member in members if member.region not in regions)
+    return [member for member in others if old and (member.region in old or not member.region or "" in old)]
+
+
+def summarize(regions: Collection[str], members: Sequence[Participant], stranded_steps: int) -> Iterator[str]:
+    """Yield the outcome of a finished failover, and then whatever still needs the operator's attention."""
+    voters = ", ".join(member.id for member in select_targets(regions, members))
+    yield f"failover complete: the voters are in {', '.join(sorted(set(regions)))} ({voters})"
+    if down := [member.id for member in select_sources(regions, members) if not member.is_live]:
+        yield f"down, so their latest step logs may not have been copied: {', '.join(down)}"
+    if drained := [member.id for member in members if member.region in regions and member.is_drained]:
+        yield f"accepting no steps until `graft member drain --undo`: {', '.join(drained)}"
+    if stranded_steps:
+        yield f"steps that no available member can run: {stranded_steps}"
 
 
 def select_targets(regions: Collection[str], members: Sequence[Participant]) -> list[Participant]:
@@ -105,9 +151,18 @@ def participants(configuration: Configuration, state: State) -> list[Participant
     members = []
     for peer in configuration.members:
         record = state.members.get(peer.id) or Member()
-        is_settled = not configuration.joint and record.standby == (peer.role == "standby")
-        attempts = len(state.attempts.get(peer.id, ()))
-        members.append(Participant(peer.id, peer.role, record.region, is_settled, attempts))
+        members.append(
+            Participant(
+                peer.id,
+                peer.role,
+                record.region,
+                is_settled=not configuration.joint and record.standby == (peer.role == "standby"),
+                attempts=len(state.attempts.get(peer.id, ())),
+                is_registered=bool(record.incarnation),
+                is_live=record.live,
+                is_drained=record.draining,
+            )
+        )
     return members
 
 

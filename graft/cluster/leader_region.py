@@ -29,10 +29,20 @@ def preferences(configuration: Configuration, members: Mapping[str, Member]) -> 
     return [members[id].leader_region if id in members else "" for id in voters]
 
 
-def preferred_region(configuration: Configuration, members: Mapping[str, Member]) -> str:
+def majority_preference(configuration: Configuration, members: Mapping[str, Member]) -> str:
     """Return the region that a majority of the voters prefer, or ""."""
     regions = preferences(configuration, members)
     return next((region for region in regions if 2 * regions.count(region) > len(regions)), "")
+
+
+def preferred_region(configuration: Configuration, members: Mapping[str, Member]) -> str:
+    """Return the majority's preference, or "" if that region has no voter, as after a failover."""
+    region = majority_preference(configuration, members)
+    return region if "voter" in roles_in(region, configuration, members) else ""
+
+
+def roles_in(region: str, configuration: Configuration, members: Mapping[str, Member]) -> set[str]:
+    return {peer.role for peer in configuration.members if peer.id in members and members[peer.id].region == region}
 
 
 class LeaderPreference:

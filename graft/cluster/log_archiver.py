@@ -57,6 +57,8 @@ class LogArchiver(MemberObserver):
         self._changed: dict[str, None] = {}  # run ids, oldest change first
         self._offsets: dict[int, dict[str, int] | None] = {}  # of live runs, by number
         self._origin = ""  # that `_offsets` belongs to
+        self._backlog: list[str] = []  # runs that were found on disk and have yet to join `_changed`
+        self._snapshots = -1  # the number installed when `_backlog` was listed
         self._errors = 0
         self._lock = trio.Lock()
         host.observers.append(self)
@@ -73,25 +75,25 @@ class LogArchiver(MemberObserver):
 
     async def run(self) -> None:
         """Archive until cancelled. Old runs join one batch at a time, so that they do not hold up new ones."""
-        backlog, snapshots = list[str](), -1
         while True:
             started_at = trio.current_time()
-            if snapshots != self._host.snapshots_installed:  # a snapshot skips events
-                snapshots = self._host.snapshots_installed
-                backlog = await trio.to_thread.run_sync(self._logs.run_ids)
+            if (snapshots := self._host.snapshots_installed) != self._snapshots:  # a snapshot skips events
+                self._backlog = await trio.to_thread.run_sync(self._logs.run_ids)
+                self._snapshots = snapshots
             if self._is_supported:
-                self._changed |= dict.fromkeys(backlog[-BATCH_RUNS:])
-                del backlog[-BATCH_RUNS:]
+                self._changed |= dict.fromkeys(self._backlog[-BATCH_RUNS:])
+                del self._backlog[-BATCH_RUNS:]
                 await self._archive_changed()
             idle_seconds = THROTTLE_FACTOR * (trio.current_time() - started_at)
             await trio.sleep(min(max(INTERVAL_SECONDS, idle_seconds), MAX_INTERVAL_SECONDS))
 
     async def flush(self) -> bool:
-        """Archive what the changed runs have logged. Stop and return False at the first error."""
+        """Archive what the changed runs have logged, stopping at the first error. Return whether no logs remain."""
+        has_backlog = bool(self._backlog) or self._snapshots != self._host.snapshots_installed
         errors = self._errors
         while self._is_supported and await self._archive_changed():
             pass
-        return self._errors == errors
+        return self._errors == errors and not has_backlog
 
     async def _archive_changed(self) -> bool:
         """Archive one chunk of each changed run. Return True if that worked and some have more."""

@@ -16,7 +16,7 @@ import trio
 
 from graft.api.blob_fetch import Fetch, fetch_all
 from graft.api.regions import RegionReport
-from graft.cluster.leader_region import preferences, preferred_region
+from graft.cluster.leader_region import majority_preference, preferences, preferred_region, roles_in
 from graft.cluster.member import ClusterMember
 from graft.cluster.region_loss import ReplicaHealth, Topology
 from graft.engine.commands import REGIONS_SINCE
@@ -125,9 +125,9 @@ def region_warnings(host: Host) -> Iterator[str]:
             f"regions and hourly costs are ignored before cluster version {REGIONS_SINCE}: "
             "upgrade all members, then run `graft member finalize-upgrade`"
         )
-    region = preferred_region(configuration, members)
+    region = majority_preference(configuration, members)
     if len(set(preferences(configuration, members))) > 1:
         outcome = f"the majority prefers {region}" if region else "no region has a majority"
         yield f"the voters disagree on `engine.leader_region`: {outcome}"
-    if region and not any(member.region == region for member in members.values()):
-        yield f"`engine.leader_region` is {region}, but no member has that `resources.region`"
+    if region and roles_in(region, configuration, members) <= {"executor"}:
+        yield f"`engine.leader_region` is {region}, but no voter has that `resources.region`"

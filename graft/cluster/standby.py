@@ -7,7 +7,7 @@ of the last report.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -17,9 +17,20 @@ from attrs import evolve, frozen
 
 from graft.api.blob_fetch import Fetch
 from graft.api.membership import FailoverProgress
-from graft.cluster.failover import Done, Participant, Swap, Wait, next_action, participants, select_targets
+from graft.cluster.failover import (
+    Done,
+    Participant,
+    Swap,
+    Wait,
+    next_action,
+    participants,
+    select_sources,
+    select_targets,
+    summarize,
+)
 from graft.cluster.member import ClusterMember
 from graft.cluster.mirror import Mirror
+from graft.errors import Rejected
 from graft.transport.rpc_messages import RpcRequest
 
 REPORT: Final = "standby_lag"
@@ -110,9 +121,13 @@ class Standbys:
         """Advance a failover for a few seconds. Raises UsageError, Rejected or NoQuorum."""
         deadline, names = trio.current_time() + PROGRESS_SECONDS, ", ".join(sorted(set(regions)))
         while True:
-            match await self._next_action(regions, allow_missing_files):
+            await self._member.runs.fresh()
+            state = self._member.host.engine.state
+            members = participants(self._member.configuration, state)
+            match await self._next_action(regions, members, allow_missing_files):
                 case Done():
-                    return FailoverProgress(True, f"failover complete: the voters are in {names}")
+                    stranded_steps = sum(map(len, state.placement.stranded.values()))
+                    return FailoverProgress(True, "; ".join(summarize(regions, members, stranded_steps)))
                 case Swap(changes):
                     if await self._member.changes.swap_roles(changes):
                         return FailoverProgress(False, f"promoted the standbys in {names}")
@@ -123,16 +138,15 @@ class Standbys:
                 return FailoverProgress(False, f"waiting: {reason}")
             await trio.sleep(POLL_SECONDS)
 
-    async def _next_action(self, regions: Collection[str], allow_missing_files: bool) -> Wait | Swap | Done:
-        """Read the state first and the backlogs second, so that they cover the output of every finished attempt."""
-        await self._member.runs.fresh()
-        state = self._member.host.engine.state
-        members = participants(self._member.configuration, state)
+    async def _next_action(
+        self, regions: Collection[str], members: Sequence[Participant], allow_missing_files: bool
+    ) -> Wait | Swap | Done:
+        """Query the backlogs after `members` was read, so that they cover the output of every finished attempt."""
         action = next_action(regions, members)
         if isinstance(action, Wait):
             return action
         if isinstance(action, Done):
-            live = [member for member in members if member.role == "standby" and state.members[member.id].live]
+            live = [member for member in select_sources(regions, members) if member.is_live]
             if problems := await self._call_all(live, FLUSH_LOGS, b""):
                 return Wait(f"step logs have not been replicated from {', '.join(sorted(problems))}")
         backlogs = await self._call_all(select_targets(regions, members), CATCH_UP, _encode(allow_missing_files))
@@ -163,7 +177,11 @@ class Standbys:
             self._rpc.reply(request, refused="busy")
 
     async def _flush(self, request: RpcRequest) -> None:
-        self._rpc.reply(request, refused="" if await self._flush_logs() else "failed")
+        is_flushed = False
+        with suppress(Rejected):
+            await self._member.runs.fresh()  # the archiver learns of an attempt's last output by applying its end
+            is_flushed = await self._flush_logs()
+        self._rpc.reply(request, refused="" if is_flushed else "failed")
 
     async def _catch_up(self, request: RpcRequest) -> None:
         """Reply once this member holds every write and file that was acknowledged before the request."""

@@ -25,7 +25,7 @@ PLAN = plan_of('graft = 1\nname = "x"\n[nodes.a]\nvalue = 1\n')
 CAUSE = ErrorRecord("exit.2", "it ended with 2", "detail", "pick[0]/b", 3)
 ERROR = ErrorRecord("python.Boom", "boom", "it went wrong", "pick", 2, (CAUSE,))
 VALUES: dict[Any, Any] = {
-    str: "ü",
+    str: "über",  # a single character could pass for a tuple of one field
     int: (1 << 64) - 1,
     float: 1.5,
     bool: True,

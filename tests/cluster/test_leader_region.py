@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from attrs import evolve
 
-from graft.cluster.leader_region import BACKOFF_RESET, LeaderPreference
+from graft.cluster.leader_region import BACKOFF_RESET, LeaderPreference, preferred_region
 from graft.cluster.region_survey import region_warnings
 from graft.engine.records import Member
 from graft.raft.records import Configuration, RaftMember
@@ -102,6 +102,12 @@ def test_failed_transfers_alternate_and_back_off_until_a_quiet_period():
     assert list(leader.run(6)) == [leader.now - 1]
 
 
+@pytest.mark.parametrize(("role", "expected"), [("voter", "east"), ("standby", ""), ("executor", "")])
+def test_only_a_region_with_a_voter_is_preferred(role, expected):
+    members = {id: Member(id=id, region=region, leader_region="east") for id, region in REGIONS.items()}
+    assert preferred_region(Configuration((RaftMember("a", 1, role), *VOTERS[1:])), members) == expected
+
+
 async def start_preferring(cluster, *preferences):
     for node, region in zip(cluster.nodes.values(), preferences, strict=True):
         node.offer = evolve(node.offer, region=REGIONS[node.id], leader_region=region, hourly_cost=5)
@@ -122,7 +128,7 @@ async def test_leadership_returns_after_an_outage(tmp_path):
 async def test_misspelled_region_is_reported(tmp_path):
     async with open_cluster(tmp_path, "a", start=False) as cluster:
         await start_preferring(cluster, "eats")
-        expected = ["`engine.leader_region` is eats, but no member has that `resources.region`"]
+        expected = ["`engine.leader_region` is eats, but no voter has that `resources.region`"]
         await until(lambda: list(region_warnings(cluster["a"].member.host)) == expected)
 
 

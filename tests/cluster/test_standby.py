@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 
 import pytest
 import trio
@@ -10,11 +10,13 @@ from attrs import evolve
 
 from graft.blobs import BlobDirectory
 from graft.cluster import mirror, standby
-from graft.cluster.failover import Done, Participant, Wait, next_action
+from graft.cluster.failover import Done, Participant, Wait, next_action, summarize
 from graft.cluster.lease_times import LeaseTimes
+from graft.cluster.log_archiver import LogArchiver
 from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import Rejected, UsageError
 from graft.maintenance import store_space
+from graft.worker.logs.store import LogStore
 from tests.cluster.members import CONFIG, open_cluster
 from tests.support.waiting import until
 
@@ -121,6 +123,53 @@ async def test_failover_drains_steps_survives_a_restart_and_can_be_reversed(tmp_
         assert len(files(a)) == len(files(b)) == 2
 
 
+async def test_failover_waits_for_the_steps_and_logs_of_an_executor_in_the_old_region(tmp_path, monkeypatch):
+    async with primary(tmp_path) as cluster:
+        a, b, x = cluster["a"], await add_standby(cluster), cluster.add("x")
+        x.offer = evolve(x.offer, region="east")
+        await x.start()
+        await a.member.changes.join("x", x.member.incarnation, "executor", "x:1")
+        await wait_registered(x)
+        await a.member.changes.drain("a")
+        gate = trio.Path(tmp_path / "gate")
+        await cluster.start(MAKE.format(f"until [ -e {gate} ]; do sleep 0.05; done"), a)
+        await until(lambda: x.member.host.running)
+        await advance(b, "west", "steps can still start on x")
+        await b.member.changes.drain("x")
+        await advance(b, "west", "steps are still running on x")
+        flushed = trio.Path(tmp_path / "flushed")
+        monkeypatch.setattr(x.standbys, "_flush_logs", flushed.exists)
+        await gate.touch()
+        await advance(b, "west", "step logs have not been replicated from x")
+        await flushed.touch()
+        await advance(b, "west")
+        assert len(files(b)) == 1
+
+
+async def test_failover_waits_for_a_standby_whose_region_is_not_known_yet(tmp_path):
+    async with primary(tmp_path) as cluster:
+        a = cluster["a"]
+        await add_standby(cluster)
+        await a.member.changes.join("c", 1, "standby", "c:1")
+        await advance(a, "west", "still joining as a standby: c")
+        assert roles(a)["a"] == "voter"
+
+
+async def test_logs_are_not_flushed_until_those_from_before_a_restart_are(tmp_path):
+    async with primary(tmp_path) as cluster, trio.open_nursery() as nursery:
+        a, view = cluster["a"], cluster["a"].member.host.view
+        run_id = await make_file(cluster, a)
+        a.member.host.environment = evolve(a.member.host.environment, log_directory=tmp_path / "logs")
+        with closing(LogStore(tmp_path / "logs").open_writer(run_id, "make", 1)) as log:
+            log.note("hello")
+        archiver = LogArchiver(a.member.host, replicate=None)  # short logs are stored inline
+        assert not await archiver.flush()
+        nursery.start_soon(archiver.run)
+        await until(archiver.flush)
+        assert view.log_chunks(view.run_no(run_id))
+        nursery.cancel_scope.cancel()
+
+
 async def test_busy_leader_hands_over_without_an_election_timeout(tmp_path):
     times, config = LeaseTimes(lease=10, grace=1), evolve(CONFIG, election_timeout_seconds=3600.0)
     async with open_cluster(tmp_path, "a", files=tmp_path / "files", times=times, config=config) as cluster:
@@ -199,6 +248,11 @@ def test_failover_requires_a_standby_region(regions):
         next_action(regions, MEMBERS)
 
 
+def test_naming_both_the_source_and_the_destination_is_rejected():
+    with pytest.raises(UsageError, match="keep every voter in north"):
+        next_action(["north", "west"], MEMBERS[1:])
+
+
 def test_voters_in_named_regions_keep_their_votes():
     assert next_action(["east", "north"], MEMBERS) == Done()
     changes = next_action(["west", "north"], MEMBERS).changes
@@ -207,3 +261,28 @@ def test_voters_in_named_regions_keep_their_votes():
 
 def test_failover_waits_for_a_learner_that_would_vote_in_the_old_region():
     assert isinstance(next_action(["west"], [*MEMBERS, Participant("d", "learner", "east")]), Wait)
+
+
+@pytest.mark.parametrize(
+    ("old_region", "executor_region", "expected"),
+    [("east", "east", Wait), ("east", "", Wait), ("", "north", Wait), ("east", "north", Done), ("", "west", Done)],
+)
+def test_only_executors_that_may_be_in_the_old_region_must_be_drained(old_region, executor_region, expected):
+    members = [Participant("a", "standby", old_region), Participant("b", "voter", "west")]
+    assert isinstance(next_action(["west"], [*members, Participant("x", "executor", executor_region)]), expected)
+
+
+def test_summary_names_what_needs_attention():
+    members = [
+        Participant("a", "standby", "east"),
+        Participant("b", "voter", "west"),
+        Participant("x", "executor", "east", is_live=False),
+        Participant("y", "executor", "west", is_drained=True),
+    ]
+    assert next_action(["west"], members) == Done()
+    assert list(summarize(["west"], members, stranded_steps=2)) == [
+        "failover complete: the voters are in west (b)",
+        "down, so their latest step logs may not have been copied: x",
+        "accepting no steps until `graft member drain --undo`: y",
+        "steps that no available member can run: 2",
+    ]

@@ -99,7 +99,7 @@ def test_generated_plans_survive_region_faults():
     ("change", "message"),
     [
         (NO_HOLD, "repeats an effect"),
-        (("engine.hooks:_begin", "suspects.is_suspect(s, caller)", "False"), "repeats an effect"),
+        (("engine.hooks:begin", "suspects.is_suspect(s, caller)", "False"), "repeats an effect"),
         (("engine.failover:_suspect_run", "1 << suspects.FAILOVER_SHIFT", "1"), "does not fence"),
         (("engine.failover:_begin", "sorted(s.schedules.items())", "()"), "is not paused"),
         (("engine.members:set_standbys", "member.id in command.standbys", "False"), "runs on a standby"),
@@ -153,7 +153,7 @@ def test_a_planned_failover_lets_running_steps_finish():
     text = f"{ORDER}[sim.mock.pay]\nlatency = '5s'"
     result = inject(text, "failover", moment=4, unattended=True)
     assert (result.status, rules(result), result.repeated) == ("succeeded", [], ())
-    with bug("cluster.failover:next_action", "and member.attempts", "and False"):
+    with bug("cluster.failover:_wait_until_idle", "if member.attempts", "if False"):
         assert rules(inject(text, "failover", moment=4, unattended=True)) == ["no_end"]
 
 
