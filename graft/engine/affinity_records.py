@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import Literal, NamedTuple, Protocol
 
-if TYPE_CHECKING:
-    from graft.engine.records import Member
+
+class Located(Protocol):
+    """The fields of a member that affinity rules depend on."""
+
+    id: str
+    zone: str
 
 
 class Constraint(NamedTuple):
@@ -15,7 +19,7 @@ class Constraint(NamedTuple):
     value: str
     anchor: str
 
-    def admits(self, member: Member) -> bool:
+    def admits(self, member: Located) -> bool:
         if self.kind == "zone":
             return member.zone == self.value
         return self.kind != "unknown" and (member.id == self.value) == (self.kind == "same_as")
@@ -35,7 +39,7 @@ class Spread(NamedTuple):
     name: str
     over: str
 
-    def domain_of(self, member: Member) -> str:
+    def domain_of(self, member: Located) -> str:
         return member.zone if self.over == "zones" else member.id
 
     def describe(self) -> str:

@@ -6,19 +6,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Literal, NamedTuple
 
-if TYPE_CHECKING:
-    from graft.plan.records import Node, Plan
-
-
-class AffinityRule(NamedTuple):
-    """One rule of a node. `target` is the anchor's name, or "members" or "zones" for `spread`."""
-
-    kind: Literal["same_as", "apart_from", "spread"]
-    target: str
-    is_required: bool = True
-    group: str = ""  # sibling nodes with the same group are spread together
+from graft.plan.records import Node, Plan
 
 
 def anchor_names(plan: Plan) -> frozenset[str] | None:

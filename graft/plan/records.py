@@ -7,13 +7,12 @@ a single `"dict"` tree. Durations are integer milliseconds and sizes are integer
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from attrs import field, frozen
 
 from graft.namespaces import DEFAULT_NAMESPACE, qualify
 from graft.plan.actions import Action
-from graft.plan.affinity import AffinityRule
 from graft.plan.amounts import Amounts
 from graft.plan.caching import Cache
 from graft.plan.error_types import GROUP
@@ -105,6 +104,15 @@ class Repeat:
 
 
 Layer = Literal["map", "loop"]
+
+
+class AffinityRule(NamedTuple):
+    """An affinity rule of a node. `target` is the anchor's name, or "members" or "zones" for `spread`."""
+
+    kind: Literal["same_as", "apart_from", "spread"]
+    target: str
+    is_required: bool = True
+    group: str = ""  # sibling nodes with the same group are spread together
 
 
 @frozen

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from graft.plan.actions import TASK_KINDS
-from graft.plan.affinity import AffinityRule
 from graft.plan.executors import LOCAL_EXECUTORS
+from graft.plan.records import AffinityRule
 from graft_dsl.checks.dependencies import resolve_node
 from graft_dsl.declarations import BROKEN, BlockDecl, FlowDecl, NodeDecl
 from graft_dsl.grammar.affinity import written_rules

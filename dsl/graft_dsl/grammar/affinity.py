@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from graft.plan.affinity import AffinityRule
+from graft.plan.records import AffinityRule
 from graft_dsl.grammar.shapes import Fields, KeySpec, ListOf, Name, OneOf
 
 _RULES = {

@@ -17,7 +17,7 @@ from graft.engine.graph import QueueLine
 from graft.engine.records import NONE, Scope, Step
 from graft.engine.scheduler.placement import Eligibility
 from graft.engine.state import State
-from graft.plan.affinity import AffinityRule
+from graft.plan.records import AffinityRule
 
 
 def bind(s: State, step: Step) -> None:

@@ -11,7 +11,7 @@ from graft.engine.records import Member, Scope, Step, decode_record
 from graft.engine.scheduler.placement import unmet_requirements
 from graft.engine.state import State
 from graft.ids import StepKey
-from graft.plan.affinity import AffinityRule
+from graft.plan.records import AffinityRule
 
 
 class AffinityModel:

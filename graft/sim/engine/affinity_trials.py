@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from graft.plan import Node, Plan
-from graft.plan.affinity import AffinityRule
+from graft.plan.records import AffinityRule
 from graft.sim.engine.trial import Trial, draw
 from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix, stream
