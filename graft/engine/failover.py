@@ -57,11 +57,17 @@ def _suspect_run(s: State, run: int) -> None:
 
 def _pause_if_undoable(s: State, run: Run) -> None:
     """Pause a run that could otherwise succeed although the old primary has compensated it."""
-    finished = (step for step in s.steps_of_run(run.no) if step.status == "succeeded")
-    if run.status == "running" and any(s.node_of(step).undo is not None for step in finished):
+    if run.status == "running" and any(_is_undoable(s, step) for step in s.steps_of_run(run.no)):
         if run.paused:
             pause.unpause(s, run)  # some pauses end automatically
         pause.pause(s, run, PERSON, PERSON, note=suspects.MAY_BE_UNDONE)
+
+
+def _is_undoable(s: State, step: Step) -> bool:
+    """Return whether a step succeeded and can still be undone. Only then is it in every replica's memory."""
+    scope = s.scopes.get((step.run, step.scope))
+    is_retained = scope is not None and s.may_be_undone(scope, step)
+    return is_retained and step.status == "succeeded" and s.node_of(step).undo is not None
 
 
 def _suspect_step(s: State, step: Step) -> None:

@@ -88,7 +88,7 @@ def test_planted_raft_bugs_are_found(change, first, rule):
 
 def test_generated_plans_survive_region_faults():
     fired = Counter()
-    for seed in range(60):
+    for seed in (*range(60), 363, 686):  # the last two fail over with evicted scopes
         result = run_trial(engine_regions.draw_regional(seed))
         assert not result.rule, f"python -m graft.sim --engine --regions --shrink {seed}\n{result.text}"
         fired += result.fired
@@ -174,6 +174,14 @@ def test_a_check_replaces_the_operator_after_a_forced_failover():
 def test_operators_resolve_any_number_of_suspect_steps():
     result = inject(f"{ORDER}for_each = {list(range(25))}", "forced_failover", members=1)
     assert (result.status, rules(result), len(result.helped)) == ("succeeded", [], 25)
+
+
+def test_a_run_that_the_old_primary_compensated_does_not_succeed():
+    text = f"{ORDER}undo.run = './refund'\n[nodes.ship]\nneeds = ['pay']\nrun = 's'\n[sim.mock.ship]\nlatency = '1s'"
+    flow, failover = simulator(text, "forced_failover"), Fault("forced_failover", 300_000, 2 * SECOND, 0, "1", 7)
+    assert flow.replay(FlowTrial(0, (failover,))).status == "succeeded"
+    result = flow.replay(FlowTrial(0, (failover, Fault("step_error", name="2", step="ship", times=1))))
+    assert (result.status, rules(result)) == ("cancelled", [])
 
 
 def test_a_lost_approval_is_given_again():

@@ -14,8 +14,9 @@ from attrs import evolve
 
 from graft import raft
 from graft.cluster.failover import Done, Swap, participants, scheduler_update
-from graft.engine.commands import UnpauseRun
+from graft.engine.commands import CancelRun, UnpauseRun
 from graft.engine.failover_commands import ForceFailover
+from graft.engine.records import NONE, Run
 from graft.engine.standby_commands import SetStandbys
 from graft.engine.suspects import MAY_BE_UNDONE
 from graft.errors import UsageError
@@ -27,6 +28,7 @@ from graft.sim.flow.cluster import ClusterSetup
 from graft.sim.flow.faults import DOWN, FaultTarget, find_victim, restart
 from graft.sim.flow.interfaces import FlowMember
 from graft.sim.flow.process import FlowProcess
+from graft.sim.flow.runs import display_run
 from graft.sim.network import both_ways
 from graft.sim.rng import SplitMix
 
@@ -186,12 +188,18 @@ class RegionFaults:
         offline = cluster.processes[best.id] = _OfflineProcess(cluster, best.id, best.store.crash(), rng)
         offline.recover(raft.Configuration(members))
         self._world.rewind(offline)
-        paused = [run.no for run in offline.orchestrator.engine.state.live_runs() if run.pause_note == MAY_BE_UNDONE]
+        paused = [run for run in offline.orchestrator.engine.state.live_runs() if run.pause_note == MAY_BE_UNDONE]
         cluster.power_off(offline)
         for process in running:
             cluster.restart(process.id)
-        for run in paused:  # the operator reviews them
-            cluster.submit(UnpauseRun(run), lambda applied: None)
+        for run in paused:
+            self._review(run)
+
+    def _review(self, run: Run) -> None:
+        """Resume a run that the failover paused, or cancel it if the old primary has undone any of its steps."""
+        is_undone = any(effect.undoes and effect.run == run.id for effect in self._world.steps.effects.all)
+        self._world.log(f"an operator {'cancels' if is_undone else 'resumes'} the paused `{display_run(run.id)}`")
+        self._cluster.submit(CancelRun(run.no, NONE, NONE) if is_undone else UnpauseRun(run.no), lambda applied: None)
 
     def _most_complete(self, members: list[str]) -> FlowProcess:
         processes = map(self._process, members)
