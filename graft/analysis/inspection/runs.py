@@ -51,6 +51,7 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
         parent=view.run_id.rpartition(HOOK_MARK)[0] or None,
         hooks=tuple(RunLink(hook.run_id, hook.name, hook.condition) for hook in view.hooks),
         last_event=outline.seq,
+        cost=view.cost,
     )
 
 

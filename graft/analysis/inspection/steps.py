@@ -74,6 +74,8 @@ async def read_step(reader: RunReader, run_id: str, path: str, at: int | None = 
         artifacts=() if latest is None else current.outline.artifacts,
         causes=tuple(causes),
         progress=await _progress(reader, tree, step) if at is None else "",
+        cost=0.0 if latest is None else latest.cost,
+        placement="" if latest is None else latest.placement,
     )
 
 

@@ -296,6 +296,7 @@ def test_empty_cluster_from_sign_in_to_a_lost_quorum(tmp_path, page):
         members = page.get_by_role("table", name="Members")
         expect(members.get_by_text("Live")).to_have_count(3)
         expect(members.locator(".badge", has_text="Leader")).to_have_count(1)
+        expect(page.locator("main")).not_to_contain_text(re.compile("Region|Standby|cost"))
         check_accessibility(page)
         cluster.kill("b")
         cluster.kill("c")

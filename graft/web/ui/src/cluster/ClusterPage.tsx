@@ -3,8 +3,10 @@ import { Crown, Laptop } from "lucide-react";
 import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
 import { Async, Badge, Card, type Column, Empty, Notice, Page, Stats, Table } from "../components";
-import { formatBytes, formatCount, humanize } from "../lib/format";
+import { formatBytes, formatCost, formatCount, humanize } from "../lib/format";
+import { Regions } from "./Regions";
 import { Resources } from "./Resources";
+import { Standbys } from "./Standbys";
 import { Usage } from "./Usage";
 
 type Member = Schemas["ClusterMember"];
@@ -19,7 +21,9 @@ function slots({ used, slots }: Member) {
   return <Usage used={used["*"] ?? Object.values(used).reduce((sum, count) => sum + count, 0)} limit={slots["*"]} />;
 }
 
-const MEMBERS: Column<Member>[] = [
+const hasRegions = (members: Member[]) => members.some(({ region }) => region);
+
+const memberColumns = (members: Member[]): (Column<Member> | false)[] => [
   {
     title: "Member",
     cell: ({ id, is_leader }) => (
@@ -36,6 +40,7 @@ const MEMBERS: Column<Member>[] = [
   },
   { title: "Health", cell: health },
   { title: "Role", cell: ({ role }) => humanize(role) },
+  hasRegions(members) && { title: "Region", className: "truncate", cell: ({ region }) => region || "–" },
   { title: "Address", className: "muted", cell: ({ address }) => <code>{address}</code> },
   { title: "Slots in use", cell: slots },
   {
@@ -49,6 +54,11 @@ const MEMBERS: Column<Member>[] = [
         ))}
       </div>
     ),
+  },
+  members.some(({ hourly_cost }) => hourly_cost) && {
+    title: "Hourly cost",
+    className: "end numeric",
+    cell: ({ hourly_cost }) => (hourly_cost ? formatCost(hourly_cost) : "–"),
   },
   { title: "Lag (entries)", className: "end numeric", cell: ({ lag }) => (lag === null ? "–" : formatCount(lag)) },
 ];
@@ -83,8 +93,10 @@ function Members({ status, members }: { status: Schemas["ClusterHealth"]; member
           </span>
         }
       >
-        <Table label="Members" rows={members} rowKey={({ id }) => id} columns={MEMBERS} />
+        <Table label="Members" rows={members} rowKey={({ id }) => id} columns={memberColumns(members)} />
       </Card>
+      <Standbys members={members} />
+      {status.has_quorum && hasRegions(members) && <Regions members={members} />}
     </>
   );
 }

@@ -26,3 +26,8 @@ export function Code({ children }: { children: string }) {
 export function Json({ value }: { value: unknown }) {
   return <Code>{JSON.stringify(value ?? null, null, 2)}</Code>;
 }
+
+/** A message from the engine, in which backticks mark code. */
+export function Message({ text }: { text: string }) {
+  return text.split(/`([^`\n]+)`/).map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
+}

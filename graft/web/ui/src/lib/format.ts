@@ -25,6 +25,15 @@ export const formatTime = (timestamp: number) => DATE_TIME.format(timestamp);
 
 export const formatCount = (count: number) => count.toLocaleString("en");
 
+/** Format a cost without a currency: with two decimals, or up to three significant digits if it is below 1. */
+export function formatCost(cost: number): string {
+  const decimals = cost > 0 ? 2 - Math.floor(Math.log10(cost)) : 2;
+  return cost.toLocaleString("en", {
+    minimumFractionDigits: 2,
+    maximumFractionDigits: Math.min(20, Math.max(2, decimals)),
+  });
+}
+
 export const plural = (count: number, noun: string) => `${formatCount(count)} ${noun}${count === 1 ? "" : "s"}`;
 
 export function formatBytes(bytes: number): string {

@@ -1,8 +1,8 @@
 import { useQuery } from "@tanstack/react-query";
 import { api, type Schemas, unwrap } from "../api/client";
-import { Async, StatusBadge, toneOf } from "../components";
+import { Async, Message, StatusBadge, toneOf } from "../components";
 import { formatDuration, humanize } from "../lib/format";
-import { Causes, Message, Section, StepLink } from "./parts";
+import { Causes, Section, StepLink } from "./parts";
 import { forRun, liveKey, type Run } from "./resources";
 
 function Share({ ms, totalMs }: { ms: number; totalMs: number }) {

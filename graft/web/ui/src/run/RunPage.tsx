@@ -2,9 +2,10 @@ import type { ComponentType } from "react";
 import { Link } from "react-router";
 import { Async, CopyButton, Duration, Page, StatusBadge, Tabs, Time } from "../components";
 import { ErrorBoundary } from "../layout/ErrorBoundary";
-import { formatDuration } from "../lib/format";
+import { formatCost, formatDuration } from "../lib/format";
 import { flowUrl, runUrl } from "../lib/urls";
 import { RunActions } from "./actions/RunActions";
+import { Anomalies, AssessmentContext, TimeRemaining, useAssessment } from "./Assessment";
 import { Attention } from "./Attention";
 import { DetailsView } from "./DetailsView";
 import { EventsView } from "./EventsView";
@@ -45,6 +46,13 @@ function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
           Running for <Duration start={receivedAt - run.took_ms} />
         </span>
       )}
+      {run.status === "running" && <TimeRemaining />}
+      {run.cost > 0 && (
+        <span>
+          Cost {formatCost(run.cost)}
+          {!run.ended_at && " so far"}
+        </span>
+      )}
       {run.generation > 1 && <span>Generation {run.generation}</span>}
       {run.parent && (
         <span>
@@ -63,44 +71,48 @@ export function RunPage() {
   const { runId, view, step, go } = useRunLocation();
   const query = useLiveRun(runId);
   const run = query.data;
+  const assessment = useAssessment(runId, run);
   const View = COMPONENTS[view];
   return (
     <div className="run-page">
-      <Page
-        wide
-        title={runId}
-        badge={
-          run && (
-            <>
-              <CopyButton text={runId} label="Copy run ID" />
-              <span role="status" aria-label="Run status">
-                <StatusBadge status={run.status} />
-              </span>
-            </>
-          )
-        }
-        subtitle={run && <Summary run={run} receivedAt={query.dataUpdatedAt} />}
-        actions={run && <RunActions run={run} />}
-      >
-        <Async query={query}>
-          {(loaded) => (
-            <>
-              <Attention run={loaded} />
-              <div className="run-workspace">
-                <div className="run-view card">
-                  <Tabs label="Views of the run" tabs={VIEWS} value={view} onChange={(id) => go({ view: id })} />
-                  <div className="run-pane" role="tabpanel" aria-label={VIEWS.find(({ id }) => id === view)?.label}>
-                    <ErrorBoundary key={view}>
-                      <View run={loaded} />
-                    </ErrorBoundary>
+      <AssessmentContext value={assessment}>
+        <Page
+          wide
+          title={runId}
+          badge={
+            run && (
+              <>
+                <CopyButton text={runId} label="Copy run ID" />
+                <span role="status" aria-label="Run status">
+                  <StatusBadge status={run.status} />
+                </span>
+              </>
+            )
+          }
+          subtitle={run && <Summary run={run} receivedAt={query.dataUpdatedAt} />}
+          actions={run && <RunActions run={run} />}
+        >
+          <Async query={query}>
+            {(loaded) => (
+              <>
+                <Attention run={loaded} />
+                <Anomalies />
+                <div className="run-workspace">
+                  <div className="run-view card">
+                    <Tabs label="Views of the run" tabs={VIEWS} value={view} onChange={(id) => go({ view: id })} />
+                    <div className="run-pane" role="tabpanel" aria-label={VIEWS.find(({ id }) => id === view)?.label}>
+                      <ErrorBoundary key={view}>
+                        <View run={loaded} />
+                      </ErrorBoundary>
+                    </div>
                   </div>
+                  {step && <StepPanel run={loaded} />}
                 </div>
-                {step && <StepPanel run={loaded} />}
-              </div>
-            </>
-          )}
-        </Async>
-      </Page>
+              </>
+            )}
+          </Async>
+        </Page>
+      </AssessmentContext>
     </div>
   );
 }

@@ -4,7 +4,7 @@ import { ChevronRight } from "lucide-react";
 import { Fragment, type ReactNode } from "react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
-import { Code, Duration, Facts, Json, Time, toneOf } from "../components";
+import { Code, Duration, Facts, Json, Message, Time, toneOf } from "../components";
 import { formatCount, formatTime } from "../lib/format";
 import { lineage, useRunLocation } from "./location";
 
@@ -72,11 +72,6 @@ function Value({ value }: { value: unknown }) {
 export function Values({ values }: { values: Record<string, unknown> }) {
   const entries = Object.entries(values).map(([name, value]) => [name, <Value key={name} value={value} />]);
   return entries.length ? <Facts items={Object.fromEntries(entries)} /> : <p className="muted">None</p>;
-}
-
-/** A message from the engine, in which backticks mark code. */
-export function Message({ text }: { text: string }) {
-  return text.split(/`([^`\n]+)`/).map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
 }
 
 export function Causes({ causes }: { causes: readonly Schemas["Cause"][] }) {

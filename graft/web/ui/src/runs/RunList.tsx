@@ -5,7 +5,7 @@ import type { Schemas } from "../api/client";
 import { hasStatus } from "../api/errors";
 import { useCanWrite } from "../api/session";
 import { Async, Button, Card, Empty, Notice, StatusBadge, Table, Time } from "../components";
-import { formatDuration, plural } from "../lib/format";
+import { formatCost, formatDuration, plural } from "../lib/format";
 import { useDebounced } from "../lib/search";
 import { flowUrl, runUrl } from "../lib/urls";
 import { BulkActions } from "./BulkActions";
@@ -74,6 +74,11 @@ function RunTable({ runs, selected, onSelect, showFlow }: TableProps) {
         },
         { title: "Started", className: "end muted", cell: (run) => <Time at={run.started_at} /> },
         { title: "Duration", className: "end numeric wide-only", cell: (run) => formatDuration(run.took_ms) },
+        runs.some((run) => run.cost) && {
+          title: "Cost",
+          className: "end numeric wide-only",
+          cell: (run) => (run.cost ? formatCost(run.cost) : "–"),
+        },
       ]}
     />
   );

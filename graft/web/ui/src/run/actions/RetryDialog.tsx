@@ -1,8 +1,8 @@
 import { useQuery } from "@tanstack/react-query";
 import { api, unwrap } from "../../api/client";
-import { ActionDialog, Loading, Notice, type Tone } from "../../components";
+import { ActionDialog, Loading, Message, Notice, type Tone } from "../../components";
 import { formatCount } from "../../lib/format";
-import { Message } from "../parts";
+import {} from "../parts";
 import { forRun } from "../resources";
 import "./actions.css";
 import { type DialogProps, readReason, ReasonField, useRunRequest } from "./forms";

@@ -3,6 +3,7 @@ import { ChevronsDownUp, ChevronsUpDown, Undo2 } from "lucide-react";
 import { Link } from "react-router";
 import { Button, StatusIcon, toneOf } from "../../components";
 import { humanize, plural } from "../../lib/format";
+import { AnomalyIcon } from "../Assessment";
 import { useRunLocation } from "../location";
 import { CountsBar, StepDuration, sum } from "../parts";
 import { hasItems, type Step } from "../resources";
@@ -41,6 +42,7 @@ export function StepBox({ data: { step, isOpen, onToggle } }: NodeProps<StepBoxN
         <span className="row">
           {step.is_undone ? <Undo2 className="muted" /> : <StatusIcon status={step.status} />}
           <strong className="truncate">{step.name}</strong>
+          <AnomalyIcon path={step.path} />
         </span>
         <span className="graph-caption row muted">
           <span className="truncate">{caption(step)}</span>

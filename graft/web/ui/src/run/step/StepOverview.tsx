@@ -1,7 +1,7 @@
 import { Download } from "lucide-react";
 import type { Schemas } from "../../api/client";
-import { Code, Duration, Facts, Json, StatusIcon, Time } from "../../components";
-import { formatTime } from "../../lib/format";
+import { Code, Duration, Facts, Json, Message, StatusIcon, Time } from "../../components";
+import { formatCost, formatTime } from "../../lib/format";
 import { Artifacts } from "../Artifacts";
 import { ErrorTree } from "../Errors";
 import { useRunLocation } from "../location";
@@ -84,6 +84,8 @@ export function StepOverview({ detail }: Props) {
           Progress: detail.progress,
           Started: step.started_at && formatTime(step.started_at),
           Due: step.due_at && <Time at={step.due_at} />,
+          Placement: detail.placement && <Message text={detail.placement} />,
+          Cost: detail.cost > 0 && formatCost(detail.cost),
         }}
       />
       {(hasInputs || hasUnknownInputs) && (
