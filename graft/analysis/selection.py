@@ -28,6 +28,7 @@ from graft.analysis.reused_types import check_reused_types
 from graft.analysis.suggestions import closest
 from graft.errors import UsageError
 from graft.plan import Action, Block, Node, Plan
+from graft.plan.affinity import required_anchors
 from graft.statuses import BAD
 
 if TYPE_CHECKING:
@@ -126,6 +127,22 @@ async def select(
         tuple(sorted(undone)),
         warnings,
     )
+
+
+def check_anchors(selection: Selection) -> None:
+    """Raise UsageError if a selected node has a required affinity rule about a reused one, whose member is unknown."""
+    block, found = selection.plan.root, set[str]()
+    others = {node.name: node for node in block.nodes if node.name in selection.given}
+    waiting = [node for node in block.nodes if node.name in selection.run] + list(block.finals)
+    for node in waiting:  # an anchor may have an anchor of its own
+        names = others.keys() & set(required_anchors(selection.plan, node))
+        found |= names
+        waiting += map(others.pop, names)
+    if anchors := sorted(found, key=lambda name: (-len(downstream_nodes(block, name)), name)):  # upstream first
+        raise UsageError(
+            f"{', '.join(anchors)} must run too, because a required `affinity` cannot refer to a reused result",
+            hint=f"start with --from {anchors[0]} or earlier, or use `graft retry RUN --from NODE` on the original run",
+        )
 
 
 def _has_keys(block: Block, path: str) -> bool:

@@ -1,4 +1,4 @@
-"""Detection of steps that no member can run, for lack of labels or machine resources."""
+"""Detection of steps that no member can run, for lack of labels, machine resources or a second member."""
 
 from __future__ import annotations
 
@@ -32,6 +32,8 @@ def unschedulable_nodes(plan: Plan, members: Sequence[MemberCapacity]) -> dict[s
             if not any(_can_run(member, node) for member in members):
                 required = (label_text(node.runs_on), render_amounts(node.resources))
                 requirements[node.name] = " and ".join(filter(None, required))
+            elif len(members) == 1 and any(rule.is_required and rule.kind == "apart_from" for rule in node.affinity):
+                requirements[node.name] = "a peer, which `apart_from` requires unless it is in `prefer`"
     return {name: required for name, required in requirements.items() if required}
 
 

@@ -26,7 +26,7 @@ class Constraint(NamedTuple):
 
     def describe(self) -> str:
         if self.kind == "unknown":
-            return f"to know where `{self.anchor}` ran, but its result is not from an attempt of this run"
+            return f"to know where `{self.anchor}` ran"
         prefix = {"same_as": "member", "apart_from": "a member other than", "zone": "zone"}[self.kind]
         return f"{prefix} {self.value}, where `{self.anchor}` ran"
 
@@ -52,8 +52,13 @@ class Rules(NamedTuple):
     constraints: tuple[Constraint, ...] = ()
     spreads: tuple[Spread, ...] = ()
 
+    def admits(self, member: Located) -> bool:
+        return all(constraint.admits(member) for constraint in self.constraints)
+
     def describe(self) -> str:
-        return " and ".join([rule.describe() for rule in self.constraints] + [rule.describe() for rule in self.spreads])
+        return ", and ".join(
+            [rule.describe() for rule in self.constraints] + [rule.describe() for rule in self.spreads]
+        )
 
 
 class Binding(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from graft.engine import steps
+from graft.engine import steps, unplaceable
 from graft.engine.graph import (
     QueueLine,
 )
@@ -120,9 +120,12 @@ def _place(s: State, line: QueueLine, key: StepKey) -> None:
     choice = s.placement.choice(line.requirements, s.members, s.meta.config)
     if not choice.is_placeable:
         for queued in s.queue.steps_in(line):
-            s.leave_queue(s.steps[queued])
-            s.move(s.steps[queued], "strand", choice.reason)
-            s.placement.strand(line.requirements, queued)
+            s.leave_queue(step := s.steps[queued])
+            if obstacle := unplaceable.fatal_obstacle(s, step):
+                unplaceable.give_up(s, step, obstacle)
+            else:
+                s.move(step, "strand", choice.reason)
+                s.placement.strand(line.requirements, queued)
         return
     has_priorities, run = s.queue.has_priorities, s.runs[key[0]]
     s.leave_queue(s.steps[key])
@@ -158,6 +161,10 @@ def members_changed(s: State) -> None:
             step = s.steps[key]
             if choice.is_placeable:
                 s.move(step, "queue", PLACEABLE)
+                s.enter_queue(step)
+            elif unplaceable.fatal_obstacle(s, step):  # it gives up when dispatched, so not while its run is paused
+                s.placement.discard(requirements, key)
+                s.move(step, "queue")
                 s.enter_queue(step)
             elif step.reason != choice.reason:
                 s.edit(step)

@@ -47,7 +47,7 @@ class Requirements(NamedTuple):
 
     def admits(self, member: Member) -> bool:
         """Return whether a member meets the affinity rules other than spreads."""
-        return not self.affinity or all(constraint.admits(member) for constraint in self.affinity.constraints)
+        return not self.affinity or self.affinity.admits(member)
 
 
 Uses = tuple[tuple[str, int], ...]

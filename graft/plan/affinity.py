@@ -16,13 +16,13 @@ def anchor_names(plan: Plan) -> frozenset[str] | None:
     return frozenset(rule.target for rule in rules if rule.kind != "spread") if rules else None
 
 
-def required_anchors(plan: Plan, node: Node) -> Iterator[str]:
+def required_anchors(plan: Plan, node: Node, kinds: tuple[str, ...] = ("same_as", "apart_from")) -> Iterator[str]:
     """Yield the anchors outside `node` that it, or a node inside it, has a required rule about."""
-    yield from (rule.target for rule in node.affinity if rule.is_required and rule.kind != "spread")
+    yield from (rule.target for rule in node.affinity if rule.is_required and rule.kind in kinds)
     if (opened := node.action.opens()) is not None and (block := plan.blocks[opened]).kind == "group":
         children = {child.name: child for child in (*block.nodes, *block.finals)}
         for child in children.values():
-            yield from (name for name in required_anchors(plan, child) if name not in children)
+            yield from (name for name in required_anchors(plan, child, kinds) if name not in children)
 
 
 def constrained_nodes(plan: Plan) -> Iterator[Node]:

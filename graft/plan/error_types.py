@@ -22,6 +22,7 @@ UNSCHEDULABLE = "executor.unschedulable"
 TIME_LIMIT = "executor.time_limit"
 JOB_REJECTED = "executor.rejected"
 JOB_FAILED = "executor.failed"
+UNPLACEABLE_ERROR = "unplaceable"
 NOTIFY_INVALID = "notify.invalid"
 NOTIFY_UNDELIVERED = "notify.undelivered"
 
@@ -44,6 +45,7 @@ PLAIN: dict[str, str] = {
     "too_large": "the result is larger than the limit",
     "lost_member": "its member was lost too many times",
     "shortage": "its member repeatedly ran out of file descriptors, processes, memory or disk space",
+    UNPLACEABLE_ERROR: "its required `affinity` can no longer be met",
     "rejected": "a user rejected it, or its `concurrency` limit was reached",
     "failed": "a `fail` node without a type, or a `repeat` that reached its iteration limit",
     **EXECUTOR_ERRORS,

@@ -8,6 +8,7 @@ from graft import formatting
 from graft.engine.cost_records import MILLIONTHS, Choice
 from graft.engine.records import Step
 from graft.engine.state import State
+from graft.plan.error_types import UNPLACEABLE_ERROR
 
 _TIE_BREAKS: Final = {
     "load": "it had the lowest load",
@@ -17,8 +18,10 @@ _TIE_BREAKS: Final = {
 
 
 def describe_placement(step: Step) -> str:
-    """Describe a step's latest placement, or return "" if none was recorded or it is waiting for another."""
+    """Describe a step's latest placement, or return "" if none was recorded or it has needed another since."""
     if step.choice is None or step.status == "queued" or State.is_stranded(step):
+        return ""
+    if step.error is not None and step.error.type == UNPLACEABLE_ERROR:
         return ""
     rules = step.affinity.describe() if step.affinity else ""
     return _describe_choice(step.choice) + (f" ({rules})" if rules else "")

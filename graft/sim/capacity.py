@@ -43,7 +43,7 @@ from graft.plan import ErrorRecord, Node, Plan, encode, plan_hash
 from graft.plan.actions import WaitAction
 from graft.raft_driver.overlay import Overlay
 from graft.sim.flow.cluster import ClusterSetup, required_capacities
-from graft.statuses import BAD, NO_ANSWER, OutcomeStatus
+from graft.statuses import BAD, NO_ANSWER, UNPLACEABLE, OutcomeStatus
 from graft.storage.memory import MemoryStore
 
 UNLIMITED: Final = 1 << 62  # of each resource, since a workload does not record machine sizes
@@ -163,6 +163,7 @@ class CapacitySimulation:
         self._queued: dict[StepKey, int] = {}  # the time of queueing
         self._waits: list[int] = []
         self._durations: dict[int, int] = {}
+        self._unplaceable = set[int]()  # runs cut short by affinity rules, which count as unfinished
         self._busy = Counter[str]()
         self._load: list[Load] = []
         self._last = 0  # the last time that a run or attempt finished
@@ -173,7 +174,7 @@ class CapacitySimulation:
                 id, 1, offer.slots, labels=labels, version=offer.version, rules=RULES, resources=resources
             )
             self._pending.append(
-                replace(member, executors=offer.executors, hourly_cost=round(hourly_cost * MILLIONTHS))
+                replace(member, zone=offer.zone, executors=offer.executors, hourly_cost=round(hourly_cost * MILLIONTHS))
             )
 
     def simulate(self) -> CapacityResult:
@@ -184,14 +185,15 @@ class CapacitySimulation:
         self._apply_pending()
         while self._step():
             self._apply_pending()
+        durations = [took for run, took in self._durations.items() if run not in self._unplaceable]
         return CapacityResult(
             makespan=self._last,
             waits=self._waits,
-            took=list(self._durations.values()),
+            took=durations,
             busy=self._busy,
             load=self._load,
             refused=len(self._runs) - len(self._started),
-            unfinished=len(self._started) - len(self._durations),
+            unfinished=len(self._started) - len(durations),
             cost=WorkloadCost(
                 members=self._cluster_hourly_cost * self._last / HOUR_MS,
                 jobs=self._job_cost,
@@ -252,7 +254,9 @@ class CapacitySimulation:
                 self._pending.append(Decided(key[0], generation, (self._decision(key, level),)))
             case Happened():
                 self._run_cost += effect.cost
-                for scope, ordinal, status, _, _ in effect.events:
+                for scope, ordinal, status, reason, _ in effect.events:
+                    if status == "failed" and reason.startswith(UNPLACEABLE):
+                        self._unplaceable.add(effect.run)
                     if status in ("queued", "ready"):
                         self._queued.setdefault((effect.run, scope, ordinal), self._now)
                     else:

@@ -7,7 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from graft.analysis.selection import Selection, check_anchors
+from graft.analysis.unschedulable import unschedulable_nodes
 from graft.engine.commands import RegisterPlan, StartRun
+from graft.engine.standby_commands import SetStandbys
+from graft.engine_driver.environment import Offer
+from graft.errors import UsageError
 from graft.plan import encode
 from graft.sim.engine.affinity_trials import draw_with_affinity
 from graft.sim.engine.runner import check_replay, run_trial, run_world
@@ -105,7 +110,7 @@ def test_step_waits_for_the_member_of_the_latest_attempt():
     harness.register("a1")
     assert finish(harness) == "b1"
     harness.down("b1")
-    assert "requires member b1, where `build` ran" in reason(harness, "test")
+    assert "requires member b1, where `build` ran: b1 is down" in reason(harness, "test")
     harness.reload()
     harness.register("b1")
     assert running(harness) == ["b1"]
@@ -113,12 +118,66 @@ def test_step_waits_for_the_member_of_the_latest_attempt():
 
 def test_retry_from_the_anchor_leaves_a_lost_member():
     harness = cluster(("a1", "b1"))
-    harness.start(plan(build="", test=SAME + "queue_timeout = '1s'"))
+    harness.start(plan(build="", test=SAME))
     harness.forget(finish(harness))
-    harness.timers(1000)
     assert harness.ended == {"r": "failed"}
     harness.retry(1, 0, 0)
     assert [finish(harness), finish(harness)] == ["b1", "b1"]
+
+
+def test_removal_fails_a_paused_run_only_once_it_resumes():
+    harness = cluster(("a1", "b1"))
+    harness.start(plan(build="", test=SAME))
+    harness.down(finish(harness))
+    harness.pause(1)
+    harness.forget("a1")
+    assert not harness.ended
+    harness.unpause(1)
+    assert harness.ended == {"r": "failed"}
+
+
+def test_conflicting_rules_fail_and_can_be_caught():
+    harness = cluster()
+    rules = "affinity = { same_as = 'build', apart_from = ['pack'] }\ncatch = [{ on = ['unplaceable'], to = 'other' }]"
+    harness.start(plan(build="", pack=SAME, test=rules, other=""))
+    assert finish(harness) == finish(harness)
+    assert list(harness.attempts) == [harness.key("other")]
+
+
+@pytest.mark.parametrize("is_removed", [True, False])
+def test_undo_without_its_member_can_be_resolved(is_removed):
+    harness = cluster(("a1", "b1"))
+    harness.start(plan(build="", mount=SAME + "undo = { run = 'true' }", test="affinity = 'mount'"))
+    finish(harness)
+    harness.down(finish(harness))
+    if is_removed:
+        harness.forget("a1")
+    else:
+        harness.apply(SetStandbys(("a1",), **harness.stamp()))
+        assert "a1 is a standby; promote it, or cancel" in reason(harness, "test")
+        harness.cancel(1)
+    state = harness.engine.state
+    (undo,) = (key for key, step in state.steps.items() if state.is_parked(step))
+    harness.resolve(undo, did=False)
+    assert state.is_parked(state.steps[undo])
+    harness.resolve(undo, did=True)
+    assert harness.ended == {"r": "failed" if is_removed else "cancelled"}
+
+
+def test_check_without_its_member_leaves_the_step_to_a_user():
+    harness = cluster(("a1", "b1"))
+    harness.start(plan(build="", test=SAME + "effect = 'once'\ncheck = { run = 'true' }"))
+    finish(harness)
+    harness.forget(finish(harness, "timed_out"))
+    assert harness.statuses()["test"] == "uncertain"
+    harness.resolve(harness.key("test"), did=True)
+    assert harness.statuses()["test"] == "succeeded"
+
+
+def test_single_member_is_warned_about_apart_from():
+    flow, member = plan(build="", test=APART, other="affinity.prefer.apart_from = ['build']"), Offer(())
+    assert list(unschedulable_nodes(flow, [member])) == ["test"]
+    assert not unschedulable_nodes(flow, [member, member])
 
 
 def test_skipped_anchor_imposes_nothing():
@@ -128,12 +187,20 @@ def test_skipped_anchor_imposes_nothing():
     assert running(harness) == ["a1"]
 
 
-@pytest.mark.parametrize(("members", "expected"), [(("a1",), "running"), (("a1", "b1"), "waiting")])
+@pytest.mark.parametrize(("members", "expected"), [(("a1",), "running"), (("a1", "b1"), "failed")])
 def test_member_of_a_reused_anchor_is_not_guessed(members, expected):
     harness = cluster(members)
     hash = harness.apply(RegisterPlan(encode(plan(build="", test=SAME)), **harness.stamp())).result
     harness.apply(StartRun("r", hash, b"{}", given=((0, b"1"),), **harness.stamp()))
     assert harness.statuses()["test"] == expected
+
+
+def test_partial_run_is_pointed_to_the_first_anchor():
+    flow = plan(test="affinity = 'pack'", pack=SAME, build="", other="affinity.prefer = 'pack'")
+    given = {"build": 1, "pack": 1}
+    check_anchors(Selection(flow, ("other",), given, (), None))
+    with pytest.raises(UsageError, match="build, pack must run too"):
+        check_anchors(Selection(flow, ("test",), given, (), None))
 
 
 def test_upgrade_adds_and_removes_a_rule_about_an_evicted_step():
@@ -200,6 +267,18 @@ def test_undo_runs_in_the_zone_of_its_item():
     zones = [finish(harness)[0] for _ in range(3)]
     finish(harness, "failed")
     assert [member[0] for member in running(harness)] == zones
+
+
+@pytest.mark.parametrize(("rule", "member"), [(SAME, "a1"), ("affinity.prefer = 'build'", "b1")])
+def test_required_anchor_is_undone_on_its_member(rule, member):
+    harness = cluster(())
+    harness.register("a1", hourly_cost=5)
+    harness.start(plan(build="undo = { run = 'true' }", test=rule))
+    finish(harness)
+    harness.register("b1")
+    harness.reload()
+    finish(harness, "failed")
+    assert running(harness) == [member]
 
 
 def test_check_follows_the_rule_of_its_step():

@@ -63,7 +63,7 @@ def capacity_lines(
     if result.refused:
         yield f"{result.refused} of the runs were rejected by their flow's `concurrency` limit"
     if result.unfinished:
-        yield f"{result.unfinished} of the runs never finished: a resource that they need is never available"
+        yield f"{result.unfinished} of the runs never finished: a resource or member that they need is never available"
 
 
 def _cost_lines(result: CapacityResult) -> Iterator[str]:

@@ -17,6 +17,7 @@ from graft.engine.graph import QueueLine
 from graft.engine.records import NONE, Scope, Step
 from graft.engine.scheduler.placement import Eligibility
 from graft.engine.state import State
+from graft.plan.affinity import required_anchors
 from graft.plan.records import AffinityRule
 
 
@@ -116,12 +117,23 @@ def _spread(s: State, step: Step, rule: AffinityRule) -> Spread:
     return Spread(step.run, scope, rule.group or s.name_of(step), rule.target)
 
 
+def _has_local_effect(s: State, step: Step) -> bool:
+    """Return whether another node requires this step's member, which implies that it must also be undone there."""
+    scope, name = s.scope_of(step), s.node_of(step).name
+    graph = s.plan_in(scope)
+    return name in (graph.anchors or ()) and any(
+        name in required_anchors(graph.plan, node, ("same_as",)) for node in s.graph_of(scope).nodes
+    )
+
+
 def _inherit(s: State, scope: Scope, step: Step) -> Binding:
     """Give an undo or a check the constraints of its subject, and its domain in a required spread."""
     if scope.of == NONE:
         subject = s.parent_of(scope)
     else:
         subject = s.steps[step.run, scope.of, s.graph_of(scope).origin(scope.kind, step.ordinal)]
+        if subject.ran_on and _has_local_effect(s, subject):
+            return Binding(Rules((Constraint("same_as", subject.ran_on, s.node_of(subject).name),)))
     if subject is None or subject.affinity is None:
         return Binding()
     required, preferred, domains = subject.affinity

@@ -12,7 +12,7 @@ Steps that no live member could run are stranded until membership changes. Drain
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -20,6 +20,7 @@ import msgspec
 from graft.engine.affinity_records import Rules, Spread
 from graft.engine.graph import JOB, Requirements
 from graft.engine.records import ANY_EXECUTOR, MOCK_EXECUTOR, ClusterConfig, Member, Scope
+from graft.engine.scheduler.obstacles import find_obstacle
 from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
 from graft.ids import ScopeKey, StepKey
 from graft.plan.amounts import Amounts, render_amounts
@@ -100,14 +101,15 @@ class Placement:
             del self.stranded[requirements]
 
 
-def choose(requirements: Requirements, members: Iterable[Member], min_version: int) -> Eligibility:
+def choose(requirements: Requirements, members: Collection[Member], min_version: int) -> Eligibility:
     """Find the eligible members. If no member is live, steps stay queued instead of being stranded."""
     live = sorted((member for member in members if member.live and not member.standby), key=lambda member: member.id)
     lacks = {member.id: unmet_requirements(member, requirements, min_version) for member in live}
     if requirements.affinity and requirements.affinity.constraints and live:
         lacks = {member.id: lacks[member.id] for member in live if requirements.admits(member)}
         if all(lacks.values()):
-            return Eligibility((), is_placeable=False, reason=_describe_constraints(requirements.affinity, lacks))
+            reason = UNPLACEABLE + _describe_constraints(requirements.affinity, members, lacks)
+            return Eligibility((), is_placeable=False, reason=reason)
         live = [member for member in live if member.id in lacks]
     able = [member for member in live if not lacks[member.id]]
     open_ = tuple(member.id for member in able if not (member.draining or member.stopping))
@@ -147,11 +149,13 @@ def has_executor(member: Member, name: str) -> bool:
     return is_offered and (TOTAL, 0) not in member.slots
 
 
-def _describe_constraints(rules: Rules, lacks: dict[str, tuple[str, ...]]) -> str:
+def _describe_constraints(rules: Rules, members: Collection[Member], lacks: dict[str, tuple[str, ...]]) -> str:
     """Describe unsatisfiable affinity rules. `lacks` covers the live members that they admit."""
-    unmet = [f"{member} lacks {' and '.join(lacking)}" for member, lacking in list(lacks.items())[:MAX_NAMED]]
-    cause = "; ".join(unmet) or "no available member qualifies"
-    return f"{UNPLACEABLE}affinity requires {Rules(rules.constraints).describe()}: {cause}"
+    if obstacle := find_obstacle(rules.constraints, {member.id: member for member in members}):
+        return f"{obstacle.cause}; {obstacle.remedy}"
+    admitted = sorted(member.id for member in members if rules.admits(member) and not member.standby)
+    causes = [f"{id} lacks {' and '.join(lacks[id])}" if id in lacks else f"{id} is down" for id in admitted]
+    return f"affinity requires {Rules(rules.constraints).describe()}: {'; '.join(causes[:MAX_NAMED])}"
 
 
 def _describe_largest(members: Sequence[Member], needs: Amounts) -> str:

@@ -24,6 +24,7 @@ class AffinityModel:
 
     def observe(self, state: State, attempts: list[StartAttempt]) -> None:
         """Check the attempts that one command started."""
+        _check_stranded(state)
         requeued = {attempt.key for attempt in attempts}
         if self._domains:
             requeued |= {key for key, step in state.steps.items() if step.status == "queued" or state.is_stranded(step)}
@@ -75,6 +76,15 @@ class AffinityModel:
             if domains[id] and not is_excluded and self._admits(state, step, member):
                 assert own, f"{attempt} is in no zone, although {id} is"
                 assert before <= counts[domains[id]], f"{attempt} skews the spread {counts}"
+
+
+def _check_stranded(state: State) -> None:
+    """Check that no step waits for an unknown or removed member, or for two different ones."""
+    for requirements in state.placement.stranded:
+        constraints = requirements.affinity.constraints if requirements.affinity else ()
+        pinned = {rule.value for rule in constraints if rule.kind in ("same_as", "unknown")}
+        assert len(pinned) <= 1, f"a step waits forever for {constraints}"
+        assert pinned <= state.members.keys(), f"a step waits forever for {constraints}"
 
 
 def _ancestors(state: State, step: Step) -> Iterator[Scope]:

@@ -1,4 +1,4 @@
-"""Trials whose plans have affinity rules. They extend the ordinary trial of a seed."""
+"""Trials with affinity rules, regions and prices. They extend the ordinary trial of a seed."""
 
 from __future__ import annotations
 
@@ -9,6 +9,12 @@ from graft.plan.records import AffinityRule
 from graft.sim.engine.trial import Trial, draw
 from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix, stream
+
+
+def draw_with_placement(seed: int) -> Trial:
+    """Draw a trial with affinity rules, ranked members, or both."""
+    draw_trial, is_ranked = ((draw_with_affinity, False), (draw, True), (draw_with_affinity, True))[seed % 3]
+    return evolve(draw_trial(seed), is_ranked=is_ranked)
 
 
 def draw_with_affinity(seed: int) -> Trial:

@@ -7,6 +7,7 @@ import shlex
 from collections import Counter
 from functools import partial
 
+from graft.sim.engine.affinity_trials import draw_with_placement
 from graft.sim.engine.bugs import BUGS, find_bug
 from graft.sim.engine.regions import draw_regional
 from graft.sim.engine.runner import TrialResult, run_trial
@@ -17,15 +18,24 @@ from graft.sim.sweeps import BLOCK, make_parser, map_blocks, select_seeds
 MIN_SEEDS_FOR_COVERAGE = 2_000
 """The number of seeds that must cover every fault kind."""
 
+PLACEMENT_INTERVAL = 4
+"""The default sweep also runs the placement trial of one seed in this many."""
+
+DRAWS = {"": draw, "--regions": draw_regional, "--placement": draw_with_placement}
+"""The variants of a seed's trial, by the option that selects them."""
+
 
 def main(args: list[str]) -> int:
     parser = make_parser("python -m graft.sim --engine", "Simulate the workflow engine.", seeds="0:500")
-    parser.add_argument("--regions", action="store_true", help="add region losses and failovers to each seed")
+    variants = parser.add_mutually_exclusive_group()
+    for flag, added in (("--regions", "region losses and failovers"), ("--placement", "affinity rules or prices")):
+        text = f"add {added} to each seed"
+        variants.add_argument(flag, dest="variant", action="store_const", const=flag, default="", help=text)
     options = parser.parse_args(args)
     if options.bugs:
         return _bugs(options.limit)
     if options.replay or options.shrink:
-        return _replay(options.replay or options.shrink, shrink=bool(options.shrink), regions=options.regions)
+        return _replay(options.replay or options.shrink, shrink=bool(options.shrink), variant=options.variant)
     return _sweep(options)
 
 
@@ -33,17 +43,15 @@ def _sweep(options: argparse.Namespace) -> int:
     seeds = select_seeds(options)
     print(f"engine, seeds {seeds.start}:{seeds.stop}", flush=True)
     fired, commands, done, failures = Counter[str](), 0, 0, 0
-    for block in map_blocks(partial(run_seeds, regions=options.regions), seeds, options.jobs):
-        for result in block:
-            done, commands, fired = done + 1, commands + result.commands, fired + result.fired
+    for block in map_blocks(partial(run_seeds, variant=options.variant), seeds, options.jobs):
+        for variant, result in block:
+            done += variant == options.variant
+            commands, fired = commands + result.commands, fired + result.fired
             if result.rule:
                 failures += 1
                 seed = result.trial.seed
                 print(f"\nseed {seed}: {result.text.strip()[-2000:]}", flush=True)
-                print(
-                    f"  python -m graft.sim --engine --shrink {seed}{' --regions' if options.regions else ''}",
-                    flush=True,
-                )
+                print(f"  python -m graft.sim --engine --shrink {seed} {variant}".rstrip(), flush=True)
         if not options.quiet and done % 1_000 < BLOCK:
             print(f"  {done} of {len(seeds)}, {failures} failed", flush=True)
     missing = sorted(KINDS.keys() - fired.keys()) if done >= MIN_SEEDS_FOR_COVERAGE else []
@@ -53,12 +61,16 @@ def _sweep(options: argparse.Namespace) -> int:
     return 1 if failures or missing else 0
 
 
-def run_seeds(seeds: list[int], *, regions: bool = False) -> list[TrialResult]:
-    return [run_trial((draw_regional if regions else draw)(seed)) for seed in seeds]
+def run_seeds(seeds: list[int], *, variant: str = "") -> list[tuple[str, TrialResult]]:
+    """Run the trials of some seeds, and return each result with its variant."""
+    trials = [(variant, seed) for seed in seeds]
+    if not variant:
+        trials += [("--placement", seed) for seed in seeds if seed % PLACEMENT_INTERVAL == 0]
+    return [(flag, run_trial(DRAWS[flag](seed))) for flag, seed in trials]
 
 
-def _replay(text: str, *, shrink: bool, regions: bool) -> int:
-    result = run_trial(loads(text) if text.startswith("{") else (draw_regional if regions else draw)(int(text)))
+def _replay(text: str, *, shrink: bool, variant: str) -> int:
+    result = run_trial(loads(text) if text.startswith("{") else DRAWS[variant](int(text)))
     if shrink and result.rule:
         result = shrink_trial(result)
     print(result.text.strip() or "all invariants held")

@@ -12,6 +12,7 @@ from graft.engine.commands import decode_command
 from graft.sim.engine import regions
 from graft.sim.engine.harness import load, load_and_apply, store
 from graft.sim.engine.injectors import answer_all, heal, inject, start_run
+from graft.sim.engine.ranking_world import RankingWorld
 from graft.sim.engine.reference_model import FlatFlow
 from graft.sim.engine.trial import Trial
 from graft.sim.engine.world import EngineWorld, key_of
@@ -34,9 +35,14 @@ class TrialResult:
     fired: Counter[str] = Factory(Counter)
 
 
+def _make_world(trial: Trial) -> EngineWorld:
+    if any(fault.kind in regions.INJECTORS for fault in trial.faults):
+        return regions.RegionWorld(trial, _start)
+    return RankingWorld(trial) if trial.is_ranked else EngineWorld(trial)
+
+
 def run_trial(trial: Trial) -> TrialResult:
-    has_regions = any(fault.kind in regions.INJECTORS for fault in trial.faults)
-    world = regions.RegionWorld(trial, _start) if has_regions else EngineWorld(trial)
+    world = _make_world(trial)
     rule = text = ""
     try:
         with patched([(items, "BATCH", stream(trial.seed, "batch").choice(BATCHES))]):

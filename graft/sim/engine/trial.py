@@ -53,7 +53,7 @@ class Trial:
     """An engine test case.
 
     `noise` is the per mille rate of unusual attempt outcomes. A flat trial has no faults, and is compared with the
-    reference model.
+    reference model. In a ranked trial, members have regions and prices.
     """
 
     seed: int
@@ -62,11 +62,12 @@ class Trial:
     slots: int = 3
     noise: int = 0
     is_flat: bool = False
+    is_ranked: bool = False
 
     def dumps(self) -> str:
         faults = [[fault.delay_us // 1000, fault.kind, fault.dice] for fault in self.faults]
         fields = {"seed": self.seed, "slots": self.slots, "noise": self.noise, "troubles": faults}
-        fields["is_flat"] = self.is_flat
+        fields |= {"is_flat": self.is_flat, "is_ranked": self.is_ranked}
         return json.dumps(fields | {"plan": json.loads(encode(self.plan))}, separators=(",", ":"))
 
 

@@ -330,15 +330,17 @@ def required_capacities(plans: Iterable[Plan], setup: ClusterSetup) -> dict[str,
     """Return member capacities that satisfy the plans.
 
     Label values are distributed round-robin. Each member has twice the largest request for each resource.
+    If a node is spread over zones, each member is in its own zone.
     """
     label_values: dict[str, list[str]] = {}
-    machine = Counter[str]()
+    machine, has_zones = Counter[str](), False
     for block in (block for plan in plans for block in plan.blocks):
         for node in (*block.nodes, *block.finals):
             for name, value in node.runs_on:
                 if value not in label_values.setdefault(name, []):
                     label_values[name].append(value)
             machine |= Counter({name: 2 * amount for name, amount in node.resources})
+            has_zones |= any(rule[:2] == ("spread", "zones") for rule in node.affinity)
     labels = [
         {name: values[i % len(values)] for name, values in label_values.items()} for i in range(len(setup.members))
     ]
@@ -346,6 +348,7 @@ def required_capacities(plans: Iterable[Plan], setup: ClusterSetup) -> dict[str,
         id: Offer(
             setup.slots,
             labels=member_labels,
+            zone=id if has_zones else "",
             resources=machine,
             executors=setup.executors,
             region=setup.regions.get(id, ""),

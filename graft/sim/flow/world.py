@@ -543,7 +543,16 @@ class FlowWorld:
             and all(process.alive and process.is_settled for process in processes)
             and len({process.applied for process in processes}) == 1
             and not self._waits_for_unpause(leader)
+            and not self._waits_for_registration(leader)
             and sum(map(len, leader.orchestrator.engine.state.attempts.values())) == len(self.steps.running)
+        )
+
+    def _waits_for_registration(self, leader: FlowMember) -> bool:
+        """Return whether a step may need a member that was declared down and is about to register again."""
+        state = leader.orchestrator.engine.state
+        absent = {id for id, member in state.members.items() if not (member.live or member.standby)}
+        return bool(absent - self.cluster.destroyed) and any(
+            state.is_stranded(step) or (step.affinity and step.status == "queued") for step in state.steps.values()
         )
 
     def _waits_for_unpause(self, leader: FlowMember) -> bool:

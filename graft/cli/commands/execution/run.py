@@ -23,6 +23,7 @@ from graft.cli.render import styles
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.clock import now_ms
 from graft.errors import InvalidParams, UsageError
+from graft.plan.affinity import anchor_names
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import check_id
 from graft.sdk.executors import EXECUTOR_VARIABLE, choose_executor, with_run_executor
@@ -217,6 +218,7 @@ def _start(
     async def start(engine: Service) -> bool:
         """Start the run. Return False if a run with this id has already finished."""
         nonlocal plan
+        await _check_anchors(engine, selection)
         if options["run_id"] is None:
             await _mention_interrupted(engine, plan.name, run_id, location)
         else:
@@ -280,6 +282,14 @@ def _print_started(run_id: str, location: Location, *, is_active: bool, as_json:
         note(f"started; check its progress with `graft show {run_id}{location.flags}`")
 
 
+async def _check_anchors(engine: Service, selection: Selection | None) -> None:
+    """Reject a partial run that would fail for lack of an anchor. With one member, `same_as` always holds."""
+    if selection is not None and anchor_names(selection.plan) and len(await engine.capacities()) > 1:
+        from graft.analysis.selection import check_anchors
+
+        check_anchors(selection)
+
+
 def _mention_reuse(selection: Selection | None) -> None:
     if selection is not None and selection.source is not None:
         if selection.given or not selection.undone:
@@ -314,7 +324,8 @@ def _already_finished(finished: RunView, location: Location) -> str:
 
 async def _warn_unschedulable(engine: Service, plan: Plan) -> None:
     """Warn up front about steps that no member can run."""
-    if not any(node.runs_on or node.resources for block in plan.blocks for node in (*block.nodes, *block.finals)):
+    nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
+    if not any(node.runs_on or node.resources or node.affinity for node in nodes):
         return
     from graft.analysis.unschedulable import unschedulable_nodes
     from graft.cli.render.summary import unschedulable_warning
