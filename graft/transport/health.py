@@ -58,7 +58,8 @@ class Health:
 
     async def check(self, request: Any, caller: object = None) -> Any:
         if request.service == ROUTING_SERVICE and self._has_region():
-            return HealthCheckResponse(status="SERVING" if self._states[""] and self._has_leader() else "NOT_SERVING")
+            state: Any = SERVING if self._states[""] and self._has_leader() else NOT_SERVING
+            return HealthCheckResponse(status=state)
         if request.service not in self._states and request.service not in self._registered:
             raise GRPCError(Status.NOT_FOUND, f"unknown service {request.service[:200]}")
         return self._reply(request.service)
