@@ -21,6 +21,7 @@ from graft.statuses import TRANSIENT_REASONS
 from graft.system import SystemEntropy
 from graft.transport.channel import Channel, open_channel
 from graft.transport.limits import Limits
+from graft.transport.lineage import SupersededClusters
 from graft.transport.rate_limits import RATE_LIMITED
 
 if TYPE_CHECKING:
@@ -91,6 +92,7 @@ class Link:
         self._is_routed = needs_routing(addresses)  # False once the members turn out to have no regions
         self._reroute_at = math.inf
         self._current: _OpenChannel | None = None
+        self._superseded = SupersededClusters()
         self._connecting = trio.Lock()
 
     @property
@@ -191,7 +193,7 @@ class Link:
 
     async def _run_channel(self, address: str, *, task_status: Any) -> None:  # noqa: ASYNC114 - not started by a context manager
         async with open_channel(
-            address, security=self._security, limits=self._limits, namespace=self.namespace
+            address, security=self._security, limits=self._limits, namespace=self.namespace, superseded=self._superseded
         ) as channel:
             retired = trio.Event()
             task_status.started(_OpenChannel(channel, address, retired))

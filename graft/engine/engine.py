@@ -87,6 +87,7 @@ from graft.engine.deployment_commands import ActivateVersion, DeployFlow, Remove
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.operations import answers, pause, removal, reopen, upgrade
+from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.quota_records import SetQuota
 from graft.engine.receipt_commands import SaveReceipt
 from graft.engine.records import NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
@@ -219,6 +220,7 @@ class Engine:
         if command.decided:
             scopes.run_agenda(s)
             self._apply_decisions(run, command.decided)
+        pause_suspect_saga(s, run)
         self._result = run.no
         return None
 

@@ -14,10 +14,10 @@ from graft.engine import members, schedules, steps, suspects, uncertainty
 from graft.engine.command_base import Command
 from graft.engine.commands import MemberDown, PauseSchedule, ResolveStep
 from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFirings
-from graft.engine.operations import pause
-from graft.engine.records import Run, Step
+from graft.engine.operations.review import pause_suspect_saga
+from graft.engine.records import Step
 from graft.engine.state import State
-from graft.statuses import FINAL, PERSON
+from graft.statuses import FINAL
 
 NOT_SUSPECT: Final = "the run is not affected by a forced failover"
 
@@ -52,22 +52,7 @@ def _suspect_run(s: State, run: int) -> None:
         uncertainty.release(s, run, incarnation)
     for member in sorted({step.member for step in live} - {""}):
         members.lose_attempts(s, member, run)
-    _pause_if_undoable(s, s.runs[run])
-
-
-def _pause_if_undoable(s: State, run: Run) -> None:
-    """Pause a run that could otherwise succeed although the old primary has compensated it."""
-    if run.status == "running" and any(_is_undoable(s, step) for step in s.steps_of_run(run.no)):
-        if run.paused:
-            pause.unpause(s, run)  # some pauses end automatically
-        pause.pause(s, run, PERSON, PERSON, note=suspects.MAY_BE_UNDONE)
-
-
-def _is_undoable(s: State, step: Step) -> bool:
-    """Return whether a step succeeded and can still be undone. Only then is it in every replica's memory."""
-    scope = s.scopes.get((step.run, step.scope))
-    is_retained = scope is not None and s.may_be_undone(scope, step)
-    return is_retained and step.status == "succeeded" and s.node_of(step).undo is not None
+    pause_suspect_saga(s, s.runs[run])
 
 
 def _suspect_step(s: State, step: Step) -> None:

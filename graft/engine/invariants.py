@@ -20,6 +20,7 @@ from graft.engine.scheduler.pool_ledger import wait_ms
 from graft.engine.scheduler.pools import has_capacity
 from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.state import BLOCKED, REFILL_TIMER, State
+from graft.engine.suspects import MAY_BE_UNDONE
 from graft.ids import StepKey
 from graft.statuses import BETWEEN_ITERATIONS, FINAL, SIGNAL
 
@@ -275,7 +276,7 @@ def no_run_is_stuck(s: State) -> None:
                 assert (step.due, step.run, step.scope, step.ordinal) in s.timers, f"{step} has no timer"
             if step.wake and not run.paused:
                 assert (step.wake, step.run, step.scope, step.ordinal) in s.wakes, f"{step} has no timer"
-        assert can_progress, f"{run} is stuck"
+        assert can_progress or run.pause_note == MAY_BE_UNDONE, f"{run} is stuck"
 
 
 def answers_are_delivered(s: State) -> None:

@@ -396,6 +396,8 @@ def close_if_done(s: State, scope: Scope) -> None:
     if scope.open:
         return
     if scope.status == "running" and not scope.remaining:
+        if suspects.awaits_review(s, scope):
+            return
         s.edit(scope)
         scope.outcome = scope.outcome or "succeeded"
         if scope.outcome == "succeeded" and _has_conclusion(s, scope):
@@ -529,6 +531,7 @@ _AGENDA: Final[dict[str, Callable[[State, Any], None]]] = {
     steps.ENDED: _child_finished,
     steps.OPEN: _open,
     steps.FILL: _fill,
+    steps.CLOSE: close_if_done,
     steps.UNDO: undo.start_step,
     steps.CHECK: uncertainty.start_check,
     steps.ACQUIRE_KEY: concurrency.acquire,

@@ -47,6 +47,7 @@ from graft.statuses import (
 # Kinds of agenda items.
 ENDED: Final = "ended"  # propagate a finished step
 OPEN: Final = "open"  # open a step's scope
+CLOSE: Final = "close"  # advance a scope that has no live steps
 FILL: Final = "fill"  # create the steps of a scope
 UNDO: Final = "undo"  # start a step of an undo scope
 CHECK: Final = "ask"  # check an uncertain step

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from graft.engine.graph import JOB
-from graft.engine.records import Run, Step
+from graft.engine.records import Run, Scope, Step
 from graft.engine.state import State
 from graft.plan import ErrorRecord
 
@@ -18,7 +18,7 @@ MAY_HAVE_RUN: Final = ErrorRecord("failover", "the old primary may have started 
 PAUSED: Final = "paused by a forced failover; see `graft failover --resume`"
 JOB_MAY_RUN: Final = "a job of the old primary may still be running, so the negative check does not count"
 NOT_UNDONE: Final = "any steps that it did not reach may have run before the forced failover, and were not undone"
-MAY_BE_UNDONE: Final = "by a forced failover: the old primary may have undone its finished steps"
+MAY_BE_UNDONE: Final = "by a forced failover: the old primary may have undone its steps"
 FAILOVER_SHIFT: Final = 52  # a fencing token holds the number of forced failovers above this bit
 
 
@@ -42,6 +42,11 @@ def may_have_run(s: State, step: Step) -> bool:
 def may_have_job(s: State, step: Step) -> bool:
     """Return whether the old primary may have submitted an external job for a step. Jobs outlive their members."""
     return may_have_run(s, step) and s.line_of(step).requirements.kind[0] == JOB
+
+
+def awaits_review(s: State, scope: Scope) -> bool:
+    """Return whether this is the root of a paused saga, which an answer or a job must not complete."""
+    return scope.no == 0 and s.run_of(scope).pause_note == MAY_BE_UNDONE
 
 
 def final_reason(s: State, run: Run, outcome: str, reason: str) -> str:

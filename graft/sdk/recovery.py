@@ -108,7 +108,7 @@ async def resolve_step(engine: Service, run_id: str, path: str, *, did: bool, re
 
     view = await engine.get(run_id)
     if view.paused and view.reason.endswith(MAY_BE_UNDONE):
-        hint = f"run `graft unpause {run_id}` if they are still in effect, or else cancel it"
+        hint = f"run `graft unpause {run_id}` if none was undone, or else cancel it and start a new run"
         raise RunConflict(f"run {run_id} is {view.reason}", hint=hint)
     if view.paused:
         await engine.submit(Resume(run_id))

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from graft.plan.schedules import DeclaredSchedule
     from graft_dsl import Compiled
 
-OnFinished = Callable[["RunSummary", bool], None]  # the run, and whether it existed before the backfill
+Report = Callable[["RunSummary", bool], None]  # a finished or blocked run, and whether it existed before the backfill
 MAX_BACKFILL_RUNS = 10_000
 TIME_HINT = "a date such as 2026-03-01, or a time such as 2026-03-01T06:00"
 
@@ -90,7 +90,7 @@ class Backfill:
         self._errors: list[GraftError] = []
         self._failed = 0
 
-    async def run(self, times: Sequence[int], parallel: int, base: Path, on_finished: OnFinished) -> int:
+    async def run(self, times: Sequence[int], parallel: int, base: Path, report: Report) -> int:
         """Start or resume a run for each scheduled time, wait for them, and return how many did not succeed."""
         import trio
 
@@ -103,7 +103,7 @@ class Backfill:
             try:
                 run_id, existing = await self._start(time, params[time], base)
                 started.set()
-                await self._follow(run_id, existing, on_finished)
+                await self._follow(run_id, existing, report)
             except GraftError as error:
                 self._errors.append(error)
                 nursery.cancel_scope.cancel()
@@ -134,13 +134,17 @@ class Backfill:
             await self._engine.submit(Resume(run_id))
         return run_id, existing
 
-    async def _follow(self, run_id: str, existing: RunSummary | None, on_finished: OnFinished) -> None:
+    async def _follow(self, run_id: str, existing: RunSummary | None, report: Report) -> None:
         if existing is None or existing.status not in FINAL:
-            async for _ in self._engine.watch(run_id):
-                pass
+            is_reported = False
+            async for event in self._engine.watch(run_id):
+                if not is_reported and event.what in ("uncertain", "paused", "waiting"):
+                    summary = await self._engine.summary(run_id)
+                    if is_reported := summary.status not in FINAL and bool(summary.paused or summary.waiting):
+                        report(summary, existing is not None)
         summary = await self._engine.summary(run_id)
         self._failed += summary.status != "succeeded"
-        on_finished(summary, existing is not None)
+        report(summary, existing is not None)
 
     async def find(self, timestamp: int) -> tuple[str, RunSummary | None]:
         from graft.plan.schedules import scheduled_run_id

@@ -65,8 +65,8 @@ def _all_addresses(member: ClusterMember, prober: Prober, peers: Peers) -> set[s
 
 
 async def check_not_superseded(member: ClusterMember, prober: Prober, peers: Peers) -> None:
-    """Raise UsageError if a standby has taken over. Call this before the member votes, serves or runs steps."""
-    if _has_standby(member):
+    """Raise UsageError if another member has taken over. Call this before the member votes, serves or runs steps."""
+    if _has_standby(member) or any(record.region for record in member.host.engine.state.members.values()):
         await prober.announce(_all_addresses(member, prober, peers))
     check_not_fenced(prober.identity)
 

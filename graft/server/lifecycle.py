@@ -31,6 +31,7 @@ from graft.server.prober import duplicate_error
 from graft.service.audit.trail import AuditTrail
 from graft.system import SystemEntropy
 from graft.transport.health import Health
+from graft.transport.lineage import Lineage
 from graft.transport.peers import Hello
 from graft.transport.rpc_messages import RpcMessage
 from graft.transport.server import Server
@@ -57,7 +58,9 @@ class MemberProcess:
         self.files: FileExchange | None = None
         self.http_addresses: tuple[str, ...] = ()  # addresses of the HTTP endpoints
         self.operators: ClusterOperators | None = None
-        self.health = Health(serving=False, has_leader=self._has_leader, has_region=self._has_region)
+        self.health = Health(
+            serving=False, has_leader=self._has_leader, has_region=self._has_region, lineage=self._lineage
+        )
         self.dispatch = ServiceRouter(identity.member)
         self.address = settings.transport.advertise_address
         self.process = SystemEntropy().u64() | 1  # never 0, which means absent
@@ -76,6 +79,9 @@ class MemberProcess:
     def _has_region(self) -> bool:
         """Return whether a region is set. Once the member runs, a reload can change that."""
         return bool((self.settings.resources if self.member is None else self.member.host.orchestrator.offer).region)
+
+    def _lineage(self) -> Lineage:
+        return Lineage(self.identity.cluster, self.identity.superseded)
 
     def _has_leader(self) -> bool:
         return self.member is not None and self.member.host.driver.leader is not None

@@ -30,6 +30,8 @@ from graft.transport.grpclib_adapter import can_send_trailers, has_sent_message,
 from graft.transport.health import Health
 from graft.transport.http2 import Headers
 from graft.transport.limits import Limits
+from graft.transport.lineage import HEADER as SUPERSEDED_HEADER
+from graft.transport.lineage import Lineage
 from graft.transport.methods import METHODS, PACKAGE, allowed_roles, describe_requirement, may_call
 from graft.transport.rate_limits import RATE_LIMITED, RateLimiter
 from graft.transport.statuses import TRAILER, encode_error, error_to_status, status_message
@@ -108,6 +110,7 @@ class CallDispatcher:
     audit: Audit
     wall: Callable[[], float]  # seconds since the Unix epoch
     running: set[Call]
+    lineage: Callable[[], Lineage]
     _limiter: RateLimiter = Factory(lambda self: RateLimiter(self.limits.rates), takes_self=True)
     _repeats: RepeatFilter = Factory(RepeatFilter)
 
@@ -185,6 +188,7 @@ class CallDispatcher:
             try:
                 self._check_rate(method, caller)
                 self.authorize(method, caller)
+                await self._exchange_lineage(stream, method)
                 await serve(stream, call, function, cardinality.client_streaming)
             except Exception as error:
                 await self._send_error(stream, method, unwrap(error))
@@ -192,6 +196,13 @@ class CallDispatcher:
                 self.running.discard(call)
 
         return Handler(handle, cardinality, request, reply)
+
+    async def _exchange_lineage(self, stream: Any, method: str) -> None:
+        """Reject a client of a later cluster, and send the response headers unless they can wait for a reply."""
+        lineage = self.lineage()
+        lineage.check_request(stream.metadata.get(SUPERSEDED_HEADER, ""))
+        if lineage.superseded or (method in METHODS and METHODS[method].is_concurrent):
+            await stream.send_initial_metadata(metadata=lineage.response_headers())
 
     async def _send_error(self, stream: Any, method: str, error: BaseException) -> None:
         if isinstance(error, GRPCError):
@@ -254,8 +265,6 @@ class CallDispatcher:
         producer = self.bridge.start(produce, function, request, call.caller, replies)
         producer.add_done_callback(lambda done: replies.close())
         try:
-            if is_concurrent:
-                await stream.send_initial_metadata()
             while batch := await replies.get_batch():
                 if not has_sent_message(stream):
                     await stream.send_message(batch.pop(0))

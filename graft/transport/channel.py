@@ -25,6 +25,7 @@ from graft.transport.client_call import ClientCall
 from graft.transport.health import CHECK
 from graft.transport.http2 import GraftProtocol
 from graft.transport.limits import Limits
+from graft.transport.lineage import SupersededClusters
 from graft.transport.methods import METHODS, Method
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.peers import check_member, wait_any
@@ -45,6 +46,7 @@ async def open_channel(
     limits: Limits | None = None,
     entropy: Entropy | None = None,
     namespace: str = DEFAULT_NAMESPACE,
+    superseded: SupersededClusters | None = None,
 ) -> AsyncIterator[Channel]:
     """Open a channel to `host:port` or `unix:/path`. It connects on the first call.
 
@@ -56,7 +58,9 @@ async def open_channel(
         raise UsageError(str(error)) from None
     failure: Exception | None = None  # re-raised outside the nursery, to avoid an exception group
     async with trio.open_nursery() as nursery:
-        channel = Channel(address, nursery, security, limits or Limits(), entropy or SystemEntropy(), namespace)
+        channel = Channel(
+            address, nursery, security, limits or Limits(), entropy or SystemEntropy(), namespace, superseded
+        )
         try:
             yield channel
         except Exception as error:
@@ -82,8 +86,10 @@ class Channel:
         limits: Limits,
         entropy: Entropy,
         namespace: str,
+        superseded: SupersededClusters | None,
     ) -> None:
         self.address, self._namespace = address, namespace
+        self._superseded = superseded or SupersededClusters()
         self.peer = ""
         self._nursery, self._security, self._limits = nursery, security, limits
         self._entropy = entropy
@@ -116,7 +122,9 @@ class Channel:
 
     async def _unary(self, spec: Method, request: Any, seconds: float) -> Any:
         assert self._protocol is not None
-        with closing(ClientCall(self._protocol, self.address, spec, seconds, self._namespace)) as call:
+        with closing(
+            ClientCall(self._protocol, self.address, spec, seconds, self._namespace, self._superseded)
+        ) as call:
             await call.send(request)
             try:
                 reply = await anext(call, None)
@@ -146,7 +154,7 @@ class Channel:
         await self.ensure_connected()
         self._check_stream_limit()
         assert self._protocol is not None
-        call = ClientCall(self._protocol, self.address, spec, timeout, self._namespace)
+        call = ClientCall(self._protocol, self.address, spec, timeout, self._namespace, self._superseded)
         self._nursery.start_soon(call.send, request)
         self._streams += 1
         try:
@@ -165,7 +173,9 @@ class Channel:
         self._streams += 1
         stream: PeerStream | None = None
         try:
-            stream = PeerStream.open(self._protocol, f"{service}/{method}", self._namespace)
+            stream = PeerStream.open(
+                self._protocol, f"{service}/{method}", self._namespace, self._superseded.request_headers
+            )
             yield stream
             if stream.closed.is_set():
                 raise StreamClosed(stream.close_reason)
@@ -175,6 +185,7 @@ class Channel:
             self._streams -= 1
             self._notify_if_idle()
             if stream is not None:
+                self._superseded.record(list(stream.metadata().items()))
                 stream.close()
 
     def _stream_error(self, stream: PeerStream | None, error: Exception) -> GraftError:

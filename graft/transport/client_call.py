@@ -24,6 +24,7 @@ from graft.transport import framing
 from graft.transport.bridge import QUEUE_CAPACITY, unwrap
 from graft.transport.compatibility import ReplyCodec, missing_method
 from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, Signal, request_headers
+from graft.transport.lineage import SupersededClusters
 from graft.transport.methods import Method
 from graft.transport.namespacing import add_namespace
 from graft.transport.statuses import status_to_error
@@ -48,9 +49,15 @@ class ClientCall:
     """
 
     def __init__(
-        self, protocol: GraftProtocol, address: str, method: Method, seconds: float | None, namespace: str
+        self,
+        protocol: GraftProtocol,
+        address: str,
+        method: Method,
+        seconds: float | None,
+        namespace: str,
+        superseded: SupersededClusters,
     ) -> None:
-        self._namespace = namespace
+        self._namespace, self._superseded = namespace, superseded
         self._protocol, self._connection = protocol, protocol.connection
         self._address, self._method, self._seconds = address, method, seconds
         self._deadline = math.inf if seconds is None else trio.current_time() + seconds
@@ -89,6 +96,7 @@ class ClientCall:
             self._method.package,
         )
         headers = [*add_namespace(headers, self._namespace), ("grpc-encoding", "gzip"), ACCEPT_ENCODING]
+        headers += self._superseded.request_headers
         if self._seconds is not None:
             headers.append(("grpc-timeout", encode_timeout(self._seconds)))
         while True:
@@ -182,6 +190,7 @@ class ClientCall:
         return sum(size for _, size in self._unread)
 
     def _check_headers(self) -> None:
+        self._superseded.record(self._stream.headers)
         headers = dict(self._stream.headers)
         status, content_type = headers.get(":status", ""), headers.get("content-type")
         if status != "200":

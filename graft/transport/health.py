@@ -11,6 +11,7 @@ from grpclib.exceptions import GRPCError
 from grpclib.health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
 from graft.security.roles import CALLERS
+from graft.transport.lineage import Lineage
 from graft.transport.methods import Method
 
 SERVING, NOT_SERVING, UNKNOWN = 1, 2, 3  # values of HealthCheckResponse.ServingStatus
@@ -32,7 +33,7 @@ CHECK = Method(
 
 
 class Health:
-    """The serving status of a server and its services. The callbacks are for `ROUTING_SERVICE`."""
+    """The serving status of a server and its services. `has_leader` and `has_region` are for `ROUTING_SERVICE`."""
 
     def __init__(
         self,
@@ -40,7 +41,9 @@ class Health:
         serving: bool = True,
         has_leader: Callable[[], bool] = lambda: True,
         has_region: Callable[[], bool] = lambda: False,
+        lineage: Callable[[], Lineage] = Lineage,
     ) -> None:
+        self.lineage = lineage
         self._has_leader, self._has_region = has_leader, has_region
         self._states = {"": serving}
         self._registered: frozenset[str] = frozenset()

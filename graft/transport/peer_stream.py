@@ -7,7 +7,7 @@ synchronously as the socket is read. Clients also use it to send many small mess
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -60,7 +60,13 @@ class PeerStream:
         protocol.direct[self._id] = self._feed
 
     @classmethod
-    def open(cls, protocol: GraftProtocol, method: str, namespace: str = DEFAULT_NAMESPACE) -> PeerStream:
+    def open(
+        cls,
+        protocol: GraftProtocol,
+        method: str,
+        namespace: str = DEFAULT_NAMESPACE,
+        metadata: Iterable[tuple[str, str]] = (),
+    ) -> PeerStream:
         """Open an outgoing stream. Raises H2Error at the stream limit, or StreamClosed if the connection is closed."""
         connection = protocol.connection
         if connection.is_closing():  # grpclib has dropped its transport
@@ -68,7 +74,7 @@ class PeerStream:
         stream = connection.create_stream()
         h2 = connection.h2
         id = h2.get_next_available_stream_id()
-        h2.send_headers(id, add_namespace(request_headers(method), namespace))
+        h2.send_headers(id, [*add_namespace(request_headers(method), namespace), *metadata])
         stream.init_stream(id, connection)
         peer_stream = cls(protocol, stream, protocol.processor.register(stream))
         connection.flush()

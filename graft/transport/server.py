@@ -120,7 +120,9 @@ async def open_server(
     failure: Exception | None = None  # re-raised outside the nurseries, to avoid an exception group
     async with open_loop() as loop, trio.open_nursery() as calls_nursery:
         try:
-            calls = CallDispatcher(Bridge(loop, calls_nursery, context), loop, limits, audit, wall, set())
+            calls = CallDispatcher(
+                Bridge(loop, calls_nursery, context), loop, limits, audit, wall, set(), health.lineage
+            )
             server = Server(listeners, services, calls, security, peers, health, files)
             async with trio.open_nursery() as nursery:
                 server.start(nursery)

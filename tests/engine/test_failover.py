@@ -3,9 +3,10 @@
 import pytest
 
 from graft.engine import StartAttempt, suspects
+from graft.engine.commands import RegisterPlan, StartRun
 from graft.engine.failover import NOT_SUSPECT
 from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFirings
-from graft.plan import Concurrency, ForEach, Retry
+from graft.plan import Concurrency, ForEach, Retry, encode
 from graft.plan.schedules import decode_schedule
 from tests.engine import test_deployments
 from tests.engine.test_hooks import with_hooks
@@ -118,6 +119,60 @@ def test_undos_and_hooks(driven):
     driven.resolve(*driven.engine.state.blocked, False)
     finish(driven, "a.undo")
     assert (uncertain(driven), names(driven)) == (["on.failure"], [])
+
+
+def assert_awaits_review(driven, run=1):
+    assert (driven.engine.state.runs[run].pause_note, names(driven)) == (suspects.MAY_BE_UNDONE, [])
+
+
+def test_a_saga_is_paused_before_its_first_undoable_step(driven):
+    plan = flow(task("a"), undone("b", needs=("a",)), concurrency=Concurrency())
+    driven.start(plan)
+    driven.start(plan, "queued")
+    fail_over(driven)
+    assert_awaits_review(driven)
+    driven.unpause()
+    finish(driven, "a", "b")
+    assert_awaits_review(driven, run=2)
+    driven.unpause(2)
+    finish(driven, "a", "b")
+    driven.start(plan, "new")
+    assert names(driven) == ["a"]
+
+
+def test_a_retried_saga_is_paused(driven):
+    driven.start(flow(undone("a")))
+    driven.settle(out(driven, "a"), "failed")
+    fail_over(driven)
+    driven.retry()
+    assert_awaits_review(driven)
+    driven.unpause()
+    finish(driven, "a")
+    assert driven.ended == {"r": "succeeded"}
+
+
+def test_a_backfilled_saga_is_paused(driven):
+    driven.timers(2000)
+    fail_over(driven)
+    plan = driven.apply(RegisterPlan(encode(flow(undone("a"))))).result
+    driven.apply(StartRun("r", plan, b"{}", schedule="hourly", moment=1))
+    assert_awaits_review(driven)
+
+
+@pytest.mark.parametrize("outcome", ["succeeded", "cancelled"])
+def test_a_saga_cannot_succeed_before_its_review(driven, outcome):
+    driven.start(flow(undone("a"), once("b", needs=("a",))))
+    finish(driven, "a")
+    fail_over(driven)
+    resolve(driven, "b", did=True)
+    fail_over(driven)
+    assert not driven.ended
+    if outcome == "succeeded":
+        driven.unpause()
+    else:
+        driven.cancel()
+        finish(driven, "a.undo")
+    assert driven.ended == {"r": outcome}
 
 
 def test_cancelling_undoes_reached_steps_and_warns_about_the_rest(driven):

@@ -75,3 +75,13 @@ async def test_interrupted_failover_of_an_encrypted_cluster(field, tmp_path, mon
                 assert {member.id: member.role for member in await client.members()} == {"a": "standby", "b": "voter"}
                 assert await double(client, tmp_path, 2) == 4
                 assert len(await client.list()) == 2
+
+
+async def test_a_voter_takes_over_a_cluster_without_standbys(field, tmp_path):
+    east = {"resources.region": "east", "engine.lease": "20s"}
+    async with field.open("a", "a", **east), field.open("b", "a", **east), field.client("b") as client:
+        assert await double(client, tmp_path, 1) == 2
+    await force_failover(field.settings("b", "a", **east), ["east"], is_confirmed=True)
+    async with field.open("b", "a", **east) as promoted:
+        assert promoted.health.lineage().superseded
+        await assert_cannot_start(field, "a", east, "a is fenced")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine import jobs, scopes, steps
+from graft.engine import jobs, scopes, steps, suspects
 from graft.engine.records import NONE, Run, Step, close_pause
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
@@ -34,6 +34,8 @@ def unpause(s: State, run: Run, note: str = "") -> None:
     assert run.paused, f"{run} is not paused"
     shift = s.meta.now - run.paused_at
     assert shift >= 0, "engine time never goes back"
+    if run.status == "running" and suspects.awaits_review(s, root := s.scopes[run.no, 0]) and not root.remaining:
+        s.agenda.append((steps.CLOSE, root))
     s.edit(run)
     run.paused = run.pause_note = ""
     run.pauses = close_pause(run.pauses, s.meta.clock)

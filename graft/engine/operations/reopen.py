@@ -11,6 +11,7 @@ from graft.engine.commands import RetryRun
 from graft.engine.operations import answers
 from graft.engine.operations.pause import MAX_PAUSES
 from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompatible_ordinals, switch_plan
+from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.records import NONE, OUT, UNDO, Run, Scope, Step, run_key, value_key
 from graft.engine.scheduler import admission, affinity, fairness
 from graft.engine.scheduler.concurrency import limit_of
@@ -81,6 +82,7 @@ def next_generation(
         again.open_ancestors(s, s.scopes[run.no, begin[0]])
     _reopen(s, s.scopes[run.no, 0], again)
     shared_state.rebuild(s, run)
+    pause_suspect_saga(s, run)
 
 
 class RerunSet:

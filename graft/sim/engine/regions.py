@@ -17,7 +17,7 @@ from graft.engine.commands import Command
 from graft.engine.failover_commands import ForceFailover, ResumeFirings
 from graft.engine.standby_commands import SetStandbys
 from graft.engine.state import State
-from graft.engine.suspects import NOT_UNDONE
+from graft.engine.suspects import MAY_BE_UNDONE, NOT_UNDONE
 from graft.ids import StepKey
 from graft.plan import Node
 from graft.sim.engine.effects import EffectModel, Position
@@ -28,6 +28,7 @@ from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix, stream
 
 FORCED: Final = "forced_failover"
+REVIEW_MS: Final = 500  # until an operator unpauses a suspect saga
 
 
 class FailoverEffects(EffectModel):
@@ -81,6 +82,7 @@ class RegionWorld(EngineWorld):
         self.effects, self._start = FailoverEffects(), start
         self._highest_token = self._lost_token = 0
         self._standbys: dict[str, int] = {}  # incarnations
+        self._reviews: set[tuple[int, int, int]] = set()
 
     def apply(self, command: Command) -> Applied:
         next_run = self.engine.state.meta.next_run
@@ -93,6 +95,10 @@ class RegionWorld(EngineWorld):
                 self._highest_token = max(self._highest_token, effect.token)
                 if effect.key[0] >= next_run:  # its lost effects were not matched yet
                     self.effects.begin(self.engine.state, effect.key)
+        for run in self.engine.state.runs.values():
+            if run.pause_note == MAY_BE_UNDONE and (run.no, run.generation, run.paused_at) not in self._reviews:
+                self._reviews.add((run.no, run.generation, run.paused_at))
+                self.call_later(REVIEW_MS, self.unpause, run.no, run.paused_at)
         return applied
 
     def inject(self, fault: Fault) -> None:

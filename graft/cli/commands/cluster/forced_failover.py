@@ -98,8 +98,8 @@ def _force(settings: Settings, regions: tuple[str, ...], is_confirmed: bool, as_
         note("  delete the object `owner` from `storage.files`, which still names the old cluster")
     note("  start it with `graft serve`, and remove the old primary's addresses from clients")
     note(f"  run `graft failover {' '.join(regions)} --rejoin` on each other member once it is fenced")
-    note("  unpause or cancel the paused runs in `graft runs`")
-    note("  resolve the steps in `graft inbox`, then run `graft failover --resume`")
+    note("  in each namespace, unpause or cancel the paused `graft runs`, and resolve the steps in `graft inbox`")
+    note("  run `graft failover --resume`")
 
 
 def _describe(report: FailoverReport) -> Iterator[str]:
@@ -114,7 +114,7 @@ def _describe(report: FailoverReport) -> Iterator[str]:
     else:
         yield f"Stored files that are missing here: {report.missing_blobs}"
     yield f"Unfinished runs, whose remaining `once` steps become uncertain: {report.live_runs}"
-    yield "  those with a finished step that the primary may have undone are paused"
+    yield "  those with an `undo` are paused, because the primary may have compensated them"
     yield f"Schedules and triggers to pause: {report.schedules + report.triggers}"
     yield f"Members to fence: {', '.join(report.other_members) or 'none'}"
     yield from (f"  no response: {problem}" for problem in report.unreachable)

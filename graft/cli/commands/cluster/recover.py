@@ -62,3 +62,4 @@ def _preview(preview: RecoveryPreview, as_json: bool) -> None:
     out(f"  lost   {', '.join(preview.lost)}")
     note("nothing was changed; pass --yes if a majority of the voters is permanently lost, and no other voter's")
     note("log has a higher term, or the same term and a higher index")
+    note("`once` steps whose results were lost would run again; `graft failover --force` makes them uncertain instead")

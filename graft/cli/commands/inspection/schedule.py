@@ -34,6 +34,7 @@ from graft.sdk.flows import compile_flow, is_deployed_name, is_flow_file
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
 from graft.sdk.schedules import Backfill, backfill_times, choose_schedule, find_schedule, to_declaration
+from graft.statuses import FINAL
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
@@ -335,7 +336,7 @@ def backfill(
             base = Path(compiled.base)
         else:
             base = await prepare_base(engine, compiled, location, note, no_bundle=no_bundle)
-        failed = await backfill.run(times, parallel, base, _print_finished)
+        failed = await backfill.run(times, parallel, base, partial(_print_run, location.flags))
         note(f"{len(times)} scheduled run{'s' * (len(times) != 1)}" + (f", {failed} did not succeed" if failed else ""))
         return exit_codes.FAILED if failed else exit_codes.SUCCEEDED
 
@@ -343,5 +344,8 @@ def backfill(
         return run_with_service(location, interrupts, body, create=True)
 
 
-def _print_finished(run: RunSummary, existed: bool) -> None:
+def _print_run(flags: str, run: RunSummary, existed: bool) -> None:
+    if run.status not in FINAL:
+        note(f"{run.run_id}  {run.condition}; see `graft show {run.run_id}{flags}`")
+        return
     note(f"{run.run_id}  {formatting.status_label(run.status)}" + (", already existed" if existed else ""))
