@@ -160,6 +160,7 @@ REJECTION_REASONS: Final[dict[str, RejectionReason]] = {
     "not_caught_up": RejectionReason("the member has not caught up"),
     "no_voter": RejectionReason("the cluster would have no voter"),
     "no_change": RejectionReason("the cluster is already in the requested state"),
+    "history_changed": RejectionReason("a forced failover has invalidated the cursor of a watch"),
     "leader_alive": RejectionReason("a leader is alive"),
     "quorum_unreachable": RejectionReason(
         "too few of the remaining voters are up: remove the members that are down first"

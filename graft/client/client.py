@@ -12,7 +12,6 @@ import msgspec
 import trio
 
 from graft.api import operations
-from graft.api.channels import put
 from graft.api.deployed_starts import deployed_start
 from graft.api.inspection import Inspection, LogQuery, LogSlice
 from graft.api.log_replays import ReplayFilter
@@ -51,6 +50,7 @@ from graft.client.starts import Started, generate_run_id, retention_message
 from graft.client.tokens import TokenClient
 from graft.client.value_uploads import upload_values
 from graft.client.versions import call_since
+from graft.client.watches import Watch
 from graft.engine.commands import BACKFILL_SINCE, SINCE
 from graft.engine.receipt_commands import SaveReceipt
 from graft.errors import AbsentValue, GraftError, UnknownRun
@@ -331,24 +331,17 @@ class Client(AccountingClient, TokenClient, DeploymentClient):
     async def watch(
         self, run_id: str, after: int = 0, *, brief: bool = False, stale: bool = False
     ) -> AsyncGenerator[EventView, None]:
-        """Yield each event of a run exactly once, even across failovers, until the run finishes.
+        """Yield each event of a run exactly once, even if members fail, until the run finishes.
+
+        Raises Rejected (`history_changed`) if a forced failover happens after the first event.
 
         Args:
             after: Skip events up to and including this `EventView.seq`.
             brief: Allow the service to merge the events of map items. Only local services do so.
         """
-        cursor = after
-
-        async def pump(channel: Channel, send: trio.MemorySendChannel[EventView]) -> None:
-            nonlocal cursor
-            request = pb.WatchRequest(run_id=run_id, after=cursor, read=self._call.consistency(stale))
-            async with channel.stream("Workflows", "Watch", request) as replies:
-                async for reply in replies:
-                    if reply.seq > cursor:
-                        await put(send, unpack(EventView, reply))
-                        cursor = reply.seq
-
-        async with aclosing(self._call.stream(pump, lambda: cursor)) as events:
+        request = pb.WatchRequest(run_id=run_id, after=after, read=self._call.consistency(stale))
+        watch = Watch(request, self._call.link.superseded.count)
+        async with aclosing(self._call.stream(watch.pump, lambda: request.after)) as events:
             async for event in events:
                 yield event  # noqa: ASYNC119 - closed by its caller
 

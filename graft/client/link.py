@@ -92,7 +92,7 @@ class Link:
         self._is_routed = needs_routing(addresses)  # False once the members turn out to have no regions
         self._reroute_at = math.inf
         self._current: _OpenChannel | None = None
-        self._superseded = SupersededClusters()
+        self.superseded = SupersededClusters()
         self._connecting = trio.Lock()
 
     @property
@@ -193,7 +193,7 @@ class Link:
 
     async def _run_channel(self, address: str, *, task_status: Any) -> None:  # noqa: ASYNC114 - not started by a context manager
         async with open_channel(
-            address, security=self._security, limits=self._limits, namespace=self.namespace, superseded=self._superseded
+            address, security=self._security, limits=self._limits, namespace=self.namespace, superseded=self.superseded
         ) as channel:
             retired = trio.Event()
             task_status.started(_OpenChannel(channel, address, retired))

@@ -40,6 +40,9 @@ class SupersededClusters:
         self._clusters: set[str] = set()
         self.request_headers: list[tuple[str, str]] = []
 
+    def count(self) -> int:
+        return len(self._clusters)
+
     def record(self, response_headers: Headers) -> None:
         for name, value in response_headers:
             if name == HEADER:
