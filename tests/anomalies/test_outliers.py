@@ -1,9 +1,13 @@
 """The statistics, on synthetic samples and on recorded runs of the examples."""
 
+import json
 import random
+from pathlib import Path
+from statistics import mean
 
 from graft.queries.anomalies.baselines import TOLERANCES
 from graft.queries.anomalies.outliers import OUTCOMES_NEEDED, failure_jump, usual_range
+from tests.anomalies.scoring import score
 
 
 def limit(samples):
@@ -30,3 +34,10 @@ def test_steady_failure_rates_are_rarely_flagged():
 def test_each_rise_is_flagged_once():
     assert jumps(([False] * 150 + [True] * 50) * 2) == [152, 352]
     assert jumps([False] * 150 + [True, False, False, False] * 30) == [158]
+
+
+def test_accuracy_on_recorded_examples():
+    verdicts = score(map(json.loads, Path(__file__).with_name("recording.jsonl").read_text().splitlines()))
+    assert mean(verdicts["slowed steps"]) >= 0.9
+    assert mean(verdicts["scaled steps"]) >= 0.9
+    assert mean(verdicts["normal runs"]) < 0.01
