@@ -76,7 +76,12 @@ async def check_lag_is_reported(fleet, client):
     assert re.search(r"standby +b in west: lag [\d.]+ s", await cli(fleet, "status"))
     address = re.search(r"serves HTTP on ([\d.]+:\d+)", fleet.log("a"))[1]
     async with httpx2.AsyncClient(trust_env=False, timeout=SECONDS) as http:
-        assert 'graft_standby_lag_seconds{peer="b"}' in (await http.get(f"http://{address}/metrics")).text
+
+        async def has_metrics():
+            page = (await http.get(f"http://{address}/metrics")).text
+            return all(f'graft_standby_{name}{{peer="b"}}' in page for name in ("lag_seconds", "missing_files"))
+
+        await until(has_metrics, SECONDS)
 
 
 @pytest.mark.slow

@@ -84,8 +84,10 @@ async def test_every_metric_is_measured(tmp_path: Path) -> None:
             texts = [(await get(each.http_addresses[0], "/metrics"))[1] for each in serving.values()]
     measured = {line.split()[2] for text in texts for line in text.splitlines() if line.startswith("# TYPE")}
     declared = {metric.name for metric in load_generator().declared_metrics()}
-    # tests/monitoring covers these, which need errors or schedules.
+    # Other tests cover these, which need errors, schedules, prices or standbys.
     measured |= {
+        "graft_standby_lag_seconds",
+        "graft_standby_missing_files",
         "graft_run_cost_total",
         "graft_step_errors_total",
         "graft_steps_blocked",

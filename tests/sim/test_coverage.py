@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from graft.cli.commands.authoring.sim import command
+from graft.cli.app import cli
 from graft.errors import UsageError
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep, run_seeds
 from graft.testing import simulate
@@ -152,7 +152,8 @@ def test_python_flows_are_steered(tmp_path):
 
 
 def findings_of(*arguments):
-    result = CliRunner().invoke(command, [*arguments, "--json"], catch_exceptions=False)
+    # Through the root command: click caches the help option of the first context, and only the root defines `-h`.
+    result = CliRunner().invoke(cli, ["sim", *arguments, "--json"], catch_exceptions=False)
     return [record for record in map(json.loads, result.stdout.splitlines()) if "rule" in record]
 
 
