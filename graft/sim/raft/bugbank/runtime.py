@@ -105,7 +105,7 @@ BUGS: Final[tuple[Bug, ...]] = (
     synthetic(
         "shell11",
         "a watch restarts from the beginning after failover",
-        edit("client.client:Client.watch", "cursor = reply.seq", "pass"),
+        edit("client.watches:Watch.pump", "self.request.after = reply.seq", "pass"),
     ),
     synthetic(
         "shell12",
