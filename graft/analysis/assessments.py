@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from attrs import asdict
@@ -12,11 +13,14 @@ from graft.api.protocol import RunReader
 from graft.errors import UsageError
 
 
-async def fetch_assessment(source: RunReader, run_id: str) -> RunAssessment:
-    """Return a run's assessment, which is empty if the server is too old for the query."""
+async def fetch_assessment(source: RunReader, run_id: str, warn: Callable[[str], None]) -> RunAssessment:
+    """Return a run's assessment, which is empty if the server is too old for the query, or if it fails."""
     try:
         return await source.inspect(AssessmentQuery(run_id))
     except UsageError:
+        return RunAssessment()
+    except Exception as error:  # an unreadable earlier run must not hide this one
+        warn(f"cannot check run {run_id} for anomalies: {error}")
         return RunAssessment()
 
 

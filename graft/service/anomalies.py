@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import msgspec
@@ -54,7 +54,7 @@ class AnomalyHooks:
 
     async def flush(self) -> None:
         """Start the hooks of the finished runs now, because the process is about to exit."""
-        with suppress(Rejected):  # the next owner reports them
+        with _logging_errors("runs"), suppress(Rejected):  # the next owner reports them
             for number in unassessed_runs(self._host):
                 if (report := await self._report(number)) is not None:
                     await self._host.propose(report)
@@ -137,12 +137,23 @@ async def _poll(
     """Check the runs that are due, forever, using at most `share` of the time."""
     while True:
         await trio.sleep(POLL_SECONDS)
-        resumed_at = trio.current_time()
-        for number in due() if host.leads else ():
+        resumed_at, numbers = trio.current_time(), list[int]()
+        with _logging_errors("runs"):
+            numbers = due() if host.leads else []
+        for number in numbers:
             if (worked := trio.current_time() - resumed_at) > BURST_SECONDS:
                 await trio.sleep(worked / share - worked)
                 resumed_at = trio.current_time()
-            await check(number)
+            with _logging_errors(f"run number {number}"):
+                await check(number)
+
+
+@contextmanager
+def _logging_errors(subject: str) -> Iterator[None]:
+    try:
+        yield
+    except Exception:  # detection is optional, so it must not stop the member
+        log.exception("cannot check %s for anomalies", subject)
 
 
 async def _find_anomalies(host: Host, reader: RunReader, run: Run) -> Sequence[Anomaly]:

@@ -152,3 +152,24 @@ async def test_failure_jump_is_flagged_once_among_concurrent_runs(member):
     for member.run_id in run_ids:
         messages.append(await member.messages())
     assert messages == [[], [], ["3 of the last 5 runs failed (usually 0%)"], [], [], []]
+
+
+@pytest.mark.parametrize("count", [1, 2, 4])
+async def test_estimate_of_a_map_with_a_concurrency_limit(member, count):
+    flow = MAP.replace("max_parallel = 1", "concurrency = { limit = 1 }")
+    await member.run(flow, {"a[0]": 10, "a[1]": 10}, times=5)
+    await member.start(flow.replace("2", str(count)))
+    for item in range(count):
+        await member.elapse(f"a[{item}]", 4)
+        assert await member.seconds_left() == 10 * (count - item) - 4
+        await member.finish(f"a[{item}]", 6)
+
+
+async def test_overdue_loop_has_no_estimate(member):
+    flow = STEP + """repeat = { until = "a.out == ''", max = 9 }"""
+    await member.run(flow, {"a[0]": 10}, times=5)
+    await member.start(flow)
+    await member.elapse("a[0]", 4)
+    assert await member.seconds_left() == 6
+    await member.finish("a[0]", 7, value="again")
+    assert await member.seconds_left() is None

@@ -1,13 +1,16 @@
 """The `anomaly` hook and the metric."""
 
+from graft.analysis.assessments import fetch_assessment
 from graft.api.starts import Start
 from graft.embedded.engine import open_embedded
 from graft.engine.anomaly_commands import ReportAnomalies
+from graft.errors import StoreCorrupt
 from graft.maintenance.sweeper import Sweeper
 from graft.observability.instruments import Registry
 from graft.server.monitoring.flow_metrics import ANOMALIES, FlowMetrics
 from graft.service import anomalies
 from graft.service.anomalies import AnomalyCounter, AnomalyHooks, unassessed_runs
+from graft.service.local import LocalService
 from graft.worker.hosts.caller import CallerEnvironment
 from tests.anomalies.member import STEP
 from tests.cluster.members import open_cluster
@@ -80,3 +83,26 @@ async def test_missed_local_hook_does_not_run_in_another_environment(tmp_path, m
         await engine.anomalies.flush()
         await until(lambda: engine.summary("f~1").is_interrupted)
     assert not (tmp_path / "alerts").exists()
+
+
+def fail(*args):
+    raise StoreCorrupt("damaged")
+
+
+async def test_unreadable_baseline_is_only_a_warning(member, monkeypatch):
+    await member.run(times=6)
+    monkeypatch.setattr(member.runs.assessor, "profile", fail)
+    warnings = []
+    assert (await fetch_assessment(LocalService(member.runs), member.run_id, warnings.append)).baseline_runs == 0
+    assert warnings == [f"cannot check run {member.run_id} for anomalies: damaged"]
+
+
+async def test_reporting_continues_after_an_error(member, monkeypatch, caplog):
+    await member.run(STEP + HOOK)
+    hooks = AnomalyHooks(member.host, member.runs)
+    member.nursery.start_soon(hooks.run)
+    with monkeypatch.context() as patch:
+        patch.setattr(hooks, "_report", fail)
+        await hooks.flush()
+        await until(lambda: "cannot check run number 1" in caplog.text)
+    await until(lambda: not unassessed_runs(member.host))

@@ -68,14 +68,28 @@ class Estimator:
             return self._scope_ms(scope)
         elapsed = active_ms(step.started_wall, self.now, self.run.pauses)
         if scope.kind == "loop":
-            return _time_left(span, elapsed)
+            return _time_left(span, elapsed) or UNKNOWN  # once overdue, any number of iterations may follow
+        return self._map_ms(scope, subject, span, elapsed)
+
+    def _map_ms(self, scope: Scope, subject: Subject, span: UsualRange | None, elapsed: int) -> float:
+        """Return a map's time left. Its parallelism is observed, because pools and workers also limit it."""
         items = self.samples.usual(subject.series(ITEM_COUNT))
         if span is None or items is None or not items.median:
             return UNKNOWN
+        ages = [self.now - at for (scope_no, _), at in self.profile.running.items() if scope_no == scope.no]
         width = scope.slots or self.values.graph(scope).nodes[scope.node].action.slots or 1
+        if 0 < len(ages) < scope.remaining:
+            width = len(ages)
         wave_ms, waves_left = span.median / ceil(items.median / width), ceil(scope.remaining / width)
         on_schedule = wave_ms * ceil(scope.total / width) - elapsed
-        return max(0, min(on_schedule, wave_ms * waves_left), wave_ms * (waves_left - 1))
+        remaining = max(0, min(on_schedule, wave_ms * waves_left), wave_ms * (waves_left - 1))
+        if not ages:  # the items are waiting, or are scopes
+            return remaining or UNKNOWN
+        series = subject.series(SLOW_STEP)
+        fastest, slowest = self.samples.usual(series, highest=False), self.samples.usual(series)
+        if len(ages) == scope.remaining and fastest and slowest:  # only the running attempts are left
+            return max(0, fastest.median - min(ages), min(remaining, slowest.median - min(ages)))
+        return remaining
 
 
 def _time_left(usual: UsualRange | None, elapsed_ms: int) -> float:

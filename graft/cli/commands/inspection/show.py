@@ -21,7 +21,7 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render.run_details import assessment_lines, run_lines
 from graft.cli.render.step_details import detail_record, step_lines
 from graft.cli.render.styles import print_lines
-from graft.cli.render.terminal import out_json, supports_unicode
+from graft.cli.render.terminal import out_json, supports_unicode, warn
 from graft.clock import now_ms
 from graft.sdk.data_directory import find_step
 from graft.sdk.location import Location
@@ -53,7 +53,7 @@ def command(
         view, named = await find_target(source, run or "last", step, brief=brief, summarize=not as_json)
         updates = await source.progress(view.run_id) if may_have_progress(view) else ()
         return (
-            (view, updates, await fetch_assessment(source, view.run_id))
+            (view, updates, await fetch_assessment(source, view.run_id, warn))
             if named is None
             else await fetch_step_details(source, view, find_step(view, named), updates, summarize=not as_json)
         )
