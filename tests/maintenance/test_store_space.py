@@ -19,6 +19,7 @@ from graft.engine.commands import PauseRun
 from graft.errors import NoRoom, StoreFull
 from graft.interfaces import Turn
 from graft.maintenance.store_space import SpaceMonitor
+from graft.raft import Configuration
 from graft.statuses import STORE_FULL
 from graft.storage import MemoryStore
 from graft.storage.batches import Quota
@@ -236,7 +237,8 @@ def test_warning_is_immediate_and_recovery_is_debounced() -> None:
     clock, store = FakeClock(), MemoryStore(quota_bytes=100)
     observer = SimpleNamespace(space_changed=lambda text, is_short: told.append((is_short, text.partition(": ")[0])))
     site = SimpleNamespace(store=store, clock=clock)
-    host: Any = SimpleNamespace(driver=SimpleNamespace(full=None), member="a", environment=site, observers=[observer])
+    driver = SimpleNamespace(full=None, configuration=Configuration(()))
+    host: Any = SimpleNamespace(driver=driver, member="a", environment=site, observers=[observer])
     room = SpaceMonitor(host)
     for seconds, used in ((0, 50), (1, 81), (2, 79), (3, 82), (4, 95), (5, 85), (6, 91), (20, 70), (40, 70), (51, 70)):
         clock.now = seconds
