@@ -73,6 +73,9 @@ _PYTHON_FORM: Final = re.compile(rb'\["python",\["(?:binary|unary|compare|call|f
 SECRET_URL_SINCE: Final = 11
 """The cluster version whose workers keep a secret URL out of logs and errors."""
 
+ANOMALY_MARKER: Final = "anomaly_hook"
+"""A key that makes older releases reject a plan with that hook. They ignore hooks with unknown names."""
+
 INNER = ("check", "undo")
 """The fields of a node that hold another node."""
 
@@ -124,7 +127,7 @@ def needed_version(plan: Plan) -> int:
     """Return the lowest cluster version that supports `plan`."""
     nodes = [node for block in plan.blocks for node in (*block.nodes, *block.finals)]
     least = PYTHON_FORM_SINCE if has_python_operations(plan) else 1
-    if any(hook.name == ANOMALY_EVENT for hook in plan.hooks):
+    if _has_anomaly_hook(plan):
         least = max(least, ANOMALY_SINCE)
     return max(*map(_version_of, (*nodes, *plan.hooks)), *map(_fields_version, (plan, *plan.blocks)), least)
 
@@ -132,6 +135,10 @@ def needed_version(plan: Plan) -> int:
 def has_python_operations(plan: Plan) -> bool:
     """Return whether `plan` uses the `python` form of expressions, which depends on the annotations of functions."""
     return _PYTHON_FORM.search(encode(plan)) is not None
+
+
+def _has_anomaly_hook(plan: Plan) -> bool:
+    return any(hook.name == ANOMALY_EVENT for hook in plan.hooks)
 
 
 def _version_of(node: Node) -> int:
@@ -169,7 +176,8 @@ def encode_action(action: Action) -> bytes:
 
 def _plan_document(plan: Plan) -> dict[str, Any]:
     hooks = {"hooks": [_node_document(node) for node in plan.hooks]} if plan.hooks else {}
-    return _stored_fields(plan) | hooks | {"blocks": [_block_document(block) for block in plan.blocks]}
+    marker = {ANOMALY_MARKER: True} if _has_anomaly_hook(plan) else {}
+    return _stored_fields(plan) | hooks | marker | {"blocks": [_block_document(block) for block in plan.blocks]}
 
 
 def _block_document(block: Block) -> dict[str, Any]:
@@ -267,6 +275,7 @@ def frozen(value: Any) -> Any:
 
 
 def _plan(document: dict[str, Any]) -> Plan:
+    document.pop(ANOMALY_MARKER, None)
     blocks, hooks = tuple(map(_block, document["blocks"])), tuple(map(_node, document.get("hooks", ())))
     plan: Plan = _make(Plan, document, blocks=blocks, hooks=hooks)
     if not plan.blocks or plan.root.kind != "flow":

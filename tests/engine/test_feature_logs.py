@@ -15,7 +15,7 @@ LOGS = GOLDEN / "features"
 # log name -> (command count, final state hash)
 STATES = {
     "accounting": (9, "f2e1e4acca7f83ba"),
-    "anomalies": (6, "fe9bff6e40da30ee"),
+    "anomalies": (6, "4fded0963e121212"),
     "answers": (10, "54f14674cf2e58e3"),
     "backfills": (19, "c94c9f7a06a56418"),
     "cache": (15, "31149d10c1a9a2e9"),
