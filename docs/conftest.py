@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -146,7 +147,15 @@ def make_environment(home: Path) -> dict[str, str]:
         name: value for name, value in os.environ.items() if not name.startswith(("GRAFT", "PYTHON", "PYTEST"))
     }
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    return inherited | {"PATH": path, "HOME": str(home), "NO_COLOR": "1", "COLUMNS": "100", "LC_ALL": "C.UTF-8"}
+    return inherited | {
+        "PATH": path,
+        "HOME": str(home),
+        "NO_COLOR": "1",
+        "COLUMNS": "100",
+        "LC_ALL": "C.UTF-8",
+        # By default, pytest deletes the temporary files of the machine's earlier test runs, which can take minutes.
+        "PYTEST_ADDOPTS": shlex.quote(f"--basetemp={home / '.pytest'}"),
+    }
 
 
 def set_up(namespace: dict[str, Any]) -> None:
