@@ -35,7 +35,7 @@ from graft.storage import open_store
 
 @frozen
 class FailoverReport:
-    """What a standby knows. A preview may understate it, since the end of the log has not been applied.
+    """A summary of a standby's state. A preview may be incomplete, since the log's tail has not been applied.
 
     Attributes:
         known_until: The time of the last applied entry (Unix ms). Anything later may be lost.

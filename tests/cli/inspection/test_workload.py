@@ -29,7 +29,7 @@ def test_workload_is_simulated_with_fewer_slots(graft: Graft, monkeypatch: pytes
     written = graft("runs", "--workload")
     Path("runs.jsonl").write_text(written.out)
     records = [json.loads(line) for line in written.out.splitlines()]
-    assert [sorted(each)[:2] for each in records] == [["flow", "plan"], *2 * [["arrived_at", "cost"]]]
+    assert [sorted(record)[:2] for record in records] == [["flow", "plan"], *2 * [["arrived_at", "cost"]]]
     told = graft("sim", "--workload", "runs.jsonl", "--slots", "shell=1")
     assert (told.code, told.err) == (0, "")
     assert told.out.startswith("2 runs with 10 attempts on 1 member: ")
