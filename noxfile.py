@@ -178,6 +178,13 @@ def quick(session: nox.Session) -> None:
 
 
 @nox.session
+def slow(session: nox.Session) -> None:
+    """Run the slow tier against the source tree."""
+    _sync(session, "--extra=test")
+    session.run("pytest", "-n", "auto", "-m", "slow", *session.posargs)
+
+
+@nox.session
 def docs(session: nox.Session) -> None:
     """Build the documentation in docs/_build/html, with warnings as errors."""
     _sync(session, "--group=docs", "--extra=otel")  # the metrics reference imports every server module
