@@ -120,9 +120,11 @@ def _wrap_spawn(spawn: Callable[..., int]) -> Callable[..., int]:
         processes = processes_of(step)
         inherited = copy_environment() if env is None else env
         environment = {name: value for name, value in inherited.items() if os.fsencode(name) != TAG.encode()}
-        if "setpgroup" not in options:
-            options["setsid"] = True
-        pid = spawn(path, argv, {**environment, TAG: processes.tag}, **options)
+        tagged = functools.partial(spawn, path, argv, {**environment, TAG: processes.tag}, **options)
+        try:
+            pid = tagged() if "setpgroup" in options else tagged(setsid=True)
+        except NotImplementedError:  # conda's Python lacks `setsid` here; clean-up needs only a process group
+            pid = tagged(setpgroup=0)
         processes.add(pid)
         return pid
 
