@@ -54,6 +54,12 @@ class MembershipChanges:
         self._send_channel, self._receive_channel = trio.open_memory_channel[RpcRequest](64)
         rpc.on(KIND, self._receive)
 
+    @property
+    def is_committed(self) -> bool:
+        """Whether the newest change in the local log is complete and known to be committed."""
+        status = self._host.driver.status()
+        return status.configuration_index <= status.commit and not status.configuration.joint
+
     # Requests
 
     async def join(self, member: str, incarnation: int, role: str, address: str) -> None:
@@ -126,12 +132,19 @@ class MembershipChanges:
                 is_gone = op == "remove" and attempts > 1 and reply.refused == "unknown_member"
                 if not reply.refused or is_gone:  # an earlier leader removed it, but the reply was lost
                     return
+                if op == "remove" and self._is_own_removal_committed(arguments["member"]):
+                    return  # a removed member has no leader to retry with
                 is_early = reply.refused in EARLY and trio.current_time() < early_until
                 if reply.refused not in TRANSIENT_REASONS and not is_early:
                     raise _decode_rejection(reply, op)
                 with trio.move_on_after(RETRY_SECONDS):
                     await driver.wait_role()
         raise NoQuorum.after(CHANGE_SECONDS, driver.leader)
+
+    def _is_own_removal_committed(self, member: str) -> bool:
+        driver = self._host.driver
+        is_retired = (member, driver.identity.incarnation) in driver.configuration.retired
+        return member == self._host.member and is_retired and self.is_committed
 
     async def _wait_leader(self, was_sent: bool = False) -> str:
         """Wait for a leader, or raise `NoQuorum`. If `was_sent`, the error reports an unknown outcome."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from logging import INFO
 from typing import Final
@@ -35,16 +36,23 @@ async def track_addresses(member: ClusterMember, hub: PeerHub) -> None:
     A member that is catching up replays old entries, in which it may be absent and addresses may be stale. The log
     therefore never overrides a live connection, and each logged address is applied only once, so that it does not
     replace a newer one from a probe.
+
+    A removal takes effect only after it has committed, plus a grace period. Until then it can be rolled back, and the
+    removed member needs its connections to learn the outcome.
     """
-    before: set[str] = set()
+    drop_at: dict[str, float] = {}  # of current and recently removed members
     applied: dict[str, str] = {}
     while True:
         members = {peer.id for peer in member.configuration.members}
-        was_in, is_in = member.id in before, member.id in members
-        if was_in and not is_in:
-            await trio.sleep(REMOVAL_GRACE_SECONDS)
-            raise UsageError(f"{member.id} was removed from the cluster", hint=EMPTY_HINT)
-        for id in before - members if was_in else ():
+        is_in, now = member.id in members, trio.current_time()
+        if is_in:
+            drop_at |= dict.fromkeys(members, math.inf)
+        if member.changes.is_committed:
+            drop_at |= {id: min(at, now + REMOVAL_GRACE_SECONDS) for id, at in drop_at.items() if id not in members}
+        for id in [id for id, at in drop_at.items() if at <= now]:
+            if id == member.id:
+                raise UsageError(f"{id} was removed from the cluster", hint=EMPTY_HINT)
+            del drop_at[id]
             hub.forget(id)
             applied.pop(id, None)
         connected = {peer.member for peer in hub.statuses() if peer.connected}
@@ -52,7 +60,6 @@ async def track_addresses(member: ClusterMember, hub: PeerHub) -> None:
             if (id in members or not is_in) and id not in connected and applied.get(id) != address:
                 applied[id] = address
                 hub.set_address(id, address)
-        before = members
         await trio.sleep(POLL_SECONDS)
 
 

@@ -35,6 +35,7 @@ class Configured:
 
     def __init__(self, *ids: str) -> None:
         self.configuration = raft.Configuration(tuple(raft.RaftMember(id, 1) for id in ids))
+        self.changes = SimpleNamespace(is_committed=True)
         self.host = SimpleNamespace(
             engine=SimpleNamespace(state=SimpleNamespace(members={})), driver=SimpleNamespace(leader=None)
         )
@@ -101,6 +102,19 @@ async def test_removed_member_is_no_longer_dialled(autojump_clock: Any) -> None:
         member.configuration = Configured("b", "c").configuration
         await trio.sleep(2)
         assert hub.at == {"b": "b:1", "c": "c:1"}
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("remaining", ["ab", "bc"], ids=["this member", "a peer"])
+async def test_removal_that_is_rolled_back_has_no_effect(autojump_clock, remaining):
+    member, hub = Configured(*"abc"), Dialled()
+    hub.at["a"] = "a:1"
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(track_addresses, member, hub)
+        for ids, is_committed in [("abc", True), (remaining, False), ("abc", True)]:
+            member.configuration, member.changes.is_committed = Configured(*ids).configuration, is_committed
+            await trio.sleep(30)
+            assert hub.at == {"a": "a:1"}
         nursery.cancel_scope.cancel()
 
 
