@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 import subprocess
 import sys
 import tarfile
@@ -26,6 +27,8 @@ def unpack_fixture(release, directory):
 
 def check_out(release, directory):
     """Extract a release from the git history, and return the command that runs it with the installed dependencies."""
+    if not hasattr(os, "pidfd_open"):
+        pytest.skip(f"release {release} needs os.pidfd_open, which this Python lacks")
     try:
         subprocess.run(["git", "-C", ROOT, "cat-file", "-e", release], capture_output=True, check=True)
     except (FileNotFoundError, subprocess.CalledProcessError):
