@@ -93,6 +93,7 @@ async def _run(state: _ServerState, stopping: trio.Event) -> None:
             async def cancel_start() -> None:
                 await stopping.wait()
                 if factory.cluster is None:
+                    log.info("stopping")
                     starting.cancel()
 
             nursery.start_soon(cancel_start)
