@@ -1,5 +1,6 @@
 """Stopping a member that is still starting."""
 
+import re
 import signal
 
 from tests.support.terminals import Program
@@ -11,4 +12,4 @@ def test_a_signal_during_start_up_is_logged_like_any_other_stop(tmp_path):
         program.see("waiting for b, c")
         program.send(signal.SIGTERM)
         assert program.end() == 0, program.err
-    assert [line.split()[-1] for line in program.err.splitlines()[-2:]] == ["stopping", "stopped"]
+    assert re.findall(r": (stopp\w+)$", program.err, re.MULTILINE) == ["stopping", "stopped"]
