@@ -18,6 +18,7 @@ import trio
 from graft.embedded.socket_calls import SocketCalls
 from graft.platform.sockets import socket_address
 from graft.storage.failures import stat_or_none
+from graft.storage.lock import LOCK
 
 if TYPE_CHECKING:
     from graft.embedded.engine import Embedded
@@ -68,7 +69,7 @@ async def open_socket(
         on_failure(f"other processes cannot reach this one: {error.strerror or error}")
         yield calls
         return
-    file = _socket_inode(data)
+    file = _inode(data / SOCKET_NAME)
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_serve, engine, sock, calls, on_failure)
@@ -77,17 +78,18 @@ async def open_socket(
             finally:
                 nursery.cancel_scope.cancel()
     finally:
-        # Otherwise the directory was replaced, and has a new owner.
-        if file is not None and _socket_inode(data) == file:
+        # Another inode belongs to a new owner. Without its lock file the directory is being deleted, and
+        # `shutil.rmtree` fails if a file that it has listed disappears.
+        if file is not None and _inode(data / SOCKET_NAME) == file and _inode(data / LOCK) is not None:
             with suppress(OSError):
                 os.unlink(data / SOCKET_NAME)
         sock.close()
 
 
-def _socket_inode(data: Path) -> tuple[int, int] | None:
-    """Return the device and inode of the socket file. An inode is not reused while the socket is open."""
+def _inode(path: Path) -> tuple[int, int] | None:
+    """Return the device and inode of a file, if it exists. An inode is not reused while it is open."""
     try:
-        status = os.stat(data / SOCKET_NAME)
+        status = os.stat(path)
     except OSError:
         return None
     return status.st_dev, status.st_ino

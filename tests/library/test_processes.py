@@ -1,5 +1,6 @@
 """The lifetime of the engine process, and what the host program sees of it."""
 
+import fcntl
 import os
 import shutil
 import signal
@@ -119,6 +120,20 @@ def test_deleting_the_data_directory_forgets_its_runs(host, flows):
     graft.run(flows.inverse, {"number": 1}, id="deleted")
     shutil.rmtree(".graft")
     assert graft.run(flows.inverse, {"number": 2}, id="deleted") == {"result": 0.5}
+
+
+def test_the_engine_fails_halfway_through_the_deletion_of_its_directory(host, flows, tmp_path):
+    data = tmp_path / "data"
+    graft.start(flows.gated, {"name": "deleted"}, id="deleted", data=data)
+    until_sync(Path("deleted.held").exists)
+    with open(data / LOCK) as lock:
+        (data / LOCK).unlink()
+        remaining = set(data.rglob("*"))
+        Path("deleted.go").touch()
+        fcntl.flock(lock, fcntl.LOCK_EX)  # the engine releases it when its next write fails
+    assert set(data.rglob("*")) == remaining  # `rmtree` fails if a file appears or disappears
+    shutil.rmtree(data)
+    assert graft.run(flows.inverse, {"number": 2}, id="deleted", data=data) == {"result": 0.5}
 
 
 def test_a_task_that_kills_the_engine(host, flows):

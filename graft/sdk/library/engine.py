@@ -85,6 +85,7 @@ class _Engine:
         except GraftError as error:
             with trio.move_on_after(BLOCKED_SECONDS):
                 async for fd in self._backlog:
+                    self._check_directory()  # the error does not apply to a new directory
                     self._stop_accepting()
                     call = _Call(fd, self._notices)
                     await call.request()
