@@ -179,6 +179,7 @@ async def test_a_crash_at_any_write_leaves_the_old_state_or_the_new(directory: P
         leader = await cluster.leader(rest)
         await write(leader, 51, 1500)
         await purged(leader, 61)
+        await until(lambda: len(stored(leader.place.store)) >= 1500)  # snapshots have only the flushed state
         old = {n.to_bytes(4, "big"): b"value %d" % n for n in range(1, 51)}
         cluster.network.heal()
         switched = 0
@@ -223,6 +224,8 @@ class Death:
         def commit(turn: Turn, staged: Any = None) -> None:
             with self._lock:
                 self._left -= 1
+                if self._is_written and turn.switch is not None:  # batching varies, so counting alone may skip it
+                    self._left = min(self._left, 0)
                 dies = self._left == 0
             if not dies or self._is_written:
                 original(turn, staged)
