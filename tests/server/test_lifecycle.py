@@ -26,6 +26,7 @@ from graft.engine.commands import CLUSTER_VERSION
 from graft.engine_driver.host import MAX_WAITING_BYTES
 from graft.errors import GraftError, NotReady, Rejected, StorageError, Unreachable, UsageError
 from graft.raft_driver import RaftDriver, sole_member
+from graft.sdk.data_directory import has_owner
 from graft.sdk.members import member_health, wait_until_ready
 from graft.sdk.server_process import root_cause
 from graft.server import configuration, process
@@ -260,6 +261,7 @@ async def test_graceful_stop_and_restart_update_liveness_immediately(field: Fiel
                     with pytest.raises(GraftError, match=f"{name} has not joined after 0.5 s: it is down"):
                         await wait_until_ready(client, name, 0.5)
                     await until(lambda name=name: f"{name} has stopped" in field.lines)
+                    await until(lambda name=name: not has_owner(str(field.base / name)))
                     last = members[other].match
                     await again.enter_async_context(field.open(name))
                     found = await wait_until_ready(client, name, 60)
