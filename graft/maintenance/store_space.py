@@ -122,6 +122,7 @@ class SpaceMonitor:
         now = self._clock.monotonic()
         if now - self._checked_at >= USAGE_TTL_SECONDS:  # many runs may have started since the last poll
             self._checked_at, self._own = now, self._report(self._values.usage())
+            self._log_change()  # compaction may hide the cause of a rejection from the next poll
         member, report = self._fullest()
         if report.level < threshold or self._is_existing_work(command):
             return None

@@ -311,8 +311,8 @@ async def test_full_store_in_embedded_mode(base: Path, monkeypatch: pytest.Monke
             run_id = await engine.start_run(Start(plan, {"x": "x"}, base=base))
             error = await until_refused(lambda: engine.start_run(Start(plan, {"x": "x" * 20_000}, base=base)))
             assert error.message.startswith(("the store is nearly full: ", "the store is full: "))
+            assert "new runs are rejected" in told[-1]
             await engine.wait_end(run_id)
-            await until(lambda: told)
         assert told[0].startswith(("warning: the store is nearly full: ", "warning: the store is full: "))
         async with open_embedded(base / ".graft") as engine:  # a full store can be reopened and read
             assert engine.status(run_id) == "succeeded"
