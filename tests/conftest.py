@@ -46,6 +46,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         for item in items:
             if item.path in files:
                 item.add_marker(marker)
+    for item in items:
+        if item.get_closest_marker("release"):
+            item.add_marker("slow")
 
 
 def pytest_collection_finish() -> None:
