@@ -13,6 +13,7 @@ Each page runs top to bottom in a temporary directory that contains a copy of `e
 =======================  ===============================================================================
 
 Other blocks are ignored. At the end of the page, background blocks receive SIGINT, then SIGKILL if necessary.
+`graft` runs in the tests' fork server, except in background blocks and in blocks that control jobs.
 """
 
 from __future__ import annotations
@@ -23,7 +24,6 @@ import shlex
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -35,11 +35,20 @@ from typing import Any
 from sybil import Document, Example, Region, Sybil
 from sybil.parsers.markdown.lexers import RawFencedCodeBlockLexer
 
+from tests.support.forking import SCRIPT, enable_forking, graft_script
+from tests.support.forking.client import FORK_VARIABLE
+from tests.support.processes import kill_marked
+
 ROOT = Path(__file__).resolve().parent.parent
-TIMEOUT_SECONDS = 60
+TIMEOUT_SECONDS = 600  # only for blocks that hang
 STOP_SECONDS = 20
 SHELL = ["bash", "-euo", "pipefail", "-c"]
+JOB_CONTROL = re.compile(r"(?<![&>])&(?![&>])|\b(kill|timeout) ")
 fences = RawFencedCodeBlockLexer(re.compile(r"(?P<language>\w+)[ \t]*(?P<attributes>[^\n]*)\n"))
+
+
+def pytest_configure(config: Any) -> None:
+    enable_forking(config)
 
 
 def parse_blocks(document: Document) -> Iterator[Region]:
@@ -72,7 +81,7 @@ def run_shell(example: Example) -> None:
     result = subprocess.run(
         [*SHELL, example.parsed],
         cwd=example.namespace["directory"],
-        env=make_environment(example.namespace["directory"]),
+        env=make_environment(example.namespace["directory"], fork=not JOB_CONTROL.search(example.parsed)),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -92,7 +101,7 @@ def open_terminal(example: Example) -> None:
         process = subprocess.Popen(
             [*SHELL, example.parsed],
             cwd=directory,
-            env=make_environment(directory),
+            env=make_environment(directory, fork=False),
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,
@@ -142,13 +151,14 @@ def compare_output(example: Example) -> None:
         raise AssertionError(f"expected:\n{expected}\n\ngot:\n{actual}")
 
 
-def make_environment(home: Path) -> dict[str, str]:
+def make_environment(home: Path, fork: bool = True) -> dict[str, str]:
     inherited = {
         name: value for name, value in os.environ.items() if not name.startswith(("GRAFT", "PYTHON", "PYTEST"))
     }
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    path = os.pathsep.join(dict.fromkeys([str(graft_script().parent), str(SCRIPT.parent), os.environ["PATH"]]))
     return inherited | {
         "PATH": path,
+        FORK_VARIABLE: str(int(fork)),
         "HOME": str(home),
         "NO_COLOR": "1",
         "COLUMNS": "100",
@@ -163,7 +173,7 @@ def set_up(namespace: dict[str, Any]) -> None:
     namespace["directory"] = Path(namespace["temporary"].name)
     namespace["terminals"] = []
     (namespace["directory"] / ".venv").mkdir()  # as in the installation instructions
-    (namespace["directory"] / ".venv" / "bin").symlink_to(Path(sys.executable).parent)
+    (namespace["directory"] / ".venv" / "bin").symlink_to(SCRIPT.parent)
     shutil.copytree(ROOT / "examples", namespace["directory"] / "examples", ignore=shutil.ignore_patterns("out"))
 
 
@@ -171,6 +181,7 @@ def tear_down(namespace: dict[str, Any]) -> None:
     for process, path in reversed(namespace["terminals"]):
         close_terminal(process)
         path.unlink()
+    kill_marked(f"HOME={namespace['directory']}\0")  # a background process could write during the clean-up
     namespace["temporary"].cleanup()
 
 

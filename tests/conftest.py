@@ -1,18 +1,21 @@
-"""Shared test configuration: imports, Hypothesis profiles, and the markers that `tiers.toml` assigns by path.
+"""Shared test configuration: imports, Hypothesis profiles, collection, and the markers of `tiers.toml`.
 
 The root of the repository goes to the *end* of sys.path: an installed wheel wins over the source tree.
 """
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import os
+import signal
 import sys
 import tomllib
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 ROOT = Path(__file__).resolve().parent.parent
 if str(ROOT) not in sys.path:
@@ -20,6 +23,9 @@ if str(ROOT) not in sys.path:
 
 # Tests start hundreds of Python processes, each of which would otherwise recompile Graft.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+# A shell makes its background jobs ignore SIGINT, and the processes that tests interrupt would inherit that.
+if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 TIERS = tomllib.loads(Path(__file__).with_name("tiers.toml").read_text())
 MARKED_PATHS = {marker: {ROOT / path for path in paths} for marker, paths in TIERS.items()}
@@ -30,11 +36,41 @@ settings.register_profile(
 )
 settings.register_profile("fresh", parent=settings.get_profile("fixed"), derandomize=False)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "fixed"))
+if settings().derandomize:
+    # Hypothesis also draws literals from the project's imported modules, so the examples would depend on test order.
+    pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda path: False)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    from tests.support.forking import enable_forking
+
+    enable_forking(config)
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     """Use one more worker than there are CPUs, since many tests idle while waiting for subprocesses."""
     return (os.cpu_count() or 1) + 1
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Keep the imported libraries and the collected tests out of every garbage collection."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector):
+    """Let one worker at a time import a test file, so that the others find the bytecode of all that it imports."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with open(collector.path) as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects
@@ -49,8 +85,3 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("release"):
             item.add_marker("slow")
-
-
-def pytest_collection_finish() -> None:
-    """Keep the imported libraries and the collected tests out of every later garbage collection."""
-    gc.freeze()

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import signal
 from collections import deque
+from contextlib import suppress
 from pathlib import Path
 
 import trio
 
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.support.waiting import PATIENCE_SECONDS, until, until_sync
 
 LOOKS = 3  # consecutive empty scans; a single scan can miss a process during `exec`, when it has no environment
 
@@ -26,6 +28,18 @@ def marked(marker: str) -> dict[int, str]:
         if marker.encode() in environment + command and state not in (b"Z", b"X") and int(name) != os.getpid():
             found[int(name)] = command.replace(b"\0", b" ").decode("utf-8", "replace")
     return found
+
+
+def kill_marked(marker: str) -> None:
+    """Kill the processes that carry `marker`, and wait until they are gone."""
+
+    def kill() -> dict[int, str]:
+        for pid in (found := marked(marker)):
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        return found
+
+    until_sync(lambda: not kill())
 
 
 def state(pid: int) -> str:

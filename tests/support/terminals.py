@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
 
+from tests.support.forking import GraftProcess
 from tests.support.waiting import PATIENCE_SECONDS, until_sync
 
 COMMAND = [sys.executable, "-c", "import sys; from graft.cli import main; sys.exit(main())"]
@@ -26,7 +27,10 @@ _ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 def _pending(pid: int) -> bool:
     """Return whether the process is alive and has a pending signal."""
-    status = Path(f"/proc/{pid}/status").read_text()
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
     masks = re.findall(r"^(?:SigPnd|ShdPnd):\s+(\w+)$", status, re.MULTILINE)
     return "\nState:\tZ" not in status and any(int(mask, 16) for mask in masks)
 
@@ -38,17 +42,20 @@ def environment(**extra: str) -> dict[str, str]:
 
 
 class Program:
-    """A `graft ARGS` subprocess attached to pipes. It is killed on leaving the block."""
+    """A `graft ARGS` subprocess attached to pipes. It is killed on leaving the block.
 
-    def __init__(self, *args: str, cwd: Path, env: Mapping[str, str] | None = None) -> None:
-        self._process = subprocess.Popen(
-            [*COMMAND, *args],
+    It comes from the fork server, unless `fork` is false.
+    """
+
+    def __init__(self, *args: str, cwd: Path, env: Mapping[str, str] | None = None, fork: bool = True) -> None:
+        self._process = GraftProcess(
+            args,
+            fork=fork,
             cwd=cwd,
             env=environment(**(env or {})),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
-            start_new_session=True,
         )
         self.pid = self._process.pid
         self.out = self.err = ""
