@@ -63,7 +63,7 @@ MAX_DRAIN_READS = 64  # enough to drain a full pipe (1 MiB)
 GONE_SECONDS = 5.0  # time for a killed group to exit
 SWEEP_SECONDS = 0.05  # delay that batches the searches for leftover daemons
 POLL_SECONDS = 0.02  # between checks of a terminating group
-SCAN_BACKOFF_FACTOR = 20  # spend at most 1/20 of the time reading /proc
+SCAN_BACKOFF_FACTOR = 20  # spend at most 1/20 of a CPU on /proc; counting elapsed time would multiply every stall
 LEASE_POLL_SECONDS = 0.2
 PARENT_POLL_SECONDS = 0.5  # where the system cannot report that Graft has exited
 MAX_START_BYTES = 8 * 1024 * 1024  # arguments plus environment; no system accepts more
@@ -487,15 +487,15 @@ class Supervisor:
 
     def _empty_groups(self, steps: set[ProgramGroup]) -> set[int]:
         """Return the groups that contain only their zombie leader, or none if /proc was scanned too recently."""
-        started_at = time.monotonic()
-        if started_at < self.scan_at:
+        if time.monotonic() < self.scan_at:
             return set()
+        cpu_before = time.process_time()
         exited = {step.pid for step in steps if step.status is not None}
         try:
             busy = {group for _, _, group in processes()}
         except OSError:  # too many open files
             return set()
-        self.scan_at = time.monotonic() + SCAN_BACKOFF_FACTOR * (time.monotonic() - started_at)
+        self.scan_at = time.monotonic() + SCAN_BACKOFF_FACTOR * (time.process_time() - cpu_before)
         return exited - busy
 
     def _reap_group(self, step: ProgramGroup) -> bool:
@@ -517,7 +517,7 @@ class Supervisor:
         Children are reaped by PID, because `waitpid(-1)` would also reap the retained zombies. A scan can miss a daemon
         whose parent exits during it, so sweeping stops only after two clean scans.
         """
-        started_at = time.monotonic()
+        started_at, cpu_before = time.monotonic(), time.process_time()
         self.sweep_at = None
         if not self.strays and children_of(self.pid) <= self.leaders.keys():
             self.tags.clear()
@@ -541,7 +541,7 @@ class Supervisor:
         self.tags, self.strays = tags & rescan, strays & rescan
         if rescan:
             self.sweep_at = started_at + SWEEP_SECONDS
-        self.sweep_not_before = time.monotonic() + SCAN_BACKOFF_FACTOR * (time.monotonic() - started_at)
+        self.sweep_not_before = time.monotonic() + SCAN_BACKOFF_FACTOR * (time.process_time() - cpu_before)
 
     def _kill_everything(self) -> None:
         """Kill all our descendants. The leaders stay zombies and are reaped as usual."""
