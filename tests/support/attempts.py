@@ -19,8 +19,18 @@ from tests.support.waiting import PATIENCE_SECONDS
 
 MIB = 1024 * 1024
 
-everywhere = pytest.mark.parametrize("place", ["here", "hosted"], indirect=True)
-"""Runs a test against both `Worker` and `HostedWorker`."""
+everywhere = pytest.mark.parametrize(
+    "place", ["here", pytest.param("hosted", marks=pytest.mark.release)], indirect=True
+)
+"""Runs a test against `Worker` and, before a release, against `HostedWorker`, whose host runs the same code."""
+
+everywhere_in_ci = pytest.mark.parametrize("place", ["here", "hosted"], indirect=True)
+"""Always runs a test against both. Use it for features that involve the member or the messages to its hosts."""
+
+
+def for_release(*cases: Any) -> list[Any]:
+    """Return further cases of an expensive test, which only `nox -s release` runs."""
+    return [pytest.param(*(case if type(case) is tuple else [case]), marks=pytest.mark.release) for case in cases]
 
 
 long_grace = pytest.mark.parametrize("grace_ms", [4 * 1000 * int(PATIENCE_SECONDS)], ids=["long grace"])

@@ -95,9 +95,11 @@ def acts_late(base):
     lingers(base + "/go")
     open(base + "/did", "w").close()
 
-def finishes(base):
+def finishes(ctx, base):
     open(base + "/began", "w").close()
-    time.sleep(0.3)
+    while not ctx.is_stopped:
+        time.sleep(0.01)
+    time.sleep(0.2)
     open(base + "/did", "w").close()
 
 def asks(ctx, base):

@@ -10,7 +10,7 @@ from graft.plan import Plan
 from graft.plan.actions import PythonAction
 from graft.plan.added_nodes import NextNode, read_added
 from graft.worker import Outcome
-from tests.support.attempts import Bench, const, everywhere
+from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci
 
 STEPS = """
 from datetime import timedelta
@@ -32,7 +32,7 @@ async def do(bench: Bench, name: str, expands: bool = True, **given: Any) -> Out
     return await bench.do(PythonAction(f"steps:{name}", const(given)), expands=expands)
 
 
-@everywhere
+@everywhere_in_ci
 async def test_step_returns_next_nodes(bench: Bench) -> None:
     outcome = await do(bench, "ask", delay="2m")
     assert (outcome.value, outcome.error) == (b'"fine"', None)

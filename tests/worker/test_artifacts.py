@@ -16,7 +16,7 @@ from graft.blobs import BlobDirectory
 from graft.plan import Node
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.worker.files.artifacts import StepFiles
-from tests.support.attempts import Bench, const, everywhere, value
+from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci, value
 from tests.support.waiting import until
 
 VAR = ("var", "make.out")
@@ -44,7 +44,7 @@ async def test_stored_file_is_staged_for_every_input_kind(bench: Bench, tmp_path
     assert list((tmp_path / "files" / "handed").iterdir()) == []  # staged copies are removed
 
 
-@everywhere
+@everywhere_in_ci
 async def test_missing_stored_file_is_requested(bench: Bench, tmp_path: Path) -> None:
     made = await make(bench)
     (tmp_path / "files" / made["sha256"]).unlink()
@@ -54,7 +54,7 @@ async def test_missing_stored_file_is_requested(bench: Bench, tmp_path: Path) ->
     assert outcome.error.title.startswith("the file out.txt is not available on this member: the stored file")
 
 
-@everywhere
+@everywhere_in_ci
 async def test_artifacts_are_collected_by_pattern(bench: Bench, tmp_path: Path) -> None:
     (tmp_path / "outside").write_text("secret")
     script = "mkdir -p a/b c; echo 1 > a/b/x.txt; echo 2 > c/y; echo 3 > c/z; mkfifo c/f; ln -s ../../outside a/o.txt"
@@ -66,6 +66,7 @@ async def test_artifacts_are_collected_by_pattern(bench: Bench, tmp_path: Path) 
 
 
 @everywhere
+@pytest.mark.slow
 async def test_failed_step_stores_its_artifacts(bench: Bench) -> None:
     outcome = await bench.do(RunAction("echo why > report; exit 3", cwd="."), artifacts=("report",))
     assert (outcome.status, [each["size"] for each in json.loads(outcome.artifacts or b"")]) == ("failed", [4])
@@ -123,6 +124,7 @@ async def test_file_is_passed_as_its_record_without_a_store(bench: Bench) -> Non
 
 
 @everywhere
+@pytest.mark.slow
 async def test_files_output_is_sorted_by_name(bench: Bench, tmp_path: Path) -> None:
     make_two = "mkdir parts; printf b > parts/b.csv; printf a > parts/a.csv; printf c > parts/c.txt"
     made = value(await bench.run(make_two, output="files", output_path="parts/*.csv"))

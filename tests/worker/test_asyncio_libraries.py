@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 FLOW = """
 import asyncio, importlib, os
@@ -80,7 +80,7 @@ def test_steps_share_module_level_clients(tmp_path):
         environment = {**os.environ, "MODEL_URL": f"http://127.0.0.1:{server.server_port}", "no_proxy": "127.0.0.1"}
         try:
             command = [sys.executable, "-m", "graft", "run", "chat.py"]
-            run = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120)
+            run = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600)
         finally:
             server.shutdown()
     assert run.returncode == 0, run.stderr

@@ -3,7 +3,7 @@
 import pytest
 
 from graft.plan.actions import PythonAction
-from tests.support.attempts import error, everywhere, value
+from tests.support.attempts import error, everywhere, everywhere_in_ci, value
 from tests.support.step_functions import begin
 from tests.support.waiting import until
 
@@ -95,7 +95,7 @@ async def test_leftovers_finish_before_the_step(bench):
     assert "cancelled an asyncio task" in str(bench.log())
 
 
-@everywhere
+@everywhere_in_ci
 @pytest.mark.parametrize("grace_ms", [300_000])
 async def test_cancellation_waits_for_cleanup(bench):
     pending = begin(bench, "steps:waits")

@@ -23,7 +23,7 @@ from graft.worker.assignment import CacheHit
 from graft.worker.cache.digests import FileDigests
 from graft.worker.cache.keys import key_of
 from graft.worker.files.access import AbandonFlag
-from tests.support.attempts import Bench, const, everywhere
+from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci
 
 DAY_MS = 86_400_000
 X = ("var", "x.out")
@@ -74,7 +74,7 @@ async def test_step_that_updates_state_is_not_cached(bench: Bench, memory: Memor
     assert (outcome.state, outcome.cache_key) == (b'{"n":1}', ())
 
 
-@everywhere
+@everywhere_in_ci
 async def test_same_key_is_a_cache_hit(bench: Bench, memory: Memory) -> None:
     bench.values["x.out"] = 5
     first = await memory.do(bench, COUNTS)
@@ -212,6 +212,7 @@ def test_file_is_rehashed_only_when_it_may_have_changed(tmp_path: Path, monkeypa
 
     monkeypatch.setattr("graft.worker.cache.digests.read_chunks", reading)
     digests, left, file = FileDigests(), AbandonFlag(), tmp_path / "a.csv"
+    monkeypatch.setattr("graft.worker.cache.digests.SETTLED_NS", DAY_MS * 10**6)
     file.write_text("1")
     assert [digests.digest(file, left) for _ in range(2)] == [sha256(b"1").hexdigest()] * 2
     assert len(read) == 2, "it was written a moment ago, and may be written again in the same tick"

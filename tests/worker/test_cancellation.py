@@ -16,10 +16,10 @@ import trio
 
 from graft.plan.actions import RunAction
 from graft.platform.clocks import boottime
-from graft.worker import WorkerSettings, open_worker
+from graft.worker import HostedWorker, WorkerSettings, open_worker
 from graft.worker.processes.supervisor import KEEPS_ZOMBIES
 from graft.worker.processes.supervisor_client import SupervisedProcess, open_supervisor
-from tests.support.attempts import Bench, Pending, const, everywhere, long_grace
+from tests.support.attempts import Bench, Pending, const, everywhere, everywhere_in_ci, long_grace
 from tests.support.processes import gone, marked, state
 from tests.support.waiting import never, until
 
@@ -36,7 +36,7 @@ if os.fork() == 0:
         open("ready", "w").close()
         time.sleep(304)
     os._exit(0)
-' ; """
+' ; until [ -e ready ]; do sleep 0.01; done; """
 
 
 @pytest.fixture
@@ -48,17 +48,19 @@ async def start(bench: Bench, command: str, marker: str, **node: Any) -> Pending
     return bench.start(bench.assign(RunAction(command, env=const({"MARKER": marker})), **node))
 
 
-@everywhere
+@everywhere_in_ci
 @long_grace
 async def test_cancel_reaches_grandchildren(bench: Bench, marker: str) -> None:
     pending = await start(bench, GRANDCHILDREN, marker)
-    await until(lambda: len(marked(marker)) == 5)
+    # A shell blocks SIGTERM while it forks, so a child that is still to start could miss it.
+    await until(lambda: {"sleep 301 ", "sleep 302 ", "sleep 303 "} <= set(marked(marker).values()))
     pending.cancel()
     assert (await pending.wait()).status == "cancelled"
     assert marked(marker) == {}
 
 
 @everywhere
+@pytest.mark.parametrize("grace_ms", [1000])
 async def test_cancel_escalates_to_sigkill_after_the_grace_period(bench: Bench, marker: str) -> None:
     pending = await start(bench, IGNORES_SIGTERM, marker)
     await until((bench.base / "ready").exists)
@@ -70,6 +72,7 @@ async def test_cancel_escalates_to_sigkill_after_the_grace_period(bench: Bench, 
 
 
 @everywhere
+@long_grace
 async def test_grace_period_covers_the_whole_process_group(bench: Bench, marker: str) -> None:
     """The leader exits on SIGTERM immediately, but its child needs 0.3 s to clean up."""
     child = "trap 'sleep 0.3; echo cleaned; touch cleaned; exit 0' TERM; touch ready; while :; do sleep 0.02; done"
@@ -89,7 +92,7 @@ async def test_stopped_process_is_resumed_to_receive_sigterm(bench: Bench, marke
     assert (await pending.wait()).status == "cancelled"
 
 
-@everywhere
+@everywhere_in_ci
 async def test_timeout(bench: Bench, marker: str) -> None:
     pending = await start(bench, "sleep 300", marker, timeout_ms=200)
     outcome = await pending.wait()
@@ -136,6 +139,8 @@ async def test_daemon_survives_the_end_of_another_step(bench: Bench, marker: str
 
 @everywhere
 async def test_cancel_before_start(bench: Bench, marker: str) -> None:
+    if isinstance(bench.worker, HostedWorker):
+        bench.worker.limit_slots(0)  # a host that is ready could otherwise start it before the cancellation arrives
     pending = await start(bench, "touch started", marker)
     pending.cancel()
     assert (await pending.wait()).status == "cancelled"
@@ -192,8 +197,8 @@ async def test_death_of_the_guardian(bench: Bench, marker: str) -> None:
 async def test_crash_of_both_supervisors(bench: Bench, marker: str) -> None:
     """Kill the supervisor of the hosts and the supervisor inside one host."""
     pending = await start(bench, DAEMON + "echo $PPID > parent; mv parent guardian; sleep 300", marker)
-    await until((bench.base / "guardian").exists, 20)
-    await until((bench.base / "ready").exists, 20)
+    await until((bench.base / "guardian").exists)
+    await until((bench.base / "ready").exists)
     guardians = (bench.worker.guardian_pid, int((bench.base / "guardian").read_text()))
     for number in (signal.SIGSTOP, signal.SIGKILL):  # so that neither sees the other exit
         for guardian in guardians:
@@ -212,18 +217,24 @@ async def test_supervisor_kills_everything_when_the_lease_expires(tmp_path: Path
         async def spawn(command: str) -> SupervisedProcess:
             return await guardians.spawn(["sh", "-c", command], environment, tmp_path, (null, null, null))
 
+        async def replace_lease(deadline: float | None) -> None:
+            """Send a lease that has run out and its replacement, which the supervisor then reads together."""
+            os.kill(guardians.pid, signal.SIGSTOP)
+            await until(lambda: state(guardians.pid) == "T")
+            guardians.lease(boottime())
+            guardians.lease(deadline)
+            os.kill(guardians.pid, signal.SIGCONT)
+
         first = await spawn(DAEMON.replace("ready", str(tmp_path / "ready")) + "trap '' TERM; sleep 351 & wait; wait")
         await until((tmp_path / "ready").exists)
-        guardians.lease(boottime() + 1)
-        guardians.lease(boottime() + 1000)
-        await never(lambda: first.status is not None, 1.2)
+        await replace_lease(boottime() + 1000)
+        await never(lambda: first.status is not None, 0.5)
         guardians.lease(boottime() + 0.2)
         assert await first.wait() == -signal.SIGKILL
         assert marked(marker) == {}
         await first.close()
-        guardians.lease(boottime() + 1)
-        guardians.lease(None)
-        second = await spawn("sleep 1.2; exit 7")
+        await replace_lease(None)
+        second = await spawn("sleep 0.5; exit 7")
         assert await second.wait() == 7
         await second.close()
     os.close(null)

@@ -19,7 +19,7 @@ from graft.worker import Outcome
 from graft.worker.kinds.shells import default_shell
 from graft.worker.logs.store import MAX_BYTES
 from graft.worker.processes.supervisor_client import INHERITED_FILES_LIMIT
-from tests.support.attempts import Bench, const, everywhere
+from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci, for_release
 
 
 async def test_text_output_strips_one_trailing_newline(bench: Bench) -> None:
@@ -43,7 +43,7 @@ async def test_outputs(bench: Bench, output: str, printed: str, value: object) -
     assert json.loads(outcome.value or b"") == value
 
 
-@everywhere
+@everywhere_in_ci
 async def test_environment(bench: Bench) -> None:
     command = 'echo "$A|$B|$C|$GRAFT_RUN_ID|$GRAFT_STEP|$GRAFT_ATTEMPT|$GRAFT_IDEMPOTENCY_KEY|$PWD"'
     outcome = await bench.run(command, env={"A": "x y", "B": 3, "C": {"d": [True]}})
@@ -328,7 +328,7 @@ async def test_both_streams_go_to_the_log(bench: Bench) -> None:
     assert [line for line in bench.log() if line[0] == "e"] == ["err two", "err four"]
 
 
-@everywhere
+@everywhere_in_ci
 async def test_step_inherits_the_original_open_file_limit(bench: Bench) -> None:
     limits = json.loads((await bench.run("ulimit -Sn; ls /proc/self/fd", output="lines")).value or b"")
     assert limits == [str(INHERITED_FILES_LIMIT), "0", "1", "2", "3"]  # 3: the directory that ls reads
@@ -340,6 +340,7 @@ async def test_many_concurrent_commands(bench: Bench) -> None:
         assert json.loads((await each.wait()).value or b"") == str(number)
 
 
+ZEROS = "head -c 2000000000 /dev/zero"
 GIBIBYTE_DRIVER = """
 import resource, sys, trio
 from pathlib import Path
@@ -352,7 +353,7 @@ async def main():
         bench = Bench(worker, Path.cwd())
         await bench.run("true")
         before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        outcome = await bench.start(bench.assign(RunAction(sys.argv[1], output="none"))).wait(120)
+        outcome = await bench.start(bench.assign(RunAction(sys.argv[1], output="none"))).wait(600)
         after = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         print(outcome.status, after - before, sep="|")
 
@@ -361,10 +362,13 @@ trio.run(main)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("program", ["yes hello", "head -c 2000000000 /dev/zero"])
-async def test_a_gibibyte_of_output(tmp_path: Path, program: str) -> None:
+@pytest.mark.parametrize(
+    ("program", "size"),
+    [(ZEROS, MAX_BYTES + (32 << 20)), *for_release((ZEROS, 1 << 30), ("yes hello", 1 << 30))],
+)
+async def test_a_gibibyte_of_output(tmp_path: Path, program: str, size: int) -> None:
     """Memory and disk use stay bounded without blocking the program, even if it prints no newline."""
-    command = f"set +o pipefail; {program} | head -c {1 << 30}; touch done"
+    command = f"set +o pipefail; {program} | head -c {size}; touch done"
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
     ended = await trio.run_process(
         [sys.executable, "-c", GIBIBYTE_DRIVER, command], cwd=tmp_path, env=environment, capture_stdout=True

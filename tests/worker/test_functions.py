@@ -11,9 +11,10 @@ import trio.testing
 
 from graft.plan.actions import PythonAction
 from graft.worker import Assignment, Outcome
-from tests.support.attempts import Bench, const, error, everywhere, value
+from tests.support.attempts import Bench, const, error, everywhere, everywhere_in_ci, for_release, long_grace, value
 from tests.support.step_functions import STEPS, begin
 from tests.support.waiting import never, until
+from tests.worker.limits import HOUR_MS, HOUR_SECONDS, advance
 
 
 @pytest.fixture
@@ -37,7 +38,7 @@ async def test_annotated_arguments_are_structured(bench: Bench) -> None:
     assert value(outcome) == {"id": "o1", "total": 4.0, "day": "2024-02-29"}
 
 
-@everywhere
+@everywhere_in_ci
 async def test_context(bench: Bench) -> None:
     assert value(await bench.call("steps:context", x=5)) == ["r1", "step", 1, "key-1", None, None]
     assert bench.log() == ["log x is 5"]
@@ -111,7 +112,7 @@ async def test_exception_keeps_its_type(bench: Bench, name: str) -> None:
         assert outcome.error.cause == ()
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", [NAMES[0], *for_release(*NAMES[1:])])
 async def test_isolated_exception_keeps_its_type(bench: Bench, name: str) -> None:
     outcome = await bench.call("steps:raise_in_thread", isolation="process", name=name)
     assert outcome.error is not None
@@ -125,7 +126,7 @@ async def test_detail_has_the_users_frames_only(bench: Bench) -> None:
     assert record.detail == f'ask the bank\nsteps.py:{line} in decline\n    raise Declined("no funds\\nask the bank")'
 
 
-@everywhere
+@everywhere_in_ci
 async def test_causes(bench: Bench) -> None:
     record = error(await bench.call("steps:chained"))
     assert [(each.type, each.title) for each in record.cause] == [("python.KeyError", "KeyError: no key 'x'")]
@@ -250,7 +251,7 @@ async def test_cancel_of_a_coroutine(bench: Bench) -> None:
     assert (bench.base / "tidied").exists()
 
 
-async def test_exception_during_cancellation_is_reported(bench: Bench) -> None:
+async def test_exception_during_cancellation_is_reported(bench: Bench, clock: trio.testing.MockClock) -> None:
     pending = begin(bench, "steps:stubborn")
     await trio.testing.wait_all_tasks_blocked()
     pending.cancel()
@@ -258,7 +259,9 @@ async def test_exception_during_cancellation_is_reported(bench: Bench) -> None:
     assert outcome.status == "cancelled"
     assert outcome.error is not None
     assert outcome.error.title == "ValueError: while stopping"
-    outcome = await begin(bench, "steps:stubborn", timeout_ms=50).wait()
+    pending = begin(bench, "steps:stubborn", timeout_ms=HOUR_MS)
+    await advance(bench, HOUR_SECONDS)
+    outcome = await pending.wait()
     assert outcome.status == "timed_out"
     assert outcome.error is not None
     assert [each.title for each in outcome.error.cause] == ["ValueError: while stopping"]
@@ -296,6 +299,7 @@ async def test_abandoned_thread_releases_its_slot(bench: Bench) -> None:
 
 
 @everywhere
+@long_grace
 async def test_a_stopped_function_may_return_before_it_settles(bench: Bench) -> None:
     """Subsequent work, such as the step's undo, must not precede its effect."""
     pending = begin(bench, "steps:finishes", base=str(bench.base))
@@ -306,6 +310,7 @@ async def test_a_stopped_function_may_return_before_it_settles(bench: Bench) -> 
 
 
 @everywhere
+@long_grace
 async def test_context_exposes_cancellation_and_deadline(bench: Bench) -> None:
     action = PythonAction("steps:asks", const({"base": str(bench.base)}))
     pending = bench.start(bench.assign(action, timeout_ms=600_000))
@@ -315,11 +320,13 @@ async def test_context_exposes_cancellation_and_deadline(bench: Bench) -> None:
     assert (bench.base / "did").read_text() == "True\n"
 
 
-@everywhere
-async def test_once_only_function_has_no_effect_after_a_timeout(bench: Bench) -> None:
+@everywhere_in_ci
+async def test_once_only_function_has_no_effect_after_a_timeout(bench: Bench, clock: trio.testing.MockClock) -> None:
     """Otherwise its check would find no effect, and the retry would duplicate it."""
     action = PythonAction("steps:acts_late", const({"base": str(bench.base)}))
-    outcome = await bench.start(bench.assign(action, effect="once", timeout_ms=2000)).wait()
-    assert outcome.status == "timed_out"
+    pending = bench.start(bench.assign(action, effect="once", timeout_ms=HOUR_MS))
+    await until((bench.base / "go.began").exists)
+    await advance(bench, HOUR_SECONDS)
+    assert (await pending.wait()).status == "timed_out"
     (bench.base / "go").touch()
     await never((bench.base / "did").exists, 0.3)

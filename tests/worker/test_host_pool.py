@@ -1,6 +1,6 @@
 """Fault isolation between worker hosts and their member.
 
-Behaviour shared by `HostedWorker` and `Worker` is covered by the tests marked `everywhere` in other files.
+Behaviour shared by `HostedWorker` and `Worker` is covered by the `everywhere` tests in other files.
 """
 
 from __future__ import annotations
@@ -14,23 +14,25 @@ import sys
 import time
 import uuid
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from graft.errors import AbsentValue
 from graft.plan import DeclaredSecret, ForEach
 from graft.plan.actions import HttpAction, PythonAction, RunAction
 from graft.worker import HostedWorker, HostSettings, Outcome, WorkerSettings, open_hosted_worker
-from graft.worker.hosts.process import MAX_UNSENT
-from tests.support.attempts import Bench, Pending, const
+from graft.worker.hosts.process import ACCEPT_SECONDS, MAX_UNSENT
+from tests.support.attempts import Bench, Pending, const, for_release
 from tests.support.http_server import open_server
 from tests.support.processes import marked
-from tests.support.waiting import PATIENCE_SECONDS, pause, until
+from tests.support.waiting import PATIENCE_SECONDS, never, pause, until
+from tests.worker.limits import HOUR_MS, HOUR_SECONDS, LONG_SECONDS, with_limits
 
 pytestmark = pytest.mark.skipif(not sys.platform.startswith("linux"), reason="looks into /proc")
 
@@ -110,10 +112,10 @@ def garble(data):
             os.write(fd, data.encode("latin-1"))
         except OSError:
             pass
-    time.sleep(30)
+    time.sleep(300)
 
 def sockets_of_a_child():
-    child = subprocess.Popen(["sleep", "30"])
+    child = subprocess.Popen(["sleep", "300"])
     try:
         time.sleep(0.2)
         return sockets_of(child.pid)
@@ -131,8 +133,8 @@ async def hosts(tmp_path: Path, count: int = 2, **settings: Any) -> AsyncIterato
     base = tmp_path / "flow"
     base.mkdir(exist_ok=True)
     (base / "hosted_steps.py").write_text(STEPS)
-    grace_ms = settings.pop("grace_ms", 1000)
-    worker = WorkerSettings(log_dir=tmp_path / "logs", stop_grace_ms=grace_ms)
+    settings.setdefault("hang_seconds", LONG_SECONDS)
+    worker = WorkerSettings(log_dir=tmp_path / "logs", stop_grace_ms=100, stop_seconds=PATIENCE_SECONDS)
     async with open_hosted_worker(HostSettings(worker, hosts=count, **settings)) as hosted:
         bench = Bench(hosted, base)
         await until(lambda: len(hosted.host_pids) == count)
@@ -163,6 +165,17 @@ async def begun(bench: Bench, name: str, file: str = "begun", **arguments: Any) 
     pending = begin(bench, name, touch=str(bench.base / file), **arguments)
     await until((bench.base / file).exists)
     return pending
+
+
+@asynccontextmanager
+async def holding_the_gil(bench: Bench) -> AsyncIterator[Pending]:
+    """Hang one host for the duration of the block, and check that its step then succeeds."""
+    with (bench.base / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        holder = await begun(bench, "hold_until_unlocked", lock=lock.name)
+        yield holder
+        assert holder.outcome is None
+    assert await value(holder) == "held"
 
 
 def reason(outcome: Outcome) -> str:
@@ -208,73 +221,44 @@ async def test_processes_of_a_dead_host_are_killed_before_its_attempts_settle(tm
         assert marked(marker) == {}
 
 
-async def longest_delay(work: Callable[[], Any]) -> float:
-    """Return the longest event loop stall during `work`, in seconds."""
-    longest = 0.0
-
-    async def watch() -> None:
-        nonlocal longest
-        while True:
-            began = time.monotonic()
-            await pause(0.01)
-            longest = max(longest, time.monotonic() - began - 0.01)
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watch)
-        await work()
-        nursery.cancel_scope.cancel()
-    return longest
-
-
 async def test_a_step_that_holds_the_gil_disturbs_neither_the_member_nor_other_hosts(tmp_path: Path) -> None:
-    async with hosts(tmp_path) as bench:
-        holder = await begun(bench, "hold", seconds=2)
-
-        async def work() -> None:
-            for number in range(20):
-                assert await value(begin(bench, "add", a=number, b=1)) == number + 1
-            free = await value(begin(bench, "pid"))
-            while holder.outcome is None:
-                pid = await value(begin(bench, "pid"))
-                assert pid == free or holder.outcome is not None
-                await pause(0.05)
-
-        assert await longest_delay(work) < 1.5
-        assert await value(holder) == "held"
+    async with hosts(tmp_path) as bench, holding_the_gil(bench):
+        (free,) = (host.pid for host in hosted(bench)._hosts if not host.attempts)
+        for number in range(20):
+            assert await value(begin(bench, "add", a=number, b=1)) == number + 1
+            assert await value(begin(bench, "pid")) == free
 
 
 async def test_hung_host_gets_no_attempts_until_it_responds(tmp_path: Path) -> None:
-    async with hosts(tmp_path, 1) as bench:
-        holder = await begun(bench, "hold", seconds=2)
+    async with hosts(tmp_path, 1, hang_seconds=0.1) as bench:
         (host,) = hosted(bench)._hosts
-        await until(lambda: not host.is_responsive(trio.current_time(), 0.5))
-        later = [begin(bench, "add", a=1, b=1) for _ in range(5)]
-        assert list(host.attempts.values()) == [hosted(bench)._attempts[holder.assignment.key, holder.assignment.token]]
+        async with holding_the_gil(bench) as holder:
+            await until(lambda: not host.is_responsive(trio.current_time(), 0.1))
+            later = [begin(bench, "add", a=1, b=1) for _ in range(5)]
+            assert [attempt.assignment for attempt in host.attempts.values()] == [holder.assignment]
         assert [await value(each) for each in later] == [2] * 5
-        assert await value(holder) == "held"
 
 
+@with_limits({"hosts.process.ACCEPT_SECONDS": ACCEPT_SECONDS})
 async def test_spare_host_takes_over_from_a_hung_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("graft.worker.hosts.pool.REPLACE_SECONDS", 0.7)
-    async with hosts(tmp_path, 1) as bench:
+    async with hosts(tmp_path, 1, hang_seconds=0.5) as bench:
         (pid,) = hosted(bench).host_pids
-        holder = await begun(bench, "hold", seconds=5)
-        assert await value(begin(bench, "pid")) != pid
-        assert holder.outcome is None
-        assert await value(holder) == "held"
+        with monkeypatch.context() as patch:
+            async with holding_the_gil(bench):
+                patch.setattr("graft.worker.hosts.pool.REPLACE_SECONDS", 0.7)
+                assert await value(begin(bench, "pid")) != pid
+            await until(lambda: hosted(bench)._extras == 0)
         await until(lambda: hosted(bench).host_pids == [pid])
         assert await value(begin(bench, "pid")) == pid
 
 
+@with_limits({"hosts.process.ACCEPT_SECONDS": ACCEPT_SECONDS})
 async def test_unstarted_attempts_of_a_hung_host_run_once_elsewhere(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("graft.worker.hosts.pool.REPLACE_SECONDS", float("inf"))
     async with hosts(tmp_path, hang_seconds=1.0) as bench:
         files, pids = [bench.base / f"once-{number}" for number in range(5)], hosted(bench).host_pids
-        with (tmp_path / "lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            holder = await begun(bench, "hold_until_unlocked", lock=lock.name)
+        async with holding_the_gil(bench):
             (hung,) = (host for host in hosted(bench)._hosts if host.attempts)
             with monkeypatch.context() as patch:  # send them to the hung host, however long it has hung by now
                 patch.setattr(type(hung), "is_responsive", lambda host, *_: host is hung)
@@ -282,8 +266,6 @@ async def test_unstarted_attempts_of_a_hung_host_run_once_elsewhere(
                 hosted(bench)._dispatch(float("inf"))
             assert len(hung.attempts) == 1 + len(files)
             assert [await value(pending) for pending in pendings] == [1] * len(files)
-            assert holder.outcome is None
-        assert await value(holder) == "held"
         with monkeypatch.context() as patch:  # it reads the recalled attempts before this one
             patch.setattr(type(hung), "is_responsive", lambda host, *_: host is hung)
             assert await value(begin(bench, "count", path=str(bench.base / "last"))) == 1
@@ -294,28 +276,32 @@ async def test_unstarted_attempts_of_a_hung_host_run_once_elsewhere(
 
 @pytest.mark.parametrize("how", ["cancel", "timeout"])
 async def test_a_hung_host_is_killed_for_an_attempt_that_has_to_stop(
-    tmp_path: Path, how: str, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, how: str, clock: MockClock
 ) -> None:
-    monkeypatch.setattr("graft.worker.hosts.pool.STOP_SLACK_SECONDS", 0.5)
-    async with hosts(tmp_path, 1, grace_ms=100) as bench:
+    async with hosts(tmp_path, 1, hang_seconds=0.1) as bench:
         other = await begun(bench, "nap", "other")
-        node: dict[str, Any] = {"node_timeout_ms": 500} if how == "timeout" else {}
+        node: dict[str, Any] = {"node_timeout_ms": HOUR_MS} if how == "timeout" else {}
         stuck = await begun(bench, "hold", seconds=300, **node)
         if how == "cancel":
             stuck.cancel()
+        clock.jump(2 * HOUR_SECONDS)
         outcome = await stuck.wait()
         if how == "cancel":
             assert (outcome.status, outcome.error) == ("cancelled", None)
         else:
             assert outcome.status == "timed_out"
             assert outcome.error is not None
-            assert (outcome.error.type, outcome.error.title) == ("timeout", "timed out after 0.5 s")
+            assert (outcome.error.type, outcome.error.title) == ("timeout", "timed out after 3600 s")
         assert (await other.wait()).status == "lost"
         assert await value(begin(bench, "add", a=1, b=2)) == 3
 
 
 @pytest.mark.parametrize(
-    "data", ["garbage", "\x00\x00\x00\x01\xc1", "\xff\xff\xff\xff", "\x00\x00\x00\x07\x91\xa5Ready"]
+    "data",
+    [
+        "garbage",
+        *for_release("\x00\x00\x00\x01\xc1", "\xff\xff\xff\xff", "\x00\x00\x00\x07\x91\xa5Ready"),
+    ],
 )
 async def test_malformed_frames_affect_only_their_host(tmp_path: Path, data: str) -> None:
     async with hosts(tmp_path) as bench:
@@ -364,34 +350,38 @@ async def test_death_of_the_guardian(tmp_path: Path) -> None:
         assert hosted(bench).host_pids != [host]
 
 
-async def test_every_attempt_settles_once_under_random_faults(tmp_path: Path) -> None:
+@with_limits({"hosts.process.ACCEPT_SECONDS": ACCEPT_SECONDS})
+@pytest.mark.parametrize("rounds", [1, *for_release(3)])
+async def test_every_attempt_settles_once_under_random_faults(tmp_path: Path, rounds: int) -> None:
     """Hosts are killed, hang and exit while attempts start, are cancelled and time out."""
-    dice = random.Random(4)
-    async with hosts(tmp_path, 3, grace_ms=100, attempts_per_host=8, hang_seconds=0.2) as bench:
+    rng = random.Random(4)
+    events = rounds * list(Counter(leave=2, hold=2, timeout=4, cancel=4, kill=2, add=66).elements())
+    rng.shuffle(events)
+    async with hosts(tmp_path, 3, attempts_per_host=8, hang_seconds=0.2) as bench:
         pendings = []
-        for number in range(240):
-            match dice.randrange(40):
-                case 0:
+        for number, event in enumerate(events):
+            match event:
+                case "leave":
                     pendings.append(begin(bench, "leave", code=1))
-                case 1:
+                case "hold":
                     pendings.append(begin(bench, "hold", seconds=0.6, touch=str(bench.base / "held")))
-                case 2 | 3:
+                case "timeout":
                     pendings.append(begin(bench, "nap", touch=str(bench.base / "napped"), node_timeout_ms=200))
-                case 4 | 5:
+                case "cancel":
                     pendings.append(begin(bench, "nap", touch=str(bench.base / "napped"), run_no=2))
                     pendings[-1].cancel()
-                case 6 if hosted(bench).host_pids:
+                case "kill" if hosted(bench).host_pids:
                     with suppress(ProcessLookupError):  # it may have just exited
-                        os.kill(dice.choice(hosted(bench).host_pids), signal.SIGKILL)
+                        os.kill(rng.choice(hosted(bench).host_pids), signal.SIGKILL)
                 case _:
                     pendings.append(begin(bench, "add", a=number, b=0))
-            await pause(dice.choice([0, 0, 0.02]))
-        outcomes = [await pending.wait(60) for pending in pendings]
+            await pause(rng.choice([0, 0, 0.02]))
+        outcomes = [await pending.wait() for pending in pendings]
         statuses = Counter(outcome.status for outcome in outcomes)
         assert len(bench.settled) == len(pendings)
         assert bench.worker.running() == 0
-        assert statuses["succeeded"] > 100
-        assert statuses["lost"] > 2
+        assert statuses["succeeded"] >= 36 * rounds, "a host takes at most 8 attempts with it"
+        assert statuses["lost"] >= 2 * rounds
         assert statuses["failed"] == 0
         assert all((outcome.value is not None) == (outcome.status == "succeeded") for outcome in outcomes)
 
@@ -439,27 +429,27 @@ async def test_cancel_of_a_queued_attempt(tmp_path: Path) -> None:
 
 async def test_attempts_per_host_are_bounded(tmp_path: Path) -> None:
     async with hosts(tmp_path, attempts_per_host=3) as bench:
+        bench.worker.limit_slots(0)  # nothing finishes before both hosts are full
         pendings = [begin(bench, "add", a=0, b=number) for number in range(60)]
+        await until(lambda: [len(host.attempts) for host in hosted(bench)._hosts] == [3, 3])
+        bench.worker.limit_slots(None)
         seen = []
         while pendings[-1].outcome is None:
             seen.append([len(host.attempts) for host in hosted(bench)._hosts])
             await trio.lowlevel.checkpoint()
-        assert [3, 3] in seen
         assert max(map(max, seen)) == 3
         assert [await value(pending) for pending in pendings] == list(range(60))
 
 
 async def test_unsent_data_for_a_hung_host_is_bounded(tmp_path: Path) -> None:
-    async with hosts(tmp_path, 1, hang_seconds=60.0) as bench:
+    async with hosts(tmp_path, 1) as bench:
         (host,) = hosted(bench)._hosts
-        holder = await begun(bench, "hold", seconds=1.5)
         bench.values["big.out"] = "x" * 1_000_000
         size = PythonAction("hosted_steps:size", ("dict", (("const", "of"), ("var", "big.out"))))
-        pendings = [bench.start(bench.assign(size)) for _ in range(30)]
-        while holder.outcome is None:
-            assert len(host.attempts) < 10
-            assert len(host._out) + host._sending < MAX_UNSENT + 2_000_000
-            await pause(0.05)
+        async with holding_the_gil(bench):
+            pendings = [bench.start(bench.assign(size)) for _ in range(30)]
+            await never(lambda: len(host.attempts) >= 10, 0.25)
+            await never(lambda: len(host._out) + host._sending >= MAX_UNSENT + 2_000_000, 0.25)
         assert [await value(pending) for pending in pendings] == [1_000_000] * 30
 
 

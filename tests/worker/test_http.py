@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from graft.plan import DeclaredSecret
 from graft.plan.actions import HttpAction
@@ -22,9 +23,10 @@ from graft.worker.kinds import handlers
 from graft.worker.kinds.decompression import CHUNK_BYTES, Decoder
 from graft.worker.kinds.http import retry_after_ms
 from graft.worker.kinds.http_client import HttpClient
-from tests.support.attempts import Bench, const, error, everywhere, value
+from tests.support.attempts import Bench, const, error, everywhere_in_ci, value
 from tests.support.http_server import Received, Server, answer, open_server
 from tests.support.waiting import until
+from tests.worker.limits import HOUR_MS, HOUR_SECONDS, advance
 
 TOKEN = "s3cr3t-token"
 
@@ -49,7 +51,7 @@ async def request(bench: Bench, url: str, node: dict[str, Any] | None = None, **
     return await bench.do(HttpAction(const(url), **action), **(node or {}))
 
 
-@everywhere
+@everywhere_in_ci
 async def test_get_json(bench: Bench, server: Server) -> None:
     server.answers["/x"] = answer(body=b'{"a": [1]}', Content_Type="application/json")
     outcome = await request(bench, f"{server.url}/x?q=1", query={"q": ["a b", 2], "n": None, "t": True})
@@ -286,7 +288,7 @@ class SlowMaking:
 
     def _new_client(self) -> HttpClient:
         self.made += 1
-        self.go.wait(30)
+        self.go.wait(600)
         return HttpClient()
 
 
@@ -299,7 +301,7 @@ def making(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowMaking]:
 
 async def test_client_is_created_once_outside_step_timeouts(bench: Bench, server: Server, making: SlowMaking) -> None:
     server.answers["/x"] = answer(body=b"1")
-    attempts = [bench.start(bench.assign(HttpAction(const(f"{server.url}/x")), timeout_ms=5000)) for _ in range(3)]
+    attempts = [bench.start(bench.assign(HttpAction(const(f"{server.url}/x")), timeout_ms=HOUR_MS)) for _ in range(3)]
     await until(lambda: making.made == 1)
     assert isinstance(bench.worker, Worker)
     assert {each.scope.deadline for each in bench.worker._attempts.values()} == {math.inf}
@@ -334,14 +336,16 @@ async def test_invalid_client_environment_is_reported(
     assert value(await request(bench, f"{server.url}/x")) == 1
 
 
-async def test_timeout_and_cancel(bench: Bench, server: Server) -> None:
+async def test_timeout_and_cancel(bench: Bench, server: Server, clock: MockClock) -> None:
     async def hang(_: Received, stream: trio.SocketStream) -> None:
         await stream.send_all(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n")
         await trio.sleep_forever()
 
     server.answers["/x"] = hang
-    outcome = await request(bench, f"{server.url}/x", {"timeout_ms": 100})
-    assert outcome.status == "timed_out"
+    pending = bench.start(bench.assign(HttpAction(const(f"{server.url}/x")), timeout_ms=HOUR_MS))
+    await until(lambda: server.received)
+    await advance(bench, HOUR_SECONDS)
+    assert (await pending.wait()).status == "timed_out"
     pending = bench.start(bench.assign(HttpAction(const(f"{server.url}/x"))))
     await until(lambda: len(server.received) == 2)
     pending.cancel()

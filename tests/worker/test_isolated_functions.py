@@ -13,7 +13,7 @@ import trio.testing
 
 from graft.plan import DeclaredSecret
 from graft.worker.hosts import isolation
-from tests.support.attempts import Bench, error, everywhere, value
+from tests.support.attempts import Bench, error, everywhere_in_ci, for_release, value
 from tests.support.processes import gone, marked
 from tests.support.step_functions import STEPS, begin
 from tests.support.waiting import until
@@ -25,7 +25,7 @@ async def bench(bench: Bench) -> Bench:
     return bench
 
 
-@everywhere
+@everywhere_in_ci
 async def test_isolated(bench: Bench, capfd: pytest.CaptureFixture[str]) -> None:
     first = value(await bench.call("steps:pid", isolation="process"))
     assert first != os.getpid()
@@ -39,13 +39,15 @@ async def test_isolated(bench: Bench, capfd: pytest.CaptureFixture[str]) -> None
     ("target", "arguments", "type", "title"),
     [
         ("steps:decline", {}, "python.Declined", "Declined: no funds"),
-        ("steps:leave", {}, "python.SystemExit", "SystemExit: 3"),
-        ("steps:plain", {}, "python.TypeError", "steps:plain requires `a`, missing from `with`"),
-        ("steps:odd", {}, "output_schema", "the result.lines[1].price is a object that is not JSON serializable"),
-        ("steps:big", {}, "too_large", "the result is 2000002 bytes; the limit is 1048576"),
         ("steps:crash", {}, "signal.SIGSEGV", "the step's process was killed by SIGSEGV"),
-        ("steps:quit", {"code": 7}, "python.SystemExit", "SystemExit: 7"),
         ("steps:leave_in_c", {"code": 7}, "exit.7", "the step's process exited with 7 before the function returned"),
+        *for_release(
+            ("steps:leave", {}, "python.SystemExit", "SystemExit: 3"),
+            ("steps:plain", {}, "python.TypeError", "steps:plain requires `a`, missing from `with`"),
+            ("steps:odd", {}, "output_schema", "the result.lines[1].price is a object that is not JSON serializable"),
+            ("steps:big", {}, "too_large", "the result is 2000002 bytes; the limit is 1048576"),
+            ("steps:quit", {"code": 7}, "python.SystemExit", "SystemExit: 7"),
+        ),
     ],
 )
 async def test_isolated_failures(bench: Bench, target: str, arguments: dict[str, Any], type: str, title: str) -> None:
@@ -61,11 +63,12 @@ async def test_isolated_secrets_are_redacted(bench: Bench, monkeypatch: pytest.M
     assert [line for line in bench.log() if "***" in line] == ["out it is ***", "err ValueError: ***"]
 
 
+@pytest.mark.slow
 async def test_idle_process_exits(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(isolation, "IDLE_POLL_SECONDS", 0.05)
     monkeypatch.setattr(isolation, "IDLE_SECONDS", 0.1)
     first = value(await bench.call("steps:pid", isolation="process"))
-    await until(lambda: not os.path.exists(f"/proc/{first}"), 20)
+    await until(lambda: not os.path.exists(f"/proc/{first}"))
     assert value(await bench.call("steps:pid", isolation="process")) != first
 
 
@@ -76,7 +79,7 @@ async def test_cancel_kills_an_endless_loop_and_its_children(bench: Bench, monke
     pending = begin(bench, "steps:spin", isolation="process", base=str(bench.base))
     other = begin(bench, "steps:children", isolation="process", base=str(bench.base), seconds=321)
     await until(lambda: bench.log() == ["out spinning"] and (bench.base / "ready").exists())
-    assert any("sleep 321" in each for each in marked(marker).values())
+    await until(lambda: any("sleep 321" in each for each in marked(marker).values()))
     pending.cancel()
     other.cancel()
     assert (await pending.wait()).status == "cancelled"
@@ -103,6 +106,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 async def test_sigkill_of_graft_ends_isolated_functions(bench: Bench) -> None:
     marker = f"marker-{uuid.uuid4().hex}"
     (bench.base / "driver.py").write_text(DRIVER)

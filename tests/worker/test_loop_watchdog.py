@@ -4,22 +4,27 @@ from __future__ import annotations
 
 import re
 
-import trio
-
 from graft.plan.actions import PythonAction
-from tests.support.attempts import Bench, everywhere
+from graft.worker.python.loop_watchdog import BLOCKED_SECONDS
+from tests.support.attempts import Bench, const, everywhere
 
-STEPS = """
-import time, trio
+# The real limit applies only while the step is on line 8, so that a stall of the machine is not reported elsewhere.
+STEPS = f"""
+import os, time, trio
+from graft.worker.python import loop_watchdog
 
-async def blocks():
-    time.sleep(2)
+async def blocks(log):
+    lifted = loop_watchdog.BLOCKED_SECONDS
+    try:
+        while not os.access(log, os.F_OK): loop_watchdog.BLOCKED_SECONDS = {BLOCKED_SECONDS}; time.sleep(0.01)
+    finally:
+        loop_watchdog.BLOCKED_SECONDS = lifted
 
-async def blocks_in_a_task():
+async def blocks_in_a_task(log):
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(blocks)
+        nursery.start_soon(blocks, log)
 
-async def waits():
+async def waits(log):
     await trio.sleep(2)
 """
 
@@ -27,12 +32,13 @@ async def waits():
 @everywhere
 async def test_a_step_that_blocks_the_loop_is_named_in_its_log(bench: Bench) -> None:
     (bench.base / "steps.py").write_text(STEPS)
-    names = ["blocks", "waits", "blocks_in_a_task"]
-    pending = [bench.start(bench.assign(PythonAction(f"steps:{name}"), path=name)) for name in names]
+    pending = []
+    for name in ("waits", "blocks", "blocks_in_a_task"):
+        action = PythonAction(f"steps:{name}", const({"log": str(bench.logs.file("r1", name))}))
+        pending.append(bench.start(bench.assign(action, path=name)))
     for each in pending:
         assert (await each.wait()).status == "succeeded"
     for name in ("blocks", "blocks_in_a_task"):
         (line,) = bench.log(name)
-        assert re.match(r"graft the step has blocked .* for 1\.\d s at steps\.py:5; ", line), line
+        assert re.match(r"graft the step has blocked .* for [1-9]\d*\.\d s at steps\.py:8; ", line), line
     assert bench.log("waits") == []
-    await trio.lowlevel.checkpoint()

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from graft.files import SHORTAGE_ERRNOS
 from graft.plan.actions import RunAction
@@ -25,8 +26,9 @@ from graft.platform.processes import processes
 from graft.worker import Outcome
 from graft.worker.processes.open_files import AMPLE_FILES, file_slots
 from graft.worker.processes.supervisor_client import SpawnFailed, open_supervisor
-from tests.support.attempts import Bench, Pending, everywhere
+from tests.support.attempts import Bench, Pending, everywhere, everywhere_in_ci
 from tests.support.waiting import until
+from tests.worker.limits import HOUR_MS, HOUR_SECONDS, LONG_SECONDS, advance, with_limits
 
 needs_proc = pytest.mark.skipif(not LINUX, reason="looks into /proc")
 
@@ -91,7 +93,7 @@ async def test_spawn_failure_does_not_affect_other_processes(
 # Supervisor crashes
 
 
-@everywhere
+@everywhere_in_ci
 @needs_proc
 async def test_killed_supervisor_loses_its_attempts(bench: Bench) -> None:
     pending = await begin(bench, "sleep 300")
@@ -106,6 +108,7 @@ async def test_killed_supervisor_loses_its_attempts(bench: Bench) -> None:
 @everywhere
 @needs_proc
 @pytest.mark.parametrize(("trap", "guardian_first"), [("true", True), ("true", False), ("trap 'exit 3' TERM", True)])
+@with_limits({"kinds.commands.SIGNAL_DELAY_SECONDS": LONG_SECONDS})
 async def test_service_wide_sigterm_loses_the_attempts(bench: Bench, trap: str, guardian_first: bool) -> None:
     """The command may die from the signal, or trap it and exit with an error."""
     pending = await begin(bench, "while :; do sleep 0.01; done", trap)
@@ -266,6 +269,7 @@ def shortage(outcome: Outcome) -> str:
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EACCES, errno.EROFS])
+@with_limits({"processes.shortage.IDLE_SECONDS": 0.05})
 async def test_unwritable_temporary_directory_is_reported(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
@@ -275,10 +279,13 @@ async def test_unwritable_temporary_directory_is_reported(
 
 
 @needs_proc
-async def test_timeout_before_spawn_is_a_shortage(bench: Bench) -> None:
+async def test_timeout_before_spawn_is_a_shortage(bench: Bench, clock: MockClock) -> None:
     await bench.run("true")
     with no_files_for(bench.worker.guardian_pid):
-        outcome = await bench.do(RunAction("true"), timeout_ms=100)
+        pending = bench.start(bench.assign(RunAction("true"), timeout_ms=HOUR_MS))
+        await until(bench.log)
+        await advance(bench, HOUR_SECONDS)
+        outcome = await pending.wait()
     assert shortage(outcome) == f"cannot start a process for the command: {os.strerror(errno.EMFILE)}"
 
 

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from graft.platform.clocks import boottime
-from tests.support.processes import gone, marked
+from tests.support.processes import gone, marked, state
 from tests.support.waiting import never, until
 from tests.worker.test_host_pool import STEPS, begin, begun, hosted, hosts, value
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.skipif(not sys.platform.startswith("linux"), reason="lo
 
 
 DRIVER = """
-import sys, trio
+import os, signal, sys, trio
 from pathlib import Path
 from graft.plan.actions import PythonAction, RunAction
 from graft.worker import HostSettings, WorkerSettings, open_hosted_worker
@@ -31,7 +31,7 @@ from tests.support.attempts import Bench, const
 from tests.support.waiting import until
 
 async def main():
-    marker, lease = sys.argv[1:]
+    marker = sys.argv[1]
     settings = WorkerSettings(log_dir=Path("logs"))
     async with open_hosted_worker(HostSettings(settings, environment={"MARKER": marker})) as worker:
         bench = Bench(worker, Path.cwd())
@@ -42,10 +42,11 @@ async def main():
         await until(lambda: Path("running").exists() and Path("spinning").exists())
         held = PythonAction("hosted_steps:hold", const({"seconds": 300, "touch": "holding"}))
         pendings.append(bench.start(bench.assign(held)))
-        if lease != "none":
-            worker.lease(boottime() + float(lease))
         await until(Path("holding").exists)
         Path("all").touch()
+        await until(Path("expire").exists)
+        worker.lease(boottime() + 0.2)
+        os.kill(os.getpid(), signal.SIGSTOP)
         for pending in pendings:
             await pending.wait(600)
         Path("outcomes").write_text(" ".join(pending.outcome.status for pending in pendings))
@@ -56,12 +57,12 @@ if __name__ == "__main__":
 
 
 @asynccontextmanager
-async def driver(tmp_path: Path, marker: str, lease: str) -> AsyncIterator[trio.Process]:
+async def driver(tmp_path: Path, marker: str) -> AsyncIterator[trio.Process]:
     """Start a member process with a GIL-holding step, a spinning isolated step and a daemonizing command."""
     (tmp_path / "hosted_steps.py").write_text(STEPS)
     (tmp_path / "driver.py").write_text(DRIVER)
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
-    command = [sys.executable, "driver.py", marker, lease]
+    command = [sys.executable, "driver.py", marker]
     process = await trio.lowlevel.open_process(command, cwd=tmp_path, env=environment)
     try:
         yield process
@@ -78,7 +79,7 @@ def of_hosts(marker: str) -> dict[int, str]:
 
 async def test_sigkill_of_the_member_ends_everything(tmp_path: Path) -> None:
     marker = f"marker-{uuid.uuid4().hex}"
-    async with driver(tmp_path, marker, "none") as process:
+    async with driver(tmp_path, marker) as process:
         await until((tmp_path / "all").exists)
         assert any("sleep 345" in line for line in of_hosts(marker).values())
         process.kill()
@@ -89,10 +90,11 @@ async def test_sigkill_of_the_member_ends_everything(tmp_path: Path) -> None:
 async def test_a_stopped_member_loses_everything_when_its_lease_ends(tmp_path: Path) -> None:
     """With the member under SIGSTOP and a host holding the GIL, only the supervisor can enforce the lease."""
     marker = f"marker-{uuid.uuid4().hex}"
-    async with driver(tmp_path, marker, "4") as process:
+    async with driver(tmp_path, marker) as process:
         await until((tmp_path / "all").exists)
-        process.send_signal(signal.SIGSTOP)
         assert len(of_hosts(marker)) >= 5
+        (tmp_path / "expire").touch()
+        await until(lambda: state(process.pid) == "T")
         await until(lambda: not of_hosts(marker))
         process.send_signal(signal.SIGCONT)
         outcomes = tmp_path / "outcomes"
@@ -101,11 +103,11 @@ async def test_a_stopped_member_loses_everything_when_its_lease_ends(tmp_path: P
 
 
 async def test_attempts_run_only_while_the_lease_is_valid(tmp_path: Path) -> None:
-    async with hosts(tmp_path, 1, lease_grace_ms=10_000) as bench:
+    async with hosts(tmp_path, 1, lease_grace_ms=600_000) as bench:
         pids = hosted(bench).host_pids
-        hosted(bench).lease(boottime() + 60)
+        hosted(bench).lease(boottime() + 600)
         pending = await begun(bench, "nap", tidied=str(bench.base / "tidied"))
-        hosted(bench).lease(boottime() + 120)
+        hosted(bench).lease(boottime() + 1200)
         assert await value(begin(bench, "add", a=1, b=2)) == 3
         hosted(bench).lease(boottime() + 0.3)
         outcome = await pending.wait()
@@ -124,5 +126,5 @@ async def test_hosts_restart_when_the_lease_is_renewed(tmp_path: Path) -> None:
         hosted(bench).lease(boottime())
         await until(lambda: not hosted(bench).host_pids)
         await never(lambda: hosted(bench).host_pids, 0.5)  # no hosts are needed without a lease
-        hosted(bench).lease(boottime() + 60)
+        hosted(bench).lease(boottime() + 600)
         assert await value(begin(bench, "pid")) != pid

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from graft.plan import StateField
 from graft.plan.actions import PythonAction
-from tests.support.attempts import Bench, const, everywhere
+from tests.support.attempts import Bench, const, everywhere_in_ci
 
 STEPS = """
 from typing import TypedDict
@@ -35,7 +35,7 @@ class Plain:
 FIELDS = (StateField("total", "int", "add", "0"),)
 
 
-@everywhere
+@everywhere_in_ci
 async def test_class_reads_and_updates_state(bench: Bench) -> None:
     (bench.base / "steps.py").write_text(STEPS)
     bench.values["state"] = {"total": 4}
@@ -44,7 +44,7 @@ async def test_class_reads_and_updates_state(bench: Bench) -> None:
     assert (outcome.value, outcome.state) == (b'"step 4"', b'{"total":1}')
 
 
-@everywhere
+@everywhere_in_ci
 async def test_can_start_defers_with_a_reason(bench: Bench) -> None:
     (bench.base / "steps.py").write_text(STEPS)
     bench.values["state"] = {"total": 4}

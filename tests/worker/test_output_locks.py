@@ -6,8 +6,9 @@ from msgspec.structs import replace
 from graft.plan.actions import PythonAction, RunAction
 from graft.worker.files.output_paths import OutputPath, can_overlap
 from graft.worker.workspace import Workspace
-from tests.support.attempts import const, everywhere, value
+from tests.support.attempts import const, everywhere_in_ci, value
 from tests.support.waiting import never, until
+from tests.worker.limits import HOUR_MS, HOUR_SECONDS, advance
 
 HOLD = "touch held; until [ -e go ]; do sleep 0.02; done"
 
@@ -45,14 +46,15 @@ async def hold(bench, pattern):
     return holder
 
 
-@everywhere
-async def test_waiting_counts_towards_neither_timeout_nor_heartbeat(bench):
+@everywhere_in_ci
+async def test_waiting_counts_towards_neither_timeout_nor_heartbeat(bench, clock):
     await hold(bench, "*.txt")
     actions = [RunAction("true"), *(PythonAction("os:getpid", const({}), kind) for kind in ("thread", "process"))]
-    limits = {"timeout_ms": 3000, "heartbeat_ms": 2000, "artifacts": ("a.txt",)}
+    limits = {"timeout_ms": HOUR_MS, "heartbeat_ms": HOUR_MS, "artifacts": ("a.txt",)}
     waiters = [bench.start(bench.assign(action, path=f"w{n}", **limits)) for n, action in enumerate(actions)]
     await until(lambda: all("waiting for r1/holder" in str(bench.log(f"w{n}")) for n in range(3)))
-    await never(lambda: bench.settled, 3.2)
+    await advance(bench, 2 * HOUR_SECONDS)
+    await never(lambda: any(waiter.outcome for waiter in waiters), 0.3)
     (bench.base / "go").touch()
     assert [(await waiter.wait()).status for waiter in waiters] == ["succeeded"] * 3
     assert (await bench.do(RunAction("sleep 300"), timeout_ms=50, artifacts=("a.txt",))).status == "timed_out"

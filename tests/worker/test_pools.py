@@ -7,7 +7,7 @@ import pytest
 
 from graft.plan.actions import PythonAction
 from graft.platform.processes import start_time
-from tests.support.attempts import const, error, value
+from tests.support.attempts import const, error, for_release, long_grace, value
 from tests.support.processes import marked
 from tests.support.terminals import Program
 from tests.support.waiting import until, until_sync
@@ -58,8 +58,10 @@ def start(bench, kind, name):
 
 
 @pytest.mark.parametrize("place", ["hosted"], indirect=True)
-@pytest.mark.parametrize("grace_ms", [30_000])
-@pytest.mark.parametrize("kind", ["joblib", "EXECUTOR", "SPAWNED", "SERVED", "cached", "with_pool", "with_executor"])
+@long_grace
+@pytest.mark.parametrize(
+    "kind", ["EXECUTOR", "cached", *for_release("joblib", "SPAWNED", "SERVED", "with_pool", "with_executor")]
+)
 async def test_cancellation_and_failure_affect_only_their_step(bench, kind):
     base = bench.base
     (base / "steps.py").write_text(STEPS)
@@ -81,7 +83,7 @@ async def test_cancellation_and_failure_affect_only_their_step(bench, kind):
 
 
 @pytest.mark.parametrize("place", ["hosted"], indirect=True)
-@pytest.mark.parametrize("kind", ["with_pool", "with_executor"])
+@pytest.mark.parametrize("kind", ["with_pool", *for_release("with_executor")])
 async def test_a_private_pool_is_killed_in_native_code(bench, kind):
     (bench.base / "steps.py").write_text(STEPS)
     pending = start(bench, kind, "native")
@@ -108,7 +110,7 @@ def pools():
 """
 
 
-@pytest.mark.parametrize(("stop", "code"), [(None, 0), (signal.SIGINT, 4), (signal.SIGKILL, -9)])
+@pytest.mark.parametrize(("stop", "code"), [(signal.SIGKILL, -9), *for_release((None, 0), (signal.SIGINT, 4))])
 def test_no_worker_outlives_graft(tmp_path, stop, code):
     (tmp_path / "flow.py").write_text(FLOW)
     marker = f"marker-{os.urandom(8).hex()}"

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from graft.plan import DeclaredSecret
 from graft.plan.actions import RunAction
 from graft.worker.logs.redaction import Redactor
-from tests.support.attempts import Bench, const, everywhere
+from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci
 
 SECRET = "kéy/with+odd&\"chars'42"
 TEXTS = st.text(st.characters(blacklist_categories=["Cs"]), min_size=6, max_size=40).filter(
@@ -120,7 +120,7 @@ def test_trivial_secret_is_not_redacted(secret: str) -> None:
     assert not Redactor([secret])
 
 
-@everywhere
+@everywhere_in_ci
 async def test_a_secret_in_a_result(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     (bench.base / "token").write_text("kéy-4711\n")
     bench.secrets["TOKEN"] = DeclaredSecret("TOKEN", "file", "token")

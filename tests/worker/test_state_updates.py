@@ -13,7 +13,7 @@ from graft.plan import StateField
 from graft.plan.actions import PythonAction, RunAction
 from graft.plan.state import MAX_STATE_BYTES
 from graft.worker import Outcome
-from tests.support.attempts import Bench, const, everywhere
+from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci
 
 FIELDS = (StateField("total", "int", "add", "0"), StateField("seen", ("list", "string"), "append", "[]"))
 STEPS = """
@@ -32,7 +32,7 @@ async def do(bench: Bench, action: Any, fields: tuple[StateField, ...] = FIELDS)
     return await bench.start(replace(bench.assign(action), state=fields)).wait()
 
 
-@everywhere
+@everywhere_in_ci
 async def test_command_writes_its_update_to_a_file(bench: Bench) -> None:
     command = 'echo "$GRAFT_STATE"; echo \'{"total": 2, "seen": "a"}\' > "$GRAFT_STATE"'
     outcome = await do(bench, RunAction(command))

@@ -10,13 +10,15 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from graft.plan.actions import PythonAction
 from graft.worker import HostedWorker, WorkerSettings, open_worker
 from graft.worker.processes.step_processes import StepProcesses
-from tests.support.attempts import Bench, Pending, const, everywhere, value
+from tests.support.attempts import Bench, Pending, const, everywhere, everywhere_in_ci, for_release, value
 from tests.support.processes import gone, marked
 from tests.support.waiting import never, pause, until
+from tests.worker.limits import HOUR_MS, HOUR_SECONDS, LONG_SECONDS, advance, with_limits
 
 pytestmark = [
     pytest.mark.skipif(not sys.platform.startswith("linux"), reason="looks into /proc"),
@@ -145,7 +147,7 @@ def start(bench: Bench, name: str, timeout_ms: int | None = None, **arguments: A
 LEFT = ["popen", "popen_without_environment", "wiped", "background", "leader", "group", "spawned", "in_a_thread"]
 
 
-@everywhere
+@everywhere_in_ci
 async def test_leftover_processes_are_terminated(bench: Bench, marker: str) -> None:
     for name in [*LEFT, "on_the_loop", "stubborn"]:
         value(await start(bench, name, marker=marker).wait())
@@ -165,15 +167,17 @@ async def test_daemons_are_eventually_terminated(bench: Bench, marker: str) -> N
 
 
 @everywhere
-@pytest.mark.parametrize("timeout_ms", [None, 3000])
+@pytest.mark.parametrize("timeout_ms", [None, HOUR_MS])
 async def test_a_step_that_is_stopped_leaves_nothing_and_starts_nothing(
-    bench: Bench, marker: str, timeout_ms: int | None
+    bench: Bench, clock: MockClock, marker: str, timeout_ms: int | None
 ) -> None:
     """The step's thread keeps running, but can no longer spawn processes."""
     pending = start(bench, "waits", timeout_ms, marker=marker, base=str(bench.base))
     await until((bench.base / "ready").exists)
     if timeout_ms is None:
         pending.cancel()
+    else:
+        await advance(bench, HOUR_SECONDS)
     assert (await pending.wait()).status == ("cancelled" if timeout_ms is None else "timed_out")
     assert marked(marker) == {}
     await never((bench.base / "late").exists, 0.1)
@@ -268,9 +272,12 @@ async def test_sigkill_of_graft_terminates_subprocesses(tmp_path: Any, marker: s
 # Service-wide SIGTERM
 
 
-@everywhere
-@pytest.mark.parametrize("name", ["told", "told_in_own_words"])
-@pytest.mark.parametrize("child_first", [True, False])
+@everywhere_in_ci
+@pytest.mark.parametrize(
+    ("name", "child_first"),
+    [("told", False), ("told_in_own_words", True), *for_release(("told", True), ("told_in_own_words", False))],
+)
+@with_limits({"kinds.functions.SIGNAL_DELAY_SECONDS": LONG_SECONDS})
 async def test_service_wide_sigterm_loses_the_attempt(bench: Bench, name: str, child_first: bool) -> None:
     """On a busy machine, the signals may arrive in either order and with a delay."""
     await bench.run("true")  # start the supervisor

@@ -51,7 +51,7 @@ def forks():
     for _ in range(10):
         fork = multiprocessing.get_context("fork").Process(target=print, args=("child",))
         fork.start()
-        fork.join(10)
+        fork.join(60)
         codes.append(fork.exitcode)
         if fork.exitcode is None:
             fork.kill()

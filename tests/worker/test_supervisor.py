@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -12,10 +14,10 @@ import trio.testing
 
 from graft.platform import LINUX
 from graft.worker.processes import supervisor_client
-from graft.worker.processes.supervisor import SHUTDOWN_SECONDS
+from graft.worker.processes.supervisor import Supervisor
 from graft.worker.processes.supervisor_client import SupervisorLost, open_supervisor
 from tests.support.processes import state
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.support.waiting import PATIENCE_SECONDS, pause_sync, until
 
 pytestmark = pytest.mark.skipif(not LINUX, reason="looks into /proc")
 
@@ -99,7 +101,7 @@ async def test_surviving_fork_does_not_delay_shutdown(tmp_path: Path) -> None:
         began = trio.current_time()
     os.kill(fork, signal.SIGKILL)
     await trio.to_thread.run_sync(os.waitpid, fork, 0)
-    assert trio.current_time() - began < SHUTDOWN_SECONDS
+    assert trio.current_time() - began < PATIENCE_SECONDS, "the limit for a shutdown is lifted"
 
 
 async def test_unread_output_applies_backpressure(tmp_path: Path) -> None:
@@ -143,3 +145,16 @@ async def test_supervisor_is_exempt_from_the_inherited_file_limit(
         )
         assert await asking.wait() == 0
     assert b"".join(written) == b"16\n"
+
+
+@pytest.mark.parametrize("scan", ["groups", "daemons"])
+def test_a_stall_during_a_scan_does_not_postpone_the_next(monkeypatch: pytest.MonkeyPatch, scan: str) -> None:
+    """Regression: after a stall of three seconds, cancelled steps and leftover daemons waited for a minute."""
+    monkeypatch.setattr("graft.worker.processes.supervisor.processes", lambda **_: pause_sync(0.05) or [])
+    monkeypatch.setattr(time, "process_time", lambda: 0.0)
+    supervisor = SimpleNamespace(pid=0, leaders={}, tags=set(), strays={"tag"}, swept=set(), scan_at=0.0)
+    if scan == "groups":
+        Supervisor._empty_groups(supervisor, set())
+    else:
+        Supervisor._sweep(supervisor)
+    assert 0 < (supervisor.scan_at if scan == "groups" else supervisor.sweep_not_before) <= time.monotonic()

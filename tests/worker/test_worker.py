@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from graft.plan.actions import PythonAction, RunAction
 from graft.worker import WorkerSettings, open_worker
 from graft.worker.attempt import RunningAttempt
-from tests.support.attempts import Bench, const, everywhere, value
+from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci, value
 from tests.support.waiting import never
 
 STEPS = """
@@ -105,7 +105,7 @@ async def test_immediate_cancel_prevents_a_step_without_checkpoints_from_running
     assert not file.exists()
 
 
-@everywhere
+@everywhere_in_ci
 async def test_attempts_start_in_order(bench: Bench) -> None:
     """Trio randomly reverses the order of new tasks."""
     (bench.base / "ordered.py").write_text("async def one(): return 1\n")
@@ -207,7 +207,7 @@ async def test_start_after_worker_cancellation_is_ignored(base: Path) -> None:
     assert worker.running() == 0
 
 
-@everywhere
+@everywhere_in_ci
 async def test_nothing_starts_without_a_slot(bench: Bench) -> None:
     (bench.base / "waiting.py").write_text("async def one(): return 1\n")
     bench.worker.limit_slots(0)
