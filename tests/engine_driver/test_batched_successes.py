@@ -22,6 +22,7 @@ from graft.sim.tiers import CORE, FULL, make_tier
 from graft_dsl import compile_text
 from tests.cluster.members import CONFIG, open_cluster
 from tests.engine.recording import recorded
+from tests.support.steady_clock import steady_clock  # noqa: F401
 
 COUNT = 300
 STEPS = """
@@ -109,7 +110,7 @@ faults = ["crash", "outage", "pause", "partition", "lost_messages", "torn_write"
 """
 
 
-@pytest.mark.parametrize("tier", [CORE, FULL])
+@pytest.mark.parametrize("tier", [CORE, pytest.param(FULL, marks=pytest.mark.slow)])
 def test_under_faults_no_item_succeeds_twice(tier: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(attempts, "MAX_UNBATCHED", 1)
     compiled = compile_text(WIDE, filename="flow.toml")

@@ -111,8 +111,8 @@ async def test_expired_results_are_deleted(tmp_path: Path) -> None:
         async with open_embedded(tmp_path / ".graft") as graft:
             for run_id in ("r1", "r2"):
                 await graft.wait_end(await graft.start_run(Start(flow.plan, {"day": 1}, base=tmp_path, run_id=run_id)))
+                await pause(0.002)
             assert [each.run_id for each in graft.cached()] == ["r2"]
-            await pause(0.002)
             await graft.start_run(Start(flow.plan, {"day": 1}, base=tmp_path, run_id="r3"))  # advances the clock
             await graft._sweeper.expire_results()
             assert "r2" not in [each.run_id for each in graft.cached()]

@@ -20,6 +20,7 @@ from graft.plan import plan_hash
 from tests.cluster.dump import describe
 from tests.cluster.members import CONFIG, Cluster, Node, is_final, open_cluster
 from tests.support.servers import open_engine, plan_of
+from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
 
 FLOW = """
@@ -51,7 +52,7 @@ needs = ["rest"]
 """
 RUNS = 200
 DECISION_SECONDS = 0.1  # on the deciding member's clock; four election timeouts in total
-QUIET = evolve(CONFIG, election_timeout_seconds=5.0)  # machine load must not trigger elections
+QUIET = evolve(CONFIG, election_timeout_seconds=5.0)
 LEASES = LeaseTimes(lease=60.0)
 
 

@@ -18,7 +18,6 @@ from graft_dsl import compile_text
 from tests.support.waiting import until
 
 COUNT = 300
-SIZE = 500_000
 FLOW = f"""
 graft = 1
 name = "large"
@@ -38,28 +37,36 @@ async def large():
         all_begun.set()
     number = len(begun)
     await all_begun.wait()
-    return str(number).ljust({SIZE} - 2)
+    return str(number).ljust(SIZE - 2)
 """
 
 
+@pytest.fixture(params=[70_000, pytest.param(500_000, marks=pytest.mark.release)])
+def size(request: pytest.FixtureRequest) -> int:
+    """Return the size of each result, which is too large to share a log entry."""
+    return request.param
+
+
 @pytest.fixture
-def base(tmp_path: Path) -> Path:
-    (tmp_path / "steps.py").write_text(f"def large():\n    return 'x' * ({SIZE} - 2)\n")
+def base(tmp_path: Path, size: int) -> Path:
+    (tmp_path / "steps.py").write_text(f"SIZE = {size}\ndef large():\n    return 'x' * (SIZE - 2)\n")
     return tmp_path
 
 
 @pytest.mark.parametrize("kind", ["def", "async def"])
-async def test_unrecorded_results_are_bounded(base: Path, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+async def test_unrecorded_results_are_bounded(
+    base: Path, size: int, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
     """Regression: several copies of every result were held in memory at once."""
     (base / "steps.py").write_text((base / "steps.py").read_text().replace("def", kind))
-    monkeypatch.setattr(host, "MAX_WAITING_BYTES", 20 * SIZE)
-    monkeypatch.setattr(attempts, "MAX_SUBMITTED_BYTES", 4 * SIZE)
+    monkeypatch.setattr(host, "MAX_WAITING_BYTES", 20 * size)
+    monkeypatch.setattr(attempts, "MAX_SUBMITTED_BYTES", 4 * size)
     waiting = []
     bound = host.Host._apply_backpressure
 
-    def look(self: host.Host, size: int = 0) -> None:
+    def look(self: host.Host, added: int = 0) -> None:
         waiting.append(self.attempts.unrecorded_bytes + self.driver.overlay.bytes)
-        bound(self, size)
+        bound(self, added)
 
     monkeypatch.setattr(host.Host, "_apply_backpressure", look)
     plan = compile_text(FLOW, filename="flow.toml", base=base).plan
@@ -68,12 +75,12 @@ async def test_unrecorded_results_are_bounded(base: Path, monkeypatch: pytest.Mo
         await engine.wait_end(run_id)
         assert engine.status(run_id) == "succeeded"
     threads = WorkerSettings().threads  # result sizes are unknown until the threads finish
-    assert max(waiting) < (20 + 2 * threads) * SIZE, max(waiting) / SIZE
+    assert max(waiting) < (20 + 2 * threads) * size, max(waiting) / size
 
 
 async def start_awaiting(engine: Embedded, base: Path) -> str:
     """Start a run whose steps all finish in the same event loop tick."""
-    (base / "steps.py").write_text(AWAITING)
+    (base / "steps.py").write_text((base / "steps.py").read_text() + AWAITING)  # redefines `large`
     return await engine.start_run(Start(compile_text(FLOW, filename="flow.toml", base=base).plan, {}, base=base))
 
 
@@ -81,9 +88,9 @@ def numbers(engine: Embedded, run_id: str) -> list[int]:
     return sorted(int(engine.output(run_id, f"all[{item}]")) for item in range(COUNT))
 
 
-async def test_simultaneous_results_are_bounded(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_simultaneous_results_are_bounded(base: Path, size: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression: running steps had no backpressure, so 1,000 results of 1 MiB used 1.1 GiB."""
-    monkeypatch.setattr(host, "MAX_WAITING_BYTES", 20 * SIZE)
+    monkeypatch.setattr(host, "MAX_WAITING_BYTES", 20 * size)
     waiting, settled = [], attempts.Attempts.settled
 
     def look(self: attempts.Attempts, *given: Any) -> Any:
@@ -95,11 +102,11 @@ async def test_simultaneous_results_are_bounded(base: Path, monkeypatch: pytest.
         run_id = await start_awaiting(engine, base)
         await engine.wait_end(run_id)
         assert numbers(engine, run_id) == [*range(1, COUNT + 1)]
-    assert max(waiting) <= 20 * SIZE
+    assert max(waiting) <= 20 * size
 
 
-async def test_results_stay_in_memory_if_spilling_fails(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(host, "MAX_WAITING_BYTES", 20 * SIZE)
+async def test_results_stay_in_memory_if_spilling_fails(base: Path, size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(host, "MAX_WAITING_BYTES", 20 * size)
     full = SimpleNamespace(TemporaryFile=lambda **_: Path("/dev/full").open("wb", buffering=0))  # noqa: SIM115
     monkeypatch.setattr(spill_file, "tempfile", full)
     async with open_embedded(base / ".graft") as engine:
@@ -127,6 +134,7 @@ async def test_step_with_spilled_result_does_not_rerun(base: Path, monkeypatch: 
 async def test_pending_results_are_recorded_on_shutdown(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Their steps have completed and must not run again."""
     monkeypatch.setattr(attempts, "MAX_SUBMITTED_BYTES", 1)
+    monkeypatch.setattr(embedded, "RECORD_SECONDS", 600)
     plan = compile_text(FLOW.replace(str(COUNT), "8"), filename="flow.toml", base=base).plan
     ended, one_waits = 0, trio.Event()
     settled = attempts.Attempts.settled

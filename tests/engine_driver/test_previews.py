@@ -80,13 +80,17 @@ def test_recorded_logs_are_independent_of_slicing(log: Path, cuts: list[str]) ->
     compare([decode_command(data) for data in read_log(log)[:100]], cuts)
 
 
-@settings(deadline=None)
-@given(seed=st.integers(0, 1 << 32), cuts=Cuts)
-def test_simulated_logs_are_independent_of_slicing(seed: int, cuts: list[str]) -> None:
-    world = EngineWorld(draw(seed))
-    world.check = False
-    run_world(world)
-    compare([decode_command(data) for data in world.log], cuts)
+@pytest.mark.parametrize("examples", [20, pytest.param(100, marks=pytest.mark.release)])
+def test_simulated_logs_are_independent_of_slicing(examples: int) -> None:
+    @settings(max_examples=examples)
+    @given(seed=st.integers(0, 1 << 32), cuts=Cuts)
+    def check(seed: int, cuts: list[str]) -> None:
+        world = EngineWorld(draw(seed))
+        world.check = False
+        run_world(world)
+        compare([decode_command(data) for data in world.log], cuts)
+
+    check()
 
 
 PLAN = flow(task("a"))

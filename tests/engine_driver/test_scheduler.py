@@ -28,6 +28,7 @@ from graft_dsl import compile_text
 from tests.calendars.test_moments import BEGIN, DAY, END, HOUR, MINUTE, by_hand
 from tests.engine_driver.heap import World
 from tests.raft_driver.members import Dice
+from tests.support.attempts import for_release
 
 VALUE = """
 [nodes.a]
@@ -122,7 +123,7 @@ class Leaders:
         return schedule.past
 
 
-@pytest.mark.parametrize("zone", ["Europe/Amsterdam", "America/New_York", "Australia/Lord_Howe"])
+@pytest.mark.parametrize("zone", ["Europe/Amsterdam", *for_release("America/New_York", "Australia/Lord_Howe")])
 def test_year_of_firings_with_failovers_matches_calendar(zone: str) -> None:
     leader = Leaders(f'cron = "30 2 * * *"\ntz = "{zone}"\ncatch_up = "all"', members="ab")
     for hour in range((END - BEGIN) // HOUR):

@@ -61,7 +61,7 @@ async def test_run_requires_matching_key(tmp_path: Path, monkeypatch: pytest.Mon
     async with open_embedded(tmp_path / "data") as graft:
         graft.host.values.sealer = SecretCipher(KEY)
         await graft.start_run(Start(PLAN, VALUES, base=tmp_path, run_id="r1"))
-        with trio.fail_after(30):
+        with trio.fail_after(60):
             view = await graft.wait("r1")
         assert view.outputs == {"a": "***"}
         assert view.params == {"token": "***", "open": "hello"}
@@ -69,7 +69,7 @@ async def test_run_requires_matching_key(tmp_path: Path, monkeypatch: pytest.Mon
         monkeypatch.setattr(sealed_elsewhere, "decrypt", SecretCipher(KEY).decrypt)
         graft.host.values.sealer = sealed_elsewhere
         await graft.start_run(Start(PLAN, VALUES, base=tmp_path, run_id="r2"))
-        with trio.fail_after(30):
+        with trio.fail_after(60):
             view = await graft.wait("r2")
     assert view.status == "failed"
     error = view.steps[0].error

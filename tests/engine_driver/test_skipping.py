@@ -9,6 +9,7 @@ from attrs import evolve
 
 from graft.engine.commands import CLUSTER_VERSION
 from tests.cluster.members import CONFIG, open_cluster
+from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
 
 FLOW = "[nodes.a]\nrun = 'exit 99'\nskip_on = [99]\n"

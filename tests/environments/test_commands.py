@@ -3,7 +3,6 @@
 import os
 import re
 import shutil
-import socket
 import subprocess
 import sys
 import zipfile
@@ -87,16 +86,14 @@ class Project:
 
     @contextmanager
     def member(self, builds):
-        with socket.create_server(("127.0.0.1", 0)) as reserved:
-            address = f"127.0.0.1:{reserved.getsockname()[1]}"
         settings = f"--set resources.worker_environment=SEEN --set resources.build_environments={builds}"
         settings += " --name a --set discovery.founders=a --set resources.worker_processes=1 --set engine.lease=60s"
-        line, log = f"serve --plaintext --data ../member-{builds} --listen {address} {settings}", self.root / "log"
+        line, log = f"serve --plaintext --data ../member-{builds} --listen 127.0.0.1:0 {settings}", self.root / "log"
         with log.open("w") as output, self.start(line, output) as process:
             try:
                 until_sync(lambda: "joined the cluster" in log.read_text() or process.poll() is not None)
                 assert process.poll() is None, log.read_text()
-                yield f"--server {address}"
+                yield "--server " + re.search(r"listens on (127\.0\.0\.1:\d+)", log.read_text())[1]
             finally:
                 process.terminate()
 
@@ -122,6 +119,7 @@ def test_header_applies_to_steps_hooks_and_cache_keys(project):
     assert project.seen() == "2"
 
 
+@pytest.mark.release
 def test_python_flow(project):
     flow = "import graft, steps\n@graft.task\ndef work(): steps.record()\n@graft.flow\ndef main(): work()\n"
     project.write("flow.py", flow)
@@ -176,20 +174,28 @@ def test_satisfied_header_builds_nothing_and_provides_python(project):
     assert not (project.root / "cache").exists()
 
 
-def test_member_builds_only_if_enabled(project):
+def write_flows_for_a_member(project):
     project.write("flow.toml", header("tiny==1") + NODES)
     project.write("flows/flow.toml", NODES)
     shutil.copy(project.directory / "steps.py", project.directory / "flows")
     project.lock("tiny==2")
+    project.write("unused.toml", header("tiny==3") + 'graft = 1\nnodes.a.run = "true"')
+
+
+def test_member_builds_only_if_enabled(project):
+    write_flows_for_a_member(project)
     with project.member("false") as server:
         for flow in ("flow.toml", "flows"):
             assert "resources.build_environments" in project.graft(f"run {flow} {server}", 1)
-        project.write("unused.toml", header("tiny==3") + 'graft = 1\nnodes.a.run = "true"')
         project.graft(f"run unused.toml --id unused {server}")
         assert "resources.build_environments" in project.graft(f"logs unused {server}")
+
+
+@pytest.mark.release
+def test_member_builds_headers_and_locked_projects(project):
+    write_flows_for_a_member(project)
     with project.member("true") as server:
         project.variables["GRAFT_ENVIRONMENT_CACHE"] += "-client"
-        shutil.rmtree(project.root / "cache")
         project.graft(f"run flow.toml {server}")
         assert project.seen() == "111"
         project.graft(f"run flows {server}")

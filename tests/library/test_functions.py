@@ -75,6 +75,7 @@ def test_retry_uses_a_redefined_task(flows):
         graft.run(version(2), {"unused": 1}, id="edited")
 
 
+@pytest.mark.slow
 def test_bad_calls(flows):
     graft.run(flows.inverse, {"number": 2}, id="taken")
     Path("bad.toml").write_text("graft = 1\n[nodes.a]\nrnu = 'true'\n")
@@ -95,6 +96,7 @@ def test_bad_calls(flows):
             call()
 
 
+@pytest.mark.slow
 def test_a_file_is_compiled_again_only_after_a_change(flows, monkeypatch):
     Path("outer.toml").write_text("graft = 1\nnodes.a.flow = 'inner.toml'\noutputs.result = '${ a.out.n }'\n")
     inner = graft.flow(str(Path("inner.toml").absolute()))
@@ -155,6 +157,7 @@ async def test_cancelling_the_caller_cancels_only_an_anonymous_run(flows, id):
     assert await trio.Path(f"{id}.log").read_text() == "first\ncleanup\n"
 
 
+@pytest.mark.slow
 def test_each_run_gets_the_current_environment(flows, monkeypatch, tmp_path):
     data = Path(".graft").absolute()
     assert flows.surroundings() == flows.surroundings()
@@ -165,6 +168,7 @@ def test_each_run_gets_the_current_environment(flows, monkeypatch, tmp_path):
     waiting.cancel()
 
 
+@pytest.mark.slow
 def test_namespace_keyword_overrides_the_environment(flows, monkeypatch, tmp_path):
     monkeypatch.setenv("GRAFT_NAMESPACE", "red")
     assert graft.start(flows.inverse, {"number": 2}, id="same", data=tmp_path).result() == {"result": 0.5}

@@ -72,8 +72,10 @@ class Notebook:
 
 
 @pytest.fixture
-def cell(tmp_path):
-    manager = KernelManager(connection_file=str(tmp_path / "kernel.json"))
+def cell(tmp_path, tmp_path_factory):
+    # Jupyter picks TCP ports before its kernel binds them, so another test could take one. Socket paths must be short.
+    sockets = tmp_path_factory.mktemp("k") / "k"
+    manager = KernelManager(connection_file=str(tmp_path / "kernel.json"), transport="ipc", ip=str(sockets))
     manager.start_kernel(cwd=tmp_path, env=os.environ | {"IPYTHONDIR": str(tmp_path / "ipython")})
     try:
         yield (notebook := Notebook(manager))

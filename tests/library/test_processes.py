@@ -19,6 +19,12 @@ from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
+PRELUDE = """
+import graft
+from library_flows import *
+from signal import SIGINT, default_int_handler, signal as set_handler
+set_handler(SIGINT, default_int_handler)  # it is ignored if pytest runs as a background job
+"""
 UNTOUCHED = """
 import asyncio, builtins, gc, logging, signal, sys, threading, trio, warnings
 
@@ -49,7 +55,7 @@ def host(flows):
     """Return a function that starts a host program."""
 
     def start(code):
-        command = [sys.executable, "-Werror", "-c", f"import graft\nfrom library_flows import *\n{code}"]
+        command = [sys.executable, "-Werror", "-c", PRELUDE + code]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         process = stack.enter_context(subprocess.Popen(command, text=True, **pipes))
         stack.callback(process.kill)
@@ -122,6 +128,7 @@ def test_deleting_the_data_directory_forgets_its_runs(host, flows):
     assert graft.run(flows.inverse, {"number": 2}, id="deleted") == {"result": 0.5}
 
 
+@pytest.mark.release
 def test_the_engine_fails_halfway_through_the_deletion_of_its_directory(host, flows, tmp_path):
     data = tmp_path / "data"
     graft.start(flows.gated, {"name": "deleted"}, id="deleted", data=data)

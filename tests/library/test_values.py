@@ -37,7 +37,7 @@ def scaled(frame: pd.DataFrame, rate: Rate):
 """
 
 
-@pytest.mark.parametrize("is_remote", [False, True])
+@pytest.mark.parametrize("is_remote", [pytest.param(False, marks=pytest.mark.release), True])
 def test_frames_and_models_as_params_and_results(tmp_path, is_remote):
     class Rate(pydantic.BaseModel):
         factor: Decimal

@@ -37,6 +37,7 @@ def read() -> int:
 """
 
 
+@pytest.mark.slow
 async def test_a_killed_run_leaves_no_process_and_resumes(tmp_path):
     (tmp_path / "flow.toml").write_text(FLOW)
     (tmp_path / "tasks.py").write_text(TASKS)
@@ -63,7 +64,7 @@ async def test_a_killed_run_leaves_no_process_and_resumes(tmp_path):
     assert not await gone(marker)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_members_and_worker_hosts(tmp_path):
     tests = ["tests/worker/test_member_exit.py", "tests/cli/cluster/test_dev.py"]
     command = [

@@ -15,6 +15,7 @@ import pytest
 from graft.plan.python_types import parse_python_type
 from graft.plan.signature import Signature
 from graft.targets import Context, TargetProblem, importer, resolve, signature
+from tests.support.attempts import for_release
 
 
 @pytest.fixture(autouse=True)
@@ -185,7 +186,9 @@ def test_context_repr_and_log() -> None:
     assert repr(context) == "<Context of r1 pick[0], attempt 2>"
 
 
-@pytest.mark.parametrize("name", ["queue", "logging", "secrets", "socket", "http", "attrs", "trio", "click", "msgspec"])
+@pytest.mark.parametrize(
+    "name", ["queue", "attrs", *for_release("logging", "secrets", "socket", "http", "trio", "click", "msgspec")]
+)
 def test_flow_module_cannot_shadow_stdlib_or_dependencies(tmp_path: Path, name: str) -> None:
     """Use a subprocess, since this process has already imported the modules."""
     (tmp_path / f"{name}.py").write_text("raise SystemExit('the wrong file')\n")
