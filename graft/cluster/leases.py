@@ -174,6 +174,7 @@ class Lease:
         if reason != UNKNOWN:
             self._retry.start(self._times.period / 4)
             return
+        self._check_expiry()  # after a stall, the rejection can overtake the expiry timer
         self.holds, self._until = False, -math.inf  # the cluster has declared this incarnation dead
         if not self._is_leaving:
             self._host.new_incarnation()
