@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from graft.cli import main
+
 GOLDEN = Path(__file__).with_name("messages.txt")
 REWRITE = os.environ.get("GRAFT_REWRITE") == "1"
 
@@ -104,7 +106,7 @@ def holding(cwd: Path, *arguments: str) -> subprocess.Popen[bytes]:
 
 def test_run_is_submitted_to_the_directory_owner(tmp_path: Path) -> None:
     finished(tmp_path)
-    (tmp_path / "long.toml").write_text("graft = 1\nname = 'long'\n[nodes.a]\nrun = 'echo up >&2; sleep 60'\n")
+    (tmp_path / "long.toml").write_text("graft = 1\nname = 'long'\n[nodes.a]\nrun = 'echo up >&2; sleep 300'\n")
     holder = holding(tmp_path, "-m", "graft", "run", "long.toml")
     try:
         ended = graft("run", "flow.toml", cwd=tmp_path)
@@ -122,20 +124,23 @@ from pathlib import Path
 from graft.storage import open_store
 store = open_store(Path(".graft"), command="a tool of yours")
 print("held", file=sys.stderr, flush=True)
-time.sleep(60)
+time.sleep(300)
 """
 
 
-def test_owner_that_accepts_no_runs_is_reported(tmp_path: Path) -> None:
+def test_owner_that_accepts_no_runs_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("graft.sdk.connection.START_SECONDS", 0.1)
+    monkeypatch.chdir(tmp_path)
     finished(tmp_path)
     holder = holding(tmp_path, "-c", HOLD)
     try:
-        ended = graft("run", "flow.toml", cwd=tmp_path)
-        text = told(ended, tmp_path)
-        assert str(holder.pid) in ended.stderr
+        code, text = main(["run", "flow.toml"]), capsys.readouterr().err
+        assert str(holder.pid) in text
         assert "a tool of yours" in text
         assert "Traceback" not in text
-        assert ended.returncode == 1
+        assert code == 1
         assert graft("show", "kept", cwd=tmp_path).returncode == 0  # reads need no lock
     finally:
         holder.kill()

@@ -22,6 +22,7 @@ from graft.queries.history import open_history
 from tests.support.waiting import pause_sync, until_sync
 
 KILLS = int(os.environ.get("GRAFT_KILLS", "12"))
+BATCH, STUCK = 12, 4  # once-only payments per kill, and how many of them are certain to be interrupted
 
 MODULE = """
 import os, time
@@ -67,7 +68,11 @@ result = "${{ each.out }}"
 
 
 def once(count: int) -> str:
-    """Return a flow of once-only payments whose check consults the ledger."""
+    """Return a flow of once-only payments whose check consults the ledger.
+
+    Each batch waits for the test to open it, so the run cannot outpace the kills. Its first payments take effect and
+    then hang.
+    """
     return f"""graft = 1
 name = "once"
 [params.log]
@@ -75,8 +80,13 @@ type = "string"
 [nodes.pay]
 for_each = "range({count})"
 max_parallel = 8
-run = 'echo "${{GRAFT_IDEMPOTENCY_KEY#victim:}}" >> "$LOG"; sleep 0.1; echo paid'
-env = {{ LOG = "${{ params.log }}" }}
+run = '''
+until test -e "open-$((N / {BATCH}))"; do sleep 0.05; done
+echo "${{GRAFT_IDEMPOTENCY_KEY#victim:}}" >> "$LOG"
+if test $((N % {BATCH})) -lt {STUCK}; then sleep 300; else sleep 0.1; fi
+echo paid
+'''
+env = {{ LOG = "${{ params.log }}", N = "${{ item }}" }}
 effect = "once"
 [nodes.pay.check]
 run = 'grep -qxF "${{GRAFT_IDEMPOTENCY_KEY#victim:}}" "$LOG" && echo paid'
@@ -185,13 +195,14 @@ def test_a_map_of_1000_items(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_once_only_steps_take_effect_exactly_once(tmp_path: Path) -> None:
     """Each kill interrupts eight steps in different phases: before the effect, after it, or during the check."""
-    count = 12 * KILLS
+    count = BATCH * KILLS
     moments = random.Random(20261221)
     victim = Victim(tmp_path / "once", once(count))
     process = victim.begin()
-    for _ in range(KILLS):
-        before = victim.lines().total()
-        until_sync(lambda before=before: victim.lines().total() > before)  # type: ignore[misc]
+    for batch in range(KILLS):
+        (victim.directory / f"open-{batch}").touch()
+        stuck = {f"pay[{batch * BATCH + offset}]" for offset in range(STUCK)}
+        until_sync(lambda stuck=stuck: stuck <= victim.lines().keys())  # type: ignore[misc]
         pause_sync(moments.uniform(0, 0.12))
         os.kill(process.pid, signal.SIGKILL)
         process.communicate()
@@ -203,4 +214,4 @@ def test_once_only_steps_take_effect_exactly_once(tmp_path: Path) -> None:
     assert set(victim.lines().values()) == {1}
     with open_history(victim.data) as history:
         doubts = sum(event.what == "uncertain" for event in history.events("victim"))
-    assert doubts >= 4 * KILLS
+    assert doubts >= STUCK * KILLS
