@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import socket
+import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from textwrap import dedent
+from types import SimpleNamespace
 
 import pytest
 
 from graft.cli import main
 from tests.support.commands import Ended, Graft
+from tests.support.waiting import PATIENCE_SECONDS
+
+SHORT_WAITS = (
+    "graft.cli.read_session.FLUSH_TIMEOUT_SECONDS",
+    "graft.cli.render.step_output.DRAIN_SECONDS",
+    "graft.sdk.stored_runs.OWNER_TIMEOUT_SECONDS",
+)
+"""Limits after which a command settles for stale or incomplete output."""
 
 
 @pytest.fixture(autouse=True)
@@ -18,9 +29,18 @@ def plain_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for name in ("NO_COLOR", "FORCE_COLOR", "GRAFT_TRACEBACK", "GRAFT_DATA", "GRAFT_EXECUTOR", "CI", "GITHUB_ACTIONS"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("COLUMNS", "100")
+    monkeypatch.setenv("LANG", "C.UTF-8")  # as for a subprocess, so that both have the same environment
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr("tempfile.tempdir", None)
     monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture(autouse=True)
+def generous_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Raise the limits that a busy machine could exceed. A subprocess inherits only the one for building a flow."""
+    monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "120")
+    for name in SHORT_WAITS:
+        monkeypatch.setattr(name, PATIENCE_SECONDS)
 
 
 @pytest.fixture
@@ -43,3 +63,33 @@ def write(tmp_path: Path) -> Callable[[str, str], Path]:
         return path
 
     return write_file
+
+
+@pytest.fixture
+def downtime(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
+    """Return a function that advances this process's system clock by some seconds, between two commands."""
+
+    def advance(seconds: int) -> None:
+        time_ns = time.time_ns
+        monkeypatch.setattr(time, "time_ns", lambda: time_ns() + seconds * 10**9)
+
+    return advance
+
+
+@pytest.fixture
+def build_clock(monkeypatch: pytest.MonkeyPatch) -> str:
+    """Measure the time limits of a flow's build on a virtual clock, which the forked builder inherits.
+
+    Returns the statement that imports it as `clock`. Time passes only when the flow adds to `clock.now`.
+    """
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr("graft_dsl.python.time_limits.time", clock)
+    return "from graft_dsl.python.time_limits import time as clock"
+
+
+@pytest.fixture
+def closed_port() -> Iterator[str]:
+    """Yield an address that refuses connections. It stays bound, so that no other process can listen on it."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{reserved.getsockname()[1]}"

@@ -12,6 +12,7 @@ import trio
 
 from graft.security.tls import ServerSecurity
 from tests.support.servers import Wrap, open_engine, open_services
+from tests.support.waiting import PATIENCE_SECONDS
 
 
 @contextmanager
@@ -39,13 +40,13 @@ def background_server(
     thread = threading.Thread(target=trio.run, args=(main,))
     thread.start()
     try:
-        assert ready.wait(30), "the server did not begin"
+        assert ready.wait(PATIENCE_SECONDS), "the server did not begin"
         yield found[0]
     finally:
         if found:
             token, cancel = found[1:3]
             _soon(token, cancel)
-        thread.join(30)
+        thread.join(PATIENCE_SECONDS)
         assert not thread.is_alive()
 
 

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Protocol
-
-from attrs import frozen
+from typing import NamedTuple, Protocol
 
 
-@frozen
-class Ended:
+class Ended(NamedTuple):
     code: int
     out: str
     err: str

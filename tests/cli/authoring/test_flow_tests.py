@@ -179,6 +179,7 @@ def test_a_flow_without_tests(tests: Path, graft: Graft) -> None:
     assert graft("test", "shop.toml").out.endswith("1 case, none failed\n")
 
 
+@pytest.mark.slow
 def test_example_flow_tests_pass(graft: Graft) -> None:
     ended = graft("test", str(ROOT / "examples"))
     assert ended.code == 0, ended.out

@@ -7,6 +7,7 @@ from textwrap import dedent, indent
 import pytest
 
 from graft.errors import InvalidFlow
+from tests.support.matrices import release_except
 from tests.support.python_flows import compile_python
 
 HEAD = """
@@ -105,6 +106,7 @@ def test_unpacked_items_keep_their_types(graft, flow_of):
     assert simulated.code == 0, simulated.err
 
 
+@pytest.mark.slow
 def test_map_items_and_skipped_results_are_unpacked(graft, flow_of):
     target = flow_of("""
         with scope("lines", for_each=line.map([1, 2])) as lines:
@@ -135,7 +137,7 @@ FAILURES = {
 }
 
 
-@pytest.mark.parametrize(("body", "message"), FAILURES.items())
+@pytest.mark.parametrize(("body", "message"), release_except(FAILURES.items(), kept={0, 2, 6}))
 def test_results_that_would_differ_from_python_fail(graft, flow_of, body, message):
     ended = graft("run", flow_of(body))
     assert ended.code == 1
@@ -212,15 +214,21 @@ def test_dates_in_a_flow_file(graft, write):
     assert simulated.code == 0, simulated.out + simulated.err
 
 
-def test_imports_have_a_separate_time_limit(graft, write, monkeypatch):
-    monkeypatch.setattr("graft.sdk.python_flows.BUILD_SECONDS", 1)
-    write("heavy.py", "import time\ntime.sleep(1.5)")
-    write("slow.py", "from graft import flow, value\n@flow\ndef slow():\n    import heavy\n    value(1)")
+def test_imports_have_a_separate_time_limit(graft, write, monkeypatch, build_clock):
+    monkeypatch.setattr("graft_dsl.python.time_limits.SAMPLE_SECONDS", 0)  # no timer: `work` triggers the only sample
+    work = f"import signal; {build_clock}; clock.now += 100; signal.raise_signal(signal.SIGALRM)"
+    flow = "from graft import flow, value\n@flow\ndef slow():\n    {}\n    value(1)"
+    write("heavy.py", work)
+    write("slow.py", flow.format("import heavy"))
+    write("busy.py", flow.format(work))
+    monkeypatch.delenv("GRAFT_IMPORT_SECONDS")
     assert graft("check", "slow.py").code == 0
-    monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "0.5")
-    assert "importing the flow's modules took more than 0.5 s" in graft("check", "slow.py").err
+    assert "building the flow took more than 5 s" in graft("check", "busy.py").err
+    monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "90")
+    assert "importing the flow's modules took more than 90 s" in graft("check", "slow.py").err
 
 
+@pytest.mark.slow
 def test_flows_build_without_fork(graft, flow_of, monkeypatch):
     monkeypatch.setattr("graft.targets.forked_resolver.LINUX", False)
     monkeypatch.delattr("os.fork")
@@ -250,6 +258,7 @@ def main():
 """
 
 
+@pytest.mark.slow
 def test_frames_and_long_histories_are_unpacked_and_carried(graft, write):
     write("frames.py", FRAMES)
     assert result_of(graft("run", "frames.py")) == [50_000, 4, 2_100_000]

@@ -4,6 +4,7 @@ import pytest
 
 from graft.errors import InvalidFlow
 from tests.cli.authoring.test_python_semantics import flow_of, result_of  # noqa: F401 - a fixture
+from tests.support.matrices import release_except
 from tests.support.python_flows import compile_python
 
 # ruff: noqa: F811
@@ -91,12 +92,15 @@ def test_a_flow_that_would_differ_from_python_does_not_compile(flow_of, body, me
 
 @pytest.mark.parametrize(
     ("body", "message"),
-    [
-        ("exceeds(loose('1200'), loose('500'))", "`a > b` in `money:exceeds`"),
-        ("largest(loose.map(['9', '10'], executor='process'))", "`max(prices)`"),
-        ("dearest(order())", "the result.lines[0].net has the undeclared type Decimal"),
-        ("status(paid())", "would reset a field"),
-    ],
+    release_except(
+        [
+            ("exceeds(loose('1200'), loose('500'))", "`a > b` in `money:exceeds`"),
+            ("largest(loose.map(['9', '10'], executor='process'))", "`max(prices)`"),
+            ("dearest(order())", "the result.lines[0].net has the undeclared type Decimal"),
+            ("status(paid())", "would reset a field"),
+        ],
+        kept={0, 2, 3},
+    ),
 )
 def test_a_step_fails_if_a_later_task_would_misread_its_result(graft, flow_of, body, message):
     ended = graft("run", flow_of(body, head=TASKS), "-q")
@@ -122,6 +126,7 @@ def test_a_numeric_string_that_passed_the_checks_is_cached(graft, flow_of, tmp_p
     [("run", "flow.toml", "--from", "b"), ("upgrade", "first", "--to", "flow.toml")],
     ids=lambda words: words[0],
 )
+@pytest.mark.slow
 def test_a_reused_result_is_not_misread_by_a_new_expression(graft, flow_of, write, command):
     flow_of("value(1)")
     text = "nodes.a = { python = 'money:loose', with.text = '9.50' }\nnodes.b = { needs = ['a'], %s }"
@@ -142,6 +147,7 @@ def test_a_reused_result_is_not_misread_by_a_new_expression(graft, flow_of, writ
         "return approval('Pay?', fields={'amount': Decimal}).amount - limit",
     ],
 )
+@pytest.mark.slow
 def test_a_mocked_decimal_is_a_number(graft, flow_of, body):
     ended = graft("sim", flow_of(body, "limit: Decimal"), "--seed", "0", "--only", "none")
     assert ended.code == 0, ended.out + ended.err

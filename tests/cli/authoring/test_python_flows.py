@@ -123,12 +123,12 @@ def test_process_exit_during_import_is_reported(graft: Graft, write: Write) -> N
     assert "terminated the process: exit code 3" in ended.err
 
 
-def test_infinite_loop_times_out(graft: Graft, write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "2")
-    write("endless.py", "from graft import flow\n@flow\ndef endless():\n    while True:\n        pass\n")
+def test_infinite_loop_times_out(graft: Graft, write: Write, build_clock: str) -> None:
+    loop = "while True: clock.now += 1"
+    write("endless.py", f"from graft import flow\n{build_clock}\n@flow\ndef endless():\n    {loop}\n")
     ended = graft("check", "endless.py")
     assert ended.code == 2
-    assert "error[GR603]: building the flow took more than 2 s\n --> endless.py:4:" in ended.err
+    assert "error[GR603]: building the flow took more than 120 s\n --> endless.py:5:" in ended.err
 
 
 STUBBORN = {
@@ -142,6 +142,7 @@ def test_uninterruptible_build_times_out(
     graft: Graft, write: Write, monkeypatch: pytest.MonkeyPatch, body: str
 ) -> None:
     monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "0.1")
+    monkeypatch.setattr("graft.sdk.python_flows.GRACE_SECONDS", 0.2)
     write("stubborn.py", f"import time\nfrom graft import flow\n@flow\ndef stubborn():\n    {body}")
     ended = graft("check", "stubborn.py")
     assert ended.code == 2

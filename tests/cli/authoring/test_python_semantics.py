@@ -9,6 +9,7 @@ import pytest
 from graft.errors import InvalidFlow
 from graft.plan.codec import needed_version, plan_hash
 from graft_dsl import to_toml
+from tests.support.matrices import release_except
 from tests.support.python_flows import compile_python
 
 HEAD = """
@@ -106,7 +107,7 @@ RESULTS = {
 }
 
 
-@pytest.mark.parametrize(("body", "expected"), RESULTS.values(), ids=RESULTS)
+@pytest.mark.parametrize(("body", "expected"), release_except(RESULTS.values(), kept={0, 1, 5, 7, 12, 15}), ids=RESULTS)
 def test_a_flow_and_its_export_compute_as_python_does(graft, flow_of, write, body, expected):
     target = flow_of(body, "limit: Decimal = Decimal(10), day: date = date(2026, 2, 28)")
     assert result_of(graft("run", target, "-q")) == expected
@@ -117,16 +118,19 @@ def test_a_flow_and_its_export_compute_as_python_does(graft, flow_of, write, bod
 
 @pytest.mark.parametrize(
     ("body", "message"),
-    [
-        ('value(1).when(loose("1200") > loose("500"))', "the result has the undeclared type Decimal"),
-        ('return loose("1", executor="process") * 2', "undeclared type Decimal"),
-        ('return fn.max(order().lines.column("net"))', "the result.lines[0].net has"),
-        ("return value(item.net * 2, for_each=order().lines)", "`item.net * 2`"),
-        ('return nested(value(loose.map(["1"]))[0])', "`params.x + params.x`"),
-        ('value(1).when(loose("0"))', "undeclared type Decimal"),
-        ("return noon() + timedelta(days=1)", "Europe/Berlin"),
-        ("return value(state.net * 2).after(give())", "state.net has"),
-    ],
+    release_except(
+        [
+            ('value(1).when(loose("1200") > loose("500"))', "the result has the undeclared type Decimal"),
+            ('return loose("1", executor="process") * 2', "undeclared type Decimal"),
+            ('return fn.max(order().lines.column("net"))', "the result.lines[0].net has"),
+            ("return value(item.net * 2, for_each=order().lines)", "`item.net * 2`"),
+            ('return nested(value(loose.map(["1"]))[0])', "`params.x + params.x`"),
+            ('value(1).when(loose("0"))', "undeclared type Decimal"),
+            ("return noon() + timedelta(days=1)", "Europe/Berlin"),
+            ("return value(state.net * 2).after(give())", "state.net has"),
+        ],
+        kept={0, 1, 2, 6, 7},
+    ),
 )
 def test_a_step_fails_if_the_flow_would_misread_its_result(graft, flow_of, body, message):
     ended = graft("run", flow_of(body, keys='state={"net": {"type": "any"}}'), "-q")
@@ -243,18 +247,21 @@ def see(x: %s) -> str: return repr(x)
 
 @pytest.mark.parametrize(
     ("given", "annotation", "expected"),
-    [
-        ("Card(1)", "Card | Cash", "Card(number=1)"),
-        ("{'id': 1, 'note': 'x'}", "Row", "{'id': 1, 'note': 'x'}"),
-        ("Price(1)", "Price", "Price(cents=100)"),
-        ("[Weight(1), None]", "list[Weight | None]", "[Weight(grams=1000), None]"),
-        ("{1: Pair(Cash(2), Price(1))}", "dict[int, Pair]", "{1: Pair(way=Cash(coins=2), price=Price(cents=100))}"),
-        ("{'text': 'A'}", "Email", "Email(text='a')"),
-        ("GiftCard(1, 2)", "Card", "GiftCard(number=1, left=2)"),
-        ("[{Path('a'): 1}]", "list[dict[Path, int]]", "[{PosixPath('a'): 1}]"),
-        ("Scaled(2, 3)", "Scaled", "Scaled(n=6)"),
-        ("date(2026, 3, 1)", "datetime | date", "datetime.date(2026, 3, 1)"),
-    ],
+    release_except(
+        [
+            ("Card(1)", "Card | Cash", "Card(number=1)"),
+            ("{'id': 1, 'note': 'x'}", "Row", "{'id': 1, 'note': 'x'}"),
+            ("Price(1)", "Price", "Price(cents=100)"),
+            ("[Weight(1), None]", "list[Weight | None]", "[Weight(grams=1000), None]"),
+            ("{1: Pair(Cash(2), Price(1))}", "dict[int, Pair]", "{1: Pair(way=Cash(coins=2), price=Price(cents=100))}"),
+            ("{'text': 'A'}", "Email", "Email(text='a')"),
+            ("GiftCard(1, 2)", "Card", "GiftCard(number=1, left=2)"),
+            ("[{Path('a'): 1}]", "list[dict[Path, int]]", "[{PosixPath('a'): 1}]"),
+            ("Scaled(2, 3)", "Scaled", "Scaled(n=6)"),
+            ("date(2026, 3, 1)", "datetime | date", "datetime.date(2026, 3, 1)"),
+        ],
+        kept={0, 2, 4, 6},
+    ),
 )
 def test_an_argument_equals_the_value_that_was_passed(graft, flow_of, given, annotation, expected):
     target = flow_of(f"return [see(make().x), see({given})]", head=CLASSES % (given, annotation))
@@ -284,7 +291,7 @@ LOOPS = {
 }
 
 
-@pytest.mark.parametrize("loop", LOOPS.values(), ids=LOOPS)
+@pytest.mark.parametrize("loop", release_except(LOOPS.values(), kept={0, 2}), ids=LOOPS)
 @pytest.mark.parametrize(
     ("before", "body", "is_carried"),
     [

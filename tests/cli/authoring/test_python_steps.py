@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.commands import Graft
+from tests.support.matrices import release_except
 from tests.support.terminals import COMMAND, Terminal, environment
 
 FLOW = """
@@ -36,7 +37,7 @@ def chatter():
 """
 
 
-@pytest.mark.parametrize("flags", [[], ["--json"]])
+@pytest.mark.parametrize("flags", release_except([[], ["--json"]], kept={0}))
 def test_stdout_contains_only_the_result(tmp_path: Path, flags: list[str]) -> None:
     (tmp_path / "flow.toml").write_text(FLOW)
     (tmp_path / "steps.py").write_text(STEPS)
@@ -72,7 +73,7 @@ def test_native_output_is_not_attributed_to_later_step(tmp_path: Path) -> None:
 
 
 THREADS = """
-import concurrent.futures, sys, threading, time
+import concurrent.futures, os, sys, threading, time
 
 pool = concurrent.futures.ThreadPoolExecutor(1)
 
@@ -87,8 +88,10 @@ def in_threads(tag):
     print(tag + " formal", file=sys.__stdout__)
 
 def late():
-    time.sleep(0.5)
+    while not os.path.exists("returned"):
+        time.sleep(0.01)
     print("late", flush=True)
+    open("printed", "w").close()
 
 def leaves_a_thread():
     threading.Thread(target=late).start()
@@ -114,7 +117,7 @@ needs  = ["third"]
 python = "steps:leaves_a_thread"
 [nodes.wait]
 needs = ["left"]
-sleep = "1s"
+run   = "touch returned; until test -e printed; do sleep 0.02; done"
 [outputs]
 x = 1
 """
@@ -195,7 +198,9 @@ def test_closing_standard_descriptors_does_not_affect_other_steps(tmp_path: Path
 TAKEN = ("queue", "logging", "secrets", "socket", "http", "attrs", "trio", "click", "selectors", "msgspec", "lmdb")
 
 
-@pytest.mark.parametrize("command", [[COMMAND[0], "-P", *COMMAND[1:]], [COMMAND[0], "-m", "graft"]])
+@pytest.mark.parametrize(
+    "command", release_except([[COMMAND[0], "-P", *COMMAND[1:]], [COMMAND[0], "-m", "graft"]], kept={1})
+)
 def test_project_files_do_not_shadow_dependencies(tmp_path: Path, command: list[str]) -> None:
     (tmp_path / "flow.toml").write_text(FLOW)
     (tmp_path / "steps.py").write_text(STEPS)

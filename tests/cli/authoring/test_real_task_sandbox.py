@@ -12,6 +12,7 @@ import pytest
 from graft.errors import UsageError
 from graft.testing import simulate
 from tests.support.terminals import graft_process
+from tests.support.waiting import PATIENCE_SECONDS
 
 FLOW = "[nodes.load]\npython = 'sandboxed:load'\n[sim.mock.load]\nreal = true\n"
 HEADER = """\
@@ -95,7 +96,9 @@ def test_a_task_works_on_a_private_view_of_the_project(body):
         ("with multiprocessing.pool.ThreadPool(1) as pool: pool.map(os.remove, [HERE / 'sales.db'])", "deletes"),
     ],
 )
-def test_an_outside_effect_is_blocked_and_named_even_if_caught(project, statement, message):
+def test_an_outside_effect_is_blocked_and_named_even_if_caught(project, monkeypatch, statement, message):
+    if ".submit(" in statement:  # nothing else waits for the background work
+        monkeypatch.setattr("graft.sim.full.sandbox.JOIN_SECONDS", PATIENCE_SECONDS)
     with pytest.raises(UsageError, match=f"`load` cannot be simulated: .*{re.escape(message.format(project))}"):
         play(f"try:\n    {statement}\nexcept BaseException:\n    pass")
 
@@ -140,6 +143,7 @@ def test_the_initializer_of_a_thread_pool_is_confined():
         play("with POOL: POOL.submit(int).result()", setup)
 
 
+@pytest.mark.release
 def test_module_level_code_works_on_a_private_view(project):
     setup = "os.makedirs('out', exist_ok=True); LOG = open('data/deep/in.txt', 'w')"
     write_task("print('x', file=LOG, flush=True); Path('out/x').touch()", setup)
@@ -159,6 +163,7 @@ def test_an_outside_effect_of_module_level_code_is_blocked(project, flow):
     assert "sandboxed, line 6, deletes" in output + errors
 
 
+@pytest.mark.release
 def test_a_module_may_import_parts_of_graft_that_are_not_loaded_yet(project):
     write_task("pass", "from graft import *")
     code, _, errors = graft_process("sim", "flow.toml", "--tier", "full", "--seeds", "1", cwd=project)

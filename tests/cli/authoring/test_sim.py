@@ -16,6 +16,7 @@ from graft.sim.raft.bugbank import planted
 from graft.sim.raft.bugbank.full_tier import HUNTS
 from graft.sim.raft.bugbank.runtime import FLOW
 from tests.support.commands import Graft
+from tests.support.matrices import release_except
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 CHARGE = str(EXAMPLES / "sim-gallery" / "double-charge.toml")
@@ -61,6 +62,7 @@ def test_full_tier_rerun_is_deterministic(graft: Graft) -> None:
     assert graft(*shlex.split(again)).out == graft(*shlex.split(again)).out
 
 
+@pytest.mark.release
 def test_full_tier_reruns_find_driver_bugs(graft: Graft, tmp_path: Path) -> None:
     """The core tier misses the bug, so the rerun command must name the tier."""
     (tmp_path / "flow.toml").write_text(FLOW)
@@ -193,11 +195,14 @@ def test_fault_injected_only_in_full_tier_counts(graft: Graft, tmp_path: Path) -
 
 @pytest.mark.parametrize(
     ("module", "result", "code"),
-    [
-        ("set_order", "list(set('abcdefgh'))", 2),
-        ("clock", "str(datetime.now())", 2),
-        ("sorted", "sorted(set('abcdefgh'))", 0),
-    ],
+    release_except(
+        [
+            ("set_order", "list(set('abcdefgh'))", 2),
+            ("clock", "str(datetime.now())", 2),
+            ("sorted", "sorted(set('abcdefgh'))", 0),
+        ],
+        kept={0},
+    ),
 )
 def test_real_task_must_be_deterministic_across_processes(
     graft: Graft, tmp_path: Path, module: str, result: str, code: int
@@ -232,6 +237,7 @@ def test_failing_seeds_are_saved_and_run_first(graft: Graft, tmp_path: Path) -> 
     assert saved.read_text().count("\n") == 3
 
 
+@pytest.mark.release
 def test_saved_seed_occupies_one_line(graft: Graft, tmp_path: Path) -> None:
     """A multiline condition must not corrupt the seed file."""
     flow, saved = tmp_path / "flow.toml", tmp_path / "seeds.txt"

@@ -53,6 +53,7 @@ def mapped(text):
     ],
     ids=range(14),
 )
+@pytest.mark.slow
 def test_only_steps_that_ignore_an_expired_approval_are_reported(advise, text, steps):
     assert [advice.step for advice in advise(text) if advice.is_warning] == steps
 
@@ -136,6 +137,7 @@ def test_queue_of_unknown_latency_gets_a_time_budget(advise):
     ],
     ids=["pool", "rate", "group", "step"],
 )
+@pytest.mark.slow
 def test_missed_deadline_names_its_cause(advise, text, hint):
     with pytest.raises(AssertionError, match=hint):
         advise(text, ())

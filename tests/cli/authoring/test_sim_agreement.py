@@ -21,6 +21,7 @@ from graft.statuses import FINAL
 from graft_dsl import compile_text
 from graft_dsl.toml.writer import to_toml
 from tests.support import scripted_steps
+from tests.support.matrices import release_except
 from tests.support.scripted_flows import FlowGenerator
 
 pytestmark = pytest.mark.slow
@@ -76,7 +77,7 @@ def simulated_outcome(compiled, tier, seed):
     }
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", release_except(SEEDS, kept={0, 1, 2, 3, 4}))
 def test_simulation_agrees_with_a_real_run(graft, url, seed):
     text = to_toml(FlowGenerator(seed, url).flow())
     compiled, real = compile_text(text), real_outcome(graft, text)

@@ -45,6 +45,7 @@ def outputs(flow, mocks, **options):
     return results[0].outputs
 
 
+@pytest.mark.slow
 def test_recorded_run_exposes_a_deadline_and_saves_without_secrets(graft, tmp_path):
     flow, file = tmp_path / "batch.toml", tmp_path / "mocks.json"
     flow.write_text(BATCH)
@@ -94,6 +95,7 @@ def test_unrecorded_item_borrows_from_a_sibling(tmp_path, tier):
 
 
 @pytest.mark.parametrize("tier", ["core", "full"])
+@pytest.mark.slow
 def test_result_beyond_the_inline_limit(tmp_path, tier):
     text = "nodes.a = { run = 'a', output = 'lines' }\nnodes.b = { for_each = 'a.out', value = '${ len(item) }' }\n"
     files = write(tmp_path, text + "outputs.b = '${ b.out }'", steps={"a": {"result": ["x" * 2_000_000] * 2}})

@@ -6,6 +6,8 @@ from collections import Counter
 from html.parser import HTMLParser
 from pathlib import Path
 
+import pytest
+
 from graft.cli.render.counterexample_page import write_page
 from graft.cli.render.counterexamples import ReportedRun
 from graft.cli.render.page_style import TOKENS
@@ -91,6 +93,7 @@ def test_page_without_violations(graft: Graft, tmp_path: Path) -> None:
     assert any(tag == "h2" and text.startswith("all invariants held; final status: ") for tag, text in page.texts)
 
 
+@pytest.mark.slow
 def test_message_count_is_limited(tmp_path: Path) -> None:
     """A run that never finishes sends too many messages to draw."""
     compiled = compile_text("graft = 1\nname = 'f'\n[nodes.a]\nrun = 'a'", filename="flow.toml")

@@ -13,11 +13,14 @@ from typing import Any
 import pytest
 import trio
 
+from graft.api.logs import LogLine
 from tests.chaos.fleet import Fleet, open_fleet
 from tests.support.commands import Ended
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
+
+LEASE = "10m"  # it must not expire: a member loses its steps only by stopping or restarting
 
 # Six items on three members. Each runs until the gate file exists, leaving time to stop members.
 FLOW = """
@@ -53,6 +56,16 @@ def server(fleet: Fleet, *ids: str) -> tuple[str, str]:
     return ("--server", ",".join(f"127.0.0.1:{fleet.processes[id].port}" for id in ids or fleet.processes))
 
 
+async def read_logs(*words: str, warnings: int = 0) -> Ended:
+    """Run `graft logs r --json` until it omits no more members than expected. It does not wait for slow ones."""
+
+    async def read() -> Ended | None:
+        ended = await command("logs", "r", "--json", *words)
+        return ended if len(ended.err.splitlines()) == warnings else None
+
+    return await until(read)
+
+
 def records(ended: Ended) -> list[Any]:
     return [json.loads(line) for line in ended.out.splitlines()]
 
@@ -60,30 +73,38 @@ def records(ended: Ended) -> list[Any]:
 async def test_follow_survives_member_shutdown_and_crash(tmp_path: Path, flow: str) -> None:
     """Each command connects to the member that shuts down gracefully, then to the one that is killed."""
     gate = tmp_path / "gate"
-    settings: Any = {"lease": "2s", "grace": "0.5s", "drain_timeout": "1s"}
+    settings: Any = {"lease": LEASE, "grace": "0.5s", "drain_timeout": "1s"}
     async with open_fleet(tmp_path / "fleet", "abc", plaintext=True, **settings) as fleet:
         at = server(fleet, "a", "b", "c")
         params = ("--gate", str(gate))
         found: dict[str, Ended] = {}
 
+        async def lines() -> list[LogLine]:
+            async with fleet.client() as client:
+                return [line async for line in client.logs("r")]
+
         async def ticks() -> Counter[str]:
-            return Counter(record["path"] for record in records(await command("logs", "r", "--json", *at)))
+            return Counter(line.path for line in await lines())
 
         async def all_members_log() -> bool:
-            return {record["member"] for record in records(await command("logs", "r", "--json", *at))} == set("abc")
+            return {line.member for line in await lines()} == set("abc")
 
         async def all_items_log(since: Counter[str]) -> bool:
             return len(await ticks() - since) == 6
 
         async def follow(name: str, *words: str) -> None:
-            found[name] = await command(*words, *at)
+            with (tmp_path / name).open("wb") as stdout:
+                argv = [sys.executable, "-m", "graft", *words, *at]
+                done = await trio.run_process(argv, stdout=stdout, capture_stderr=True, check=False)
+            found[name] = Ended(done.returncode, (tmp_path / name).read_text(), done.stderr.decode())
 
         async with trio.open_nursery() as nursery:
             assert (await command("run", flow, *params, "--id", "r", "--detach", *at)).code == 0
-            nursery.start_soon(follow, "run", "run", flow, *params, "--id", "r", "--json")
+            nursery.start_soon(follow, "run", "run", flow, *params, "--id", "r", "--json", "--logs", "all")
             nursery.start_soon(follow, "events", "events", "r", "-f", "--json")
             nursery.start_soon(follow, "logs", "logs", "r", "-f", "--json")
             await until(all_members_log)
+            await until(lambda: all((tmp_path / name).stat().st_size for name in ("run", "events", "logs")))
             assert await fleet.shut_down("a") == 0
             fleet.start("a")
             await fleet.all_live()
@@ -99,7 +120,7 @@ async def test_follow_survives_member_shutdown_and_crash(tmp_path: Path, flow: s
         shown = [record for record in records(found["run"]) if record["type"] == "event"]
         assert shown == whole[-len(shown) :]
         assert whole[-1]["what"] == "succeeded"
-        kept = Counter(map(key, records(await command("logs", "r", "--json", *at))))
+        kept = Counter(map(key, records(await read_logs(*at))))
         followed = Counter(map(key, records(found["logs"])))
         assert {line for line, count in followed.items() if count > 1} == set()
         assert kept.keys() == followed.keys()
@@ -110,6 +131,7 @@ def key(record: Any) -> tuple[Any, ...]:
     return (record["path"], record["member"], record["attempt"], record["text"], record["at"])
 
 
+@pytest.mark.release
 async def test_disconnected_client_reports_that_run_continues(tmp_path: Path, flow: str) -> None:
     said = tmp_path / "said"
     async with open_fleet(tmp_path / "fleet", "a", plaintext=True) as fleet:
@@ -123,13 +145,14 @@ async def test_disconnected_client_reports_that_run_continues(tmp_path: Path, fl
         assert said.read_text().endswith(f"\n  r continues without this command: `graft show r {where}`\n")
 
 
+@pytest.mark.release
 async def test_logs_span_members_and_minority_reports_no_quorum(tmp_path: Path, flow: str) -> None:
     gate = tmp_path / "gate"
     gate.touch()
-    async with open_fleet(tmp_path / "fleet", "abc", plaintext=True) as fleet:
+    async with open_fleet(tmp_path / "fleet", "abc", plaintext=True, lease=LEASE) as fleet:
         assert (await command("run", flow, "--gate", str(gate), "--id", "r", *server(fleet))).code == 0
         for id in "abc":
-            lines = records(await command("logs", "r", "--json", *server(fleet, id)))
+            lines = records(await read_logs(*server(fleet, id)))
             assert Counter(line["text"] for line in lines) == Counter(
                 f"{word} {number}" for word in ("begin", "end") for number in range(6)
             )
@@ -139,7 +162,7 @@ async def test_logs_span_members_and_minority_reports_no_quorum(tmp_path: Path, 
         gone, *others = [id for id in "abc" if id != leader]
         fleet.kill(gone)
         for more in ((), ("-f",)):
-            ended = await command("logs", "r", "--json", *more, *server(fleet, leader))
+            ended = await read_logs(*more, *server(fleet, leader), warnings=1)
             assert ended.code == 0
             assert {line["member"] for line in records(ended)} >= {leader, *others}  # the rest once it is archived
             assert ended.err.startswith(f"{gone} is not responding, so its latest logs may be missing: ")

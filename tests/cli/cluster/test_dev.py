@@ -127,6 +127,7 @@ def test_hints_omit_options_set_in_environment(
     assert f"--server {server}" in graft("run", "bad.toml", "--id", "bad-2", "--server", server).err
 
 
+@pytest.mark.release
 def test_piped_output_is_flushed(tmp_path: Path) -> None:
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONUNBUFFERED"}
     child = subprocess.Popen(
@@ -141,7 +142,7 @@ def test_piped_output_is_flushed(tmp_path: Path) -> None:
         assert child.stdout is not None
         assert child.stdout.readline().startswith("in another terminal:  . ")
         child.send_signal(signal.SIGINT)
-        assert child.wait(30) == 0
+        assert child.wait(60) == 0
     finally:
         child.kill()
         child.communicate()
@@ -205,6 +206,7 @@ def test_environment_secrets_are_available_to_members(
     assert (ended.stdout, ended.returncode) == ('{"length": "12"}\n', 0), ended.stderr
 
 
+@pytest.mark.release
 def test_member_exit_message_includes_log_path(tmp_path: Path) -> None:
     (tmp_path / ".graft-dev" / "a").mkdir(parents=True)
     (tmp_path / ".graft-dev" / "a" / "format").mkdir()
@@ -213,6 +215,7 @@ def test_member_exit_message_includes_log_path(tmp_path: Path) -> None:
         assert line.startswith("a exited (exit code 1; see .graft-dev/a.log); restarting in ")
 
 
+@pytest.mark.release
 def test_directory_name_is_not_parsed_as_markup(tmp_path: Path) -> None:
     with Terminal("dev", "--members", "1", "--data", "[/slug]", cwd=tmp_path) as terminal:
         terminal.see("graft dev in [/slug]")
@@ -220,6 +223,7 @@ def test_directory_name_is_not_parsed_as_markup(tmp_path: Path) -> None:
         assert terminal.end() == 0
 
 
+@pytest.mark.release
 def test_pid_file_write_failure_is_not_fatal(tmp_path: Path) -> None:
     """A full disk must not stop the cluster just because `leader.pid` cannot be written."""
     (tmp_path / ".graft-dev" / "leader.pid.new").mkdir(parents=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import json
 from collections.abc import AsyncGenerator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from attrs import evolve
 
 from graft.api.membership import ChangeResult, ClusterStatus, MemberView
 from graft.cli.render.activity import format_free_resources
+from graft.client import Client
 from graft.errors import GraftError, RunConflict
 from graft.sdk.members import unready_reason, wait_until_ready
 from graft.server.identity import DirectoryIdentity, save_identity
@@ -164,18 +166,27 @@ MEMBERS_AWAY = (
 )
 
 
-def test_wait_for_a_member(graft: Graft, tmp_path: Path) -> None:
+def test_wait_for_a_member(graft: Graft, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Waiting returns at once for a single-member cluster, and times out with a reason for an absent member."""
+    clock, members = trio.testing.MockClock(rate=1), Client.members
+
+    async def members_after_ten_minutes(client: Client) -> Any:
+        response = await members(client)
+        clock.jump(600)
+        return response
+
     with background_server(tmp_path / "server") as address:
         assert graft("member", "wait", "local", "--server", address).out.startswith(
             "local has joined and has the log up to "
         )
         assert json.loads(graft("member", "wait", "local", "--json", "--server", address).out)["live"] is True
-        nobody = graft("member", "wait", "nobody", "--timeout", "0.5", "--server", address)
+        monkeypatch.setattr(trio, "run", partial(trio.run, clock=clock))
+        monkeypatch.setattr(Client, "members", members_after_ten_minutes)
+        nobody = graft("member", "wait", "nobody", "--timeout", "600", "--server", address)
         assert (nobody.code, nobody.out) == (1, "")
         assert nobody.err == golden("""
             there is no member nobody yet: waiting for it to join
-            error: nobody has not joined after 0.5 s: there is no such member
+            error: nobody has not joined after 600 s: there is no such member
               see `graft member ls`
         """)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import socket
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -202,7 +201,7 @@ def test_retry_shows_all_steps_and_excludes_idle_time(
     at = ("--server", server) if elsewhere else ("--data", str(tmp_path / "own"))
     run_id = f"two-{elsewhere}"
     assert graft("run", "two.toml", "--id", run_id, "--no-bundle", *at).code == 1
-    pause_sync(2)
+    pause_sync(1)
     (tmp_path / "ok2").touch()
     submit = Client.submit
 
@@ -220,7 +219,7 @@ def test_retry_shows_all_steps_and_excludes_idle_time(
     assert ["b", "running"] in shown
     took = re.search(r"two succeeded in (\S+)  ", ended.err)
     assert took is not None
-    assert took[1].endswith("ms") or float(took[1].removesuffix("s")) <= longest
+    assert took[1].endswith("ms") or float(took[1].removesuffix("s")) <= longest + 0.1  # it is rounded
     assert "after its first start" in graft("show", run_id, *at).out
 
 
@@ -243,8 +242,10 @@ def test_cancel_running_step_and_run(graft: Graft, server: str, write: Any) -> N
     assert graft("show", "long-1", "--json", *at).out.splitlines()[0].count('"status":"cancelled"') == 1
 
 
-def test_data_option_overrides_server_variable(graft: Graft, server: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("GRAFT_SERVER", f"127.0.0.1:1,{server}")
+def test_data_option_overrides_server_variable(
+    graft: Graft, server: str, closed_port: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("GRAFT_SERVER", f"{closed_port},{server}")
     assert graft("run", "shop.toml", "--order", "1", "--id", "env-1").code == 0
     assert "env-1" in graft("runs").out
     assert graft("runs", "--data", "nowhere").err.startswith("error: there is no data directory nowhere")
@@ -290,12 +291,6 @@ def test_invalid_options_are_rejected(graft: Graft, arguments: tuple[str, ...], 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("graft.sdk.location.RETRY_SECONDS", 0.2)
-
-
-@pytest.fixture
-def closed_port() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as listening:
-        return f"127.0.0.1:{listening.getsockname()[1]}"
 
 
 ASKING = [
@@ -352,7 +347,6 @@ def test_directory_without_owner(graft: Graft, arguments: tuple[str, ...]) -> No
 # TLS
 
 
-@pytest.mark.usefixtures("impatient")
 def test_tls(graft: Graft, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made = generate_dev_certificates(tmp_path / "certs", "dev", ["n1"])
     strange = generate_dev_certificates(tmp_path / "strange", "dev", ["n1"])
@@ -377,6 +371,7 @@ def test_tls(graft: Graft, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         assert "viewer" in ended.err
         assert "may not call Workflows/SendBundle, which requires the role author or operator" in ended.err
         # A missing certificate, an untrusted client certificate, and an untrusted server.
+        monkeypatch.setattr("graft.sdk.location.RETRY_SECONDS", 0.2)
         for wrong in (
             [],
             flags(strange.clients["author"], made.authority),

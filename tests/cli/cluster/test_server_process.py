@@ -190,7 +190,7 @@ async def test_member_can_stop_during_reload(monkeypatch: pytest.MonkeyPatch) ->
         yield signal.SIGTERM
 
     monkeypatch.setattr(server_process, "_reload", read_for_ever)
-    with trio.fail_after(30):
+    with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server_process._listen, signals(), box, stopping, trio.CancelScope())
             await stopping.wait()

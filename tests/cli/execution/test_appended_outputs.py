@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.matrices import release_except
+
 FILE = 'output = "file"\noutput_path = "out/n.txt"\n'
 APPEND = "seq $N >> out/n.txt"
 ERROR = "appended to out/n.txt, which another run wrote"
@@ -36,14 +38,17 @@ def run(graft, count):
 
 @pytest.mark.parametrize(
     "make",
-    [
-        command(APPEND),
-        command("mkdir -p out; cd out; seq $N | tee -a n.txt; wc -l n.txt"),
-        command("sh append.sh"),
-        command("seq $N >> out/$(echo n).txt", 'output = "files"\noutput_path = "out/*"'),
-        command("""python3 -c 'print(1, file=open("out/n.txt", "a"))'"""),
-        'python = "appending:make"',
-    ],
+    release_except(
+        [
+            command(APPEND),
+            command("mkdir -p out; cd out; seq $N | tee -a n.txt; wc -l n.txt"),
+            command("sh append.sh"),
+            command("seq $N >> out/$(echo n).txt", 'output = "files"\noutput_path = "out/*"'),
+            command("""python3 -c 'print(1, file=open("out/n.txt", "a"))'"""),
+            'python = "appending:make"',
+        ],
+        kept={0, 2, 5},
+    ),
 )
 def test_appending_to_the_output_of_another_run_fails_until_it_is_removed(graft, make):
     write_flow(make)

@@ -6,8 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.waiting import pause_sync
-
 BY = ', by = ["name:ann", "name:bob"]'
 OK = f'ok = {{ needs = ["build"], wait = "approval", ask = "Ship?"{BY} }}'
 FLOW = f"""[nodes]
@@ -78,12 +76,12 @@ def test_other_changes_need_no_approver(graft, write, flow):
 
 
 @pytest.mark.parametrize("version", [10, 11])
-def test_an_approval_expires_while_no_process_runs(graft, write, monkeypatch, version):
-    write("flow.toml", FLOW.replace(BY, ', timeout = "1s"'))
+def test_an_approval_expires_while_no_process_runs(graft, write, monkeypatch, downtime, version):
+    write("flow.toml", FLOW.replace(BY, ', timeout = "1h"'))
     with monkeypatch.context() as patch:
         patch.setattr("graft.embedded.engine.CLUSTER_VERSION", version)
         graft("run", "flow.toml", "--id", "r")
-    pause_sync(1)
+    downtime(7200)
     assert graft("inbox").out == ""
     assert graft("approve", "r/ok").code != 0
     assert not Path("shipped").exists()

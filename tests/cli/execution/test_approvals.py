@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from graft.system import user_name
-from tests.support.terminals import Program, Terminal, graft_process
+from tests.support.commands import Graft
+from tests.support.terminals import Program, Terminal
 from tests.support.waiting import until_sync
 
 ME = user_name()
@@ -39,32 +40,28 @@ def flow(write: Any) -> None:
     )
 
 
-def graft(cwd: Path, *args: str) -> tuple[int, str, str]:
-    return graft_process(*args, cwd=cwd)
-
-
-def test_approval_survives_process_crash(tmp_path: Path) -> None:
-    code, _, err = graft(tmp_path, "run", "flow.toml", "--id", "one")
+def test_approval_survives_process_crash(graft: Graft, tmp_path: Path) -> None:
+    code, _, err = graft("run", "flow.toml", "--id", "one")
     assert code == 3
     assert "graft approve one/review" in err
-    assert json.loads(graft(tmp_path, "inbox", "--json")[1])["ask"] == "Ship it?"
+    assert json.loads(graft("inbox", "--json").out)["ask"] == "Ship it?"
     with Program("approve", "one", "--field", "percent=20", cwd=tmp_path) as answer:
         answer.see("approved one/review")
         until_sync((tmp_path / "begun").exists)
         answer.send(signal.SIGKILL)
         answer.end()
     (tmp_path / "go").touch()
-    code, out, _ = graft(tmp_path, "resume", "one")
+    code, out, _ = graft("resume", "one")
     assert code == 0
     assert json.loads(out) == {"percent": 20, "by": ME}
-    assert "nothing needs attention" in graft(tmp_path, "inbox")[2]
+    assert "nothing needs attention" in graft("inbox").err
 
 
-def test_inbox_shows_allowed_field_values(write: Any, tmp_path: Path) -> None:
+def test_inbox_shows_allowed_field_values(graft: Graft, write: Any) -> None:
     fields = "{ channel = { type = 'enum', values = ['beta', 'stable'] }, count = { type = 'int?' } }"
     write("flow.toml", f"[nodes.review]\nwait = 'approval'\nask = 'Ship it?'\nfields = {fields}\n")
-    assert graft(tmp_path, "run", "flow.toml", "--id", "one")[0] == 3
-    assert "graft approve one/review --field channel='beta|stable' --field count=INT\n" in graft(tmp_path, "inbox")[1]
+    assert graft("run", "flow.toml", "--id", "one").code == 3
+    assert "graft approve one/review --field channel='beta|stable' --field count=INT\n" in graft("inbox").out
 
 
 def test_prompt_repeats_until_input_is_valid(tmp_path: Path) -> None:
@@ -83,15 +80,17 @@ def test_prompt_repeats_until_input_is_valid(tmp_path: Path) -> None:
         assert '"percent": 30' in run.text
 
 
-def test_prompt_is_dismissed_when_approved_elsewhere(tmp_path: Path) -> None:
+@pytest.mark.slow
+def test_prompt_is_dismissed_when_approved_elsewhere(graft: Graft, tmp_path: Path) -> None:
     (tmp_path / "go").touch()
     with Terminal("run", "flow.toml", "--id", "one", cwd=tmp_path, columns=120) as run:
         run.see("approve?")
-        assert graft(tmp_path, "approve", "one/review")[::2] == (0, "approved one/review\n")
+        assert graft("approve", "one/review")[::2] == (0, "approved one/review\n")
         run.see(f"review is no longer waiting: approved by {ME}")
         assert run.end() == 0
 
 
+@pytest.mark.slow
 def test_prompt_can_be_deferred_or_rejected(tmp_path: Path) -> None:
     with Terminal("run", "flow.toml", "--id", "one", cwd=tmp_path, columns=120) as run:
         run.see("approve?")
@@ -111,7 +110,7 @@ def test_prompt_can_be_deferred_or_rejected(tmp_path: Path) -> None:
         assert f"review was rejected by {ME}: too late" in run.text
 
 
-def test_early_signal_is_buffered(tmp_path: Path, write: Any) -> None:
+def test_early_signal_is_buffered(graft: Graft, tmp_path: Path, write: Any) -> None:
     write(
         "paid.toml",
         """
@@ -127,11 +126,11 @@ def test_early_signal_is_buffered(tmp_path: Path, write: Any) -> None:
     )
     with Program("run", "paid.toml", "--id", "one", cwd=tmp_path) as run:
         until_sync((tmp_path / "begun").exists)
-        assert graft(tmp_path, "signal", "one", "paid", '{"cents": 7}')[::2] == (0, "sent paid to one\n")
+        assert graft("signal", "one", "paid", '{"cents": 7}')[::2] == (0, "sent paid to one\n")
         (tmp_path / "go").touch()
         assert run.end() == 0
         assert json.loads(run.out) == {"paid": {"cents": 7}}
-    assert f"signal: paid, sent by {ME}" in graft(tmp_path, "events", "one")[1]
-    code, _, err = graft(tmp_path, "signal", "one", "paid", "{")
+    assert f"signal: paid, sent by {ME}" in graft("events", "one").out
+    code, _, err = graft("signal", "one", "paid", "{")
     assert code == 2
     assert "is not JSON" in err

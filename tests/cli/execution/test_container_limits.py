@@ -12,17 +12,17 @@ from graft import system
 from graft.errors import StorageError
 from graft.storage import open_reader, open_store
 from graft.storage.lock import DirectoryLock
-from tests.support.terminals import COMMAND, Program, graft_process
+from tests.support.terminals import COMMAND, Program
 
 
-def test_owner_in_another_pid_namespace_is_alive(tmp_path):
+def test_owner_in_another_pid_namespace_is_alive(graft, tmp_path):
     (tmp_path / "flow.toml").write_text('graft = 1\n[nodes.slow]\nrun = "sleep 300"')
     with Program("run", "flow.toml", cwd=tmp_path) as owner:
         owner.see("slow")
         lock = tmp_path / ".graft" / "lock"
         lock.write_text(json.dumps(json.loads(lock.read_text()) | {"pid": 1}))  # as seen from another namespace
-        assert "running" in graft_process("runs", cwd=tmp_path)[1]
-    assert "interrupted" in graft_process("runs", cwd=tmp_path)[1]
+        assert "running" in graft("runs").out
+    assert "interrupted" in graft("runs").out
 
 
 def test_lock_probe_is_not_mistaken_for_owner(tmp_path, monkeypatch):

@@ -1,12 +1,18 @@
 """`breakpoint()` and `--pdb` on a pseudo-terminal."""
 
 import sys
+from types import SimpleNamespace
 
 import pytest
+import trio
 
+from graft.plan import Node
+from graft.plan.actions import RunAction
+from graft.worker.attempt import RunningAttempt
 from tests.support import terminals
+from tests.support.matrices import release_except
 from tests.support.terminals import Program, Terminal, graft_process
-from tests.support.waiting import pause_sync
+from tests.support.waiting import pause
 
 pytestmark = pytest.mark.slow
 
@@ -52,11 +58,16 @@ async def divide_async(x: int):
     await asyncio.sleep(0)
     return x / 0
 
-@task(timeout="3s", heartbeat="3s", executor="process")
-def timed():
+def wait_for_timeout(ctx, state):
+    while ("paused" if ctx.seconds_left == float("inf") else "running") != state:
+        time.sleep(0.01)
+    return f"the timeout is {state}"
+
+@task(timeout="1h", heartbeat="1h", executor="process")
+def timed(ctx):
+    wait_for_timeout(ctx, "running")
     breakpoint()
-    print("resumed")
-    time.sleep(300)
+    print(wait_for_timeout(ctx, "running"))
 
 @task
 def sleeps():
@@ -128,12 +139,30 @@ def test_parallel_steps_take_turns_in_the_process_of_another_command(tmp_path):
 
 def test_timeouts_pause_at_the_prompt(tmp_path):
     with Terminal("run", "flow.py:limited", cwd=tmp_path) as terminal:
-        terminal.see("(Pdb) ")
-        pause_sync(4.5)
-        enter(terminal, "p 6 * 7")
+        enter(terminal, "p wait_for_timeout(ctx, 'paused')")
+        assert enter(terminal, "p 6 * 7").endswith("'the timeout is paused'\n(Pdb) ")
         assert enter(terminal, "continue") == "p 6 * 7\n42\n(Pdb) "
-        terminal.see("| resumed")
-        terminal.see("timed out")
+        terminal.see("| the timeout is running")
+        assert terminal.end() == 0
+
+
+@pytest.mark.parametrize(("limit", "seconds_left"), [("timeout_ms", 2), ("heartbeat_ms", 3)])
+async def test_time_at_the_prompt_does_not_count(autojump_clock, nursery, limit, seconds_left):
+    reported = []  # to the process that started this host, which pauses its own timers
+    node = Node("a", RunAction("true"), **{limit: 3000})
+    assignment = SimpleNamespace(node=node, may_spill=False, on_waiting=reported.append)
+    attempt = RunningAttempt(assignment, None, SimpleNamespace(background=nursery))
+    attempt.monitor_heartbeats(None)
+    attempt.begin_timeout()
+    attempt.mark_started()
+    with attempt.scope:
+        await pause(1)
+        attempt.set_debugging(True)
+        await pause(60)
+        attempt.set_debugging(False)
+        await pause(300)
+    assert trio.current_time() == pytest.approx(61 + seconds_left, abs=0.1)
+    assert reported == [True, False]
 
 
 @pytest.mark.parametrize(("keys", "code"), [("quit\ny", 1), ("\x03", 4)])
@@ -143,7 +172,7 @@ def test_quit_fails_the_step_and_ctrl_c_cancels_the_run(tmp_path, keys, code):
         assert terminal.end() == code
 
 
-@pytest.mark.parametrize("step", ["divide", "divide_isolated", "divide_async"])
+@pytest.mark.parametrize("step", release_except(["divide", "divide_isolated", "divide_async"], kept={1}))
 def test_post_mortem(tmp_path, step):
     (tmp_path / "flow.py").write_text(f"{FLOW}\n@flow\ndef fails():\n    {step}(4321)")
     with Terminal("run", "flow.py:fails", "--pdb", cwd=tmp_path) as terminal:

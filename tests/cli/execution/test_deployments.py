@@ -281,6 +281,7 @@ def test_a_detached_deploy_runs_its_schedule_and_survives_a_crash(ok, deploy, mo
             until_sync(lambda line=f"{word} {stage}": seen.exists() and line in seen.read_text())
         deploy(READ, "three")
     finally:
-        os.kill(read_holder(Path(".graft", LOCK)).pid, signal.SIGKILL)
+        if (daemon := read_holder(Path(".graft", LOCK))).is_alive():  # without a schedule, it exits when idle
+            os.kill(daemon.pid, signal.SIGKILL)
     until_sync(lambda: not has_owner(".graft"))
     assert output(ok("run", "etl")) == "three"

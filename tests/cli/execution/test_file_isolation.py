@@ -9,6 +9,7 @@ from textwrap import dedent
 
 import pytest
 
+from tests.support.matrices import release_except
 from tests.support.terminals import COMMAND, Program
 from tests.support.waiting import until_sync
 
@@ -148,7 +149,9 @@ def test_items_that_collide_on_an_unpredictable_path_fail(graft, write):
     assert "another step wrote and stored" in graft("run", "flow.toml").err
 
 
-@pytest.mark.parametrize("options", [[], ["--ephemeral"]], ids=["one data directory", "separate ones"])
+@pytest.mark.parametrize(
+    "options", release_except([[], ["--ephemeral"]], kept={1}), ids=["one data directory", "separate ones"]
+)
 def test_concurrent_runs_read_their_own_output(tmp_path, options):
     write_flow("""
         [nodes.arrive]

@@ -9,8 +9,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.terminals import Program, Terminal, graft_process
-from tests.support.waiting import until_sync
+from graft.worker.heartbeat import HeartbeatMonitor
+from tests.support.commands import Graft
+from tests.support.terminals import Program, Terminal
+from tests.support.waiting import until, until_sync
 
 FLOW = """
     graft = 1
@@ -20,7 +22,7 @@ FLOW = """
     echo "40% of it" >&$GRAFT_HEARTBEAT_FD; touch begun
     until test -e go; do echo >&$GRAFT_HEARTBEAT_FD; sleep 0.1; done
     '''
-    heartbeat = "20s"
+    heartbeat = "1h"
     output = "none"
 """
 
@@ -30,23 +32,23 @@ def flow(write: Any) -> None:
     write("flow.toml", FLOW)
 
 
-def test_progress_is_visible_across_processes(tmp_path: Path) -> None:
+def test_progress_is_visible_across_processes(graft: Graft, tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--id", "one", "-v", cwd=tmp_path) as run:
         run.see("running: 40% of it")
-        _, shown, _ = graft_process("show", "one", cwd=tmp_path)
+        _, shown, _ = graft("show", "one")
         assert "40% of it" in shown
-        _, shown, _ = graft_process("show", "one/copy", cwd=tmp_path)
+        _, shown, _ = graft("show", "one/copy")
         assert "  40% of it  20" in shown
-        _, shown, _ = graft_process("show", "one/copy", "--json", cwd=tmp_path)
+        _, shown, _ = graft("show", "one/copy", "--json")
         assert json.loads(shown)["progress"]["text"] == "40% of it"
-        _, shown, _ = graft_process("show", "one", "--server", f"unix:{tmp_path}/.graft/socket", cwd=tmp_path)
+        _, shown, _ = graft("show", "one", "--server", f"unix:{tmp_path}/.graft/socket")
         assert "40% of it" in shown
         with Program("resume", "one", "-v", cwd=tmp_path) as other:
             other.see("running: 40% of it")
         (tmp_path / "go").touch()
         assert run.end() == 0
-    assert "40%" not in graft_process("show", "one", cwd=tmp_path)[1]
-    assert "40%" not in graft_process("events", "one", cwd=tmp_path)[1], "it is not in the log"
+    assert "40%" not in graft("show", "one").out
+    assert "40%" not in graft("events", "one").out, "it is not in the log"
 
 
 def test_live_tree_shows_progress(tmp_path: Path) -> None:
@@ -56,18 +58,32 @@ def test_live_tree_shows_progress(tmp_path: Path) -> None:
         assert run.end() == 0
 
 
-def test_heartbeat_timeout_restarts_after_crash(tmp_path: Path, write: Any) -> None:
+@pytest.fixture
+def short_timeout_after_first_heartbeat(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Cut the timeout to 0.25 s once a step has reported progress, however long it takes to get there."""
+    watch = HeartbeatMonitor._watch
+
+    async def watch_later(monitor: HeartbeatMonitor, on_timeout: Any) -> None:
+        await until(lambda: monitor.progress)
+        monitor.extend(0.25 - 3600)
+        await watch(monitor, on_timeout)
+
+    monkeypatch.setattr(HeartbeatMonitor, "_watch", watch_later)
+
+
+@pytest.mark.usefixtures("short_timeout_after_first_heartbeat")
+def test_heartbeat_timeout_restarts_after_crash(graft: Graft, tmp_path: Path, write: Any, downtime: Any) -> None:
     """Downtime after SIGKILL does not count towards the heartbeat timeout."""
-    write("silent.toml", FLOW.replace('"20s"', '"1s"').replace("until test", "test -e again && sleep 300; until test"))
+    write("silent.toml", FLOW.replace("until test", "test -e again && sleep 300; until test"))
     with Program("run", "silent.toml", "--id", "one", cwd=tmp_path) as run:
         until_sync((tmp_path / "begun").exists)
         run.send(signal.SIGKILL)
         run.end()
     (tmp_path / "again").touch()
-    code, _, err = graft_process("resume", "one", cwd=tmp_path)
+    downtime(7200)
+    code, _, err = graft("resume", "one")
     assert code == 1
-    assert "heartbeat: no heartbeat for 1 s" in err
+    assert "heartbeat: no heartbeat for 0.25 s" in err
     assert "and reported: 40% of it" in err
-    _, out, _ = graft_process("show", "one", "copy", "--json", cwd=tmp_path)
-    step = json.loads(out)
+    step = json.loads(graft("show", "one", "copy", "--json").out)
     assert (step["status"], step["error"]["type"], step["attempt"]) == ("timed_out", "heartbeat", 1)

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.support.commands import Graft
-from tests.support.terminals import Program, graft_process
+from tests.support.terminals import Program
 from tests.support.waiting import until_sync
 
 FAILS = """
@@ -41,7 +41,7 @@ class Office(ThreadingHTTPServer):
     def __init__(self, busy: int) -> None:
         self.busy, self.told = busy, list[Any]()
         super().__init__(("127.0.0.1", 0), _Call)
-        Thread(target=self.serve_forever).start()
+        Thread(target=self.serve_forever, args=(0.01,)).start()
 
 
 class _Call(BaseHTTPRequestHandler):
@@ -98,15 +98,15 @@ def test_runs_omits_hooks_by_default(graft: Graft, write: Any) -> None:
     assert graft("runs", "--hooks", "--json").out == ""
 
 
-def test_hook_resumes_after_crash(write: Any, tmp_path: Path) -> None:
+def test_hook_resumes_after_crash(graft: Graft, write: Any, tmp_path: Path) -> None:
     write("flow.toml", LINGERS)
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as run:
         until_sync((tmp_path / "begun").exists)
         run.send(signal.SIGKILL)
         run.end()
-    assert json.loads(graft_process("runs", "--json", cwd=tmp_path)[1])["status"] == "failed"
+    assert json.loads(graft("runs", "--json").out)["status"] == "failed"
     (tmp_path / "go").touch()
-    code, _, err = graft_process("resume", cwd=tmp_path)  # only the hook is unfinished
+    code, _, err = graft("resume")  # only the hook is unfinished
     assert code == 0, err
     assert (tmp_path / "begun").read_text() == "x\nx\n"  # at least once
     assert (tmp_path / "told").read_text() == "work\n"
@@ -125,7 +125,9 @@ def test_wait_for_hooks_is_bounded(graft: Graft, write: Any, tmp_path: Path, mon
     assert (tmp_path / "told").read_text() == "work\n"
 
 
-def test_run_does_not_wait_for_long_hook_backoff(graft: Graft, write: Any) -> None:
+def test_run_does_not_wait_for_long_hook_backoff(graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("graft.sdk.connection.HOOK_NOTICE_SECONDS", 60)  # ample for the first attempt
+    monkeypatch.setattr("graft.sdk.connection.HOOK_SECONDS", 120)
     write("flow.toml", FAILS + '    [on.failure]\n    run = "exit 4"\n    retry = { initial = "1d", jitter = false }\n')
     ended = graft("run", "flow.toml", "--id", "one")
     assert "the hook one~1 has not finished" in ended.err

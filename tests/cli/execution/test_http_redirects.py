@@ -9,6 +9,7 @@ import trio
 from graft.engine.retries import may_have_happened, may_retry
 from graft.plan import ErrorRecord, Retry
 from tests.support.http_server import answer, open_server
+from tests.support.matrices import release_except
 
 RETRY = "retry = { initial = '1ms' }"
 PAGE, BUSY, RESULT = answer(body=b"<html>"), answer("503 Busy"), answer(body=b"7")
@@ -31,7 +32,10 @@ def post(write):
     return post
 
 
-@pytest.mark.parametrize(("results", "settings"), [([PAGE], ""), ([BUSY] * 3, ""), ([RESULT], "returns = 'string'")])
+@pytest.mark.parametrize(
+    ("results", "settings"),
+    release_except([([PAGE], ""), ([BUSY] * 3, ""), ([RESULT], "returns = 'string'")], kept={0}),
+)
 async def test_an_unusable_result_is_undone_and_not_requested_again(post, results, settings):
     ended, methods = await post(results * 3, f"{RETRY}\nundo.run = 'touch undone'\n{settings}")
     assert methods == ["POST", *["GET"] * len(results)]

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from graft.blobs import BlobDirectory
 from graft.engine_driver.state import spilled_values
 from graft.plan.spilled import spill
@@ -22,6 +24,7 @@ def blobs():
     return BlobDirectory(Path(".graft/files")).hashes()
 
 
+@pytest.mark.slow
 def test_large_values_through_the_life_of_a_run(graft, tmp_path):
     write_flow(tmp_path, 'run = "test -e fixed"')
     failed = graft("run", "flow.toml", "--id", "r")
@@ -45,6 +48,7 @@ def test_large_values_through_the_life_of_a_run(graft, tmp_path):
     assert len(blobs()) == 1, "the cached result"
 
 
+@pytest.mark.slow
 def test_undos_hooks_and_params(graft, write):
     write("params.json", json.dumps({"text": "p" * 9_000_000}))
     write(

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.commands import Graft
-from tests.support.terminals import Program, graft_process
+from tests.support.terminals import Program
 from tests.support.waiting import until_sync
 
 POLL = """
@@ -30,33 +30,33 @@ def rounds(directory: Path) -> list[str]:
     return (directory / "rounds").read_text().splitlines()
 
 
-def test_killed_loop_resumes_at_current_iteration(write: Any, tmp_path: Path) -> None:
+def test_killed_loop_resumes_at_current_iteration(graft: Graft, write: Any, tmp_path: Path) -> None:
     write("flow.toml", POLL.replace("EVERY", "1ms"))
     with Program("run", "flow.toml", "--id", "mine", cwd=tmp_path) as program:
         until_sync(lambda: (tmp_path / "rounds").exists() and len(rounds(tmp_path)) == 3)
         program.send(signal.SIGKILL)
         program.end()
     write("go", "")
-    code, out, err = graft_process("resume", cwd=tmp_path)
+    code, out, err = graft("resume")
     assert (code, json.loads(out)) == (0, {"last": 3})
     assert "restarts: poll[2]" in err
     assert rounds(tmp_path) == ["0 none", "1 0", "2 1", "2 1", "3 2"]
 
 
-def test_delay_between_iterations_survives_crash(write: Any, tmp_path: Path) -> None:
+def test_delay_between_iterations_survives_crash(graft: Graft, write: Any, tmp_path: Path) -> None:
     write("flow.toml", POLL.replace("EVERY", "1h"))
     with Program("run", "flow.toml", "--id", "mine", "-v", cwd=tmp_path) as program:
         program.see("between iterations")
         program.send(signal.SIGKILL)
         program.end()
-    code, _, err = graft_process("resume", "--no-wait", cwd=tmp_path)
+    code, _, err = graft("resume", "--no-wait")
     assert code == 3, err
     assert rounds(tmp_path) == ["0 none"]
-    shown = graft_process("show", cwd=tmp_path)[1]
+    shown = graft("show").out
     assert "poll 1 iteration" in shown
     assert "poll[1]" in shown
     assert "between iterations" in shown
-    assert "next iteration at" in graft_process("explain", "mine", "poll", cwd=tmp_path)[1]
+    assert "next iteration at" in graft("explain", "mine", "poll").out
 
 
 FAILS_ONCE = """

@@ -15,8 +15,9 @@ from graft.cli.render.run_details import run_lines
 from graft.cli.render.summary import next_commands, waiting_lines
 from graft.sdk.location import Location
 from graft.system import user_name
+from tests.support.commands import Graft
 from tests.support.plans import START, plan_of, run_of, step, task
-from tests.support.terminals import Program, graft_process
+from tests.support.terminals import Program
 from tests.support.waiting import until_sync
 
 WAITING = 'touch "$GRAFT_STEP.begun"; until test -e "$GRAFT_STEP.go"; do sleep 0.05; done; echo ended'
@@ -53,88 +54,84 @@ def flow(write: Any) -> None:
     )
 
 
-def graft(cwd: Path, *args: str) -> tuple[int, str, str]:
-    return graft_process(*args, cwd=cwd)
-
-
-def test_read_observes_previous_command(tmp_path: Path) -> None:
+def test_read_observes_previous_command(graft: Graft, tmp_path: Path) -> None:
     """The owner's stored state lags slightly behind its log."""
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as run:
         until_sync((tmp_path / "first.begun").exists)
         location = Location(str(tmp_path / ".graft"))
         for act, condition in (("pause", "paused"), ("unpause", "running")) * 2:
-            assert graft(tmp_path, act, "one")[0] == 0
+            assert graft(act, "one").code == 0
             assert read(location, lambda source: source.summary("one")).condition == condition
         (tmp_path / "first.go").touch()
         assert run.end() == exit_codes.SUCCEEDED, run.err
 
 
-def test_paused_run_waits_in_foreground_until_unpaused(tmp_path: Path) -> None:
+def test_paused_run_waits_in_foreground_until_unpaused(graft: Graft, tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as run:
         until_sync((tmp_path / "first.begun").exists)
-        assert graft(tmp_path, "pause", "one", "--reason", "deploy  freeze")[::2] == (0, "paused one\n")
+        assert graft("pause", "one", "--reason", "deploy  freeze")[::2] == (0, "paused one\n")
         run.see(f"paused: by {ME}: deploy freeze")
         run.see("the rest wait for `graft unpause one`")
         (tmp_path / "first.go").touch()
         run.see("succeeded in")
-        _, shown, _ = graft(tmp_path, "show", "one")
+        _, shown, _ = graft("show", "one")
         assert "shop paused after" in shown
         assert f"paused by {ME}: deploy freeze" in shown
-        assert f"  paused by {ME}: deploy freeze\n" in graft(tmp_path, "explain", "one")[1]
-        again = graft(tmp_path, "pause", "one")
+        assert f"  paused by {ME}: deploy freeze\n" in graft("explain", "one").out
+        again = graft("pause", "one")
         assert again[0] != 0
         assert f"run one is already paused: by {ME}: deploy freeze" in again[2]
-        assert graft(tmp_path, "unpause", "one", "--reason", "done")[::2] == (0, "unpaused one\n")
+        assert graft("unpause", "one", "--reason", "done")[::2] == (0, "unpaused one\n")
         assert run.end() == 0
         assert json.loads(run.out) == {"said": "second"}
-    events = graft(tmp_path, "events", "one")[1]
+    events = graft("events", "one").out
     assert f"one  by {ME}: deploy freeze" in events
     assert f"one  by {ME}: done" in events
 
 
-def test_pause_survives_crash_and_requires_explicit_resume(tmp_path: Path) -> None:
+def test_pause_survives_crash_and_requires_explicit_resume(graft: Graft, tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as run:
         until_sync((tmp_path / "first.begun").exists)
-        assert graft(tmp_path, "pause", "one")[0] == 0
+        assert graft("pause", "one").code == 0
         run.send(signal.SIGKILL)
         run.end()
-    shown = graft(tmp_path, "show", "one")[1]
+    shown = graft("show", "one").out
     assert "shop paused after" in shown
     assert "first   interrupted" in shown, "nothing runs any more"
-    explained = graft(tmp_path, "explain", "one", "first")[1]
+    explained = graft("explain", "one", "first").out
     assert explained.startswith(
         f"first is interrupted\n  the run was paused by {ME}: continue it with `graft resume one`\n"
     )
-    code, _, err = graft(tmp_path, "resume")
+    code, _, err = graft("resume")
     assert code == 2
     assert f"run one was paused by {ME}" in err
-    code, _, err = graft(tmp_path, "unpause", "one")
+    code, _, err = graft("unpause", "one")
     assert code != 0
     assert "no process is running one: it is paused" in err
     assert "`graft resume one` continues it" in err
     (tmp_path / "first.go").touch()
-    code, out, err = graft(tmp_path, "resume", "one")
+    code, out, err = graft("resume", "one")
     assert (code, json.loads(out)) == (0, {"said": "second"})
     assert f"it was paused by {ME}" in err
 
 
-def test_finished_run_cannot_be_paused(tmp_path: Path) -> None:
+def test_finished_run_cannot_be_paused(graft: Graft, tmp_path: Path) -> None:
     (tmp_path / "first.go").touch()
-    assert graft(tmp_path, "run", "flow.toml", "--id", "one")[0] == 0
-    code, _, err = graft(tmp_path, "pause", "one")
+    assert graft("run", "flow.toml", "--id", "one").code == 0
+    code, _, err = graft("pause", "one")
     assert code != 0
     assert "run one has already finished: succeeded" in err
-    code, _, err = graft(tmp_path, "cancel", "one", "--reason", "x" * 400)
+    code, _, err = graft("cancel", "one", "--reason", "x" * 400)
     assert code != 0
 
 
-def test_unpause_of_running_run_and_long_reason_are_rejected(tmp_path: Path) -> None:
+def test_unpause_of_running_run_and_long_reason_are_rejected(graft: Graft, tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as run:
         until_sync((tmp_path / "first.begun").exists)
-        code, _, err = graft(tmp_path, "unpause", "one")
+        code, _, err = graft("unpause", "one")
         assert code != 0
         assert "run one was not paused by a user: it is running" in err
-        code, _, err = graft(tmp_path, "pause", "one", "--reason", "x" * 400)
+        code, _, err = graft("pause", "one", "--reason", "x" * 400)
         assert code == 2
         assert "the reason has 400 characters; the limit is 300" in err
         (tmp_path / "first.go").touch()
@@ -142,10 +139,10 @@ def test_unpause_of_running_run_and_long_reason_are_rejected(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("words", [("many-1/pick[1]/pack",), ("many-1", "pick[1]/pack"), ("many-1/pick[1]",)])
-def test_a_step_an_item_and_a_group_are_cancelled_by_path(tmp_path: Path, words: tuple[str, ...]) -> None:
+def test_a_step_an_item_and_a_group_are_cancelled_by_path(graft: Graft, tmp_path: Path, words: tuple[str, ...]) -> None:
     with Program("run", "map.toml", "--id", "many-1", cwd=tmp_path) as run:
         until_sync((tmp_path / "pick[1]" / "pack.begun").exists)
-        code, _, err = graft(tmp_path, "cancel", *words, "--reason", "wrong file")
+        code, _, err = graft("cancel", *words, "--reason", "wrong file")
         path = words[-1].removeprefix("many-1/")
         assert (code, err) == (0, f"cancelled {path} of run many-1\n")
         for n in (0, 2):
@@ -153,20 +150,20 @@ def test_a_step_an_item_and_a_group_are_cancelled_by_path(tmp_path: Path, words:
             (tmp_path / f"pick[{n}]" / "pack.go").touch()
         assert run.end() == 0, run.err
     why = f"cancelled by {ME}: wrong file"
-    assert why in graft(tmp_path, "explain", "many-1/pick[1]/pack")[1]
-    assert why in graft(tmp_path, "show", "many-1", "--all")[1]
+    assert why in graft("explain", "many-1/pick[1]/pack").out
+    assert why in graft("show", "many-1", "--all").out
 
 
-def test_cancel_retry_and_remove_record_user(tmp_path: Path) -> None:
+def test_cancel_retry_and_remove_record_user(graft: Graft, tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as run:
         until_sync((tmp_path / "first.begun").exists)
-        assert graft(tmp_path, "cancel", "one", "--reason", "wrong file")[0] == 0
+        assert graft("cancel", "one", "--reason", "wrong file").code == 0
         assert run.end() == 4
-    assert f"cancelled by {ME}: wrong file" in graft(tmp_path, "explain", "one")[1]
+    assert f"cancelled by {ME}: wrong file" in graft("explain", "one").out
     (tmp_path / "first.go").touch()
-    assert graft(tmp_path, "retry", "one", "--reason", "right file")[0] == 0
-    assert f"retried by {ME}: right file" in graft(tmp_path, "events", "one")[1]
-    assert graft(tmp_path, "rm", "one", "--reason", "tidy")[0] == 0
+    assert graft("retry", "one", "--reason", "right file").code == 0
+    assert f"retried by {ME}: right file" in graft("events", "one").out
+    assert graft("rm", "one", "--reason", "tidy").code == 0
     (line,) = (tmp_path / ".graft" / "audit.log").read_text().splitlines()
     record = json.loads(line)
     assert (record["reason"], record["identity"]) == ("removed", ME)

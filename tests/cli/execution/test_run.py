@@ -311,20 +311,21 @@ def test_one_of_several_parked_steps_is_retried_or_cancelled(graft: Graft, write
     assert graft("cancel", "mine/b").err == "cancelled b of run mine\n", "and that was all"
 
 
-def test_no_wait_exits_on_pending_timer(graft: Graft, write: Any) -> None:
-    write("flow.toml", 'graft = 1\nname = "nap"\n[nodes.a]\nsleep = "1500ms"\n')
+def test_no_wait_exits_on_pending_timer(graft: Graft, write: Any, downtime: Any) -> None:
+    write("flow.toml", 'graft = 1\nname = "nap"\n[nodes.a]\nsleep = "1h"\n')
     ended = graft("run", "flow.toml", "--no-wait", "--id", "mine")
     assert ended.code == 3
     assert "graft resume mine  keep waiting" in ended.err
     assert "graft retry" not in ended.err, "nothing gave up"
+    downtime(3600)
     assert graft("resume", "mine").code == 0
 
 
 @pytest.mark.parametrize(
     ("step", "path"),
     [
-        ("[nodes.m.nodes.w]\nrun = 'sleep 9'\ntotal_timeout = '50ms'", "m[b]/w"),
-        ("timeout = '50ms'\n[nodes.m.nodes.w]\nrun = 'sleep 9'", "m[b]"),
+        ("[nodes.m.nodes.w]\nrun = 'sleep 300'\ntotal_timeout = '50ms'", "m[b]/w"),
+        ("timeout = '50ms'\n[nodes.m.nodes.w]\nrun = 'sleep 300'", "m[b]"),
         ("[nodes.m.nodes.w]\nwait = 'signal'\ntimeout = '50ms'", "m[b]/w"),
     ],
 )
@@ -349,7 +350,7 @@ env = {{ STEP = "${{ run.error.cause[0].node }}" }}
 
 
 def test_run_timeout_exits_with_code_5(graft: Graft, write: Any) -> None:
-    write("flow.toml", 'graft = 1\nname = "late"\ntimeout = "200ms"\n[nodes.a]\nrun = "sleep 30"\n')
+    write("flow.toml", 'graft = 1\nname = "late"\ntimeout = "200ms"\n[nodes.a]\nrun = "sleep 300"\n')
     ended = graft("run", "flow.toml")
     assert ended.code == 5
     assert "✗ late timed out" in ended.err
@@ -532,7 +533,7 @@ EPHEMERAL = """
     [nodes.shell]
     run = "echo said >&2; exit 3"
     [nodes.late]
-    run = "echo begun; sleep 60"
+    run = "echo begun; sleep 300"
     timeout = "100ms"
     [nodes.many]
     for_each = [1, 2]
@@ -587,10 +588,11 @@ def test_repeated_from_option_is_rejected(graft: Graft, write: Any) -> None:
 
 
 def test_unreachable_server_error_mentions_environment_variable(
-    graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch
+    graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch, closed_port: str
 ) -> None:
+    monkeypatch.setattr("graft.sdk.location.RETRY_SECONDS", 0.0)
     write("flow.toml", 'graft = 1\nname = "far"\n[nodes.a]\nvalue = 1\n')
-    monkeypatch.setenv("GRAFT_SERVER", "127.0.0.1:1")
+    monkeypatch.setenv("GRAFT_SERVER", closed_port)
     refused = graft("run", "flow.toml")
     assert refused.code == 6
     assert "`unset GRAFT_SERVER`" in refused.err

@@ -147,11 +147,11 @@ def test_server_schedule_lifecycle(graft: Graft, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_scheduler_crash_neither_skips_nor_repeats_runs(tmp_path: Path, write: Any) -> None:
+def test_scheduler_crash_neither_skips_nor_repeats_runs(graft: Graft, tmp_path: Path, write: Any) -> None:
     write("flow.toml", FLOW + OFTEN)
 
     def moments() -> list[str]:
-        out = graft_process("runs", "--json", "--where", "status == 'succeeded'", cwd=tmp_path)[1]
+        out = graft("runs", "--json", "--where", "status == 'succeeded'").out
         return sorted(json.loads(line)["scheduled_for"] for line in out.splitlines())
 
     def has(count: int) -> bool:

@@ -35,10 +35,12 @@ FLOW = """
     flow = "below.toml"
     with = { key = "k:${ params.token }", open = "o:${ params.token }" }
     [nodes.bad]
-    needs = ["use", "computed", "items", "below"]
+    needs = ["told"]
+    join = "all_done"
     fail = "refused ${ params.token }"
     [nodes.told]
-    needs = ["use"]
+    needs = ["use", "computed", "items", "below"]
+    on_failure = "continue"
     python = "steps:raises"
     with = { token = "${ params.token }" }
     retry = { attempts = 2, initial = "1ms" }

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.matrices import release_except
 from tests.support.terminals import Program
 from tests.support.waiting import until_sync
 
@@ -55,15 +56,18 @@ def start(graft, *customers):
 
 @pytest.mark.parametrize(
     ("make", "read"),
-    [
-        (RETURNED, READ),
-        (RETURNED + CACHE, READ + CACHE),
-        (RETURNED + '\nexecutor = "process"', READ + '\nexecutor = "process"'),
-        (RETURNED.replace(":path", ":string"), 'exec = ["cat", "${ make.out }"]'),
-        (DECLARED, 'run = "cat data.csv"'),
-        (DECLARED + CACHE, 'run = "cat *.csv"' + CACHE),
-        (DECLARED, READ.replace("make.out", "make.out.path")),
-    ],
+    release_except(
+        [
+            (RETURNED, READ),
+            (RETURNED + CACHE, READ + CACHE),
+            (RETURNED + '\nexecutor = "process"', READ + '\nexecutor = "process"'),
+            (RETURNED.replace(":path", ":string"), 'exec = ["cat", "${ make.out }"]'),
+            (DECLARED, 'run = "cat data.csv"'),
+            (DECLARED + CACHE, 'run = "cat *.csv"' + CACHE),
+            (DECLARED, READ.replace("make.out", "make.out.path")),
+        ],
+        kept={0, 3, 4, 5},
+    ),
     ids=["Path", "cached", "process", "string", "name", "cached glob", "record"],
 )
 def test_a_step_does_not_read_a_file_that_another_run_overwrote(graft, make, read):

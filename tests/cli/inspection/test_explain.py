@@ -20,7 +20,7 @@ from graft.plan import Block, Catch, ErrorRecord, Node
 from graft.plan.undo_blocks import undo_paths
 from tests.support.commands import Graft
 from tests.support.plans import START, History, error, group, mapped, plan_of, run_of, step, task
-from tests.support.terminals import Program, graft_process
+from tests.support.terminals import Program
 from tests.support.waiting import until_sync
 
 STOPPED = "a step failed: exit.1: it exited with 1"
@@ -318,6 +318,7 @@ FLOW = """
     [nodes.pick]
     needs = ["charge"]
     for_each = [1, 2]
+    max_parallel = 1  # otherwise the failure could cancel the first item
     run = 'test "$N" = 1'
     env = { N = "${ item }" }
     retry = { attempts = 2, initial = "1ms" }
@@ -327,25 +328,25 @@ FLOW = """
 """
 
 
-def records(cwd: Path, *args: str) -> list[dict[str, Any]]:
-    code, out, err = graft_process("explain", *args, "--json", cwd=cwd)
+def records(graft: Graft, *args: str) -> list[dict[str, Any]]:
+    code, out, err = graft("explain", *args, "--json")
     assert code == 0, err
     return [json.loads(line) for line in out.splitlines()]
 
 
-def test_a_run_that_was_killed_and_resumed(write: Any, tmp_path: Path) -> None:
+def test_a_run_that_was_killed_and_resumed(graft: Graft, write: Any, tmp_path: Path) -> None:
     write("flow.toml", FLOW)
     with Program("run", "flow.toml", "--id", "r", cwd=tmp_path) as program:
         until_sync((tmp_path / "begun").exists)
-        assert graft_process("explain", "r", cwd=tmp_path)[1].count("So far it has taken") == 1
-        assert "ultimately blocked by fetch, which is running" in graft_process("explain", "r/ship", cwd=tmp_path)[1]
+        assert graft("explain", "r").out.count("So far it has taken") == 1
+        assert "ultimately blocked by fetch, which is running" in graft("explain", "r/ship").out
         program.send(signal.SIGKILL)
         program.end()
-    (held,) = records(tmp_path, "r", "fetch")
+    (held,) = records(graft, "r", "fetch")
     assert (held["status"], held["causes"][0]["why"]) == ("interrupted", "paused")
     write("go", "")
-    assert graft_process("resume", "r", cwd=tmp_path)[0] == 1
-    run, *rest = records(tmp_path, "r")
+    assert graft("resume", "r").code == 1
+    run, *rest = records(graft, "r")
     assert run["spent"].keys() == ACTIVITIES.keys()
     assert run["spent"]["held"] > 0
     assert sum(run["spent"].values()) == run["elapsed_ms"]
@@ -353,13 +354,13 @@ def test_a_run_that_was_killed_and_resumed(write: Any, tmp_path: Path) -> None:
     assert [each["until"] for each in links[:-1]] == [each["since"] for each in links[1:]]
     assert sum(each["took_ms"] for each in links) == run["elapsed_ms"]
     on_path = [each["path"] for each in links if each["path"]]
-    assert [path for path in on_path if path != "pick"] == ["fetch", "charge", "pick[1]", "charge.undo"]
+    assert [path for path in on_path if path != "pick"] == ["fetch", "charge", "pick[0]", "pick[1]", "charge.undo"]
     of_steps = {each["path"]: [cause["why"] for cause in each["causes"]] for each in rest if each["type"] == "step"}
     assert of_steps["fetch"] == ["lost"]
     assert of_steps["pick[1]"] == ["retry"]
     assert of_steps["ship"] == ["failure"]
     assert of_steps["charge"] == ["undone"]
-    (charge,) = records(tmp_path, "r/charge")
+    (charge,) = records(graft, "r/charge")
     assert charge["causes"][0]["steps"] == ["charge.undo"]
     assert "because pick[1] failed" in charge["causes"][0]["text"]
 

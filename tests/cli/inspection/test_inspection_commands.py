@@ -25,6 +25,7 @@ FLOW = """
     [nodes.pick]
     needs = ["fetch"]
     for_each = ["box", "tape"]
+    max_parallel = 1  # otherwise the failure could cancel the first item
     run = "echo picking $X; test $X = box"
     env = { X = "${ item }" }
     retry = { attempts = 2, initial = "1ms" }
@@ -288,8 +289,8 @@ def test_run_status_is_consistent_across_commands(graft: Graft, write: Any) -> N
     for argv in (("--where", "status == 'waiting'"), ("--waiting",), ("parked",), ("parked.toml",)):
         (line,) = graft("runs", *argv, "--json").out.splitlines()
         assert (json.loads(line)["run"], json.loads(line)["status"]) == ("held", "waiting")
-    assert steady(graft("runs", "--waiting").out) == golden("""
-        RUN   FLOW    STATUS     STARTED              TOOK   WAITS FOR
+    assert re.sub("(TOOK|<took>) +", r"\1  ", steady(graft("runs", "--waiting").out)) == golden("""
+        RUN   FLOW    STATUS     STARTED              TOOK  WAITS FOR
         held  parked  ◌ waiting  <moment>  <took>  a: gave up after 1 attempt: exit.3
     """)
     assert graft("runs", "nothing").err == "no runs match\n"

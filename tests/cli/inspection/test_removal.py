@@ -18,7 +18,10 @@ from tests.support.commands import Graft
 from tests.support.waiting import until
 
 FLOW = "graft = 1\nname = 'hello'\n[nodes.a]\nrun = 'echo hello'\n"
-WAITS = "graft = 1\nname = 'waits'\n[nodes.a]\nrun = 'exit 1'\nretry = { attempts = 2, then = 'pause' }\n"
+WAITS = """graft = 1
+name = "waits"
+nodes.a = { run = "exit 1", retry = { attempts = 2, initial = "1ms", then = "pause" } }
+"""
 
 
 @pytest.fixture(autouse=True)

@@ -22,7 +22,8 @@ from graft.sim.flow.replay import RecordedAttempt, RunRecording
 from graft.worker import Outcome
 from graft_dsl import compile_text
 from tests.support.commands import Graft
-from tests.support.waiting import pause, pause_sync, until, until_sync
+from tests.support.matrices import release_except
+from tests.support.waiting import pause, until, until_sync
 
 PARKS = """
 [nodes.up]
@@ -68,11 +69,14 @@ effect  = "once"
 FIRST = "\nneeds = ['book']\n[nodes.book]\nrun = 'true'\nundo = { run = 'true' }\n"  # a retry runs `bill` again
 ASKS = "[nodes.ask]\nwait = 'approval'\n[nodes.go]\nneeds = ['ask']\nrun = 'test -e ok'\n"
 SIGNAL = "[nodes.ask]\nwait = 'signal'\nsignal = 'paid'\n[nodes.go]\nneeds = ['ask']\nrun = 'true'\n"
-SLOW_AND_BAD = """
+SLOW_AND_BAD = f"""
 [nodes.slow]
-run = "sleep 0.3; touch slept"
+run = "sleep 0.3"
 [nodes.bad]
-run = "until test -e slept; do sleep 0.05; done; test -e again || { sleep 0.3; touch again; }; false"
+run = '''
+test -e again || until "{sys.executable}" -m graft events r | grep 'succeeded  *slow'; do sleep 0.3; done
+touch again; false
+'''
 """
 ITEMS = """
 [nodes.g]
@@ -151,7 +155,9 @@ def assert_same(graft: Graft, told: str) -> None:
         assert all(each["used"] <= 1 for each in played["slots"].values())
 
 
-@pytest.mark.parametrize("name", STORIES)
+@pytest.mark.parametrize(
+    "name", release_except(STORIES, kept={1, 33, 3, 35, 5, 37, 7, 38, 9, 12, 14, 17, 20, 22, 27, 30, 31})
+)
 def test_replay_matches_after_operations(graft: Graft, name: str) -> None:
     text, lines, told = STORIES[name]
     flow = Path("flow.toml")
@@ -182,7 +188,7 @@ def test_replay_matches_with_dynamic_steps(graft: Graft) -> None:
 LONG = "[nodes.long]\nrun = 'test -e began || { touch began; sleep 300; }'\n"
 
 
-@pytest.mark.parametrize("then", ["", "cancel r", "resume r"])
+@pytest.mark.parametrize("then", release_except(["", "cancel r", "resume r"], kept={2}))
 @pytest.mark.parametrize("more", ["", "undo = { run = 'true' }", "effect = 'once'"])
 def test_replay_matches_after_crash(graft: Graft, more: str, then: str) -> None:
     Path("flow.toml").write_text(LONG + more)
@@ -294,11 +300,11 @@ def test_replay_matches_after_upgrade_stops_step(graft: Graft) -> None:
     assert_same(graft, '"new"')
 
 
-def test_replayed_deadline_is_suspended_during_downtime(graft: Graft) -> None:
-    Path("flow.toml").write_text("timeout = '2s'\n[nodes.ask]\nwait = 'approval'")
+def test_replayed_deadline_is_suspended_during_downtime(graft: Graft, downtime: Callable[[int], None]) -> None:
+    Path("flow.toml").write_text("timeout = '1h'\n[nodes.ask]\nwait = 'approval'")
     assert graft("run", "flow.toml", "--id", "r", "--no-wait").code == 3
-    pause_sync(2.2)
-    graft("approve", "r/ask")
+    downtime(7200)
+    assert graft("approve", "r/ask").code == 0
     assert graft("replay", "r").code == 0
 
 

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from graft.sdk.data_directory import has_owner
 from tests.support.background import background_server
 from tests.support.commands import Graft
+from tests.support.terminals import graft_process
 from tests.support.waiting import until_sync
 
 DEPLOY = """
@@ -89,12 +89,14 @@ def test_filters_and_text_search(graft: Graft, at: tuple[str, ...]) -> None:
     assert graft("runs", "--search", "!?", *at).code == 2
 
 
-def detach(name: str, at: tuple[str, ...]) -> None:
-    """Start a detached run from a subprocess, because it may spawn a daemon that lives until all runs finish."""
-    command = [sys.executable, "-m", "graft", "run", f"{name}.toml", "--id", name, "--detach", *at]
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+def detach(graft: Graft, name: str, at: tuple[str, ...]) -> None:
+    """Start a detached run. The command that spawns a daemon is a subprocess, because the daemon outlives it."""
+    words = ("run", f"{name}.toml", "--id", name, "--detach", *at)
+    code, _, err = graft(*words) if at or has_owner(".graft") else graft_process(*words, cwd=Path.cwd())
+    assert code == 0, err
 
 
+@pytest.mark.slow
 def test_waiting_filter_includes_runs_with_other_active_steps(graft: Graft, write: Any, at: tuple[str, ...]) -> None:
     steps = {
         "asks": "wait = 'approval'\nask = 'ok?'",
@@ -105,7 +107,7 @@ def test_waiting_filter_includes_runs_with_other_active_steps(graft: Graft, writ
     try:
         for name, step in steps.items():
             write(f"{name}.toml", f"[nodes.long]\nsleep = '1h'\n[nodes.step]\n{step}")
-            detach(name, at)
+            detach(graft, name, at)
         until_sync(lambda: len(graft("inbox", "--json", *at).out.splitlines()) == 3)
         assert found(graft, "--waiting", *at) == ["parked", "doubts", "asks"]
         assert found(graft, "--waiting", "--limit", "1", "--where", "name != 'parked'", *at) == ["doubts"]
@@ -117,9 +119,10 @@ def test_waiting_filter_includes_runs_with_other_active_steps(graft: Graft, writ
             graft("cancel", name, *at)
 
 
+@pytest.mark.slow
 def test_step_with_running_check_needs_no_attention(graft: Graft, write: Any, at: tuple[str, ...]) -> None:
     write("pay.toml", "[nodes.pay]\nrun = 'kill -9 $$'\neffect = 'once'\ncheck = { run = 'sleep 300' }")
-    detach("pay", at)
+    detach(graft, "pay", at)
     try:
         until_sync(lambda: "pay/check" in graft("show", "pay", "--json", *at).out)
         assert (graft("inbox", "--json", *at).out, found(graft, "--waiting", *at)) == ("", [])

@@ -27,9 +27,12 @@ def test_workload_is_simulated_with_fewer_slots(graft: Graft, monkeypatch: pytes
     for run in ("one", "two"):
         assert graft("run", "flow.toml", "--id", run).code == 0
     written = graft("runs", "--workload")
-    Path("runs.jsonl").write_text(written.out)
     records = [json.loads(line) for line in written.out.splitlines()]
     assert [sorted(record)[:2] for record in records] == [["flow", "plan"], *2 * [["arrived_at", "cost"]]]
+    attempts = [attempt for run in records[1:] for step in run["steps"].values() for attempt in step["attempts"]]
+    for attempt in attempts:  # a busy machine makes any step slower
+        attempt["took_ms"] = min(attempt["took_ms"], 200)
+    Path("runs.jsonl").write_text("".join(json.dumps(record) + "\n" for record in records))
     told = graft("sim", "--workload", "runs.jsonl", "--slots", "shell=1")
     assert (told.code, told.err) == (0, "")
     assert told.out.startswith("2 runs with 10 attempts on 1 member: ")
@@ -45,7 +48,7 @@ def test_workload_is_simulated_with_fewer_slots(graft: Graft, monkeypatch: pytes
     assert "cost" not in told.out
     priced = ("sim", "--workload", "runs.jsonl", "--slots", "run=2", "--members", "3", "--hourly-cost")
     report = json.loads(graft(*priced, "3600", "--json").out)
-    busy_ms = sum(one["took_ms"] for run in records[1:] for step in run["steps"].values() for one in step["attempts"])
+    busy_ms = sum(attempt["took_ms"] for attempt in attempts)
     expected = {"members": 3 * report["makespan_ms"] / 1000, "runs": busy_ms / 2000, "jobs": 0, "recorded": 0}
     assert report["cost"] == pytest.approx(expected)
     assert "\ncost of members " in graft(*priced, "1").out

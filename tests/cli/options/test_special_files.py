@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import time
 from glob import iglob
 from pathlib import Path
 from typing import Any
@@ -13,9 +12,9 @@ from typing import Any
 import pytest
 
 from graft.files import check_regular, names_matching, read_file
-from tests.support.commands import Graft
+from tests.support.commands import Ended, Graft
+from tests.support.waiting import PATIENCE_SECONDS
 
-SECONDS = 20.0  # ample time to reject a file, but bounds an endless read
 MEMORY = 3 << 30
 COMMANDS: dict[str, tuple[str, ...]] = {
     "flow": ("run", "FILE"),
@@ -25,12 +24,12 @@ COMMANDS: dict[str, tuple[str, ...]] = {
     "secret": ("run", "secret.toml"),
     "sub-flow": ("check", "calling.toml"),
     "settings": ("config", "check", "FILE"),
-    "authority": ("runs", "--server", "127.0.0.1:1", "--tls-ca", "FILE", "--tls-cert", "FILE", "--tls-key", "FILE"),
+    "authority": ("runs", "--server", "SERVER", "--tls-ca", "FILE", "--tls-cert", "FILE", "--tls-key", "FILE"),
     "backup": ("restore", "FILE", "new"),
 }
 
 
-@pytest.fixture(params=["/dev/zero", "fifo", "directory"])
+@pytest.fixture(params=[pytest.param("/dev/zero", marks=pytest.mark.release), "fifo", "directory"])
 def odd(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     if request.param == "fifo":
         os.mkfifo(tmp_path / "odd.toml")
@@ -41,30 +40,33 @@ def odd(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     return tmp_path / "odd.toml"
 
 
-def test_special_file_is_never_read(write: Any, tmp_path: Path, odd: Path) -> None:
+def run_with_limits(*arguments: str) -> Ended:
+    """Run a command in a subprocess that an endless read cannot keep alive."""
+    limit = "unlimited" if "secret.toml" in arguments else MEMORY >> 10  # the store's memory map needs address space
+    ended = subprocess.run(
+        ["sh", "-c", f'ulimit -v {limit}; exec "$0" "$@"', sys.executable, "-m", "graft", *arguments],
+        capture_output=True,
+        text=True,
+        stdin=subprocess.DEVNULL,
+        timeout=PATIENCE_SECONDS,
+    )
+    return Ended(ended.returncode, ended.stdout, ended.stderr)
+
+
+def test_special_file_is_never_read(graft: Graft, write: Any, odd: Path, closed_port: str) -> None:
     write("flow.toml", 'graft = 1\n[params.p]\ntype = "string"\ndefault = ""\n[nodes.a]\nvalue = 1\n')
     write(
         "secret.toml",
         f'graft = 1\nsecrets.K.file = "{odd}"\n[nodes.a]\nrun = "true"\nenv = {{ K = "${{ secrets.K }}" }}\n',
     )
     write("calling.toml", f'graft = 1\n[nodes.a]\nflow = "{odd}"\n')
+    run = run_with_limits if odd.is_char_device() else graft
     for name, command in COMMANDS.items():
-        arguments = [each.replace("FILE", str(odd)) for each in command]
-        limit = "unlimited" if name == "secret" else MEMORY >> 10  # the store's memory map needs address space
-        began = time.monotonic()
-        ended = subprocess.run(
-            ["sh", "-c", f'ulimit -v {limit}; exec "$0" "$@"', sys.executable, "-m", "graft", *arguments],
-            cwd=tmp_path,
-            capture_output=True,
-            text=True,
-            stdin=subprocess.DEVNULL,
-            timeout=SECONDS,
-        )
-        assert ended.returncode in (1, 2), (name, ended)
-        assert "odd.toml" in ended.stderr, (name, ended)
-        assert any(why in ended.stderr for why in ("regular file", "irectory")), (name, ended)
-        assert "internal error" not in ended.stderr, (name, ended)
-        assert time.monotonic() - began < SECONDS
+        ended = run(*({"FILE": str(odd), "SERVER": closed_port}.get(word, word) for word in command))
+        assert ended.code in (1, 2), (name, ended)
+        assert "odd.toml" in ended.err, (name, ended)
+        assert any(why in ended.err for why in ("regular file", "irectory")), (name, ended)
+        assert "internal error" not in ended.err, (name, ended)
 
 
 def test_fifo_is_never_replaced(write: Any, tmp_path: Path, graft: Graft) -> None:

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 import pytest
 
 from graft.storage import read_holder
+from tests.support.matrices import release_except
 from tests.support.terminals import Program, environment, graft_process
 from tests.support.waiting import until_sync
 
@@ -135,6 +136,7 @@ def test_steps_use_the_callers_virtualenv_and_its_current_packages(project):
             assert json.loads(output) == {"info": [str(prefix), version, 0o027]}
 
 
+@pytest.mark.release
 def test_client_environment_is_used_even_if_not_sent(project):
     project.flow()
     script = """if True:
@@ -162,7 +164,7 @@ def test_each_waiting_command_keeps_its_environment_when_the_owner_dies(project)
     assert sorted(project.seen()) == ["x", "y"]
 
 
-@pytest.mark.parametrize("kind", ["run", "serve"])
+@pytest.mark.parametrize("kind", release_except(["run", "serve"], kept={0}))
 def test_after_a_crash_a_run_waits_for_resume(project, kind):
     project.flow(f"{BLOCK}\neffect = 'once'\ncheck = {{ {RECORD} }}")
     project.crash()
@@ -181,6 +183,7 @@ def test_after_a_crash_a_hook_waits_for_resume(project):
     assert sorted(file.name for file in project.path.glob("started-*")) == ["started-other", "started-staging"]
 
 
+@pytest.mark.release
 def test_a_run_cancelled_by_a_newer_one_does_not_clean_up_in_its_environment(project):
     project.flow(BLOCK, f'[concurrency]\nkey = "k"\nwhen_full = "cancel_running"\n[finally.cleanup]\n{RECORD}')
     project.crash()
@@ -192,14 +195,17 @@ def test_a_run_cancelled_by_a_newer_one_does_not_clean_up_in_its_environment(pro
 
 @pytest.mark.parametrize(
     ("first", "code", "command"),
-    [
-        (APPROVAL, 3, "approve r"),
-        (f"{APPROVAL}\n[on.failure]\n{RECORD}", 3, "reject r"),
-        (f"{APPROVAL}\n[finally.cleanup]\n{RECORD}", 3, "cancel r"),
-        ('wait = "signal"\nsignal = "go"', 3, "signal r go"),
-        ('run = "test -e go"', 1, "retry r"),
-        ('run = "false"', 1, "upgrade r --to flow.toml"),
-    ],
+    release_except(
+        [
+            (APPROVAL, 3, "approve r"),
+            (f"{APPROVAL}\n[on.failure]\n{RECORD}", 3, "reject r"),
+            (f"{APPROVAL}\n[finally.cleanup]\n{RECORD}", 3, "cancel r"),
+            ('wait = "signal"\nsignal = "go"', 3, "signal r go"),
+            ('run = "test -e go"', 1, "retry r"),
+            ('run = "false"', 1, "upgrade r --to flow.toml"),
+        ],
+        kept={0, 4},
+    ),
     ids=["approve", "reject", "cancel", "signal", "retry", "upgrade"],
 )
 def test_command_continues_run_in_callers_environment(project, first, code, command):
@@ -212,6 +218,7 @@ def test_command_continues_run_in_callers_environment(project, first, code, comm
         assert project.seen(1) == ["staging"]
 
 
+@pytest.mark.release
 def test_resolve_continues_run_in_callers_environment(project):
     project.flow(f"{BLOCK}\neffect = 'once'\noutput = 'none'")
     project.crash()

@@ -2,6 +2,7 @@
 
 from functools import partial
 
+import pytest
 import trio
 
 from tests.cli.process.test_caller_environment import project  # noqa: F401
@@ -10,6 +11,7 @@ from tests.support.http_server import answer, open_server
 # ruff: noqa: F811
 
 
+@pytest.mark.slow
 async def test_an_http_step_uses_the_callers_secret_and_proxy(project):
     async with open_server() as origin, open_server() as proxy:
         url = f"{origin.url}/data"
@@ -24,6 +26,7 @@ async def test_an_http_step_uses_the_callers_secret_and_proxy(project):
     assert [request.headers["x-stage"] for request in origin.received] == ["direct"]
 
 
+@pytest.mark.release
 def test_a_host_that_cannot_start_fails_the_run_until_it_is_retried(project):
     project.flow()
     project.write("sitecustomize.py", "import os, sys\nif 'graft.worker.hosts' in str(sys.orig_argv): os._exit(7)")

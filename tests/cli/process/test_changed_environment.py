@@ -3,6 +3,7 @@
 import pytest
 
 from tests.cli.process.test_caller_environment import APPROVAL, BLOCK, project  # noqa: F401
+from tests.support.matrices import release_except
 
 # ruff: noqa: F811
 QUERY = "run = 'env | grep ^PGHOST= >> seen || echo default >> seen'"  # like psql, it never expands the variable
@@ -17,13 +18,16 @@ def start_waiting(project, rest=NEXT, **env):
 
 @pytest.mark.parametrize(
     ("rest", "command", "code"),
-    [
-        (NEXT, "approve r", 0),
-        (UNDO, "reject r", 1),
-        (UNDO, "cancel r", 0),
-        (f"[finally.f]\n{QUERY}", "cancel r", 0),
-        (f"[on.failure]\n{QUERY}", "reject r", 1),
-    ],
+    release_except(
+        [
+            (NEXT, "approve r", 0),
+            (UNDO, "reject r", 1),
+            (UNDO, "cancel r", 0),
+            (f"[finally.f]\n{QUERY}", "cancel r", 0),
+            (f"[on.failure]\n{QUERY}", "reject r", 1),
+        ],
+        kept={0, 2},
+    ),
     ids=["next", "reject-undo", "cancel-undo", "finally", "hook"],
 )
 def test_an_implicitly_read_variable_cannot_change(project, rest, command, code):
@@ -44,6 +48,7 @@ def test_only_an_explicit_resume_accepts_an_unset_variable(project):
     assert project.seen() == ["default"]
 
 
+@pytest.mark.release
 def test_another_ci_job_can_approve(project):
     start_waiting(project, PGHOST="staging", CI_JOB_URL="https://ci.example/1", REQUEST_ID="1")
     project.graft("s", "approve r", PGHOST="staging", CI_JOB_URL="https://ci.example/2")
@@ -59,6 +64,7 @@ def test_a_new_variable_is_withheld(project):
         assert project.seen(2) == ["default"] * 2
 
 
+@pytest.mark.release
 def test_an_upgrade_supplies_the_variables_that_only_the_new_flow_reads(project):
     start_waiting(project)
     project.write("flow.toml", f"[nodes.a]\nrun = 'echo $REGION >> seen'\n{NEXT}")
@@ -83,12 +89,14 @@ def test_a_credential_can_be_rotated_but_a_secret_address_cannot_change(project)
     assert project.seen() == ["db://staging", "new-token"]
 
 
+@pytest.mark.release
 def test_a_run_with_nothing_to_clean_up_can_be_cancelled_from_anywhere(project):
     start_waiting(project, f"{NEXT}\nundo = {{ {QUERY} }}", PGHOST="staging")
     project.graft("s", "cancel r", PGHOST="prod")
     assert project.seen() == []
 
 
+@pytest.mark.release
 def test_a_change_can_be_accepted_without_resuming(project):
     start_waiting(project, UNDO, PGHOST="old")
     project.graft("s", "cancel r", PGHOST="new", GRAFT_ACCEPT_ENVIRONMENT="1")

@@ -23,6 +23,7 @@ from graft.sdk.connection import DAEMON_ATTEMPTS, LOG, START_SECONDS, with_detac
 from graft.sdk.location import Location
 from graft.storage import read_holder
 from graft.storage.lock import DirectoryLock
+from tests.support.commands import Graft
 from tests.support.processes import marked
 from tests.support.terminals import Program, graft_process
 from tests.support.waiting import until_sync
@@ -68,10 +69,6 @@ def lines(path: Path) -> list[str]:
     return path.read_text().split() if path.exists() else []
 
 
-def graft(cwd: Path, *args: str) -> tuple[int, str, str]:
-    return graft_process(*args, cwd=cwd)
-
-
 def test_second_run_is_forwarded_to_owner_and_displayed(tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as first:
         first.see("long")
@@ -93,12 +90,12 @@ def test_second_run_is_forwarded_to_owner_and_displayed(tmp_path: Path) -> None:
     assert not (tmp_path / ".graft" / "socket").exists()
 
 
-def test_cancel_inspect_and_retry_across_processes(tmp_path: Path) -> None:
+def test_cancel_inspect_and_retry_across_processes(graft: Graft, tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as first:
         first.see("long")
-        assert "◌" not in graft(tmp_path, "show", "one")[1]
+        assert "◌" not in graft("show", "one").out
         with Program("events", "one", "-f", cwd=tmp_path) as events:
-            code, _, err = graft(tmp_path, "cancel", "one")
+            code, _, err = graft("cancel", "one")
             assert code == 0
             assert "⊘ shop cancelled" in err
             assert events.end() == 0
@@ -109,10 +106,10 @@ def test_cancel_inspect_and_retry_across_processes(tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--id", "two", "--until", "go2", cwd=tmp_path) as holder:
         holder.see("long")
         (tmp_path / "go").touch()
-        code, out, err = graft(tmp_path, "retry", "one")
+        code, out, err = graft("retry", "one")
         assert (code, json.loads(out)) == (0, {"said": "ended"})
         assert "retry one (shop), generation 2" in err
-        code, _, err = graft(tmp_path, "resume", "two", "--plan")
+        code, _, err = graft("resume", "two", "--plan")
         assert code == 0
         (tmp_path / "go2").touch()
         assert holder.end() == 0
@@ -130,7 +127,7 @@ def test_ctrl_c_in_client_cancels_only_its_run(tmp_path: Path) -> None:
         assert first.end() == 0
 
 
-def test_waiting_command_takes_over_from_dead_owner(tmp_path: Path) -> None:
+def test_waiting_command_takes_over_from_dead_owner(graft: Graft, tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as first:
         first.see("long")
         with Program("run", "flow.toml", "--id", "two", "--until", "go2", cwd=tmp_path) as second:
@@ -143,7 +140,7 @@ def test_waiting_command_takes_over_from_dead_owner(tmp_path: Path) -> None:
             assert json.loads(second.out) == {"said": "ended"}
     assert lines(tmp_path / "first.txt") == ["once", "once"]  # once per run: finished steps are not repeated
     (tmp_path / "go").touch()
-    assert graft(tmp_path, "resume", "one")[0] == 0
+    assert graft("resume", "one").code == 0
 
 
 def test_waiting_cancel_takes_over_from_dead_owner(tmp_path: Path, write: Any) -> None:
@@ -163,7 +160,7 @@ def test_waiting_cancel_takes_over_from_dead_owner(tmp_path: Path, write: Any) -
     assert lines(tmp_path / "done.txt") == ["ended"]
 
 
-def test_owner_finishes_run_submitted_during_hook(tmp_path: Path, write: Any) -> None:
+def test_owner_finishes_run_submitted_during_hook(graft: Graft, tmp_path: Path, write: Any) -> None:
     """Exiting right after the hook would interrupt the newly accepted run."""
     hook = "echo begun > hooking.txt; until test -e hooked; do sleep 0.05; done"
     write(
@@ -179,15 +176,15 @@ def test_owner_finishes_run_submitted_during_hook(tmp_path: Path, write: Any) ->
     )
     with Program("run", "told.toml", cwd=tmp_path) as first:
         until_sync(lambda: (tmp_path / "hooking.txt").exists())
-        assert graft(tmp_path, "run", "flow.toml", "--id", "two", "--detach")[0] == 0
+        assert graft_process("run", "flow.toml", "--id", "two", "--detach", cwd=tmp_path)[0] == 0
         (tmp_path / "hooked").touch()
         first.see("waiting for other runs in this process: two")
         (tmp_path / "go").touch()
         assert first.end() == 0
-    assert json.loads(graft(tmp_path, "runs", "--json")[1].splitlines()[0])["status"] == "succeeded"
+    assert json.loads(graft("runs", "--json").out.splitlines()[0])["status"] == "succeeded"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ctrl_c_in_waiting_owner_transfers_ownership(tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as first:
         first.see("long")
@@ -203,8 +200,8 @@ def test_ctrl_c_in_waiting_owner_transfers_ownership(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_detach_starts_daemon_that_exits_when_idle(tmp_path: Path) -> None:
-    marker = f"GRAFT_TEST=detach-{os.getpid()}"
+def test_detach_starts_daemon_that_exits_when_idle(graft: Graft, tmp_path: Path) -> None:
+    marker = f"GRAFT_TEST={os.getpid()}-detach"
     env = dict([marker.split("=")])
     code, out, err = graft_process("run", "flow.toml", "--detach", cwd=tmp_path, env=env)
     assert code == 0
@@ -221,7 +218,7 @@ def test_detach_starts_daemon_that_exits_when_idle(tmp_path: Path) -> None:
     code, out, _ = graft_process("resume", "more", cwd=tmp_path, env=env)  # attaches to the active run
     assert code in (0, 2)
     until_sync(lambda: not marked(marker))
-    assert [json.loads(each)["status"] for each in graft(tmp_path, "runs", "--json")[1].splitlines()] == [
+    assert [json.loads(each)["status"] for each in graft("runs", "--json").out.splitlines()] == [
         "succeeded",
         "succeeded",
     ]
@@ -229,8 +226,8 @@ def test_detach_starts_daemon_that_exits_when_idle(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_repeated_detach_resumes_interrupted_run(tmp_path: Path) -> None:
-    marker = f"GRAFT_TEST=detach-again-{os.getpid()}"
+def test_repeated_detach_resumes_interrupted_run(graft: Graft, tmp_path: Path) -> None:
+    marker = f"GRAFT_TEST={os.getpid()}-detach-again"
     command = ("run", "flow.toml", "--detach", "--id", "one")
     env = dict([marker.split("=")])
     assert graft_process(*command, cwd=tmp_path, env=env)[0] == 0
@@ -243,7 +240,7 @@ def test_repeated_detach_resumes_interrupted_run(tmp_path: Path) -> None:
     assert (code, out) == (0, "one\n")
     assert "run one was interrupted: resuming it" in err
     (tmp_path / "go").touch()
-    code, _, err = graft(tmp_path, "resume", "one")
+    code, _, err = graft("resume", "one")
     assert code == 0 or "run one has already finished: succeeded" in err
     code, out, err = graft_process(*command, cwd=tmp_path, env=env)
     assert (code, out) == (0, "one\n")
@@ -252,68 +249,73 @@ def test_repeated_detach_resumes_interrupted_run(tmp_path: Path) -> None:
     until_sync(lambda: not marked(marker))
 
 
-def test_detach_fails_if_another_host_owns_directory(tmp_path: Path) -> None:
+def test_detach_fails_if_another_host_owns_directory(
+    graft: Graft, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The command must not keep spawning daemons."""
+    monkeypatch.setattr(connection, "START_SECONDS", 0.3)
     data = tmp_path / ".graft"
     data.mkdir()
     lock = DirectoryLock.acquire(data / "lock")
     elsewhere = asdict(lock.owner) | {"host": "elsewhere", "boot": "of another machine"}
     (data / "lock").write_text(json.dumps(elsewhere))
-    code, out, err = graft(tmp_path, "run", "flow.toml", "--detach")
+    code, out, err = graft("run", "flow.toml", "--detach")
     lock.release(None)
     assert (code, out) == (1, "")
     assert f".graft is held by process {os.getpid()} on host elsewhere" in err
 
 
-def test_detach_fails_if_socket_cannot_be_created(tmp_path: Path) -> None:
+@pytest.mark.release
+def test_detach_fails_if_socket_cannot_be_created(graft: Graft, tmp_path: Path) -> None:
     """Some shared file systems do not support sockets. The command must not keep spawning daemons."""
     (tmp_path / "go").touch()
-    assert graft(tmp_path, "run", "flow.toml")[0] == 0
+    assert graft("run", "flow.toml").code == 0
     (tmp_path / ".graft" / "socket").mkdir()
-    code, out, err = graft(tmp_path, "run", "flow.toml", "--detach")
+    code, out, err = graft_process("run", "flow.toml", "--detach", cwd=tmp_path)
     assert (code, out) == (1, "")
     assert "other processes cannot reach this one" in err
 
 
-def test_detach_reports_unusable_directory(tmp_path: Path) -> None:
+def test_detach_reports_unusable_directory(graft: Graft, tmp_path: Path) -> None:
     """An inaccessible directory is an ordinary error and must not produce a crash report."""
-    code, out, err = graft(tmp_path, "run", "flow.toml", "--detach", "--data", "flow.toml/data")
+    code, out, err = graft("run", "flow.toml", "--detach", "--data", "flow.toml/data")
     assert (code, out) == (1, "")
     assert err == "error: cannot use flow.toml/data: Not a directory\n"
     (tmp_path / ".graft").symlink_to(".graft")  # inaccessible even to root, unlike another user's directory
     for command in (("run", "flow.toml", "--detach"), ("status",)):
-        code, _, err = graft(tmp_path, *command)
+        code, _, err = graft(*command)
         assert (code, err) == (1, "error: cannot use .graft/socket: Too many levels of symbolic links\n")
 
 
 @pytest.mark.parametrize("command", [("runs",), ("cancel", "one"), ("run", "flow.toml"), ("status",)])
-def test_inaccessible_directory_is_reported(tmp_path: Path, command: tuple[str, ...]) -> None:
+def test_inaccessible_directory_is_reported(graft: Graft, command: tuple[str, ...]) -> None:
     """An overlong name substitutes for a permission error, because it also fails for root."""
-    code, _, err = graft(tmp_path, *command, "--data", "x" * 300)
+    code, _, err = graft(*command, "--data", "x" * 300)
     assert code == 1
     assert err.startswith(f"error: cannot use {'x' * 300}")
     assert err.endswith(": File name too long\n")
 
 
+@pytest.mark.release
 def test_detach_reports_daemon_startup_failure(tmp_path: Path) -> None:
     (tmp_path / ".graft").mkdir()
     (tmp_path / ".graft" / "something").touch()
-    code, out, err = graft(tmp_path, "run", "flow.toml", "--detach")
+    code, out, err = graft_process("run", "flow.toml", "--detach", cwd=tmp_path)
     assert (code, out) == (1, "")
     assert err.startswith("error: could not start a background process for .graft\n") or (
         "is not empty and holds no Graft data" in err
     )
 
 
-def test_a_directory_with_a_long_path(tmp_path: Path) -> None:
+def test_a_directory_with_a_long_path(graft: Graft, tmp_path: Path) -> None:
     data = str(tmp_path / ("d" * 100))
     with Program("run", "flow.toml", "--id", "one", "--data", data, cwd=tmp_path) as first:
         first.see("long")
-        code, _, err = graft(tmp_path, "cancel", "one", "--data", data)
+        code, _, err = graft("cancel", "one", "--data", data)
         assert (code, first.end()) == (0, 4), err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_client_reports_and_waits_for_unresponsive_owner(tmp_path: Path) -> None:
     """On a busy machine, a new owner can take several seconds to respond."""
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as first:
@@ -384,18 +386,18 @@ async def test_daemon_killed_during_startup_is_respawned(
         children[-1].wait()
 
 
-@pytest.mark.slow
-def test_concurrent_detached_runs_all_succeed(tmp_path: Path) -> None:
+@pytest.mark.parametrize("count", [4, pytest.param(30, marks=pytest.mark.release)])
+def test_concurrent_detached_runs_all_succeed(graft: Graft, tmp_path: Path, count: int) -> None:
     (tmp_path / "go").touch()
-    marker = f"GRAFT_TEST=detached-at-once-{os.getpid()}"
+    marker = f"GRAFT_TEST={os.getpid()}-detached-at-once"
     environment = os.environ | dict([marker.split("=")])
     command = [sys.executable, "-m", "graft", "run", "flow.toml", "--detach"]
     started = [
         subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-        for _ in range(30)
+        for _ in range(count)
     ]
     said = [process.communicate()[1].decode() for process in started]
-    assert [process.returncode for process in started] == [0] * 30, said
+    assert [process.returncode for process in started] == [0] * count, said
     until_sync(lambda: not marked(marker))
-    ended = [json.loads(each)["status"] for each in graft(tmp_path, "runs", "--json")[1].splitlines()]
-    assert ended == ["succeeded"] * 30
+    ended = [json.loads(each)["status"] for each in graft("runs", "--json").out.splitlines()]
+    assert ended == ["succeeded"] * count

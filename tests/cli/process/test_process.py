@@ -13,6 +13,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.commands import Graft
+from tests.support.matrices import release_except
 from tests.support.processes import marked
 from tests.support.terminals import COMMAND, Program, environment, graft_process
 from tests.support.waiting import pause_sync, until_sync
@@ -108,7 +110,7 @@ def test_kill_and_resume(write: Any, tmp_path: Path) -> None:
     assert lines(tmp_path / "first.txt") == ["once"]
 
 
-def test_resume_labels_items_that_had_not_started(write: Any, tmp_path: Path) -> None:
+def test_resume_labels_items_that_had_not_started(graft: Graft, write: Any, tmp_path: Path) -> None:
     write(
         "flow.toml",
         """
@@ -124,7 +126,7 @@ def test_resume_labels_items_that_had_not_started(write: Any, tmp_path: Path) ->
         program.send(signal.SIGKILL)
         program.end()
     write("go", "")
-    assert "each[1] ben | here" in graft_process("resume", "--logs", "all", cwd=tmp_path)[2]
+    assert "each[1] ben | here" in graft("resume", "--logs", "all").err
 
 
 PYTHON_STEP = """
@@ -168,11 +170,14 @@ def test_ctrl_c_while_a_module_swallows_it(write: Any, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("options", "said"),
-    [
-        ((), "stopped; continue with `graft resume mine`\n"),
-        (("--data", "there"), "stopped; continue with `graft resume mine --data there`\n"),
-        (("--ephemeral",), "stopped\n"),
-    ],
+    release_except(
+        [
+            ((), "stopped; continue with `graft resume mine`\n"),
+            (("--data", "there"), "stopped; continue with `graft resume mine --data there`\n"),
+            (("--ephemeral",), "stopped\n"),
+        ],
+        kept={0},
+    ),
 )
 def test_ctrl_c_twice_while_a_step_blocks_the_loop(
     write: Any, tmp_path: Path, options: tuple[str, ...], said: str
@@ -181,17 +186,20 @@ def test_ctrl_c_twice_while_a_step_blocks_the_loop(
     write(
         "slow.py",
         """
-        import time
+        import signal, time
         async def step():
+            handle = signal.getsignal(signal.SIGINT)
+            signal.signal(signal.SIGINT, lambda *args: (handle(*args), open("handled", "w").close()))
             open("blocking", "w").close()
-            time.sleep(60)
+            time.sleep(300)
         """,
     )
     os.mkfifo(tmp_path / "blocking")
     with Program("run", "flow.toml", "--id", "mine", *options, cwd=tmp_path) as program:
         (tmp_path / "blocking").read_bytes()  # blocks until the step opens the FIFO
         program.send(CTRL_C)
-        pause_sync(0.1)
+        until_sync((tmp_path / "handled").exists)
+        pause_sync(0.1)  # avoid Ctrl-C debouncing
         program.send(CTRL_C)
         assert program.end() == 130
         assert said in program.err
@@ -245,34 +253,34 @@ def test_run_continues_after_broken_pipe(write: Any, tmp_path: Path) -> None:
     assert (tmp_path / "done").exists()
 
 
-def test_a_run_that_was_killed_is_shown_as_interrupted(write: Any, tmp_path: Path) -> None:
+def test_a_run_that_was_killed_is_shown_as_interrupted(graft: Graft, write: Any, tmp_path: Path) -> None:
     write("flow.toml", STEPS)
     with Program("run", "flow.toml", "--id", "mine", cwd=tmp_path) as program:
         program.see("long")
-        assert "● running" in graft_process("runs", cwd=tmp_path)[1]
+        assert "● running" in graft("runs").out
         program.send(signal.SIGKILL)
         program.end()
-    assert "◌ interrupted" in graft_process("runs", cwd=tmp_path)[1]
-    shown = graft_process("show", cwd=tmp_path)[1]
+    assert "◌ interrupted" in graft("runs").out
+    shown = graft("show").out
     assert re.match(r"◌ shop interrupted after [\d.]+m?s  mine\n", shown)
     assert "  ● long     interrupted\n" in shown
-    started = datetime.fromisoformat(json.loads(graft_process("runs", "--json", cwd=tmp_path)[1])["started_at"])
-    os.utime(tmp_path / ".graft" / "lock", (started.timestamp() + 7.5,) * 2)  # the owner's last heartbeat
-    assert graft_process("show", cwd=tmp_path)[1].startswith("◌ shop interrupted after 7.5s  mine\n")
-    code, out, _ = graft_process("events", "-f", "--json", cwd=tmp_path)  # exits because no process can add events
+    started = datetime.fromisoformat(json.loads(graft("runs", "--json").out)["started_at"])
+    os.utime(tmp_path / ".graft" / "lock", (started.timestamp() + 59.5,) * 2)  # the owner's last heartbeat
+    assert graft("show").out.startswith("◌ shop interrupted after 59.5s  mine\n")
+    code, out, _ = graft("events", "-f", "--json")  # exits because no process can add events
     assert (code, json.loads(out.splitlines()[-1])["path"]) == (0, "long")
 
 
-def test_broken_pipe_is_not_an_error(write: Any, tmp_path: Path) -> None:
+def test_broken_pipe_is_not_an_error(graft: Graft, write: Any, tmp_path: Path) -> None:
     write("flow.toml", 'graft = 1\nname = "many"\n[nodes.a]\nfor_each = "${ range(300) }"\nvalue = 1\n')
-    assert graft_process("run", "flow.toml", cwd=tmp_path)[0] == 0
+    assert graft("run", "flow.toml").code == 0
     with Program("events", "--json", cwd=tmp_path) as program:
         program.stop_reading()
         assert program.end() == 0
         assert program.err == ""
 
 
-@pytest.mark.parametrize("is_buffered", [True, False])
+@pytest.mark.parametrize("is_buffered", release_except([True, False], kept={0}))
 def test_full_disk_on_stdout_is_reported(write: Any, tmp_path: Path, is_buffered: bool) -> None:
     write("flow.toml", 'graft = 1\n[nodes.a]\nrun = "touch done"\n[outputs]\na = 1\n')
     for command in (["run", "flow.toml", "-q"], ["runs"], ["events", "--json"], ["graph", "flow.toml"], ["--help"]):

@@ -10,6 +10,7 @@ import pytest
 from graft.targets.loaded_modules import unload_if_changed
 from graft.worker.cache.imported_modules import TargetModules
 from tests.support.background import background_server
+from tests.support.matrices import release_except
 
 FLOW = """
 from graft import flow, task
@@ -36,7 +37,7 @@ def result(ended):
     return json.loads(ended.out)["result"]
 
 
-@pytest.mark.parametrize("is_remote", [False, True])
+@pytest.mark.parametrize("is_remote", release_except([False, True], kept={0}))
 def test_from_reuses_the_tasks_that_an_edit_does_not_reach(graft, write, tmp_path_factory, is_remote):
     write("chain.py", FLOW)
     with ExitStack() as stack:
@@ -53,6 +54,7 @@ def test_from_reuses_the_tasks_that_an_edit_does_not_reach(graft, write, tmp_pat
         assert "which second runs" not in refused
 
 
+@pytest.mark.slow
 def test_retry_reports_a_changed_plan_and_each_step_is_compared_with_the_version_it_ran(graft, write):
     write("chain.py", FLOW)
     graft("run", "chain.py", "--id", "r")
@@ -71,6 +73,7 @@ def test_retry_reports_a_changed_plan_and_each_step_is_compared_with_the_version
     assert "which first runs" in graft("run", "chain.py", "--from", "third").err
 
 
+@pytest.mark.slow
 def test_cache_keys_follow_the_function(graft, write, monkeypatch):
     def run():
         return result(graft("run", "chain.py")), graft("events", "last").out.count("taken from")

@@ -22,6 +22,7 @@ LINGER = "sh -c 'echo $$ > new; mv new pid; exec sleep 100'"
 
 
 @pytest.mark.parametrize("prefix", ["", "env -i"])
+@pytest.mark.slow
 def test_resume_kills_an_attempt_that_survived_the_crash(tmp_path, prefix):
     (tmp_path / "flow.toml").write_text(FLOW.format(first_attempt=f"{prefix} {LINGER}"))
     with Program("run", "flow.toml", "--id", "r", cwd=tmp_path) as program:

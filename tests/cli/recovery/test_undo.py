@@ -207,7 +207,7 @@ def test_timed_out_function_cannot_take_effect_after_check(graft: Graft, write: 
         [nodes.pay]
         python = "bank:pay"
         effect = "once"
-        timeout = "2s"
+        timeout = "1s"
         check = "bank:was_paid"
         """,
     )
@@ -223,14 +223,13 @@ def test_timed_out_function_cannot_take_effect_after_check(graft: Graft, write: 
             Path("told").open("a").write("paid\\n")
 
         def was_paid():
-            was = Path("told").exists()
             Path("asked").touch()
             time.sleep(0.5)
-            return was
+            return "receipt"  # so that no second attempt has to beat the timeout
         """,
     )
     assert graft("run", "flow.toml", "--id", "r").code == 0
-    assert told() == ["paid"]
+    assert (Path("asked").exists(), Path("told").exists()) == (True, False)
 
 
 def test_inconclusive_check(graft: Graft, write: Any) -> None:

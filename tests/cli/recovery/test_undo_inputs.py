@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.matrices import release_except
+
 HEAD = '[nodes]\npick = { run = "cat target" }\ngate = { needs = ["pick"], run = "test ! -e closed" }\n'
 UNDO = 'undo.run = "echo $X >> undone"'
 INHERITED = f'run = "true", env.X = "${{ pick.out }}", {UNDO}'
@@ -38,7 +40,7 @@ def undone():
     return Path("undone").read_text().split()
 
 
-@pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.parametrize("shape", release_except(SHAPES, kept={0, 2, 4, 5}))
 @pytest.mark.parametrize("result", ["discarded", "replaced"])
 def test_a_retry_does_not_change_what_is_undone(graft, deploy, shape, result):
     deploy(SHAPES[shape])

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.commands import Graft
+from tests.support.matrices import release_except
 
 SEATS = """
 from dataclasses import dataclass
@@ -40,15 +41,18 @@ undo = { run = "release", env = { SEAT = "${ %s }" } }
 
 @pytest.mark.parametrize(
     ("parameter", "returns", "given"),
-    [
-        ("seat: str | None = None", "str", None),
-        ("seat: str | None", "str", None),
-        ("seat=None", "str", None),
-        ("seat: str = 'none'", "str", "none"),
-        ("seat: Seat | None = None", "Seat", None),
-        ("seat: dict = {}", "Seat", {}),
-        ("seat: list[int] = []", "list[int]", []),
-    ],
+    release_except(
+        [
+            ("seat: str | None = None", "str", None),
+            ("seat: str | None", "str", None),
+            ("seat=None", "str", None),
+            ("seat: str = 'none'", "str", "none"),
+            ("seat: Seat | None = None", "Seat", None),
+            ("seat: dict = {}", "Seat", {}),
+            ("seat: list[int] = []", "list[int]", []),
+        ],
+        kept={0, 3, 4},
+    ),
 )
 def test_an_optional_parameter_needs_no_result(
     graft: Graft, write: Any, parameter: str, returns: str, given: Any

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.terminals import Terminal
-from tests.support.waiting import pause_sync
+from tests.support.waiting import pause_sync, until_sync
 
 FLOW = """
     graft = 1
@@ -59,6 +59,7 @@ def test_the_tree_grows_and_is_replaced_by_the_result(flow: Path) -> None:
     assert "pick" not in ending
 
 
+@pytest.mark.slow
 def test_view_fits_terminal(flow: Path) -> None:
     with Terminal("run", "flow.toml", cwd=flow, rows=8, columns=30) as terminal:
         terminal.see("● pick 0/4")
@@ -80,17 +81,20 @@ def test_ctrl_c_restores_terminal(flow: Path) -> None:
     assert "⊘ shop cancelled" in terminal.text
 
 
+@pytest.mark.slow
 def test_forced_exit_restores_terminal(write: Any, tmp_path: Path) -> None:
     write("flow.toml", 'graft = 1\nname = "stuck"\n[nodes.a]\npython = "stuck:step"\n')
     write(
         "stuck.py",
         """
-        import os, time, trio
+        import os, signal, time, trio
         async def step():
             while not os.path.exists("seen"):
                 await trio.sleep(0.01)
+            handle = signal.getsignal(signal.SIGINT)
+            signal.signal(signal.SIGINT, lambda *args: (handle(*args), open("handled", "w").close()))
             open("blocking", "w").close()
-            time.sleep(60)
+            time.sleep(300)
         """,
     )
     os.mkfifo(tmp_path / "blocking")
@@ -99,6 +103,7 @@ def test_forced_exit_restores_terminal(write: Any, tmp_path: Path) -> None:
         write("seen", "")
         (tmp_path / "blocking").read_bytes()  # blocks until the step opens the FIFO
         terminal.press("\x03")
+        until_sync((tmp_path / "handled").exists)
         pause_sync(0.1)  # avoid Ctrl-C debouncing
         terminal.press("\x03")
         assert terminal.end() == 130
@@ -106,6 +111,7 @@ def test_forced_exit_restores_terminal(write: Any, tmp_path: Path) -> None:
     assert terminal.text.endswith("stopped; continue with `graft resume mine`\n")
 
 
+@pytest.mark.slow
 def test_no_color_and_dumb_terminals(flow: Path) -> None:
     let_go(flow, "a", "b", "c", "d")
     with Terminal("run", "flow.toml", cwd=flow, env={"NO_COLOR": "1"}) as terminal:

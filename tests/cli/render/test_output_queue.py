@@ -9,6 +9,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+import pytest
+
 from graft.cli.render.output_queue import OutputQueue
 from tests.support.terminals import environment
 from tests.support.waiting import until_sync
@@ -54,6 +56,7 @@ def test_run_continues_while_stdout_is_unread(tmp_path: Path) -> None:
     assert b'"type":"result"' in lines[-1]
 
 
+@pytest.mark.slow
 def test_run_continues_while_terminal_is_stopped(tmp_path: Path) -> None:
     """Ctrl-S suspends terminal output."""
     (tmp_path / "flow.toml").write_text(PRINTING)

@@ -208,21 +208,25 @@ def test_logs_appear_above_live_tree(shop: Path) -> None:
     assert "fetch | " not in terminal.text
 
 
-def test_slow_reader_does_not_block_step(write: Any, tmp_path: Path) -> None:
+@pytest.mark.parametrize("count", [30_000, pytest.param(100_000, marks=pytest.mark.release)])  # more than pipes hold
+def test_slow_reader_does_not_block_step(write: Any, tmp_path: Path, count: int) -> None:
     os.mkfifo(tmp_path / "done")
-    write("flow.toml", 'graft = 1\nname = "loud"\n[nodes.a]\nrun = "seq 100000; echo > done; echo last"\n')
+    write("flow.toml", f'graft = 1\nname = "loud"\n[nodes.a]\nrun = "seq {count}; echo > done; echo last"\n')
     with Program("run", "flow.toml", "--logs", "all", cwd=tmp_path) as program:
         (tmp_path / "done").read_bytes()  # no output has been consumed yet
         assert program.end() == 0
     said = program.err.splitlines()
-    assert [line for line in said if line.startswith("a | ")] == [f"a | {n + 1}" for n in range(100_000)] + ["a | last"]
+    assert [line for line in said if line.startswith("a | ")] == [f"a | {n + 1}" for n in range(count)] + ["a | last"]
 
 
 TOLERATED = """
     graft = 1
     name = "matrix"
     [nodes.test]
+    needs = ["lint"]  # otherwise a failure could cancel it
+    join = "all_done"
     for_each = [0, 3]
+    max_parallel = 1
     tolerate = 1
     run = 'echo "tests of $N"; exit "$N"'
     env = { N = "${ item }" }
