@@ -228,7 +228,9 @@ def shared_reads(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("home", "others"), [("red", ["blue", "default"]), ("default", ["blue"])])
+@pytest.mark.parametrize(
+    ("home", "others"), [("red", ["blue", "default"]), pytest.param("default", ["blue"], marks=pytest.mark.release)]
+)
 async def test_nothing_is_read_or_changed_across_namespaces(tmp_path, home, others):
     async with open_teams(tmp_path) as teams, teams.client(f"{home}-operator", home) as owner:
         issued = await populate(owner, tmp_path / "flow")

@@ -135,6 +135,7 @@ def test_pinned_blob_is_not_removed(blobs: BlobStore) -> None:
     assert [blobs.has(each) for each in (one, two)] == [True, False]
 
 
+@pytest.mark.slow
 def test_pinning_is_thread_safe() -> None:
     """Each client upload runs in a separate thread."""
     held, groups = Pins(), [[f"{thread} {n}" for n in range(300)] for thread in range(8)]

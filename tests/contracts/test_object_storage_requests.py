@@ -32,17 +32,20 @@ def requests(monkeypatch):
     return seen
 
 
+@pytest.mark.slow
 def test_a_small_file_takes_one_request(bucket, requests):
     open_objects(bucket).put([b"x"])
     assert len(requests) == 1
 
 
+@pytest.mark.slow
 def test_holding_files_does_not_list_the_whole_prefix(bucket, requests):
     hashes = [sha256(bytes(size)).hexdigest() for size in range(17)]
     assert open_objects(bucket).hold(hashes, 0) == hashes
     assert all(any(digest in request for digest in hashes) for request in requests)
 
 
+@pytest.mark.slow
 def test_parts_grow_with_the_file(bucket, requests, monkeypatch):
     monkeypatch.setattr("graft.blobs.objects.MAX_PARTS", 2)
     content, local, remote = bytes(2 * PART_BYTES + 1), MemoryBlobs(), open_objects(bucket)
@@ -52,6 +55,7 @@ def test_parts_grow_with_the_file(bucket, requests, monkeypatch):
     assert b"".join(remote.read(digest)) == content
 
 
+@pytest.mark.slow
 def test_a_plain_http_endpoint_works_unless_it_is_forbidden(bucket, monkeypatch):
     monkeypatch.delenv("AWS_ALLOW_HTTP")
     assert open_objects(bucket).put([b"x"]).size == 1
@@ -60,6 +64,7 @@ def test_a_plain_http_endpoint_works_unless_it_is_forbidden(bucket, monkeypatch)
         open_objects(bucket).put([b"x"])
 
 
+@pytest.mark.slow
 def test_client_options_from_the_environment_apply(bucket, monkeypatch):
     agents, run = [], WSGIRequestHandler.run_wsgi
     monkeypatch.setattr(WSGIRequestHandler, "run_wsgi", lambda h: (agents.append(h.headers["User-Agent"]), run(h)))
@@ -68,6 +73,7 @@ def test_client_options_from_the_environment_apply(bucket, monkeypatch):
     assert set(agents) == {"custom"}
 
 
+@pytest.mark.slow
 def test_a_missing_bucket_is_a_permanent_error(bucket):
     with pytest.raises(errors.StorageError, match="NoSuchBucket") as raised:
         open_objects(bucket.replace("requests", "missing")).claim("a")

@@ -57,7 +57,7 @@ class Harness:
     async def serve(self, task_status):
         async with open_engine(self.data.parent) as self.engine, open_socket(self.engine, self.data):
             with short_path(self.data) as path:
-                async with Client(f"unix:{path}", patience_seconds=0) as client:
+                async with Client(f"unix:{path}", patience_seconds=60, call_seconds=60) as client:
                     self.service = client if self.kind == "remote" else LocalService(self.engine, user=user_name())
                     task_status.started()
                     await self._stopping.wait()
@@ -90,7 +90,8 @@ class Harness:
 
 
 @pytest.fixture(params=["local", "remote"])
-async def harness(request, tmp_path, nursery):
+async def harness(request, tmp_path, nursery, monkeypatch):
+    monkeypatch.setattr("graft.service.runs.POLL_SECONDS", 0.01)  # until `wait` notices that a run needs user input
     harness = Harness(request.param, tmp_path)
     await nursery.start(harness.serve)
     yield harness

@@ -18,8 +18,10 @@ from graft.raft.records import Configuration, SnapshotMeta
 from graft.security.certs import generate_dev_certificates
 from graft.transport.memory import MemoryNetwork
 from graft.transport.rpc_messages import RpcReply, RpcRequest
+from tests.chaos.fleet import free_port
 from tests.support.messages import KINDS, example
 from tests.support.network import make_node, serving
+from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import pause, until
 
 QUEUE = 1024  # outgoing queue capacity per member
@@ -75,7 +77,7 @@ async def grpc(directory: Path, secure: bool = False) -> AsyncIterator[Stand]:
             stopped.set()
 
         async def come_back() -> None:
-            await nursery.start(run, int(b.address.rpartition(":")[2] or 0))
+            await nursery.start(run, int(b.address.rpartition(":")[2] or free_port()))
             a.hub.set_address("b", b.address)
             b.hub.set_address("a", a.address)
             await until(lambda: a.is_connected("b") and b.is_connected("a"))

@@ -121,6 +121,7 @@ def running_pod(plane, pod, port, volumes, root):
             process.kill()
 
 
+@pytest.mark.release
 def test_members_form_a_cluster_by_kubernetes_discovery(plane, tmp_path, tmp_path_factory):
     deploy(plane, "install", "orders", MINIMAL, WORKERS)
     certificates = generate_dev_certificates(tmp_path / "tls", "orders", list(PODS))

@@ -41,6 +41,10 @@ run = "(@HOLD) & echo $$ $! >> @HERE/calls; wait"
 """
 
 
+# CI runs this test on every engine, and the others only on the example plug-in. See `IN_CI` in conftest.py.
+CRASH_TEST = "test_a_job_runs_once_despite_a_crash_at_submission[after]"
+
+
 @frozen
 class Engine:
     """A running engine.
@@ -136,6 +140,16 @@ class Project:
             yield program
 
 
+def run_into_timeout(project):
+    """Let a step with a child time out. Its timeout also covers its start, so it grows until the step gets that far."""
+    for seconds in (1, 8, 64):
+        project.write(f'{WITH_CHILD}timeout = "{seconds}s"')
+        project.graft("run", "flow.toml", "--id", "r", code=FAILED)
+        if project.calls():
+            return
+        project.graft("rm", "r")
+
+
 class WithProject:
     @pytest.fixture
     def project(self, engine, tmp_path_factory):
@@ -178,18 +192,20 @@ class Acceptance(WithProject):
         log = project.graft("logs", "r", "work")
         assert (log.count("first"), log.count("second")) == (1, 1), log
 
-    @pytest.mark.parametrize("cause", ["cancel", "timeout", "sibling"])
+    @pytest.mark.parametrize("cause", ["cancel", "timeout", pytest.param("sibling", marks=pytest.mark.release)])
     def test_the_process_group_is_gone_when_the_run_ends(self, project, cause):
         addition = {
             "cancel": "",
-            "timeout": 'timeout = "3s"',
             "sibling": '[nodes.sibling]\nrun = "until [ -s @HERE/calls ]; do sleep 0.1; done; exit 7"',
         }
-        with project.running(WITH_CHILD + addition[cause]) as run:
-            if cause == "cancel":
-                project.graft("cancel", "r")
-            project.finish(run, CANCELLED if cause == "cancel" else FAILED)
-            assert [is_alive(pid) for pid in project.calls()] == [False, False], project.calls()
+        if cause == "timeout":
+            run_into_timeout(project)
+        else:
+            with project.running(WITH_CHILD + addition[cause]) as run:
+                if cause == "cancel":
+                    project.graft("cancel", "r")
+                project.finish(run, CANCELLED if cause == "cancel" else FAILED)
+        assert [is_alive(pid) for pid in project.calls()] == [False, False], project.calls()
         step = next(step for step in project.show()[1:] if step["path"] == "work")
         assert step["error"]["type"] == "timeout" if cause == "timeout" else step["status"] == "cancelled", step
         assert not project.job_files(), project.job_files()
@@ -221,6 +237,7 @@ class Acceptance(WithProject):
         assert f"TOKEN={mine}" in received.splitlines()
         assert other not in received, "the job inherited the secret of another step"
 
+    @pytest.mark.release
     def test_the_etl_example_gives_its_local_outputs(self, project):
         project.configure(shared_filesystem=False)
         shutil.copytree(EXAMPLE.with_name("etl"), project.directory, dirs_exist_ok=True)

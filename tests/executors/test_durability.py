@@ -4,16 +4,21 @@ import json
 import os
 import shutil
 import signal
+import subprocess
+import sys
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import trio
 
+from graft.client import Client
 from graft.exit_codes import CANCELLED, FAILED, INTERRUPTED, UNCERTAIN
-from graft.sdk.dev_cluster import free_ports
+from tests.chaos.fleet import free_port
 from tests.executors.acceptance import HELD, TIMEOUT_SECONDS, WITH_CHILD, Engine, Project, is_alive
 from tests.support.plugins import install_plugins
-from tests.support.waiting import until_sync
+from tests.support.terminals import environment
+from tests.support.waiting import until, until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -37,8 +42,18 @@ def engine_jobs(project):
     return list((project.root / "engine" / "processes").glob("*/*"))
 
 
+def graft_and_clean_up(project, *arguments):
+    """Run a command that waits for the jobs of earlier processes to be removed, instead of giving up after seconds."""
+    program = (
+        "import sys; from graft.cli import main; from graft.embedded.jobs import reaper; "
+        f"reaper.EXIT_SECONDS = reaper.SHORT_EXIT_SECONDS = {TIMEOUT_SECONDS}; sys.exit(main())"
+    )
+    options = {"cwd": project.directory, "env": environment() | project.variables, "stdin": subprocess.DEVNULL}
+    subprocess.run([sys.executable, "-c", program, *arguments], check=True, **options)
+
+
 def run_into_outage(project, flow):
-    project.configure(confirm_timeout="3s")
+    project.configure(confirm_timeout="500ms")
     with project.running(flow) as run:
         (project.root / "outage").touch()
         project.finish(run, UNCERTAIN)
@@ -61,16 +76,17 @@ def test_late_outcome_counts_and_a_restored_backup_does_not_repeat_it(project):
     assert (project.calls(), engine_jobs(project)) == (["work"], [])
 
 
+@pytest.mark.release
 def test_job_of_a_resolved_step_is_removed(project):
     run_into_outage(project, WITH_CHILD)
-    project.graft("resolve", "r/work", "--did")
+    graft_and_clean_up(project, "resolve", "r/work", "--did")
     assert not any(map(is_alive, project.calls()))
     assert not engine_jobs(project)
 
 
 def run_locally(project):
     project.write('[nodes.a]\nrun = "true"', "local.toml")
-    project.graft("run", "local.toml")
+    graft_and_clean_up(project, "run", "local.toml")
 
 
 def test_orphan_of_a_crash_is_removed_but_an_interrupted_job_is_not(project):
@@ -86,6 +102,7 @@ def test_orphan_of_a_crash_is_removed_but_an_interrupted_job_is_not(project):
     assert all(map(is_alive, project.calls()))
 
 
+@pytest.mark.release
 def test_orphan_of_a_removed_run_is_stopped(project):
     run_into_outage(project, WITH_CHILD)
     (project.root / "outage-connect").touch()
@@ -99,15 +116,23 @@ def test_orphan_of_a_removed_run_is_stopped(project):
 
 
 def test_timeout_keeps_running_during_a_handover(project):
-    with project.running(WITH_CHILD + 'timeout = "3s"'):
-        processes = project.calls()
-    until_sync(lambda: not any(map(is_alive, processes)), TIMEOUT_SECONDS)
+    project.configure(type="crashing")
+    (project.root / "crash-after").touch()
+    project.write(WITH_CHILD + 'timeout = "1s"')
+    project.graft("run", "flow.toml", "--id", "r", code=-signal.SIGKILL)
+    (job,) = engine_jobs(project)
+    until_sync((job / "exit_code").exists, TIMEOUT_SECONDS)
+    processes = project.calls()
+    assert not any(map(is_alive, processes))
     project.release()  # another start would succeed
     project.graft("resume", "r", code=FAILED)
     assert (work(project)["error"]["type"], project.calls()) == ("timeout", processes)
 
 
-@pytest.mark.parametrize("outage", ["outage", "outage-connect", "outage-store"])
+@pytest.mark.parametrize(
+    "outage",
+    ["outage", *(pytest.param(name, marks=pytest.mark.release) for name in ("outage-connect", "outage-store"))],
+)
 def test_unreachable_executor_is_reported_once_and_ctrl_c_cancels(project, outage):
     project.configure(store=None)
     (project.root / outage).touch()
@@ -120,6 +145,7 @@ def test_unreachable_executor_is_reported_once_and_ctrl_c_cancels(project, outag
     assert not project.calls()
 
 
+@pytest.mark.release
 def test_other_runs_leave_an_interrupted_job_alone_until_it_is_cancelled(project):
     with project.running(WITH_CHILD) as run:
         (project.root / "outage").touch()
@@ -141,6 +167,7 @@ def test_other_runs_leave_an_interrupted_job_alone_until_it_is_cancelled(project
     assert not engine_jobs(project)
 
 
+@pytest.mark.release
 def test_guest_runs_a_job_and_an_upgrade_replaces_an_interrupted_one(project):
     project.configure(pass_environment=["WHO"])
     with project.running(WITH_CHILD):
@@ -152,8 +179,9 @@ def test_guest_runs_a_job_and_an_upgrade_replaces_an_interrupted_one(project):
     assert not any(map(is_alive, project.calls()))
 
 
+@pytest.mark.release
 def test_ephemeral_run_stops_its_job_on_exit(project):
-    project.configure(confirm_timeout="3s")
+    project.configure(confirm_timeout="500ms")
     project.write(WITH_CHILD)
     with project.start("run", "flow.toml", "--id", "r", "--ephemeral") as run:
         project.wait(run, project.calls)
@@ -187,8 +215,20 @@ def test_every_attempt_item_undo_and_generation_gets_its_own_job(project):
     assert not engine_jobs(project)
 
 
+async def wait_for_handover(address, previous):
+    """Wait until the step belongs to a member other than `previous`, and return that member."""
+
+    async def successor():
+        (step,) = (await client.get("r", stale=True)).steps
+        return step.member != previous and step.member
+
+    async with Client(address) as client:
+        return await until(successor, TIMEOUT_SECONDS)
+
+
+@pytest.mark.release
 def test_job_survives_a_frozen_a_stopped_and_a_killed_member(project):
-    addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
+    addresses = {name: f"127.0.0.1:{free_port()}" for name in "abc"}
     common = ["--config", "graft.toml", "--plaintext"]
     common += [word for name, address in addresses.items() for word in ("--founder", name, "--peer", address)]
 
@@ -200,8 +240,7 @@ def test_job_survives_a_frozen_a_stopped_and_a_killed_member(project):
         return "--server", next(address for other, address in addresses.items() if other != name)
 
     def successor(name):
-        until_sync(lambda: work(project, *via_other(name), "--stale")["member"] != name, TIMEOUT_SECONDS)
-        return work(project, *via_other(name), "--stale")["member"]
+        return trio.run(wait_for_handover, via_other(name)[1], name)
 
     with ExitStack() as stack:
         members = {name: serve(name) for name in addresses}

@@ -68,9 +68,10 @@ async def test_a_job_survives_its_tracker_and_is_adopted_without_a_submission(au
     assert not rig.engine.requests["cancel"]
 
 
-async def test_polls_back_off_and_do_not_depend_on_the_number_of_jobs(autojump_clock, nursery):
+@pytest.mark.parametrize("many", [50, pytest.param(500, marks=pytest.mark.release)])
+async def test_polls_back_off_and_do_not_depend_on_the_number_of_jobs(autojump_clock, nursery, many):
     counts = []
-    for jobs in (10, 500):
+    for jobs in (10, many):
         rig = Rig(nursery)
         async with rig.open():
             async with trio.open_nursery() as starts:

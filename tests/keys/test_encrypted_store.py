@@ -84,6 +84,7 @@ def survives(operation, calls):
     return False
 
 
+@pytest.mark.slow
 def test_enabling_encryption_survives_a_kill_at_any_point(tmp_path, restart):
     for calls in count():
         restart()

@@ -15,8 +15,9 @@ from graft.blobs.objects import connect, open_objects
 from graft.keys import keyring_of
 from graft_dsl import compile_file
 from tests.keys.markers import KEY, MARKER, files_with_marker
-from tests.server.harness import Field
+from tests.server.harness import Field, steady_members  # noqa: F401
 from tests.support.s3 import s3_bucket
+from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

@@ -5,7 +5,8 @@ import pytest
 from graft.maintenance import run_directories
 from graft_dsl import compile_file
 from tests.keys.markers import KEY, MARKER, files_with_marker
-from tests.server.harness import Field
+from tests.server.harness import Field, steady_members  # noqa: F401
+from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
 
 FLOW = f"""

@@ -18,7 +18,9 @@ from graft.keys.master import unwrap, wrap
 from graft.server.restore import restore
 from graft_dsl import compile_text
 from tests.chaos.fleet import free_port
+from tests.keys.markers import MARKER, files_with_marker
 from tests.support.programs import find_program
+from tests.support.terminals import graft_process
 from tests.support.waiting import until, until_sync
 from tests.support.web_cluster import web_cluster
 
@@ -90,6 +92,24 @@ def test_errors_name_their_cause(vault):
         unwrap(settings, wrapped)
 
 
+def test_a_local_run_is_encrypted_and_survives_a_rotation(tmp_path, vault):
+    def graft(*arguments):
+        code, out, err = graft_process(*arguments, "--data", "data", cwd=tmp_path, env=variables)
+        assert code == 0, err
+        return out
+
+    settings = {"ADDRESS": vault.url, "KEY": "local", "TOKEN": "test"}
+    variables = {f"GRAFT_ENCRYPTION__VAULT_{name}": value for name, value in settings.items()}
+    vault.post("transit/keys/local")
+    (tmp_path / "flow.toml").write_text(FLOW)
+    graft("run", "flow.toml", "--id", "r", "--text", MARKER)
+    vault.post("transit/keys/local/rotate")
+    assert "vault:v2" in graft("keys", "rotate", "--json")
+    vault.post("transit/keys/local/config", min_decryption_version=2)
+    assert MARKER in graft("show", "r", "--json")
+    assert not files_with_marker(tmp_path / "data")
+
+
 async def graft_keys(cluster, action):
     command = [sys.executable, "-m", "graft", "keys", action, "--json", "--server", cluster.servers]
     result = await trio.run_process(command, capture_stdout=True, check=False)
@@ -98,7 +118,7 @@ async def graft_keys(cluster, action):
 
 async def kill_while_rotating(cluster, name, work):
     async def rotate(task_status):
-        async with Client(cluster.addresses[name], patience_seconds=0) as member:
+        async with Client(cluster.addresses[name], patience_seconds=0, call_seconds=60) as member:
             await member.rotate_keys()
             task_status.started()
             with suppress(GraftError):
@@ -117,6 +137,7 @@ async def start(cluster, names):
     await until(lambda: all(map(cluster.is_serving, names)), 180)
 
 
+@pytest.mark.release
 async def test_rotation_with_members_being_killed_loses_nothing(tmp_path, vault, cluster):
     plan, runs = compile_text(FLOW).plan, {}
 

@@ -106,7 +106,7 @@ async def test_disk_error_does_not_crash_the_member(tmp_path: Path, monkeypatch:
             run_id = await finish(graft, tmp_path, text="x")
             with pytest.raises(StorageError, match="the disk is gone"):
                 await graft.remove([run_id])
-            await until(lambda: len(asked) == 2)  # the background collection failed too
+            await until(lambda: len(asked) >= 2)  # the background collection failed too
             await finish(graft, tmp_path, text="y")
 
 

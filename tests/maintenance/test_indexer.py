@@ -20,6 +20,7 @@ from graft.queries.history import RunReader, open_history
 from graft.queries.run_index import DIRECTORY, FILE, IndexedRun, RunIndex, compact_index
 from graft_dsl import compile_text
 from tests.cluster.members import open_cluster
+from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
 
 FLOW = """
@@ -64,6 +65,8 @@ async def plain_answers(history: RunReader) -> list[list[str]]:
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"MIN_RUNS": 0, "BATCH": 3, "POLL_SECONDS": 0.01, "RETRY_SECONDS": 0.01}.items():
         monkeypatch.setattr(indexing, name, value)
+    monkeypatch.setattr(indexing, "FLUSH_SECONDS", 60)
+    monkeypatch.setattr("graft.queries.run_index.BUSY_SECONDS", 60)
     monkeypatch.setattr("graft.queries.run_index.PAGE_SIZE", 2)
 
 

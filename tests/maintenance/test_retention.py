@@ -16,7 +16,8 @@ from graft.plan.retention import RunRetention
 from graft.worker.logs.store import LogStore
 from graft_dsl import compile_text
 from tests.cluster.members import open_cluster
-from tests.support.waiting import until
+from tests.support.steady_clock import steady_clock  # noqa: F401
+from tests.support.waiting import pause, until
 
 DAY_MS = 86_400_000
 
@@ -44,6 +45,7 @@ async def test_newest_runs_are_kept_and_failures_counted_separately(tmp_path: Pa
             assert engine.run_ids() == ["live", "other", "good3", "good2", "bad"]
             # The default applies only to flows without their own policy.
             pruner.default = RunRetention(age_ms=1)
+            await pause(0.01)
             await pruner.prune()
             assert engine.run_ids() == ["live", "good3", "good2", "bad"]
             await engine.cancel("live")
@@ -94,7 +96,9 @@ async def test_expired_runs_and_logs_are_pruned_after_a_restart(tmp_path: Path) 
             await until(lambda: LogStore(data / "logs").run_ids() == ["b"])
 
 
-async def test_pruning_during_starts_and_snapshot_installation(tmp_path: Path) -> None:
+@pytest.mark.slow
+async def test_pruning_during_starts_and_snapshot_installation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("graft.maintenance.retention.INTERVAL_SECONDS", 3600)  # only the test prunes
     flow, keep = plan(tmp_path), RunRetention(keep=3)
     async with open_cluster(tmp_path, "abc") as cluster:
         leader = await cluster.leader()

@@ -27,6 +27,7 @@ from graft.storage.space import Level
 from graft.system import SystemClock
 from graft_dsl import compile_text
 from tests.cluster.members import CONFIG, Cluster, Node, is_final, open_cluster
+from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
 
 MODULE = """
@@ -37,8 +38,8 @@ async def gate(path):
         await trio.sleep(0.01)
     return "open"
 
-async def large(n):
-    await trio.sleep(0.05)  # a step that takes no time at all fills this store between two looks
+async def large(n, path):
+    await gate(path)
     return "x" * n
 """
 FILL = """
@@ -55,11 +56,13 @@ python = "roomsteps:gate"
 with = { path = "${ params.path }" }
 """
 LARGE = """
+[params]
+path = { type = "string" }
 [nodes.make]
 for_each = "${ range(60) }"
 max_parallel = 1
 python = "roomsteps:large"
-with = { n = 60_000 }
+with = { n = 60_000, path = "${ item == 40 and params.path or '/' }" }
 """
 
 
@@ -182,11 +185,17 @@ async def test_fullest_member_limits_admission(base: Path) -> None:
 
 
 async def test_runs_pause_on_a_full_store_and_resume_when_space_is_freed(base: Path) -> None:
-    async with small_cluster(base, dict.fromkeys("abc", 2 << 20)) as cluster:
+    async with small_cluster(base, dict.fromkeys("abc", 1 << 30)) as cluster:
         leader = await cluster.leader()
-        run_id = await cluster.start(LARGE, leader)
+        run_id = await cluster.start(LARGE, leader, path=str(base / "open"))
+        # The quota applies once the results exceed it, or the run could finish between two polls.
+        await until(lambda: leader.member.runs.run_view(run_id).steps[0].map_done == 40)
+        await written(cluster)
+        for node in cluster.running:
+            give(node, 2 << 20)
         await until(lambda: leader.member.runs.run_view(run_id).paused == STORE_FULL)
-        with trio.fail_after(30):
+        (base / "open").touch()
+        with trio.fail_after(60):
             view = await leader.member.runs.wait(run_id)
         assert view.waiting == "space in the store: see `graft status`"
         with pytest.raises(NoRoom, match="active runs start no new steps"):

@@ -7,12 +7,14 @@ import pytest
 
 from graft.config import load
 from graft.errors import InvalidConfig, UsageError
+from graft.server.monitoring import tracing
 from graft.server.monitoring.monitor import Monitor
-from graft.server.monitoring.tracing import BATCH_SPANS, DROPPED
-from tests.server.harness import Field
+from graft.server.monitoring.tracing import DROPPED
+from tests.server.harness import Field, steady_members  # noqa: F401
 from tests.support.http_server import answer, open_server
 from tests.support.plugins import install_plugins
 from tests.support.servers import plan_of
+from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
 
 STEPS = """
@@ -110,8 +112,9 @@ async def test_retries_undo_and_upgrade_share_one_trace(tmp_path, collector):
     assert collector.traceparents("pack[0]") == (tmp_path / "seen").read_text().split()
 
 
-async def test_rejected_trace_is_counted_once_and_export_continues(tmp_path, collector):
-    wide = f'graft = 1\nname = "wide"\n[nodes.nap]\nsleep = "1ms"\nfor_each = {list(range(BATCH_SPANS + 9))}'
+async def test_rejected_trace_is_counted_once_and_export_continues(tmp_path, collector, monkeypatch):
+    monkeypatch.setattr(tracing, "BATCH_SPANS", 16)
+    wide = f'graft = 1\nname = "wide"\n[nodes.nap]\nsleep = "1ms"\nfor_each = {list(range(25))}'
     field, collector.status = Field(tmp_path, "a"), 400
     async with field.open("a", "a", **{"tracing.endpoint": collector.url}) as serving, field.client() as client:
         await run_flow(client, wide, tmp_path)
@@ -119,7 +122,7 @@ async def test_rejected_trace_is_counted_once_and_export_continues(tmp_path, col
         collector.status, collector.spans = 200, []
         await run_flow(client, wide, tmp_path)
         root = await until(lambda: collector.named("run wide"))
-    assert collector.tree(root) == ["run wide", "  nap", *["    nap[]"] * (BATCH_SPANS + 9)]
+    assert collector.tree(root) == ["run wide", "  nap", *["    nap[]"] * 25]
     assert serving.monitor.snapshot()[1].totals[DROPPED][()] == 1
 
 

@@ -30,7 +30,7 @@ name = "reads"
 [nodes.pick]
 for_each = "${ [1, 2, 3] }"
 max_parallel = 2
-run = "sleep 60"
+run = "sleep 3600"
 
 [nodes.value]
 value = "${ 1 + 1 }"

@@ -24,6 +24,7 @@ REMOVE = AuditRecord(CALLED, "Remove", identity="ann", method="Workflows/Remove"
 def patient_flush(monkeypatch):
     monkeypatch.setattr(trail_module, "FLUSH_SECONDS", 60)
     monkeypatch.setattr(trail_module, "COMMIT_SECONDS", 60)
+    monkeypatch.setattr(trail_module, "WINDOW_SECONDS", 3600)
 
 
 @asynccontextmanager

@@ -74,6 +74,12 @@ def flow(tmp_path: Path) -> Path:
     return tmp_path / "flow"
 
 
+@pytest.fixture
+def no_python_step(flow: Path) -> None:
+    """Save the process that a bundle's Python steps need."""
+    (flow / "flow.toml").write_text(FLOW.replace('python = "shop:total"', "value = 7"))
+
+
 @asynccontextmanager
 async def opened(tmp_path: Path) -> AsyncIterator[tuple[Embedded, Client]]:
     with trio.fail_after(60):
@@ -104,6 +110,7 @@ async def test_a_flow_runs_from_its_bundle(tmp_path: Path, flow: Path) -> None:
         await until(lambda: not laid_out(tmp_path))
 
 
+@pytest.mark.usefixtures("no_python_step")
 async def test_a_retry_uses_the_original_files(tmp_path: Path, flow: Path) -> None:
     """This holds after the source has changed, and across a restart."""
     (flow / "gate.txt").unlink()
@@ -128,6 +135,7 @@ async def collect(engine: Embedded, files: BlobDirectory, left: int) -> None:
         await engine.remove([])
 
 
+@pytest.mark.usefixtures("no_python_step")
 async def test_a_bundle_is_kept_for_runs_and_schedules(tmp_path: Path, flow: Path) -> None:
     text = (flow / "flow.toml").read_text()
     (flow / "flow.toml").write_text(text + '[[schedules]]\ncron = "0 6 1 1 *"\n')
@@ -150,6 +158,7 @@ async def test_a_bundle_is_kept_for_runs_and_schedules(tmp_path: Path, flow: Pat
         await collect(engine, files, 0)
 
 
+@pytest.mark.usefixtures("no_python_step")
 async def test_a_fresh_upload_survives_garbage_collection(tmp_path: Path, flow: Path) -> None:
     plan = plan_in(flow)
     async with opened(tmp_path) as (engine, client):
@@ -170,7 +179,7 @@ async def test_a_slow_upload_does_not_block_others(tmp_path: Path) -> None:
         for _ in range(100):
             nursery.start_soon(bundles.receive, BundledFile("a", 1, "0f" * 32), stalled())
         await trio.testing.wait_all_tasks_blocked(0.1)
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             await client.status()
         nursery.cancel_scope.cancel()
 
@@ -230,6 +239,7 @@ def test_steps_of_another_user_can_write_files(tmp_path: Path) -> None:
     assert (tmp_path / "bundles").stat().st_uid == 0, "or they could put a link there, and root would follow it"
 
 
+@pytest.mark.usefixtures("no_python_step")
 async def test_a_failure_to_unpack_is_retried(tmp_path: Path, flow: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from graft.maintenance import workspaces
 

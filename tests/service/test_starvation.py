@@ -15,6 +15,7 @@ from tests.raft_driver.members import HASTY, Clock, open_cluster
 
 class StoppedClock(Clock):
     def __init__(self) -> None:
+        super().__init__()
         self.now = 100.0
 
     def monotonic(self) -> float:
@@ -39,13 +40,15 @@ async def test_the_warning_is_rate_limited(caplog: pytest.LogCaptureFixture) -> 
 
 async def test_the_status_includes_the_warning() -> None:
     config = evolve(HASTY, election_timeout_seconds=4.0)
-    async with open_cluster("abc", config=config) as cluster:
-        await cluster.leader()
+    async with open_cluster("abc", config=config, start=False) as cluster:
         member = cluster["b"]
+        member.clock = clock = StoppedClock()  # so that it notices no real stall
+        await member.start(cluster.founders)
+        member.driver.lateness.beat()
         assert warnings(member.driver) == ()
         reported = trio.Event()
         member.driver.on_starved = lambda seconds: reported.set()
-        member.clock.jump(7.0)
+        clock.now += 7.0
         with trio.fail_after(60):
             await reported.wait()
         (line,) = warnings(member.driver)

@@ -1,5 +1,6 @@
 """Real `graft serve` processes with web listeners, for synchronous and async tests."""
 
+import ssl
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -10,6 +11,23 @@ import trio
 from graft.client import Client
 from tests.chaos.fleet import free_port
 from tests.support.waiting import until, until_sync
+
+
+class RetryReads(httpx2.AsyncHTTPTransport):
+    """A transport that repeats a GET while it gets status 503, as it can whenever a stall causes an election."""
+
+    def __init__(self):
+        super().__init__(verify=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))  # plaintext needs no CA certificates
+
+    async def handle_async_request(self, request):
+        async def served():
+            response = await send(request)
+            if request.method != "GET" or response.status_code != 503:
+                return response
+            await response.aclose()
+
+        send = super().handle_async_request
+        return await until(served)
 
 
 class WebCluster:
@@ -27,6 +45,7 @@ class WebCluster:
             "web.listen": self.urls[name].removeprefix("http://"),
             "discovery.founders": ",".join(self.names),
             "discovery.peers": self.servers,
+            "engine.lease": "60s",  # so that a stalled member does not lose its steps
             "resources.worker_processes": 1,
             "security.secrets_key": "k" * 32,
             "storage.quota": "256MiB",
@@ -48,12 +67,12 @@ class WebCluster:
             process.kill()
 
     def client(self):
-        return Client(*(self.addresses[name] for name in self.processes), patience_seconds=60)
+        return Client(*(self.addresses[name] for name in self.processes), patience_seconds=60, call_seconds=60)
 
     def api(self, name, **options):
         """Return an operator's async HTTP client for a member, with paths relative to /api/v1."""
         defaults = {"headers": {"Authorization": f"Bearer {self.token}"}, "timeout": 60, "trust_env": False}
-        return httpx2.AsyncClient(base_url=f"{self.urls[name]}/api/v1", **defaults | options)
+        return httpx2.AsyncClient(base_url=f"{self.urls[name]}/api/v1", transport=RetryReads(), **defaults | options)
 
     async def leader(self):
         """Wait for a leader that has not been killed, and return its name."""

@@ -60,10 +60,10 @@ def member(tmp_path_factory):
         yield cluster
 
 
-def check_route(member, session, operation):
+def check_route(member, session, operation, examples):
     @given(st.one_of([operation.as_strategy(mode) for mode in schemathesis.GenerationMode]), st.data())
     @settings(
-        max_examples=EXAMPLES,
+        max_examples=examples,
         derandomize=True,
         deadline=None,
         phases=[Phase.generate],
@@ -82,7 +82,8 @@ def check_route(member, session, operation):
     check()
 
 
-def test_every_route(member, subtests):
+@pytest.mark.parametrize("examples", [2, pytest.param(EXAMPLES, marks=pytest.mark.release)])
+def test_every_route(member, subtests, examples):
     schema = schemathesis.openapi.from_dict(build_document())
     schema.validate()
     schema.config.generation.update(with_security_parameters=False)
@@ -90,5 +91,5 @@ def test_every_route(member, subtests):
         session.trust_env = False
         for route in ROUTES:
             with subtests.test(route.name):
-                check_route(member, session, schema[PREFIX + route.path][route.method])
+                check_route(member, session, schema[PREFIX + route.path][route.method], examples)
     assert "Traceback" not in (member.directory / "a.log").read_text()

@@ -165,6 +165,7 @@ async def test_items_with_keys(api):
     assert (await api.read("/runs/r/step", path=item["path"]))["output"] == 1
 
 
+@pytest.mark.slow
 async def test_events_are_paged_filtered_and_sampled(api):
     await api.run(WIDE.replace("250", "1500") + "tolerate = 15")
     events = await all_items(api, "/runs/r/events", limit=700)
@@ -180,6 +181,7 @@ async def test_events_are_paged_filtered_and_sampled(api):
     assert history["events"] == [*events[:-1:stride], events[-1]]
 
 
+@pytest.mark.slow
 async def test_earlier_states_match_what_was_observed_across_retries_and_undos(api):
     async def state(**query):
         graph = await nodes(api, **query)

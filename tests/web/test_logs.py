@@ -3,6 +3,7 @@
 import random
 
 import attrs
+import httpx2
 import msgspec
 import pytest
 
@@ -126,17 +127,28 @@ async def test_any_member_serves_all_logs_even_after_one_is_killed(cluster, tmp_
         slices = await client.log_slices(LogQuery("r", archived_except=others))
         return max(len(part.lines) for part in slices) == sum(step.member == victim for step in each.children)
 
+    async def read_all(url, has_all):
+        """Repeat a read until it is complete, since it omits the lines of a member that responds slowly."""
+
+        async def read():
+            response = await api.get(url)
+            return has_all(response) and response
+
+        return await until(read)
+
     async with cluster.client() as client:
         await client.start_run(Start(compile_text(flow).plan, base=tmp_path, run_id="r"))
         (each,) = (await client.wait("r")).steps
         victim = each.children[0].member
         await until(is_archived)
     async with cluster.api(next(name for name in cluster.names if name != victim)) as api:
-        head = (await api.get("/runs/r/logs?after=start&limit=10")).json()
-        assert (await api.get("/runs/r/logs/download")).text.count("\n") == 30
+        head = (await read_all("/runs/r/logs?after=start&limit=10", lambda page: not page.json()["warnings"])).json()
+        download = await read_all("/runs/r/logs/download", lambda file: "may be missing" not in file.text)
+        assert download.text.count("\n") == 30
         cluster.kill(victim)
         await cluster.leader()
-        rest = (await api.get("/runs/r/logs", params={"after": head["after"]})).json()
+        url = httpx2.URL("/runs/r/logs", params={"after": head["after"]})
+        rest = (await read_all(url, lambda page: len(page.json()["warnings"]) == 1)).json()
         assert sorted(texts(head) + texts(rest)) == sorted(f"item {i}" for i in range(30))
         assert f"lines of {victim} may be missing" in rest["warnings"][0]
-        assert len((await api.get("/runs/r/logs/search?q=item")).json()["items"]) == 30
+        await read_all("/runs/r/logs/search?q=item", lambda page: len(page.json()["items"]) == 30)

@@ -1,5 +1,6 @@
 """OIDC login against a fake provider. `browser/test_login.py` uses a real one."""
 
+import os
 from types import SimpleNamespace
 
 import httpx2
@@ -16,6 +17,12 @@ from graft.web.auth.oidc import Login, OidcProvider
 from tests.support.web_auth import ISSUER, SESSION, FakeProvider, connect, session_of
 
 SETTINGS = OidcSettings(ISSUER, "graft", operator_groups=("ops",), author_groups=("dev",))
+
+
+@pytest.fixture(autouse=True)
+def no_ca_certificates(monkeypatch):
+    """Loading them takes longer than a test, and the fake provider needs none."""
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
 
 
 @pytest.fixture

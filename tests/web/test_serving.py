@@ -64,8 +64,12 @@ async def final_log(api, run_id):
     async def has_succeeded():
         return (await statuses(api))[run_id] == "succeeded"
 
+    async def complete_log():
+        response = await api.get(f"/runs/{run_id}/logs")
+        return not response.json()["warnings"] and response.text  # a slow member's lines are omitted
+
     await until(has_succeeded)
-    return (await api.get(f"/runs/{run_id}/logs")).text
+    return await until(complete_log)
 
 
 async def knows_lag(api):
@@ -91,6 +95,8 @@ def data(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 async def test_local_actions_execute_in_the_right_environment_across_a_crash(data, monkeypatch):
+    monkeypatch.setattr("graft.sdk.stored_runs.OWNER_TIMEOUT_SECONDS", 60)  # or reads may miss recent writes
+    monkeypatch.setattr("graft.sdk.shared_reads.FLUSH_TIMEOUT_SECONDS", 60)
     async with open_ui(Location(str(data))) as (owner, viewer):
         assert list(await statuses(viewer)) == ["old"]
         assert (await viewer.post("/runs/old/cancel", json={})).status_code == 403

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
+from tests.chaos.fleet import free_port
 from tests.support.waiting import until_sync
 
 LOOPBACK = ("--host", "127.0.0.1", "--no-dashboard", "--dashboard-address", "127.0.0.1:0")
@@ -16,7 +17,7 @@ class Cluster:
         self.directory = directory
         self.variables = variables
         self.processes = []
-        self.address = "tcp://127.0.0.1:0"
+        self.address = f"tcp://127.0.0.1:{free_port()}"
         self.log = directory / "dask.log"
 
     def _start(self, role, *arguments, has_graft=True):
@@ -48,6 +49,20 @@ class Cluster:
         worker = self._start("worker", self.address, *arguments, **options)
         until_sync(lambda: registered() > before)
         return worker
+
+    def expire_workers(self):
+        """Shorten the heartbeat timeout only now, and wait until the scheduler has removed every worker."""
+        program = (
+            "import asyncio, sys, distributed\n"
+            "async def expire(dask_scheduler):\n"
+            "    dask_scheduler.worker_ttl = 1\n"
+            "    while dask_scheduler.workers:\n"
+            "        await dask_scheduler.check_worker_ttl()\n"
+            "        await asyncio.sleep(0.1)\n"
+            "with distributed.Client(sys.argv[1]) as client:\n"
+            "    client.run_on_scheduler(expire)"
+        )
+        subprocess.run([sys.executable, "-c", program, self.address], check=True)
 
     def dump(self):
         """Return the logs, and the state from which the dashboard is rendered."""

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from graft.exit_codes import FAILED, UNCERTAIN
-from tests.executors.acceptance import HELD, WITH_CHILD, Acceptance, Engine, WithProject, is_alive
+from tests.executors.acceptance import CRASH_TEST, HELD, WITH_CHILD, Acceptance, Engine, WithProject, is_alive
 from tests.executors.dask.servers import dask_cluster, kill
 from tests.support.waiting import until_sync
 
@@ -26,6 +26,8 @@ def engine(cluster):
 
 
 class TestExistingCluster(Acceptance):
+    IN_CI = (CRASH_TEST,)
+
     def test_an_address_is_enough_and_processes_are_reused(self, project, cluster):
         project.write("import os\ndef pid(): return os.getpid()", "steps.py")
         project.write('outputs.pids = "${ a.out }"\nnodes.a = { for_each = "${ range(8) }", python = "steps:pid" }')

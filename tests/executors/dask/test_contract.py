@@ -50,15 +50,15 @@ def contact(directory):
 
 
 class TestDask(ExecutorContract):
-    @pytest.fixture(params=["existing", "local"])
+    @pytest.fixture(params=[pytest.param("existing", marks=pytest.mark.release), "local"])
     def connect(self, request):
         arguments = request.getfixturevalue(request.param)
         return lambda: open_executor(*arguments)
 
 
-async def test_the_local_cluster_admits_only_its_owner(local):
+async def test_the_local_cluster_admits_only_its_owner(local, tmp_path):
     async with open_executor(*local) as executor:
-        await executor.reattach("owner")
+        await Harness(None, tmp_path, "owner", 60).call(executor.reattach, "owner")
     directory = local[1].state_directory
     assert (directory / "cluster.json").stat().st_mode & 0o077 == 0
     sockets = psutil.Process(contact(directory)["pid"]).net_connections()
@@ -80,18 +80,21 @@ def anonymous_response(address):
         return "refused"
 
 
+@pytest.mark.release
 async def test_the_local_cluster_exits_only_when_idle_and_restarts_on_demand(tmp_path):
+    async def start(job):
+        """Submit repeatedly, as the tracker does: a cluster counts as idle until the job has started."""
+        await harness.call(executor.submit, job, until=lambda _: (tmp_path / job.label).exists())
+
     harness = Harness(None, tmp_path, "owner", 60)
     (tmp_path / "hold").touch()
     async with open_executor(Settings(idle_timeout=2), ExecutorContext("dask", tmp_path)) as executor:
         try:
-            await harness.call(executor.submit, harness.job("a", f"touch a; {HOLD}"))
-            await harness.wait_file("a")
+            await start(harness.job("a", f"touch a; {HOLD}"))
             pid = contact(tmp_path)["pid"]
             await never(lambda: not start_time(pid), 3.5)
         finally:
             harness.release()
         await until(lambda: not start_time(pid))
-        await harness.call(executor.submit, harness.job("b", "touch b"))
-        await harness.wait_file("b")
+        await start(harness.job("b", "touch b"))
     await until(lambda: not (tmp_path / "cluster.json").exists())

@@ -57,28 +57,30 @@ async def test_the_jobs_of_a_lost_worker_die_and_are_not_rerun(cluster, harness)
             lost, worker = worker, cluster.start_worker(threads=1)
             lost.send_signal(number)
             assert (await harness.wait_state(executor, running, "finished")).error_type == PREEMPTED
-            assert not start_time(pid)
+            await until(lambda pid=pid: not start_time(pid))
             for job in (queued, finished):
                 assert (await reach("finished", harness, executor, job)).exit_code == 0
             assert harness.read(f"running{number}") == f"{pid}\n"
     assert harness.read("runs").split() == ["finished", "queued"] * 2
 
 
+@pytest.mark.release
 async def test_the_job_of_a_silent_worker_is_unknown(cluster, harness):
-    cluster.variables["DASK_DISTRIBUTED__SCHEDULER__WORKER_TTL"] = "5s"
     cluster.start_scheduler()
     worker = cluster.start_worker()
     async with harness.connect() as executor:
         job, pid = await start(harness, executor, "a")
         worker.send_signal(signal.SIGSTOP)
+        cluster.expire_workers()
         assert "stopped responding" in (await harness.wait_state(executor, job, "unknown")).reason
-        await executor.cancel(job.owner, [job.key])
-        assert not await executor.watch(job.owner, [job.key], 0)
+        await harness.call(executor.cancel, job.owner, [job.key])
+        assert not await harness.call(executor.watch, job.owner, [job.key], 0)
         assert start_time(pid)
         worker.send_signal(signal.SIGCONT)
         await until(lambda: not start_time(pid))
 
 
+@pytest.mark.release
 async def test_resources_are_reserved_and_shortages_are_explained(cluster, harness):
     cluster.start_scheduler()
     async with harness.connect() as executor:
@@ -101,7 +103,7 @@ async def test_resources_are_reserved_and_shortages_are_explained(cluster, harne
         narrow = evolve(harness.job("narrow", "touch narrow"), resources={"cpu": 1000})
         assert not (await reach("pending", harness, executor, narrow)).error_type
         await never((harness.directory / "narrow").exists, 0.5)
-        await executor.cancel(wide.owner, [wide.key])
+        await harness.call(executor.cancel, wide.owner, [wide.key])
         await harness.wait_file("narrow")
 
         program = "import time; data = b'x' * (420 << 20); time.sleep(300)"
@@ -111,6 +113,7 @@ async def test_resources_are_reserved_and_shortages_are_explained(cluster, harne
         assert "400 MiB" in status.reason
 
 
+@pytest.mark.release
 async def test_secrets_stay_out_of_the_debug_log_and_the_scheduler_state(cluster, harness):
     cluster.variables["DASK_LOGGING__DISTRIBUTED"] = "debug"
     cluster.start_scheduler()
@@ -125,12 +128,13 @@ async def test_secrets_stay_out_of_the_debug_log_and_the_scheduler_state(cluster
     assert "hunter2" not in dump + cluster.log.read_text()
 
 
+@pytest.mark.release
 async def test_a_missing_scheduler_or_installation_is_reported(cluster, harness):
     cluster.start_scheduler(has_graft=False)
     job = harness.job("a", "true")
     async with harness.connect() as executor:
         with pytest.raises(JobRejected, match=r"scheduler tcp://.* cannot load Graft.*install"):
-            await executor.submit(job)
+            await harness.call(executor.submit, job)
         kill(cluster.scheduler)
         with pytest.raises(Unavailable, match=r"cannot reach the Dask scheduler tcp://"):
             await executor.watch(job.owner, [job.key], 0)

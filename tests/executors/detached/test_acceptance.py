@@ -82,6 +82,7 @@ class TestWithOtherFeatures(WithProject):
             dict.fromkeys(("jobs", "runs", "recorded"), run["cost"]) | {"members": 0}
         )
 
+    @pytest.mark.release
     def test_undo_and_a_manual_retry(self, project):
         project.write(UNDO)
         project.graft("run", "flow.toml", "--id", "r", code=FAILED)
@@ -122,6 +123,7 @@ class TestWithOtherFeatures(WithProject):
         assert sorted(project.calls()) == [old, "new", "work"]
 
     @pytest.mark.parametrize("options", [["--id", "s"], ["--id", "r", "--data", "../other"]], ids=["shared", "apart"])
+    @pytest.mark.release
     def test_concurrent_runs_do_not_disturb_each_other(self, project, options):
         project.write(HELD.replace("42", "43").replace("@HOLD;", ""), "other.toml")
         with project.running(HELD) as run:
@@ -135,7 +137,8 @@ class TestWithOtherFeatures(WithProject):
             monkeypatch.syspath_prepend(path)
         project.write(HELD)
         field, plan = Field(tmp_path, "abc"), compile_file(project.directory / "flow.toml").plan
-        async with field.together("abc", executors={"remote": project.settings}) as members, field.client() as client:
+        settings = {"executors": {"remote": project.settings}, "engine.lease": "2s"}  # any further handover is harmless
+        async with field.together("abc", **settings) as members, field.client() as client:
 
             async def texts():
                 return [line.text async for line in client.logs("r") if line.stream == "err"]
@@ -150,7 +153,7 @@ class TestWithOtherFeatures(WithProject):
             await until(texts)
             await client.pause("r")  # an event, after which the member archives the first line
             await client.unpause("r")
-            lost = await owner()
+            lost = await until(owner)
             await until(lambda: members[lost].member.runs.log_chunks("r"))
             field.scopes[lost].cancel()
             await until(has_moved)

@@ -101,7 +101,8 @@ class TestInCopies(WithProject):
             monkeypatch.syspath_prepend(path)
         write_flow(project)
         field, plan = Field(tmp_path, "a"), compile_file(project.directory / "flow.toml").plan
-        async with field.together("a", executors={"remote": project.settings}), field.client() as client:
+        settings = {"executors": {"remote": project.settings}, "engine.lease": "60s"}
+        async with field.together("a", **settings), field.client() as client:
             await client.start(plan, bundle=project.directory, run_id="r")
             view = await client.wait("r")
             assert view.outputs == OUTPUTS, view.error

@@ -4,7 +4,6 @@ import json
 import os
 import secrets
 import shutil
-import socket
 import ssl
 import subprocess
 from contextlib import ExitStack, contextmanager, suppress
@@ -15,6 +14,7 @@ import pytest
 import trustme
 import yaml
 
+from tests.chaos.fleet import free_port
 from tests.support.waiting import until_sync
 
 ROOT = Path(__file__).parents[3]
@@ -103,9 +103,7 @@ class Namespace:
 @contextmanager
 def running_control_plane(directory):
     programs, processes = _find_programs(), {}
-    with ExitStack() as stack:
-        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
-        port, *etcd_ports = (listener.getsockname()[1] for listener in listeners)
+    port, *etcd_ports = (free_port() for _ in range(3))
     etcd, peer = (f"http://127.0.0.1:{number}" for number in etcd_ports)
     plane = ControlPlane(directory, port)
     certificate = plane.ca.issue_cert("127.0.0.1", "api.test")

@@ -98,6 +98,7 @@ async def test_an_outage_is_neither_a_failure_nor_a_deletion(executor, server, c
     assert await executor.watch("g", [JOB.key], 0) == before
 
 
+@pytest.mark.slow
 async def test_quota_errors_do_not_flood_the_server(executor, server, tmp_path, autojump_clock):
     async def call(function, *arguments):
         return function(*arguments)

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from graft.exit_codes import FAILED
-from tests.executors.acceptance import Acceptance, Engine
+from tests.executors.acceptance import CRASH_TEST, Acceptance, Engine
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -18,6 +18,8 @@ def engine(namespace):
 
 
 class TestKubernetes(Acceptance):
+    IN_CI = (CRASH_TEST,)
+
     def test_an_evicted_step_is_retried_and_a_queued_one_is_explained(self, project, namespace):
         flow = """
         [nodes.work]

@@ -30,6 +30,8 @@ SchedulerParameters=batch_sched_delay=0,sched_interval=1
 PreemptType=preempt/partition_prio
 PreemptMode=CANCEL
 KillWait=2
+MessageTimeout=60
+BatchStartTimeout=60
 GresTypes=gpu
 NodeName=localhost NodeAddr=127.0.0.1 CPUs=8 RealMemory=8000 Gres=gpu:1
 PartitionName=main Nodes=ALL Default=YES

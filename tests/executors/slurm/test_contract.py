@@ -4,7 +4,7 @@ from graft.executors.context import ExecutorContext
 from graft.executors.slurm import Settings, open_executor
 from graft.exit_codes import FAILED
 from graft.testing import ExecutorContract
-from tests.executors.acceptance import Acceptance, Engine
+from tests.executors.acceptance import CRASH_TEST, Acceptance, Engine
 
 pytestmark = pytest.mark.slow
 
@@ -17,6 +17,8 @@ class TestContract(ExecutorContract):
 
 
 class TestAcceptance(Acceptance):
+    IN_CI = (CRASH_TEST, "test_a_preempted_step_that_exits_cleanly_has_not_succeeded")
+
     @pytest.fixture
     def engine(self, slurm, tmp_path):
         def dump():

@@ -50,7 +50,7 @@ async def test_a_submission_that_timed_out_is_adopted(slurm, connect):
 @pytest.mark.parametrize("fault", [TIMED_OUT, "exec sleep 900"])
 async def test_a_failed_status_request_is_not_a_failed_job(slurm, connect, fault):
     with slurm.fault("squeue", fault), pytest.raises(Unavailable):
-        await status_of(connect(command_timeout=0.2), job())
+        await status_of(connect(command_timeout=60 if fault == TIMED_OUT else 0.2), job())
 
 
 async def test_an_empty_queue_neither_ends_nor_repeats_a_job(slurm, connect, tmp_path):

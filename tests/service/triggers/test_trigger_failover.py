@@ -18,7 +18,7 @@ from tests.support.web_cluster import web_cluster
 pytestmark = pytest.mark.slow
 
 SECRET = "0123456789abcdef"
-DELIVERIES, IDS, FILES, KILL_AFTER = 500, 150, 20, 40
+FILES, KILL_AFTER = 20, 40
 RULES = {
     "hook": "webhook = 'token'\nsecret = 'HOOK'\nparams.text = '${ trigger.body }'",
     "files": "file = '*.csv'\nsettle = '0s'\nparams.text = '${ trigger.name }'",
@@ -53,7 +53,8 @@ async def texts_by_run(client, flow):
     return {run.run_id: (await client.get(run.run_id, brief=True)).params["text"] for run in runs}
 
 
-async def test_each_event_starts_one_run(cluster, tmp_path):
+@pytest.mark.parametrize(("deliveries", "distinct"), [(120, 40), pytest.param(500, 150, marks=pytest.mark.release)])
+async def test_each_event_starts_one_run(cluster, tmp_path, deliveries, distinct):
     (tmp_path / "hook.key").write_text(SECRET)
     async with cluster.client() as client:
         for name, rule in RULES.items():
@@ -62,8 +63,8 @@ async def test_each_event_starts_one_run(cluster, tmp_path):
             await client.deploy(Deploy(flow.plan, str(tmp_path), triggers=flow.triggers))
         (tmp_path / "0.csv").touch()
         await until(lambda: client.list(name="files"))
-    rng, ids, acknowledged = random.Random(1), [f"id{number}" for number in range(IDS)], []
-    burst = rng.sample(ids + rng.choices(ids, k=DELIVERIES - IDS), DELIVERIES)
+    rng, ids, acknowledged = random.Random(1), [f"id{number}" for number in range(distinct)], []
+    burst = rng.sample(ids + rng.choices(ids, k=deliveries - distinct), deliveries)
     leader = await cluster.leader()
 
     async def send(member, id):
@@ -84,7 +85,7 @@ async def test_each_event_starts_one_run(cluster, tmp_path):
     async def is_complete():
         if (await client.deployment("after")).triggers[0].pending:
             return False
-        return len(await client.list(name="after")) >= IDS and len(await client.list(name="files")) >= FILES
+        return len(await client.list(name="after")) >= distinct and len(await client.list(name="files")) >= FILES
 
     async with cluster.client() as client:
         await until(is_complete, 120)

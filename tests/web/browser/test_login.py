@@ -51,6 +51,7 @@ def session(page, url):
     return page.request.get(f"{url}/api/v1/session").json()
 
 
+@pytest.mark.release
 def test_a_user_without_a_role_is_turned_away(page, url):
     page.goto(url)
     log_in(page, "sam")
@@ -59,6 +60,7 @@ def test_a_user_without_a_role_is_turned_away(page, url):
     assert not session(page, url)["authenticated"]
 
 
+@pytest.mark.release
 def test_a_token_signs_in_until_it_is_revoked(page, cluster, url):
     secret = graft(cluster, "token", "create", "wall-screen")
     page.goto(url)
@@ -70,6 +72,7 @@ def test_a_token_signs_in_until_it_is_revoked(page, cluster, url):
     expect(page.get_by_role("heading", name="Sign in to Graft")).to_be_visible()
 
 
+@pytest.mark.release
 def test_a_user_switches_between_their_namespaces(page, cluster, url, tmp_path):
     (flow := tmp_path / "flow.toml").write_text("graft = 1\nname = 'f'\nnodes.a.run = 'echo crimson'")
     graft(cluster, "run", flow, "--id", "red-run", "--namespace", "red")
@@ -99,11 +102,11 @@ def test_a_session_survives_the_member_that_opened_it(page, cluster):
     cluster.kill(leader)
     first, second = (cluster.urls[name] for name in cluster.processes)
     until_sync(lambda: page.request.get(f"{first}/api/v1/runs").ok)
-    assert session(page, second)["roles"] == ["author"]
+    assert until_sync(lambda: session(page, second).get("roles")) == ["author"]
 
     cookies = page.context.cookies()
     page.goto(first)
     page.get_by_role("button", name="Sign out").click()
     expect(page.get_by_role("heading", name="Sign in to Graft")).to_be_visible()
     page.context.add_cookies(cookies)
-    until_sync(lambda: not session(page, second)["authenticated"])
+    until_sync(lambda: session(page, second).get("authenticated") is False)

@@ -11,7 +11,7 @@ from tests.web.browser.harness import Ui, check_accessibility
 from tests.web.browser.run_page import button, expect_status, node, region
 from tests.web.browser.samples import deploy, run_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 FLOW = """
 graft = 1

@@ -79,6 +79,7 @@ def test_overview_shows_what_needs_attention(ui, page):
     expect(names(page).first).to_have_text("fresh-failure")
 
 
+@pytest.mark.release
 def test_flow_list_leads_through_the_grid_to_a_step(ui, page):
     ui.open(page, "/flows")
     check_accessibility(page)
@@ -132,6 +133,7 @@ def test_resubmitting_after_a_lost_response_starts_one_run(ui, page):
     expect(page).to_have_url(f"{ui.url}/run/{run['run_id']}")
 
 
+@pytest.mark.release
 def test_schedule_actions(ui, page):
     ui.open(page, "/flows/sales-report/schedules")
     for action, status in (("Unpause", "Active"), ("Pause", "Paused")):
@@ -154,12 +156,14 @@ def test_schedule_actions(ui, page):
     wait_for_status(ui, page.url.rpartition("/")[2], "succeeded")
 
 
+@pytest.mark.release
 def test_triggers_show_their_events(ui, page):
     ui.open(page, "/flows/sync-invoices/triggers")
     expect(page.get_by_role("row", name="sales-monday")).to_contain_text("Started")
     check_accessibility(page)
 
 
+@pytest.mark.release
 def test_roll_back_and_read_each_version(ui, page):
     ui.open(page, "/flows/release/versions")
     expect(page.locator("ins").first).to_contain_text("routing")
@@ -175,6 +179,7 @@ def test_roll_back_and_read_each_version(ui, page):
     check_accessibility(page)
 
 
+@pytest.mark.release
 def test_a_removed_flow_keeps_its_runs(ui, page):
     ui.open(page, "/flows/train-ranker")
     click(page, "Remove flow")
@@ -185,6 +190,7 @@ def test_a_removed_flow_keeps_its_runs(ui, page):
     expect(names(page)).to_have_text(["ranker"])
 
 
+@pytest.mark.release
 def test_run_filters_and_pages_live_in_the_url(ui, page):
     ui.open(page, "/runs?limit=1")
     page.get_by_label("Flow", exact=True).select_option("sales-report")
@@ -226,6 +232,7 @@ def test_bulk_actions_affect_only_visible_runs_and_report_failures(ui, page):
     wait_for_status(ui, "bulk-1", "waiting")
 
 
+@pytest.mark.release
 def test_keyboard_and_theme(ui, page):
     ui.open(page, "/cluster")
     expect(page.get_by_role("row", name="gpu")).to_contain_text("2 / 2")
@@ -262,6 +269,7 @@ def test_shared_link_on_a_phone_is_read_only_and_shows_markup_as_text(ui, page):
     expect(page.get_by_role("alert")).to_contain_text("Not found")
 
 
+@pytest.mark.release
 def test_loading_error_and_disconnected_states(ui, page):
     held = []
     page.route("**/api/v1/flows", lambda route: held.append(route))
@@ -280,6 +288,7 @@ def test_loading_error_and_disconnected_states(ui, page):
     expect(page.get_by_text("Connection lost")).to_be_hidden()
 
 
+@pytest.mark.release
 def test_empty_cluster_from_sign_in_to_a_lost_quorum(tmp_path, page):
     with web_cluster(tmp_path) as cluster:
         page.goto(f"{cluster.urls['a']}/flows")

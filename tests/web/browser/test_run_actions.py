@@ -32,8 +32,8 @@ def in_thread(function, *arguments):
 
 
 @pytest.fixture(scope="module")
-def cluster(browser, tmp_path_factory):
-    with web_cluster(tmp_path_factory.mktemp("actions")) as cluster:
+def cluster(request, browser, tmp_path_factory):
+    with web_cluster(tmp_path_factory.mktemp("actions"), getattr(request, "param", "a")) as cluster:
         yield cluster
 
 
@@ -61,6 +61,7 @@ def sign_in(page, cluster, member):
     assert response.ok, response.text()
 
 
+@pytest.mark.release
 def test_pause_resume_and_cancel(open_run, page):
     open_run(
         "control",
@@ -116,6 +117,7 @@ def test_retry_and_rerun_do_what_their_previews_show(open_run, page, tmp_path):
     assert (tmp_path / "ran").read_text().split() == ["fetch", "build", "ship", "ship", "build", "ship"]
 
 
+@pytest.mark.release
 def test_an_uncertain_step_is_resolved_and_a_parked_one_retried(open_run, page, tmp_path):
     nodes = """
         charge = { run = "echo paid >> ran; kill -9 $$", effect = "once" }
@@ -170,6 +172,7 @@ def test_a_signal_is_validated_and_sent_once_despite_a_lost_response(open_run, p
     expect(region(page, "Output")).to_contain_text("4800")
 
 
+@pytest.mark.release
 def test_an_approval_form_works_on_a_phone(open_run, cluster, page):
     page.set_viewport_size(PHONE)
     open_run("phone", REVIEW)
@@ -234,6 +237,8 @@ def test_html_in_user_values_stays_text(open_run, page):
     expect_text(page.locator("mark"))
 
 
+@pytest.mark.release
+@pytest.mark.parametrize("cluster", ["abc"], indirect=True)
 def test_open_pages_survive_a_leader_kill(open_run, cluster, page):
     leader = in_thread(trio.run, cluster.leader)
     follower = next(name for name in cluster.names if name != leader)
@@ -256,9 +261,10 @@ def test_open_pages_survive_a_leader_kill(open_run, cluster, page):
         in_thread(trio.run, cluster.leader)
         button(other, "Approve").click()
         confirm(other, "Approve")
-        expect(node(other, "ship", "Succeeded")).to_be_visible()
+        expect(node(other, "review", "Succeeded")).to_be_visible()
     finally:
         cluster.start(leader)
+    expect(node(other, "ship", "Succeeded")).to_be_visible()  # it may have been placed on the killed member
     expect_status(page, "Succeeded")
     expect(page.locator(".log-text")).to_have_text(["built", "shipped"])
     expect(page.get_by_text("Connection lost")).to_have_count(0)

@@ -78,6 +78,7 @@ def test_the_step_panel_explains_a_failure_and_works_by_keyboard(ui, page):
     expect(region(page, "Step load")).to_be_visible()
 
 
+@pytest.mark.release
 def test_map_items_are_paged_searched_and_opened(ui, page):
     ui.open(page, "/run/monday/step/aggregate")
     items = page.get_by_role("tabpanel", name="Items").get_by_role("link")
@@ -99,6 +100,7 @@ def test_map_items_are_paged_searched_and_opened(ui, page):
     expect(node(page, "load", "Failed")).to_be_visible()
 
 
+@pytest.mark.release
 def test_the_timeline_explanation_and_details(ui, page):
     ui.open(page, "/run/monday/why")
     expect(region(page, "Critical path")).to_contain_text("load")
@@ -121,6 +123,7 @@ def test_the_timeline_explanation_and_details(ui, page):
     expect(region(page, "Step load")).to_be_visible()
 
 
+@pytest.mark.release
 def test_events_lead_to_earlier_states(ui, page):
     ui.open(page, "/run/monday/events")
     page.get_by_label("Kind of event").select_option("backing_off")
@@ -144,6 +147,7 @@ def test_events_lead_to_earlier_states(ui, page):
     expect(node(page, "load", "Failed")).to_be_visible()
 
 
+@pytest.mark.release
 def test_a_long_log_is_paged_searched_and_downloaded(ui, page):
     def batches(start, end):
         return [f"read orders batch {batch:04} (500 rows)" for batch in range(start, end)]
@@ -173,6 +177,7 @@ def test_a_long_log_is_paged_searched_and_downloaded(ui, page):
     assert download(page, "Download the log").count("orders batch") == 2600
 
 
+@pytest.mark.release
 def test_the_shared_link_offers_no_actions_and_reports_what_is_missing(ui, page):
     page.goto(f"{ui.shared_url}/run/monday/step/load")
     expect(region(page, "Traceback")).to_be_visible()
@@ -182,6 +187,7 @@ def test_the_shared_link_offers_no_actions_and_reports_what_is_missing(ui, page)
         expect(page.get_by_role("alert")).to_contain_text("Not found")
 
 
+@pytest.mark.release
 def test_an_interrupted_run_is_resumed(ui, page, project):
     (project / "nap.toml").write_text("graft = 1\nname = 'nap'\n[nodes.nap]\nsleep = '1h'")
     run_flow(project, "nap.toml", "--id", "nap", "--no-wait", code=3)
