@@ -442,4 +442,14 @@ class _Follower:
     async def _is_blocked(self) -> bool:
         """Confirm against the current state that the run is blocked, since events may lag."""
         view = await self._engine.get(self._run_id, brief=True)
-        return view.status not in FINAL and Board.of(view).is_idle(timers_count=self._wait)
+        if view.status in FINAL or (self._wait and _has_overdue_wait(view)):
+            return False
+        return Board.of(view).is_idle(timers_count=self._wait)
+
+
+def _has_overdue_wait(view: RunView) -> bool:
+    """Return whether a wait has timed out, although the engine has yet to record it."""
+    now = now_ms()
+    return not view.paused and any(
+        step.status == "waiting" and step.due_at is not None and step.due_at <= now for step in walk_steps(view.steps)
+    )

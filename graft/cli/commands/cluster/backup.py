@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -12,17 +13,20 @@ from graft import exit_codes
 from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
 from graft.cli.render.terminal import note, out_json
-from graft.errors import UsageError
+from graft.errors import Unreachable, UsageError
 from graft.maintenance.backup_encryption import is_encrypted_backup
 from graft.maintenance.backup_format import FileCounts, read_file_counts
 from graft.plan.quantities import render_size
 from graft.sdk.backups import back_up_offline, download_backup, open_backup_file
-from graft.sdk.data_directory import has_owner, require_data_directory
+from graft.sdk.data_directory import has_owner, owner_command, require_data_directory
 from graft.sdk.location import Location
 
 if TYPE_CHECKING:
     from graft.client import Client
     from graft.server.restore import RestoreResult
+
+DAEMON_SECONDS: Final = 30.0  # for a daemon without a socket to start up or shut down
+RETRY_SECONDS: Final = 0.05
 
 
 @click.command("backup")
@@ -42,15 +46,8 @@ def command(file: str, no_files: bool, as_json: bool, location: Location) -> Non
     if path.exists() and not path.is_file():
         raise UsageError(f"{file} is a pipe or a device", hint="name the file to write")
 
-    async def body(client: Client) -> int:
-        with open_backup_file(path) as target:
-            return await download_backup(client, target, note, with_files=not no_files)
-
     try:
-        if location.is_remote or has_owner(location.data):
-            size = call_cluster(location, body)
-        else:
-            size = back_up_offline(require_data_directory(location.data), path, with_files=not no_files)
+        size = _back_up(location, path, with_files=not no_files)
     except OSError as error:
         raise UsageError(f"{error.filename or file} cannot be written: {error.strerror or error}") from error
     if no_files and is_encrypted_backup(path):
@@ -63,6 +60,27 @@ def command(file: str, no_files: bool, as_json: bool, location: Location) -> Non
     note(f"wrote {file}: {render_size(size)}" + (f", with {files}" if tally.files else ""))
     if tally.missing:
         note(f"  {tally.missing} more could not be read: run `graft doctor` on the data directory to list them")
+
+
+def _back_up(location: Location, path: Path, *, with_files: bool) -> int:
+    """Write the backup and return its size. The owner of a data directory may exit at any time."""
+
+    async def body(client: Client) -> int:
+        with open_backup_file(path) as target:
+            return await download_backup(client, target, note, with_files=with_files)
+
+    if location.is_remote:
+        return call_cluster(location, body)
+    deadline = time.monotonic() + DAEMON_SECONDS
+    while has_owner(location.data):
+        try:
+            return call_cluster(location, body)
+        except Unreachable:
+            should_wait = "--detach" in owner_command(location.data) and time.monotonic() < deadline
+            if not should_wait and has_owner(location.data):
+                raise
+            time.sleep(RETRY_SECONDS)
+    return back_up_offline(require_data_directory(location.data), path, with_files=with_files)
 
 
 @click.command("restore")
