@@ -99,7 +99,7 @@ def year(schedule: DeclaredSchedule, after: int = BEGIN) -> list[int]:
     return list(takewhile(lambda moment: moment < END, scheduled_times(schedule, after)))
 
 
-@pytest.mark.parametrize("zone", ZONES)
+@pytest.mark.parametrize("zone", [ZONES[0], *(pytest.param(zone, marks=pytest.mark.slow) for zone in ZONES[1:])])
 @pytest.mark.parametrize("cron", CRONS)
 def test_year_matches_the_reference_calendar(cron: str, zone: str) -> None:
     found = year(DeclaredSchedule("f", cron, zone))

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 import tomli
-from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.config.syntax import MAX_NODES, ConfigSyntaxError, parse
+from tests.support.sweeps import sampled
 
 SAME = {
     "toml": 'node_id = "a"\n\n[transport]\nlisten_port = 7401\n[resources]\nslots = { run = 4 }\n',
@@ -131,7 +131,7 @@ def paths(tree: Any, path: tuple[str, ...] = ()) -> set[tuple[str, ...]]:
     return set()
 
 
-@given(TREES, st.sampled_from([None, 1]))
+@sampled(100, TREES, st.sampled_from([None, 1]))
 def test_every_key_of_any_json_has_a_line(tree: dict[str, Any], indent: int | None) -> None:
     text = json.dumps(tree, indent=indent)
     parsed = parse(text, "json")
@@ -146,7 +146,7 @@ WORDS = st.text("abc", min_size=1, max_size=3)
 TABLES = st.dictionaries(WORDS, st.dictionaries(WORDS, st.integers() | st.lists(st.integers(), max_size=3)), max_size=4)
 
 
-@given(TABLES)
+@sampled(100, TABLES)
 def test_every_key_of_any_toml_has_its_line(tables: dict[str, dict[str, Any]]) -> None:
     rows = []
     for name, table in tables.items():

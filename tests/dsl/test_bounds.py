@@ -9,6 +9,7 @@ from graft.errors import InvalidFlow
 from graft.plan.quantities import MAX_INT64, MIN_INT64
 from graft_dsl import Diagnostic, compile_text, format_text
 from graft_dsl.toml.document import MAX_ENTRIES
+from tests.support.sweeps import release_unless
 
 DIGITS = "9" * 4301  # one over Python's digit limit
 
@@ -121,7 +122,7 @@ MANY = {
 }
 
 
-@pytest.mark.parametrize("name", MANY)
+@pytest.mark.parametrize("name", release_unless(MANY, lambda name: name == "items"))
 def test_too_many_entries_are_rejected_early(name: str) -> None:
     (found,) = told(MANY[name]())
     assert (found.code, found.line) == ("GR005", 1)

@@ -14,6 +14,7 @@ import pytest
 from graft.errors import InvalidFlow
 from graft_dsl import Diagnostic, compile_text
 from graft_dsl.diagnostics import MAX_SHOWN, OVERFLOW_CODE
+from tests.support.sweeps import sizes
 
 B = "[nodes.b]\nvalue = 1\n"
 A = B + "[nodes.a]\nvalue = 1\n"
@@ -71,16 +72,18 @@ def calls(text: str) -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FILES)
-def test_work_is_linear_in_file_size(name: str) -> None:
+@sizes("unit", 125, 500)
+def test_work_is_linear_in_file_size(name: str, unit: int) -> None:
     made = FILES[name]
-    few, many, more = calls(made(500)), calls(made(2000)), calls(made(4000))
-    assert more - many <= 2000 * 1.2 * max((many - few) / 1500, 20)
+    few, many, more = calls(made(unit)), calls(made(4 * unit)), calls(made(8 * unit))
+    assert more - many <= 4 * unit * 1.2 * max((many - few) / (3 * unit), 20)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FILES)
-def test_at_most_a_hundred_are_reported(name: str) -> None:
-    assert len(told(FILES[name](3000))) <= MAX_SHOWN + 1
+@sizes("count", 300, 3000)
+def test_at_most_a_hundred_are_reported(name: str, count: int) -> None:
+    assert len(told(FILES[name](count))) <= MAX_SHOWN + 1
 
 
 def test_omitted_diagnostics_are_counted() -> None:

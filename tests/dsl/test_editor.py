@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from hypothesis import given
 from hypothesis import strategies as st
 
 from graft_dsl.compiler import FlowAnalysis, inspect_text
@@ -15,6 +14,7 @@ from graft_dsl.editor.cursor import find_cursor
 from graft_dsl.editor.fixes import find_fix
 from graft_dsl.editor.hover import definition, hover
 from graft_dsl.editor.references import MentionIndex, is_taken, rename_node
+from tests.support.sweeps import sampled
 
 FLOWS = [*Path("examples").glob("*/flow.toml"), *Path("tests/dsl/golden").glob("ok_*/flow.toml")]
 FLOW = """\
@@ -123,6 +123,7 @@ def test_completion_is_not_offered(more: str, label: str) -> None:
 
 
 @pytest.mark.parametrize("path", FLOWS, ids=str)
+@pytest.mark.slow
 def test_node_rename_round_trips(path: Path) -> None:
     text = path.read_text()
     known = inspect_text(text, filename=path.name, base=path.parent)
@@ -218,7 +219,7 @@ def fixed(known: FlowAnalysis, diagnostic: Diagnostic) -> str | None:
 TEXTS = [path.read_text() for path in FLOWS]
 
 
-@given(st.sampled_from([FLOW, *TEXTS]), st.data())
+@sampled(100, st.sampled_from([FLOW, *TEXTS]), st.data())
 def test_arbitrary_edits_do_not_crash_editor_features(text: str, data: st.DataObject) -> None:
     start = data.draw(st.integers(0, len(text)))
     end = data.draw(st.integers(start, min(len(text), start + 200)))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import tomli
-from hypothesis import example, given
+from hypothesis import example
 
 from graft.errors import InvalidFlow
 from graft.plan import encode
@@ -16,6 +16,7 @@ from graft_dsl import compile_file, compile_text, format_text
 from graft_dsl.toml.syntax import scan
 from tests.support.flow_documents import documents, flows
 from tests.support.python_flows import forget, signatures_of
+from tests.support.sweeps import sampled
 
 GOLDEN = Path(__file__).parent / "golden"
 VALID = sorted(path.parent for path in GOLDEN.glob("*/plan.json"))
@@ -44,7 +45,7 @@ def readable(text: str) -> bool:
 
 
 @pytest.mark.slow
-@given(documents())
+@sampled(100, documents())
 @example("a = [ # first\n 1, # one\n\n # own\n 2\n] # end\n")
 @example("\ufeffa=1\r\nb = '''\r\nx'''\r\n")
 @example("a = {\n b = 1, # c\n c = [{}, [\n]],\n}\n")
@@ -60,7 +61,7 @@ def test_formatting_changes_only_the_layout(text: str) -> None:
     assert "\n\n\n" not in once or '"""' in once or "'''" in once
 
 
-@given(flows())
+@sampled(100, flows())
 def test_formatting_preserves_the_plan(text: str) -> None:
     try:
         plan = compile_text(text).plan

@@ -9,7 +9,6 @@ import time
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import graft_dsl
@@ -20,6 +19,7 @@ from graft.sim.flow.invariants import planned_steps
 from graft_dsl import Diagnostic, compile_file, compile_text
 from tests.support.flow_documents import documents, flows
 from tests.support.signatures import fake_signatures
+from tests.support.sweeps import sampled
 
 
 def refused(text: str, **more: object) -> list[Diagnostic]:
@@ -53,21 +53,19 @@ def check_any(text: str) -> Plan | None:
 
 
 @pytest.mark.slow
-@settings(max_examples=300)
-@given(flows())
+@sampled(300, flows())
 def test_any_flow_yields_a_plan_or_located_diagnostics(text: str) -> None:
     check_any(text)
 
 
 @pytest.mark.slow
-@given(documents())
+@sampled(100, documents())
 def test_any_document_yields_a_plan_or_located_diagnostics(text: str) -> None:
     check_any(text)
 
 
 @pytest.mark.slow
-@settings(max_examples=300)
-@given(flows())
+@sampled(300, flows())
 def test_edges_of_a_plan_are_sorted_disjoint_and_acyclic(text: str) -> None:
     plan = check_any(text)
     for block in plan.blocks if plan else ():
@@ -91,8 +89,9 @@ GOLDEN = sorted((Path(__file__).parent / "golden").glob("*/flow.toml"))
 TOKENS = ['"', "'", "[", "]", "{", "}", "=", ".", ",", "\n", "${", '"""', "#", "\\", "nodes", "a", "out", "é"]
 
 
-@settings(max_examples=200)
-@given(st.sampled_from(GOLDEN), st.lists(st.tuples(st.integers(0, 3000), st.sampled_from(TOKENS), st.integers(0, 20))))
+@sampled(
+    200, st.sampled_from(GOLDEN), st.lists(st.tuples(st.integers(0, 3000), st.sampled_from(TOKENS), st.integers(0, 20)))
+)
 def test_mutated_golden_files_yield_a_plan_or_located_diagnostics(
     path: Path, damages: list[tuple[int, str, int]]
 ) -> None:
@@ -243,6 +242,7 @@ def test_a_hundred_thousand_keys_compile_in_seconds() -> None:
     assert time.process_time() - start < 20
 
 
+@pytest.mark.slow
 def test_excess_errors_are_counted_but_not_shown() -> None:
     text = "".join(f'[nodes.n{i}]\nneeds = ["m{i}"]\nrun = "x"\n' for i in range(5_000))
     with pytest.raises(InvalidFlow) as caught:
@@ -252,6 +252,7 @@ def test_excess_errors_are_counted_but_not_shown() -> None:
     assert caught.value.message.endswith("100 errors of many; run `graft explain GR201` for details")
 
 
+@pytest.mark.slow
 def test_long_cycle_with_dependents_is_reported_once() -> None:
     ring = "".join(f'[nodes.n{i}]\nneeds = ["n{(i + 1) % 3000}"]\nvalue = 1\n' for i in range(3_000))
     tail = "".join(f'[nodes.t{i}]\nneeds = ["{f"t{i - 1}" if i else "n0"}"]\nvalue = 1\n' for i in range(3_000))

@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 from attrs import frozen
-from hypothesis import given
 from hypothesis import strategies as st
 
 from fuzz.flows import generate_flow
@@ -20,6 +19,7 @@ from graft.plan import plan_hash
 from graft_dsl import compile_documents, compile_text, to_toml
 from graft_dsl.python.documents import write_documents
 from tests.support.python_flows import INSPECTION
+from tests.support.sweeps import sampled
 
 Names = dict[str, Any]  # Python handles for the param and the preceding steps
 
@@ -93,7 +93,7 @@ def hash_of(text: str) -> str:
 
 
 @pytest.mark.slow
-@given(st.data(), st.integers(1, 5))
+@sampled(100, st.data(), st.integers(1, 5))
 def test_toml_python_and_export_have_the_same_hash(data: st.DataObject, size: int) -> None:
     names = [f"n{number}" for number in range(size)]
     drawn = [data.draw(nodes(name, names[:number])) for number, name in enumerate(names)]
@@ -110,6 +110,6 @@ def test_toml_python_and_export_have_the_same_hash(data: st.DataObject, size: in
     assert hash_of(to_toml(documents["pair.toml"].table)) == written
 
 
-@given(st.binary(max_size=80).map(generate_flow))
+@sampled(100, st.binary(max_size=80).map(generate_flow))
 def test_reserialized_flow_keeps_its_hash(text: str) -> None:
     assert hash_of(to_toml(tomllib.loads(text))) == hash_of(text)

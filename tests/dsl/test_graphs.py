@@ -11,7 +11,6 @@ import xml.etree.ElementTree as ElementTree
 from itertools import pairwise
 
 import pytest
-from hypothesis import given, settings
 
 from graft.errors import InvalidFlow
 from graft.plan import Plan
@@ -20,6 +19,7 @@ from graft_dsl.graphs import FORMATS, graph_of
 from graft_dsl.graphs.layout import Drawing, lay_out
 from graft_dsl.graphs.svg import measure
 from tests.support.flow_documents import flows
+from tests.support.sweeps import sampled
 
 TEXT = """
 name = "demo"
@@ -167,8 +167,7 @@ def overlaps(drawing: Drawing) -> list[str]:
     return found
 
 
-@settings(max_examples=100)
-@given(flows())
+@sampled(100, flows())
 def test_layouts_have_no_overlaps_and_arrows_go_down(text: str) -> None:
     try:
         plan = compile_text(text).plan
@@ -180,6 +179,7 @@ def test_layouts_have_no_overlaps_and_arrows_go_down(text: str) -> None:
     ElementTree.fromstring(render_graph(plan, "svg"))
 
 
+@pytest.mark.slow
 def test_exponential_includes_are_truncated(tmp_path_factory: pytest.TempPathFactory) -> None:
     directory = tmp_path_factory.mktemp("flows")
     for level in range(15):

@@ -8,7 +8,6 @@ from textwrap import dedent
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from graft.config.syntax import parse
@@ -19,6 +18,7 @@ from graft_dsl.importers.crontab import import_crontab
 from graft_dsl.importers.github_actions import import_workflow
 from graft_dsl.importers.github_expressions import Untranslatable, translate_expression
 from graft_dsl.importers.github_operands import Operand
+from tests.support.sweeps import sampled
 
 WORKFLOW = """\
 name: CI
@@ -360,8 +360,7 @@ _JOBS = st.one_of(
 )
 
 
-@settings(max_examples=200)
-@given(st.lists(_JOBS, min_size=1, max_size=3))
+@sampled(200, st.lists(_JOBS, min_size=1, max_size=3))
 def test_generated_workflows_compile(jobs: list[dict[str, Any]]) -> None:
     chained = {f"j{n}": job | {"needs": [f"j{each}" for each in range(n)]} for n, job in enumerate(jobs)}
     compile_text(import_workflow({"jobs": chained}, "ci").text())

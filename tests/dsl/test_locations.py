@@ -6,12 +6,13 @@ from typing import Any
 
 import pytest
 import tomli
-from hypothesis import example, given
+from hypothesis import example
 
 from graft_dsl.toml.locations import Offset, TomlSource
 from graft_dsl.toml.path_index import PathIndex
 from graft_dsl.toml.syntax import string_offsets
 from tests.support.flow_documents import documents
+from tests.support.sweeps import sampled
 
 
 def paths(value: Any, path: tuple[Any, ...] = ()) -> set[tuple[Any, ...]]:
@@ -22,7 +23,7 @@ def paths(value: Any, path: tuple[Any, ...] = ()) -> set[tuple[Any, ...]]:
     return found
 
 
-@given(documents())
+@sampled(100, documents())
 @example('a.b = [{ c = [1, { "d e" = 2 }] }]\n[[x]]\ny = 1\n[[x]]\n[x.z]\nw = {}\n')
 def test_index_contains_exactly_the_document_paths(text: str) -> None:
     try:
@@ -35,7 +36,7 @@ def test_index_contains_exactly_the_document_paths(text: str) -> None:
     assert not index.duplicates
 
 
-@given(documents())
+@sampled(100, documents())
 def test_scalar_span_contains_its_source(text: str) -> None:
     try:
         document = tomli.loads(text)

@@ -32,6 +32,7 @@ from graft_dsl import compile_documents
 from graft_dsl.python.documents import write_documents
 from graft_dsl.python.references import Misuse
 from tests.support.python_flows import INSPECTION
+from tests.support.sweeps import sizes
 
 
 class Color(enum.Enum):
@@ -276,10 +277,11 @@ def differences(hint, seed, count):
 
 @pytest.mark.filterwarnings("ignore:Bitwise inversion:DeprecationWarning")  # `~True` in the oracle, since Python 3.12
 @pytest.mark.parametrize("hint", VALUES, ids=lambda hint: hint.__name__ if type(hint) is type else str(hint))
-def test_generated_expressions_agree_with_python(hint):
-    wrong, right = differences(hint, seed=1, count=80)
+@sizes("count", 32, 80)
+def test_generated_expressions_agree_with_python(hint, count):
+    wrong, right = differences(hint, seed=1, count=count)
     assert wrong == []
-    assert right >= 5, "nearly everything was rejected"
+    assert right >= count // 16, "nearly everything was rejected"
 
 
 DATES = [

@@ -13,7 +13,6 @@ from typing import Annotated, Any, Literal, TypedDict
 
 import pytest
 from attrs import frozen
-from hypothesis import given
 from hypothesis import strategies as st
 
 from graft import Param, expression, flow, fn, item, scope, shell, signal, sleep, state, task, template, value
@@ -24,6 +23,7 @@ from graft_dsl import Diagnostic, compile_documents, compile_file, to_toml
 from graft_dsl.python.documents import write_documents
 from graft_dsl.python.references import Misuse
 from tests.support.python_flows import INSPECTION, compile_python
+from tests.support.sweeps import sampled
 
 
 def document_of(plan: Callable[..., Any]) -> dict[str, Any]:
@@ -409,7 +409,9 @@ def result_of(compile: Callable[[], Any]) -> Any:
 
 
 @pytest.mark.slow
-@given(st.lists(st.tuples(st.sampled_from(sorted(STEPS)), st.integers(0, 9), DATA), min_size=1, max_size=6), DATA)
+@sampled(
+    100, st.lists(st.tuples(st.sampled_from(sorted(STEPS)), st.integers(0, 9), DATA), min_size=1, max_size=6), DATA
+)
 def test_export_preserves_the_hash_of_any_flow(steps: list[tuple[str, int, Any]], default: Any) -> None:
     @flow(version="1")
     def drawn(given: Any = default) -> Any:

@@ -10,7 +10,7 @@ from itertools import product
 from pathlib import Path
 
 import pytest
-from hypothesis import assume, given, settings
+from hypothesis import assume
 from hypothesis import strategies as st
 
 from graft.errors import InvalidFlow
@@ -20,6 +20,7 @@ from graft_dsl.compiler import _Compiler
 from graft_dsl.declarations import BlockDecl
 from graft_dsl.diagnostics import DiagnosticReport
 from graft_dsl.toml.locations import TomlSource
+from tests.support.sweeps import sampled
 
 DRAWN = (DEFAULT_JOIN, DEFAULT_JOIN, *JOINS)
 
@@ -87,8 +88,7 @@ def courses(block: BlockDecl) -> Iterator[Course]:
         yield course
 
 
-@settings(max_examples=150)
-@given(shapes())
+@sampled(150, shapes())
 def test_skippable_and_partial_are_exact(text: str) -> None:
     block, found = declared(text)
     assume(not any(each.severity == "error" for each in found))
@@ -103,8 +103,7 @@ def test_skippable_and_partial_are_exact(text: str) -> None:
             assert node.partial, node.name
 
 
-@settings(max_examples=150)
-@given(shapes(), st.data())
+@sampled(150, shapes(), st.data())
 def test_possibly_absent_value_requires_a_default(text: str, data: st.DataObject) -> None:
     count = text.count("[nodes.")
     reader = data.draw(st.integers(1, count - 1), label="reader")
@@ -118,8 +117,7 @@ def test_possibly_absent_value_requires_a_default(text: str, data: st.DataObject
         assert "GR123" in errors
 
 
-@settings(max_examples=150)
-@given(shapes())
+@sampled(150, shapes())
 def test_node_reported_as_unreachable_never_starts(text: str) -> None:
     block, found = declared(text)
     named = {each.message.split("`")[1] for each in found if each.code == "GR204"}

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from hypothesis import assume, given, settings
+from hypothesis import assume
 from hypothesis import strategies as st
 
 from graft.errors import ExpressionError
@@ -15,6 +15,7 @@ from graft.expressions import Budget, Tree, compile_tree, free_vars, render, wal
 from graft.plan.types import head, problems, required
 from graft_dsl.expressions import ExpressionScope, Parsed, check, parse_bare, parse_expression, parse_template
 from graft_dsl.expressions.scanner import is_simple, scan
+from tests.support.sweeps import sampled
 from tests.support.trees import NODES, TYPES, absent, as_json, environments, trees
 
 SCOPE = ExpressionScope(TYPES, {"gone.out"}, NODES)
@@ -26,8 +27,7 @@ def lookup_in(environment: dict[str, Any]) -> Any:
 
 
 @pytest.mark.slow
-@settings(max_examples=200)
-@given(trees())
+@sampled(200, trees())
 def test_render_and_parse_round_trip(tree: Tree) -> None:
     text = render(tree)
     parsed = parse_expression(text)
@@ -36,8 +36,7 @@ def test_render_and_parse_round_trip(tree: Tree) -> None:
     assert render(parsed.tree) == text
 
 
-@settings(max_examples=60)
-@given(trees(), st.text(st.sampled_from("a $}{'\n"), max_size=5), st.text(st.sampled_from('b $}{"'), max_size=5))
+@sampled(60, trees(), st.text(st.sampled_from("a $}{'\n"), max_size=5), st.text(st.sampled_from('b $}{"'), max_size=5))
 def test_template_embeds_the_expression_tree(tree: Tree, before: str, after: str) -> None:
     assume("${" not in before + "$" and "${" not in after and not before.endswith("$"))
     parsed = parse_template(f"{before}${{{render(tree)}}}{after}")
@@ -51,8 +50,7 @@ def test_template_embeds_the_expression_tree(tree: Tree, before: str, after: str
 
 
 @pytest.mark.slow
-@settings(max_examples=80)
-@given(trees(), environments())
+@sampled(80, trees(), environments())
 def test_evaluation_reads_only_free_variables(tree: Tree, environment: dict[str, Any]) -> None:
     parsed = parse_expression(render(tree))
     assert parsed.refs == free_vars(tree) == {each[1] for each in walk(tree) if each[0] == "var"}
@@ -69,8 +67,7 @@ def test_evaluation_reads_only_free_variables(tree: Tree, environment: dict[str,
 
 
 @pytest.mark.slow
-@settings(max_examples=300)
-@given(trees(), environments())
+@sampled(300, trees(), environments())
 def test_value_matches_the_inferred_type(tree: Tree, environment: dict[str, Any]) -> None:
     parsed = parse_expression(render(tree))
     checked = check(parsed, SCOPE)
@@ -83,8 +80,7 @@ def test_value_matches_the_inferred_type(tree: Tree, environment: dict[str, Any]
 
 
 @pytest.mark.slow
-@settings(max_examples=100)
-@given(trees(), environments(), st.integers(1, 400), st.integers(1, 4000))
+@sampled(100, trees(), environments(), st.integers(1, 400), st.integers(1, 4000))
 def test_an_evaluation_stays_within_its_budget(
     tree: Tree, environment: dict[str, Any], operations: int, size: int
 ) -> None:
@@ -97,8 +93,7 @@ def test_an_evaluation_stays_within_its_budget(
     assert len(json.dumps(value)) <= size + given_size
 
 
-@settings(max_examples=50)
-@given(trees(), environments())
+@sampled(50, trees(), environments())
 def test_evaluation_is_deterministic_and_pure(tree: Tree, environment: dict[str, Any]) -> None:
     before = as_json(environment)
     program = compile_tree(tree)
@@ -148,8 +143,7 @@ def hold_together(parsed: Parsed) -> None:
         assert repr(again.tree) == repr(parsed.tree), text
 
 
-@settings(max_examples=400)
-@given(hostile_texts)
+@sampled(400, hostile_texts)
 def test_arbitrary_input_never_raises(text: str) -> None:
     for parse in (parse_expression, parse_template, parse_bare):
         parsed = parse(text)
@@ -158,8 +152,7 @@ def test_arbitrary_input_never_raises(text: str) -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=150)
-@given(trees(), st.integers(0, 500), st.sampled_from("()[]{}'\".,:=+-* 1a_$\\\n"), st.booleans())
+@sampled(150, trees(), st.integers(0, 500), st.sampled_from("()[]{}'\".,:=+-* 1a_$\\\n"), st.booleans())
 def test_mutated_expression_never_raises(tree: Tree, at: int, mark: str, insert: bool) -> None:
     text = render(tree)
     at %= len(text)
@@ -170,8 +163,7 @@ def test_invalid_node_name_keeps_its_brackets() -> None:
     hold_together(parse_expression("nodes['b.ild-wheel'].out"))
 
 
-@settings(max_examples=60)
-@given(trees())
+@sampled(60, trees())
 def test_span_covers_its_subexpression(tree: Tree) -> None:
     parsed = parse_expression(render(tree))
     for each in walk(parsed.tree):
@@ -204,8 +196,7 @@ def test_optional_types_are_narrowed() -> None:
         assert head(required(checked.type)) in ("int", "list", "bool", "string"), (text, checked.type)
 
 
-@settings(max_examples=500)
-@given(st.lists(st.sampled_from([*"()[]{}'\"#\\\n f1,", "'a'", "''", "(a)", "[1]"]), max_size=8).map("".join))
+@sampled(500, st.lists(st.sampled_from([*"()[]{}'\"#\\\n f1,", "'a'", "''", "(a)", "[1]"]), max_size=8).map("".join))
 def test_fast_path_agrees_with_the_scanner(text: str) -> None:
     if is_simple(text, 0, len(text)):
         assert scan(text, 0, len(text)) == (len(text), [])

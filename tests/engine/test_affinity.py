@@ -20,6 +20,7 @@ from graft.sim.engine.world import EngineWorld
 from graft.sim.raft.bugbank.mutation import Bug, edit, planted
 from graft_dsl import compile_text
 from tests.support.engines import EngineHarness
+from tests.support.sweeps import sizes
 
 SAME, APART = "affinity = 'build'\n", "affinity.apart_from = ['build']\n"
 ZONES = "for_each = [1]\naffinity.spread = 'zones'\n"
@@ -289,14 +290,15 @@ def test_check_follows_the_rule_of_its_step():
     assert finish(harness) != built
 
 
-def test_generated_plans_keep_the_rules_under_faults():
+@sizes("seeds", 25, 100)
+def test_generated_plans_keep_the_rules_under_faults(seeds):
     checked = Counter()
-    for seed in range(100):
+    for seed in range(seeds):
         world = EngineWorld(draw_with_affinity(seed))
         run_world(world)
         check_replay(world)
         checked += world.affinity.checked
-    assert min(checked[kind] for kind in ("same_as", "apart_from", "spread")) >= 10
+    assert min(checked[kind] for kind in ("same_as", "apart_from", "spread")) >= seeds // 10
 
 
 @pytest.mark.parametrize(

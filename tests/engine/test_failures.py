@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any, Literal
 
 import pytest
-from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from graft.engine.records import Step
@@ -13,6 +12,7 @@ from graft.engine.scopes import FINALLY_MS
 from graft.plan import Block, Catch, ErrorRecord, ForEach, Node, Plan
 from graft.plan.actions import GroupAction
 from tests.support.engines import EngineHarness, flow, group, load, task
+from tests.support.sweeps import sampled
 
 DECLINED, BROKEN = ErrorRecord("http.402", "no money"), ErrorRecord("exit.1", "no")
 
@@ -123,13 +123,13 @@ def test_old_rules_include_caught_failures() -> None:
 
 
 @pytest.mark.slow
-@given(
+@sampled(
+    150,
     items=st.lists(st.lists(st.sampled_from([None, DECLINED, BROKEN]), max_size=20), min_size=1, max_size=5),
     tolerate=st.tuples(st.integers(0, 3), st.integers(0, 18)),
     patterns=st.sampled_from([("exit.1",), ("http.402",), ("exit.1", "http"), ("*",)]),
     data=st.data(),
 )
-@settings(max_examples=150, deadline=None)
 def test_nested_map_failures_match_model(
     items: list[list[ErrorRecord | None]], tolerate: tuple[int, int], patterns: tuple[str, ...], data: st.DataObject
 ) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from graft.engine import items, steps
@@ -15,6 +14,7 @@ from graft.sim.engine.trial import draw
 from graft.sim.engine.world import EngineWorld
 from tests.support.engines import EngineHarness, ForEach, flow, task
 from tests.support.recorded_logs import replay
+from tests.support.sweeps import sampled
 
 EACH = ForEach(("var", "params.items"))
 
@@ -74,8 +74,7 @@ def one_by_one(s: State, scope: Scope, ordinals: range) -> None:
         steps.become_ready(s, steps.create(s, scope, ordinal))
 
 
-@settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(seed=st.integers(0, 1 << 32))
+@sampled(100, seed=st.integers(0, 1 << 32))
 def test_item_fast_path_produces_same_state(seed: int) -> None:
     world = EngineWorld(draw(seed))
     world.check = False

@@ -14,6 +14,7 @@ from graft.engine.scheduler.fair_queue import AGING_INTERVAL, STARVATION_THRESHO
 from graft.plan import Block, Concurrency, DeclaredPool, Node, Plan, Retry, encode
 from graft.plan.actions import GroupAction
 from tests.support.engines import EngineHarness, ForEach, flow, group, task
+from tests.support.sweeps import sizes
 
 
 def driven_with(slots: int = 100, **offer: Any) -> EngineHarness:
@@ -242,10 +243,11 @@ def deploy(**options: Any) -> Plan:
     return named("deploy", task("a"), finals=(task("clean"),), concurrency=Concurrency(**options))
 
 
-def test_runs_with_same_key_are_serialized() -> None:
+@sizes("count", 100, 1000)
+def test_runs_with_same_key_are_serialized(count: int) -> None:
     driven = driven_with()
     driven.check = False
-    for i in range(1000):
+    for i in range(count):
         assert start(driven, deploy(), f"r{i}") is None
     assert driven.engine.state.runs[2].status == "queued"
     seen = []
@@ -254,7 +256,7 @@ def test_runs_with_same_key_are_serialized() -> None:
         (key,) = driven.attempts
         seen.append(key[0])
         driven.settle(key)
-    assert seen == [run for run in range(1, 1001) for _ in range(2)]
+    assert seen == [run for run in range(1, count + 1) for _ in range(2)]
     assert set(driven.ended.values()) == {"succeeded"}
 
 
@@ -395,7 +397,8 @@ def remove_ended(driven: EngineHarness) -> None:
 
 
 @pytest.mark.slow
-def test_nothing_leaks_over_thousands_of_random_runs_with_crashes() -> None:
+@sizes("runs", RUNS // 5, RUNS)
+def test_nothing_leaks_over_thousands_of_random_runs_with_crashes(runs: int) -> None:
     driven, dice = driven_with(6), Random(17)
     driven.check = False
     pools = (DeclaredPool("db", 2), DeclaredPool("api", 3, 100, 1000))
@@ -408,8 +411,8 @@ def test_nothing_leaks_over_thousands_of_random_runs_with_crashes() -> None:
     ]
     hashes = [driven.apply(RegisterPlan(encode(plan), **driven.stamp())).result for plan in plans]
     started = 0
-    while started < RUNS or driven.engine.state.live_runs():
-        if started < RUNS and len(driven.engine.state.live_runs()) < 20:
+    while started < runs or driven.engine.state.live_runs():
+        if started < runs and len(driven.engine.state.live_runs()) < 20:
             started += 1
             driven.apply(StartRun(f"r{started}", dice.choice(hashes), b"{}", **driven.stamp()))
         if driven.attempts:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.engine.commands import PauseRun, RegisterMember, UnpauseRun, needed_version
@@ -14,6 +14,7 @@ from graft.plan.amounts import CPU, MEMORY, ONE_CPU, parse_amount, render_amount
 from graft.sim.engine.runner import run_trial
 from graft.sim.engine.trial import draw
 from tests.support.engines import EngineHarness, flow, task
+from tests.support.sweeps import sampled
 
 GIB = 1 << 30
 SOON = 5
@@ -192,8 +193,7 @@ MOVES = (*["small", "large", "settle"] * 2, "settle", "cancel", "pause", "go_on"
 
 
 @pytest.mark.slow
-@settings(max_examples=25)
-@given(st.lists(st.tuples(st.sampled_from(MOVES), st.integers(0, 99)), min_size=20, max_size=80))
+@sampled(25, st.lists(st.tuples(st.sampled_from(MOVES), st.integers(0, 99)), min_size=20, max_size=80))
 def test_reservations_never_leak(moves: list[tuple[str, int]]) -> None:
     """Invariants hold after each operation, and every run eventually finishes."""
     driven = driven_on("a", "b")

@@ -11,6 +11,7 @@ from graft.engine.records import NONE
 from graft.plan import Block, Node, Retry
 from graft.plan.actions import FlowAction, GroupAction, SleepAction
 from tests.support.engines import EngineHarness, flow, group, task
+from tests.support.sweeps import sampled
 
 
 def begun() -> EngineHarness:
@@ -19,11 +20,12 @@ def begun() -> EngineHarness:
     return driven
 
 
-@given(
+@sampled(
+    100,
     st.lists(
         st.tuples(st.sampled_from(["pause", "since", "unpause", "clock"]), st.integers(0, 10_000)),
         max_size=12,
-    )
+    ),
 )
 def test_pauses_are_recorded_in_wall_clock_time(moves: list[tuple[str, int]]) -> None:
     driven = begun()

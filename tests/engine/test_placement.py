@@ -13,6 +13,7 @@ from graft.engine.scheduler.queue import ReadyQueue
 from graft.engine.scheduler.slot_ledger import TOTAL, SlotLedger
 from tests.support.engines import EngineHarness, flow, task
 from tests.support.images import image
+from tests.support.sweeps import sampled
 
 LINES = ("http", "run")
 MEMBERS = ("a", "b", "c", "d")
@@ -49,7 +50,8 @@ def test_queue_is_ordered_by_position(moves: list[tuple[str, str, int]]) -> None
         assert len(queue) == len(list(queue))
 
 
-@given(
+@sampled(
+    100,
     st.lists(
         st.tuples(
             st.sampled_from(["open", "close", "take", "release", "quotas"]),
@@ -57,7 +59,7 @@ def test_queue_is_ordered_by_position(moves: list[tuple[str, str, int]]) -> None
             st.sampled_from(LINES),
             st.integers(0, 3),
         )
-    )
+    ),
 )
 def test_cluster_usage_is_sum_of_member_usage(moves: list[tuple[str, str, str, int]]) -> None:
     ledger = SlotLedger()
@@ -109,8 +111,12 @@ lines = st.builds(
 )
 
 
-@given(
-    found=st.lists(members, max_size=4, unique_by=lambda m: m.id), line=lines, least=st.integers(0, 1), data=st.data()
+@sampled(
+    100,
+    found=st.lists(members, max_size=4, unique_by=lambda m: m.id),
+    line=lines,
+    least=st.integers(0, 1),
+    data=st.data(),
 )
 def test_eligibility_matches_model_in_any_member_order(
     found: list[Member], line: Requirements, least: int, data: st.DataObject

@@ -34,6 +34,7 @@ from graft.plan.actions import FlowAction, GroupAction, PythonAction, RunAction,
 from graft.plan.joins import JOINS, RULES
 from graft.statuses import FINAL, NO_ANSWER
 from tests.support.engines import EngineHarness, load, load_and_apply, store
+from tests.support.sweeps import run_short_sample, sampled
 
 SETTLED = ("succeeded", "succeeded", "failed", "skipped", "timed_out", "cancelled")
 ERRORS = ("exit.1", "http.402", "timeout")
@@ -516,7 +517,12 @@ def _records(stored: dict[tuple[str, bytes], bytes]) -> list[Any]:
 
 
 Random.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None, report_multiple_bugs=False)
-TestRandom = pytest.mark.slow(Random.TestCase)
+TestRandom = pytest.mark.release(Random.TestCase)
+
+
+@pytest.mark.slow
+def test_short_sample() -> None:
+    run_short_sample(Random)
 
 
 # Model: step statuses in a flat flow with contained failures, derived from the language rules
@@ -553,7 +559,7 @@ def model(plan: Plan, outcomes: dict[str, str]) -> dict[str, str]:
     return statuses
 
 
-@given(case=flat(), data=st.data())
+@sampled(100, case=flat(), data=st.data())
 def test_step_statuses_match_model(case: tuple[Plan, dict[str, str]], data: st.DataObject) -> None:
     plan, outcomes = case
     driven = EngineHarness(slots=(("*", data.draw(st.integers(1, 3))),))

@@ -17,6 +17,7 @@ from graft.sim.engine.runner import check_replay, run_world
 from graft.sim.engine.trial import draw
 from tests.engine.test_affinity import plan
 from tests.support.engines import EngineHarness, ForEach, GroupAction, flow, group, task
+from tests.support.sweeps import sizes
 
 ITEMS = ForEach(("const", None))
 IN_US = (("at", "us"),)
@@ -148,9 +149,10 @@ def sweep(seeds, draw_trial=draw):
         check_replay(world)
 
 
-def test_generated_plans_satisfy_the_invariants():
-    sweep(range(40))
-    sweep(range(20), draw_with_affinity)
+@sizes("seeds", 10, 40)
+def test_generated_plans_satisfy_the_invariants(seeds):
+    sweep(range(seeds))
+    sweep(range(seeds // 2), draw_with_affinity)
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,7 @@ from graft.engine.records import NONE, Run, decode_record
 from graft.plan import DeclaredPool, ErrorRecord
 from tests.engine.test_properties import Random
 from tests.support.engines import EngineHarness, check_stored, flow, load, load_and_apply, store, task
+from tests.support.sweeps import run_short_sample
 
 Rows = dict[tuple[str, bytes], bytes]
 
@@ -98,7 +99,11 @@ def without_pause(value: bytes, before: bytes) -> Run:
 
 
 Failing.TestCase.settings = settings(max_examples=15, stateful_step_count=30, deadline=None, report_multiple_bugs=False)
-TestFailing = Failing.TestCase
+TestFailing = pytest.mark.release(Failing.TestCase)
+
+
+def test_short_sample() -> None:
+    run_short_sample(Failing)
 
 
 def test_failed_sweep_leaves_hash_unchanged() -> None:

@@ -16,6 +16,7 @@ from graft.engine.commands import TimersDue, decode_command
 from graft.engine.engine import TICK_MS
 from graft.plan import Retry
 from tests.support.engines import EngineHarness, flow, load, load_and_apply, store, task
+from tests.support.sweeps import sampled
 
 
 class Leader:
@@ -47,7 +48,8 @@ class Leader:
         return self.clock - self.origin
 
 
-@given(
+@sampled(
+    100,
     terms=st.lists(st.tuples(st.integers(0, 10**9), st.integers(0, 4 * TICK_MS), st.booleans()), max_size=8),
     backoff=st.integers(1, 6 * TICK_MS),
 )

@@ -9,10 +9,11 @@ import warnings
 from typing import Any
 
 import pytest
-from hypothesis import assume, given, settings
+from hypothesis import assume
 
 from graft.errors import BudgetExceeded, ExpressionError
 from graft.expressions import Tree, compile_tree, render, walk
+from tests.support.sweeps import sampled
 from tests.support.trees import as_json, environments, trees
 
 OURS = frozenset({"str", "json", "hash", "default", "column", "count", "join", "dict", "format", "fmt"})
@@ -64,8 +65,7 @@ def python_names(environment: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-@settings(max_examples=200)
-@given(trees(), environments())
+@sampled(200, trees(), environments())
 def test_results_match_python(tree: Tree, environment: dict[str, Any]) -> None:
     used = {each[1] if each[0] == "call" else each[0] for each in walk(tree)}
     reads = {each[1] for each in walk(tree) if each[0] == "var"}

@@ -22,12 +22,12 @@ from graft.expressions import render
 from graft.plan import encode
 from graft_dsl import compile_text, to_toml
 from tests.support.plan_strategies import plans, types
+from tests.support.sweeps import release_unless, sampled, sizes
 from tests.support.trees import trees
 
 
 @pytest.mark.parametrize("name", TARGETS)
-@settings(max_examples=60)
-@given(data=st.binary(max_size=60) | st.text(st.sampled_from("[]{}()ab.'\"f$:,0 +"), max_size=30).map(str.encode))
+@sampled(60, data=st.binary(max_size=60) | st.text(st.sampled_from("[]{}()ab.'\"f$:,0 +"), max_size=30).map(str.encode))
 def test_random_bytes(name: str, data: bytes) -> None:
     TARGETS[name](data)
 
@@ -38,8 +38,7 @@ def test_every_target_has_seeds_and_a_docstring() -> None:
 
 
 @pytest.mark.parametrize("name", TARGETS)
-@settings(max_examples=15)
-@given(data=st.data())
+@sampled(15, data=st.data())
 def test_seeds_and_damaged_seeds(name: str, data: st.DataObject) -> None:
     seed = data.draw(st.sampled_from(list(SEEDS[name]())))
     TARGETS[name](seed)
@@ -48,10 +47,11 @@ def test_seeds_and_damaged_seeds(name: str, data: st.DataObject) -> None:
 
 
 @pytest.mark.parametrize("name", MUTATORS)
-def test_structurally_mutated_seeds(name: str) -> None:
+@sizes("count", 60, 300)
+def test_structurally_mutated_seeds(name: str, count: int) -> None:
     dice, seeds = Random(0), list(SEEDS[name]())
-    changed = {mutate_input(name, dice.choice(seeds), dice) for _ in range(300)} - {None, *seeds}
-    assert len(changed) > 30
+    changed = {mutate_input(name, dice.choice(seeds), dice) for _ in range(count)} - {None, *seeds}
+    assert len(changed) > count // 10
     for data in filter(None, changed):
         TARGETS[name](data)
 
@@ -68,16 +68,14 @@ def test_stats_are_parsed_from_the_log() -> None:
     assert format_stats(log + "stat::number_of_executed_units: 5000\n") == "5,000 | 1,200 | 9"
 
 
-@settings(max_examples=40)
-@given(trees())
+@sampled(40, trees())
 def test_expressions_and_templates(tree: object) -> None:
     text = render(tree)  # type: ignore[arg-type]
     TARGETS["expression"](text.encode())
     TARGETS["template"](f"a ${{{text}}} b".encode())
 
 
-@settings(max_examples=20)
-@given(plans(max_blocks=2), st.integers(0, 2000), st.sampled_from([b"", b"0", b"]", b"null,"]))
+@sampled(20, plans(max_blocks=2), st.integers(0, 2000), st.sampled_from([b"", b"0", b"]", b"null,"]))
 def test_plans_and_damaged_plans(plan: object, at: int, mark: bytes) -> None:
     data = encode(plan)  # type: ignore[arg-type]
     TARGETS["plan"](data)
@@ -101,7 +99,11 @@ def test_compiled_plans_pass_untrusted_decoding() -> None:
             decode_untrusted_plan(encode(compile_text(text).plan))
 
 
-@pytest.mark.parametrize("file", sorted(TESTS.glob("dsl/golden/ok_*/flow.toml")), ids=lambda file: file.parent.name)
+@pytest.mark.parametrize(
+    "file",
+    release_unless(sorted(TESTS.glob("dsl/golden/ok_*/flow.toml")), lambda file: file.parent.name != "ok_both_forms"),
+    ids=lambda file: file.parent.name,
+)
 def test_missing_or_mistyped_key_never_crashes_the_compiler(file: Path) -> None:
     """Later passes must tolerate input that an earlier pass reported as invalid."""
     document = tomli.loads(file.read_text())

@@ -7,6 +7,7 @@ ValueErrors; a narrower handler misses one of the two.
 from __future__ import annotations
 
 import ast
+import re
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -15,7 +16,10 @@ TOO_NARROW = {"DecodeError", "MsgspecError", "EncodeError"}
 
 def caught(file: Path) -> list[str]:
     """Return the location and name of every msgspec exception caught in `file`."""
-    handlers = (each for each in ast.walk(ast.parse(file.read_text())) if isinstance(each, ast.ExceptHandler))
+    text = file.read_text()
+    if not re.search(r"msgspec\.\w*Error", text):  # parsing every file takes seconds
+        return []
+    handlers = (each for each in ast.walk(ast.parse(text)) if isinstance(each, ast.ExceptHandler))
     named = [(handler.lineno, each) for handler in handlers if handler.type for each in ast.walk(handler.type)]
     return [
         f"{file.relative_to(ROOT)}:{line}: {each.attr}"

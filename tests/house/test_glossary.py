@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from tests.house.rules import ROOT, Tree
+from tests.house.rules import FOREIGN, PACKAGES, ROOT
 
 PAGE = (ROOT / "docs" / "internals" / "glossary.md").read_text()
 ROWS = [line.strip("| ").split(" | ") for line in PAGE.splitlines() if re.match(r"\| (?!Term|---)", line)]
@@ -18,7 +18,9 @@ def test_terms_are_unique() -> None:
 
 
 def test_referenced_classes_and_modules_exist() -> None:
-    classes = {each.name for _, each in Tree(ROOT, code=("graft", "dsl/graft_dsl")).classes()}
+    files = [file for package in PACKAGES for file in (ROOT / package).rglob("*.py")]
+    sources = (file.read_text() for file in files if not file.relative_to(ROOT).as_posix().startswith(FOREIGN))
+    classes = {name for source in sources for name in re.findall(r"^class (\w+)", source, re.MULTILINE)}
     named = {name for row in ROWS for name in re.findall(r"`([^`]+)`", row[2])}
     assert [name for name in sorted(named - classes) if not is_module(name)] == []
 

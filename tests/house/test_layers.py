@@ -68,6 +68,15 @@ def test_repository_satisfies_every_contract(tree: Path) -> None:
     assert f"Contracts: {len(CONTRACTS)} kept, 0 broken." in output
 
 
+def test_planted_violations_break_every_contract(tree: Path) -> None:
+    for file, line, _ in BREACHES:
+        with (tree / file).open("a") as source:
+            print(line, file=source)
+    _, output = lint(tree)
+    assert f"Contracts: 0 kept, {len(CONTRACTS)} broken." in output
+
+
+@pytest.mark.release
 @pytest.mark.parametrize(("file", "line", "contract"), BREACHES, ids=[f"{f} {line}" for f, line, _ in BREACHES])
 def test_planted_violation_breaks_its_contract(tree: Path, file: str, line: str, contract: str) -> None:
     path = tree / file

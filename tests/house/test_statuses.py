@@ -44,8 +44,9 @@ def test_expression_enums_match_the_statuses() -> None:
 
 def test_every_rejection_reason_is_registered() -> None:
     given = set(transport.REASONS)
-    for file in GRAFT.rglob("*.py"):
-        for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+    sources = (file.read_text(encoding="utf-8") for file in GRAFT.rglob("*.py"))
+    for source in (source for source in sources if "Rejected(" in source):  # parsing every file takes seconds
+        for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "Rejected":
                 reasons = [each.value for each in node.keywords if each.arg == "reason"]
                 given |= {

@@ -9,20 +9,19 @@ import sys
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from graft.errors import PlanError, PlanFormatUnknown
 from graft.plan import FORMAT, Block, Node, Plan, decode, encode, plan_hash
 from graft.plan.actions import ValueAction
 from tests.support.plan_strategies import plans
+from tests.support.sweeps import sampled
 
 PLAN = Plan("hello", (Block("flow", "hello", (Node("a", ValueAction(("const", 1))),)),))
 
 
 @pytest.mark.slow
-@settings(max_examples=60)
-@given(plans())
+@sampled(60, plans())
 def test_plan_round_trips(plan: Plan) -> None:
     data = encode(plan)
     again = decode(data)
@@ -33,8 +32,7 @@ def test_plan_round_trips(plan: Plan) -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=40)
-@given(plans())
+@sampled(40, plans())
 def test_the_bytes_are_canonical_json(plan: Plan) -> None:
     data = encode(plan)
     document = json.loads(data)
@@ -45,6 +43,7 @@ def test_the_bytes_are_canonical_json(plan: Plan) -> None:
     assert b'": ' not in data.replace(b'\\": ', b"") or '": ' in repr(plan)
 
 
+@pytest.mark.slow
 def test_hash_is_stable_across_processes() -> None:
     code = (
         "from tests.plan.test_codec import PLAN; from graft.plan import plan_hash; import sys;"
@@ -108,8 +107,7 @@ def _places(value: Any, path: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
 
 
 @pytest.mark.slow
-@settings(max_examples=150)
-@given(plans(max_blocks=2), st.data())
+@sampled(150, plans(max_blocks=2), st.data())
 def test_mutated_document_is_rejected_or_round_trips(plan: Plan, data: st.DataObject) -> None:
     document = json.loads(encode(plan))
     *path, last = data.draw(st.sampled_from([place for place in _places(document) if place]))

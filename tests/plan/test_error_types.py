@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 
 import pytest
-from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.engine.retries import find_catch, is_retryable
@@ -20,6 +19,7 @@ from graft.plan.error_types import (
     matches,
     signal_name,
 )
+from tests.support.sweeps import sampled
 
 OWN = ("out_of_stock", "shop.out-of-stock", "a.b.c")
 GIVEN: dict[str, list[str]] = {
@@ -84,7 +84,7 @@ def test_unmatchable_pattern_is_rejected(written: str) -> None:
         canonical_pattern(written)
 
 
-@given(st.one_of(st.from_regex(r"[a-z]{1,8}(\.[A-Za-z0-9*+_]{0,6})?", fullmatch=True), st.text(max_size=12)))
+@sampled(100, st.one_of(st.from_regex(r"[a-z]{1,8}(\.[A-Za-z0-9*+_]{0,6})?", fullmatch=True), st.text(max_size=12)))
 def test_accepted_pattern_matches_some_type(written: str) -> None:
     """The type must be one that a worker or a `fail` node can produce."""
     try:

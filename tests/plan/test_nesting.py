@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.plan.nesting import nests_deeper
+from tests.support.sweeps import sampled
 
 TEXT = st.text(alphabet=st.sampled_from('[]{}"\\,:ab\n é'))
 VALUES = st.recursive(
@@ -24,7 +25,7 @@ def depth(value: Any) -> int:
     return 1 + max(map(depth, value), default=0) if isinstance(value, list) else 0
 
 
-@given(VALUES, st.booleans(), st.sampled_from([None, 2]))
+@sampled(100, VALUES, st.booleans(), st.sampled_from([None, 2]))
 def test_depth_matches_the_decoded_value(value: Any, ascii: bool, indent: int | None) -> None:
     data = json.dumps(value, ensure_ascii=ascii, indent=indent).encode()
     deepest = depth(value)

@@ -7,7 +7,7 @@ from datetime import date, datetime, time, timedelta, timezone
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.plan.types import (
@@ -26,6 +26,7 @@ from graft.plan.types import (
     read_json,
     render_type,
 )
+from tests.support.sweeps import sampled
 from tests.support.trees import json_values, short_texts, values_of
 
 scalars = st.sampled_from(["string", "int", "float", "bool", "date", "datetime", "duration", "bytes", "none"])
@@ -52,13 +53,12 @@ types: st.SearchStrategy[Type] = st.recursive(
 )
 
 
-@given(types)
+@sampled(100, types)
 def test_render_and_parse_round_trip(type_: Type) -> None:
     assert repr(parse_type(render_type(type_))) == repr(type_)
 
 
-@settings(max_examples=200)
-@given(st.data(), types)
+@sampled(200, st.data(), types)
 def test_a_value_of_a_type_has_no_problems(data: st.DataObject, type_: Type) -> None:
     value = data.draw(values_of(type_))
     assert problems(type_, value) == []
@@ -66,8 +66,7 @@ def test_a_value_of_a_type_has_no_problems(data: st.DataObject, type_: Type) -> 
 
 
 @pytest.mark.slow
-@settings(max_examples=300)
-@given(st.data(), types, types)
+@sampled(300, st.data(), types, types)
 def test_assignability_is_sound(data: st.DataObject, source: Type, target: Type) -> None:
     """Excludes types that are checked at run time: `any`, `record`, unions and dates."""
     value = data.draw(values_of(source))
@@ -85,8 +84,7 @@ def test_a_type_is_assignable_to_itself_and_to_any(type_: Type) -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=300)
-@given(st.data(), types, types)
+@sampled(300, st.data(), types, types)
 def test_join_accepts_values_of_both_types(data: st.DataObject, left: Type, right: Type) -> None:
     joined = join(left, right)
     for side in (left, right):
@@ -153,6 +151,7 @@ def test_a_wrong_type_is_reported(value: Any, message: str) -> None:
         parse_type(value)
 
 
+@pytest.mark.slow
 def test_an_enum_may_have_very_many_values() -> None:
     """For example, all time zones. Comparing two enums must take linear time."""
     zones = tuple(f"zone {number}" for number in range(100_000))
@@ -390,7 +389,7 @@ def test_enums_distinguish_numbers_from_bools() -> None:
     assert repr(join(("list", ones), ("list", trues))) == repr(("list", ("enum", (0, 1, False, True))))
 
 
-@given(st.data(), st.lists(types, min_size=1, max_size=3))
+@sampled(100, st.data(), st.lists(types, min_size=1, max_size=3))
 def test_union_accepts_exactly_the_values_of_its_members(data: st.DataObject, members: list[Type]) -> None:
     value = data.draw(st.one_of(json_values, *map(values_of, members)))
     assert bool(problems(one_of(members), value)) == all(problems(each, value) for each in members)

@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.raft.chaos import walk
+from tests.support.sweeps import release_unless
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("block", range(10))
+@pytest.mark.parametrize("block", release_unless(range(10), lambda block: block < 2))
 def test_random_walks_preserve_invariants_and_recover(block: int) -> None:
     for seed in range(20 * block, 20 * block + 20):
         walk(seed)

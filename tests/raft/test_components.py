@@ -20,6 +20,7 @@ from graft.raft.roles import TRANSITIONS as ROLES
 from graft.raft.trace import FORMATTERS
 from tests.raft.cluster import Cluster, dice, founding
 from tests.raft.timing import quick
+from tests.support.sweeps import sampled
 
 IDS = ("a", "b", "c", "d", "e", "f", "g")
 groups = st.lists(st.sampled_from(IDS), min_size=1, unique=True).map(tuple)
@@ -84,7 +85,7 @@ wishes = st.lists(
 )
 
 
-@given(st.lists(wishes, max_size=6), st.sets(st.sampled_from(IDS)))
+@sampled(100, st.lists(wishes, max_size=6), st.sets(st.sampled_from(IDS)))
 def test_quorums_of_consecutive_configurations_intersect(
     wishes: list[list[MembershipChange]], caught_up: set[str]
 ) -> None:
@@ -168,7 +169,7 @@ def test_illegal_progress_transition_raises() -> None:
         p.transition("installed", 0.0)
 
 
-@given(st.lists(st.tuples(st.integers(1, 3), st.integers(0, 100)), max_size=12), st.data())
+@sampled(100, st.lists(st.tuples(st.integers(1, 3), st.integers(0, 100)), max_size=12), st.data())
 def test_inflight_window_tracks_unacknowledged_messages(sends: list[tuple[int, int]], data: st.DataObject) -> None:
     p = Progress("b", 1, 0.0)
     p.transition("accepted", 0.0)

@@ -16,6 +16,7 @@ from graft.raft import events as ev
 from graft.raft import messages as ms
 from tests.raft.cluster import Cluster
 from tests.raft.timing import quick
+from tests.support.sweeps import sizes
 
 
 def sent(c: Cluster, kind: type) -> list[ms.Message]:
@@ -244,9 +245,10 @@ def has_learned(c: Cluster, id: str) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("removed", ["e", "a", "de", "ae"])
-def test_removed_server_learns_of_its_removal(removed: str) -> None:
+@sizes("seeds", 15, 60)
+def test_removed_server_learns_of_its_removal(removed: str, seeds: int) -> None:
     """4.2.3: a removed server learns of its removal under any message order, even if the leader is removed too."""
-    for seed in range(60):
+    for seed in range(seeds):
         c = leading("a", "b", "c", "d", "e")
         change(c, *(ev.MembershipChange("remove", id) for id in removed))
         shuffle(c, Random(seed), 2.0)

@@ -6,6 +6,7 @@ from graft.errors import UsageError
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.full.tier import TrioTier
 from graft_dsl import compile_text
+from tests.support.sweeps import sizes
 
 TASKS = """
 import asyncio, contextlib, anyio
@@ -40,11 +41,13 @@ def simulator(tmp_path, function, keys=""):
     return FlowSimulator.of(compiled.plan, compiled.simulation, TrioTier)
 
 
-def test_map_items_share_a_semaphore_repeatably(tmp_path):
+@sizes("seeds", 1, 4)
+def test_map_items_share_a_semaphore_repeatably(tmp_path, seeds):
     sim = simulator(tmp_path, "sleeps", "for_each = [1, 2, 3]\nretry = {}")
     assert sim.baseline.status == "succeeded"
     assert sim.baseline.story[-1].at_us // 3_600_000_000 == 3
-    assert [sim.run_seed(seed).trace_hash for seed in range(4)] == [sim.run_seed(seed).trace_hash for seed in range(4)]
+    first, second = ([sim.run_seed(seed).trace_hash for seed in range(seeds)] for _ in range(2))
+    assert first == second
 
 
 def test_a_timeout_cancels_the_task(tmp_path):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import cache
 from typing import Any
 
-from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from graft.engine import Applied
@@ -16,6 +15,7 @@ from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowTrial, FlowWorld
 from graft.sim.tiers import CORE, FULL, make_tier
 from graft_dsl import compile_text
+from tests.support.sweeps import sampled
 
 FLOW = """
 graft = 1
@@ -78,8 +78,7 @@ def committed(tier: str, trial: FlowTrial) -> tuple[str, Any, dict[tuple[int, ..
     return result.status, result.outputs, results
 
 
-@settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-@given(st.integers(0, 2**32))
+@sampled(15, st.integers(0, 2**32))
 def test_both_tiers_commit_the_same_results(seed: int) -> None:
     """A failing run stops its other steps at varying times, so only the common results are compared."""
     core = simulator(CORE)

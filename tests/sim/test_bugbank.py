@@ -18,6 +18,7 @@ from graft.sim.raft.bugbank import BUGS, BY_NAME, KINDS, Bug, Edit, StaleEdit, h
 from graft.sim.raft.bugbank.mutation import resolve_target
 from graft.sim.raft.phases import run
 from graft.sim.raft.sweep import BugSearch
+from tests.support.sweeps import release_unless
 
 LIMIT = 2_000
 RARE = ("3", "6", "9", "13", "14", "16", "16r", "18", "18m")
@@ -28,6 +29,7 @@ SAMPLE = (
 )
 """A few quickly found bugs of each kind."""
 OFTEN = [bug for bug in shipped.BUGS if bug.name not in RARE] + [BY_NAME[name] for name in SAMPLE]
+LONG_SEARCHES = ("8", "15", "17", "19", "budget15", "gap7", "version1", "retain1")
 
 
 def test_bank_has_all_twenty_shipped_bugs() -> None:
@@ -58,7 +60,9 @@ def global_names(code: CodeType) -> Iterator[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bug", OFTEN, ids=lambda bug: f"{bug.name}-{bug.title}")
+@pytest.mark.parametrize(
+    "bug", release_unless(OFTEN, lambda bug: bug.name not in LONG_SEARCHES), ids=lambda bug: f"{bug.name}-{bug.title}"
+)
 def test_counterexample_fails_only_with_the_bug(bug: Bug) -> None:
     failure = hunt(bug, 0, LIMIT)
     assert failure is not None, "not found"

@@ -18,9 +18,10 @@ from graft.sim.engine.shrinking import shrink_trial
 from graft.sim.engine.trial import KINDS, Trial, draw, loads
 from graft.sim.engine.world import EngineWorld
 from graft.sim.raft.bugbank.mutation import Bug, planted
+from tests.support.sweeps import release_unless
 
 
-@pytest.mark.parametrize("first", range(0, 100, 25))
+@pytest.mark.parametrize("first", release_unless(range(0, 100, 25), lambda first: first == 0))
 def test_all_invariants_hold(first: int) -> None:
     for seed in range(first, first + 25):
         verdict = run_trial(draw(seed))
@@ -61,7 +62,9 @@ QUICK = [bug for bug in BUGS if bug.name in ("21", "23", "25", "26", "27", "30")
 """The others take longer: `python -m graft.sim --engine --bugs`."""
 
 
-@pytest.mark.parametrize("bug", QUICK, ids=lambda bug: bug.name)
+@pytest.mark.parametrize(
+    "bug", release_unless(QUICK, lambda bug: bug.name not in ("25", "27")), ids=lambda bug: bug.name
+)
 def test_a_planted_bug_of_the_engine_is_found(bug: Bug) -> None:
     seeds, _ = find_bug(bug, 1_000_000, 100)
     assert seeds

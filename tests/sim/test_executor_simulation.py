@@ -6,12 +6,14 @@ from graft.sim.__main__ import main
 from graft.sim.executors.bugs import BUGS, find_bug
 from graft.sim.executors.world import run_seed
 from graft.sim.raft.bugbank.mutation import planted
+from tests.support.sweeps import sizes
 
 pytestmark = [pytest.mark.pure, pytest.mark.slow]
 
 
-def test_the_invariants_hold_under_every_fault(capsys):
-    assert main(["--executors", "--seeds", "0:200"]) == 0, capsys.readouterr().out
+@sizes("seeds", 50, 200)
+def test_the_invariants_hold_under_every_fault(capsys, seeds):
+    assert main(["--executors", "--seeds", f"0:{seeds}"]) == 0, capsys.readouterr().out
 
 
 def test_a_seed_is_deterministic():
@@ -20,6 +22,7 @@ def test_a_seed_is_deterministic():
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
+@pytest.mark.release
 def test_a_planted_bug_violates_an_invariant(bug):
     seeds, violation = find_bug(bug, 1_000)
     assert seeds

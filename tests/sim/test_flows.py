@@ -23,6 +23,7 @@ from graft.sim.tiers import CORE, choose_tier, make_tier
 from graft.testing import simulate
 from graft.testing.simulation import TestedFlow
 from graft_dsl import compile_file
+from tests.support.sweeps import release_unless, sizes
 
 GALLERY = Path(__file__).resolve().parents[2] / "examples" / "sim-gallery"
 FAULTY = {
@@ -51,7 +52,6 @@ FAULTY = {
     "wrong-report": "always",
 }
 SEEDS = 100  # enough to find each bug
-CLEAN = 15  # seeds per correct flow
 
 
 def simulator(path: Path) -> FlowSimulator:
@@ -73,7 +73,7 @@ def test_the_gallery_is_complete() -> None:
         assert {name for name in FAULTY if f"\n| `{name}` | " not in page.read_text()} == set()
 
 
-@pytest.mark.parametrize("name", FAULTY)
+@pytest.mark.parametrize("name", release_unless(FAULTY, lambda name: name != "narrow-pool"))
 def test_gallery_bug_is_found_and_shrunk(name: str) -> None:
     sim = simulator(GALLERY / f"{name}.toml")
     result = next(each for each in run_seeds(sim, range(SEEDS), 1) if each.findings)
@@ -86,8 +86,9 @@ def test_gallery_bug_is_found_and_shrunk(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", FAULTY)
-def test_fixed_flow_has_no_findings(name: str) -> None:
-    found = [each for each in run_seeds(simulator(GALLERY / f"{name}.fixed.toml"), range(CLEAN), 1) if each.findings]
+@sizes("seeds", 3, 15)
+def test_fixed_flow_has_no_findings(name: str, seeds: int) -> None:
+    found = [each for each in run_seeds(simulator(GALLERY / f"{name}.fixed.toml"), range(seeds), 1) if each.findings]
     assert [(each.trial.seed, each.findings) for each in found] == []
 
 
@@ -118,8 +119,9 @@ def test_common_bugs_are_found_without_declared_invariants(tmp_path: Path, text:
         "[nodes.a]\nwait = 'signal'\nsignal = 'go'\n[sim.mock.a]\nfails = { no_answer = 0 }",
     ],
 )
-def test_declared_intent_suppresses_findings(tmp_path: Path, text: str) -> None:
-    assert [each.findings for each in run_seeds(written(tmp_path, text), range(40), 1) if each.findings] == []
+@sizes("seeds", 10, 40)
+def test_declared_intent_suppresses_findings(tmp_path: Path, text: str, seeds: int) -> None:
+    assert [each.findings for each in run_seeds(written(tmp_path, text), range(seeds), 1) if each.findings] == []
 
 
 def test_long_sleep_takes_few_events(tmp_path: Path) -> None:
@@ -314,9 +316,10 @@ at_end = "count('on.failure') == (1 if run.status == 'failed' else 0)"
 """
 
 
-def test_state_updates_apply_once_and_hook_runs_under_faults(tmp_path: Path) -> None:
+@sizes("seeds", 20, 60)
+def test_state_updates_apply_once_and_hook_runs_under_faults(tmp_path: Path, seeds: int) -> None:
     sim = written(tmp_path, SHARED)
-    results = [sim.run_seed(seed) for seed in range(60)]
+    results = [sim.run_seed(seed) for seed in range(seeds)]
     assert [(each.trial.seed, each.findings) for each in results if each.findings] == []
     assert {each.status for each in results} == {"succeeded", "failed"}
     assert any(each.struck for each in results)

@@ -27,14 +27,14 @@ def order():
 SEEDS = 30
 
 
-@pytest.mark.parametrize("tier", ["core", "full"])
+@pytest.mark.parametrize("tier", ["core", pytest.param("full", marks=pytest.mark.slow)])
 def test_a_frozen_step_continues_by_itself_and_has_one_effect(tmp_path, tier):
     (tmp_path / "flow.toml").write_text(TOML)
     sweep = simulate(tmp_path / "flow.toml", seeds=SEEDS, faults=["freeze"], tier=tier).play()
     assert (sweep.statuses, sweep.helped) == ({"succeeded": SEEDS}, {})
 
 
-@pytest.mark.parametrize("tier", ["core", "full"])
+@pytest.mark.parametrize("tier", ["core", pytest.param("full", marks=pytest.mark.release)])
 @pytest.mark.parametrize(
     ("name", "text"), [("flow.toml", f"{TOML}trust_check = true"), ("trusting.py", PYTHON)], ids=["toml", "python"]
 )

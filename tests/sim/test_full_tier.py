@@ -33,6 +33,7 @@ from graft.sim.store import SimulatedStore
 from graft.testing.simulation import TestedFlow
 from graft_dsl import compile_file, compile_text
 from tests.sim.bug_search import hunt_members, simulator
+from tests.support.sweeps import release_unless, sizes
 
 GALLERY = Path(__file__).resolve().parents[2] / "examples" / "sim-gallery"
 PARCELS = """
@@ -66,6 +67,7 @@ class Account:
 """
 OFTEN = ("2", "17", "28", "29", "shell4", "shell7")
 """Bugs that are found within a few seeds."""
+AT_ONCE = ("2", "17", "28")
 EVERYWHERE = ("crash", "outage", "pause", "partition", "lost_messages", "torn_write", "clock_jump")
 
 
@@ -74,9 +76,10 @@ def hashes(seeds: int) -> list[str]:
     return [sim.run_seed(seed).trace_hash for seed in range(seeds)]
 
 
-def test_seed_is_deterministic_across_processes() -> None:
+@sizes("seeds", 2, 4)
+def test_seed_is_deterministic_across_processes(seeds: int) -> None:
     """Neither earlier runs nor set ordering may matter."""
-    program = "from tests.sim.test_full_tier import hashes; print(*hashes(4))"
+    program = f"from tests.sim.test_full_tier import hashes; print(*hashes({seeds}))"
     root = Path(__file__).resolve().parents[2]
     found = {
         subprocess.run(
@@ -89,7 +92,7 @@ def test_seed_is_deterministic_across_processes() -> None:
         for seed in "12"
     }
     assert len(found) == 1
-    last = simulator().run_seed(3).trace_hash
+    last = simulator().run_seed(seeds - 1).trace_hash
     assert found.pop().split()[-1] == last
 
 
@@ -105,16 +108,17 @@ def test_flow_bug_is_found_and_shrunk() -> None:
 
 
 @pytest.mark.parametrize("kinds", [EVERYWHERE, tuple(FULL_TIER_FAULTS)], ids=["everywhere", "here"])
-def test_run_succeeds_under_cluster_faults(kinds: tuple[str, ...]) -> None:
+@pytest.mark.parametrize(("seeds", "max_unfired"), [(8, 2), pytest.param(20, 0, marks=pytest.mark.release)])
+def test_run_succeeds_under_cluster_faults(kinds: tuple[str, ...], seeds: int, max_unfired: int) -> None:
     sim, fired = simulator(), Counter[str]()
-    for seed in range(20):
+    for seed in range(seeds):
         world = FlowWorld(sim.scenario, draw_trial(seed, sim.profile, kinds))
         result = world.simulate()
         assert (result.findings, result.status) == ((), "succeeded"), seed
         fired.update(result.fired)
         for each in world.cluster.processes.values():
             invariants.check(each.orchestrator.engine.state)
-    assert set(fired) >= set(kinds)
+    assert len(set(kinds) - set(fired)) <= max_unfired
 
 
 def play_a_late_death(seed: int) -> FlowResult:
@@ -277,12 +281,16 @@ def test_member_restarted_after_the_run_also_exits() -> None:
     assert not world.is_endless
 
 
-@pytest.mark.parametrize("hunt", [hunt for hunt in HUNTS if hunt.bug.name in OFTEN], ids=lambda hunt: hunt.bug.name)
+@pytest.mark.parametrize(
+    "hunt",
+    release_unless((hunt for hunt in HUNTS if hunt.bug.name in OFTEN), lambda hunt: hunt.bug.name in AT_ONCE),
+    ids=lambda hunt: hunt.bug.name,
+)
 def test_a_planted_bug_is_found(hunt: MemberHunt) -> None:
     assert hunt_members(hunt, limit=10).seeds
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("hunt", [hunt for hunt in HUNTS if hunt.bug.name not in OFTEN], ids=lambda hunt: hunt.bug.name)
 def test_every_planted_bug_is_found(hunt: MemberHunt) -> None:
     assert hunt_members(hunt).seeds

@@ -15,6 +15,7 @@ from graft.sim.network import PARTITION_SHAPES, Network, Rates, both_ways
 from graft.sim.raft.registers import ANSWERS, REGISTERS, RegisterCommand, Registers, decode
 from graft.sim.rng import SplitMix
 from graft.sim.trace import Trace, first_divergence
+from tests.support.sweeps import sampled
 
 
 def test_simultaneous_events_keep_their_order() -> None:
@@ -144,7 +145,7 @@ def test_fault_rates_do_not_affect_latency_draws() -> None:
 
 
 @pytest.mark.parametrize("shape", PARTITION_SHAPES)
-@given(seed=st.integers(0, 1000), size=st.integers(2, 7))
+@sampled(100, seed=st.integers(0, 1000), size=st.integers(2, 7))
 def test_every_shape_is_a_set_of_links_between_members(shape: str, seed: int, size: int) -> None:
     members = list("abcdefg"[:size])
     pairs = PARTITION_SHAPES[shape](members, SplitMix(seed))

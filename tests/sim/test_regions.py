@@ -21,6 +21,7 @@ from graft.sim.raft.sweep import run_seeds
 from graft.sim.raft.world import World
 from graft.sim.tiers import make_tier
 from graft_dsl import compile_text
+from tests.support.sweeps import release_unless, sizes
 
 NO_HOLD = ("engine.steps:_join_queue", "hold_suspect(s, step)", "pass")
 ORDER = """
@@ -48,7 +49,7 @@ def test_a_commit_needs_a_wide_area_round_trip():
     assert burst.took_us >= 80_000
 
 
-@pytest.mark.parametrize("region", range(3))
+@pytest.mark.parametrize("region", release_unless(range(3), lambda region: region == 0))
 def test_five_voters_survive_the_loss_of_any_region(region):
     summary = run_seeds(range(2 * region, 30, 6), draw_regional)
     assert (summary.failures, summary.fired["region.loss"]) == ([], 5)
@@ -64,6 +65,7 @@ def test_the_leader_moves_to_the_preferred_region_once():
     assert sorted(run(plan).fired.get("preference.done", 0) for plan in plans) == [0, 1, 1]
 
 
+@pytest.mark.slow
 def test_the_old_primary_can_be_destroyed_after_a_planned_failover():
     summary = run_seeds(range(1, 24, 2), draw_regional)
     assert summary.failures == []
@@ -78,6 +80,7 @@ def test_the_old_primary_can_be_destroyed_after_a_planned_failover():
     ],
     ids=["commit within one region", "done during the joint configuration"],
 )
+@pytest.mark.slow
 def test_planted_raft_bugs_are_found(change, first, rule):
     with bug(*change):
         assert any(run(draw_regional(seed)).rule == rule for seed in range(first, 60, 2))
@@ -86,9 +89,11 @@ def test_planted_raft_bugs_are_found(change, first, rule):
 # Engine
 
 
-def test_generated_plans_survive_region_faults():
+@pytest.mark.slow
+@sizes("seeds", 20, 60)
+def test_generated_plans_survive_region_faults(seeds):
     fired = Counter()
-    for seed in (*range(60), 363, 686):  # the last two fail over with evicted scopes
+    for seed in (*range(seeds), 363, 686):  # the last two fail over with evicted scopes
         result = run_trial(engine_regions.draw_regional(seed))
         assert not result.rule, f"python -m graft.sim --engine --regions --shrink {seed}\n{result.text}"
         fired += result.fired
@@ -99,13 +104,18 @@ def test_generated_plans_survive_region_faults():
     ("change", "message"),
     [
         (NO_HOLD, "repeats an effect"),
-        (("engine.hooks:begin", "suspects.is_suspect(s, caller)", "False"), "repeats an effect"),
+        pytest.param(
+            ("engine.hooks:begin", "suspects.is_suspect(s, caller)", "False"),
+            "repeats an effect",
+            marks=pytest.mark.release,
+        ),
         (("engine.failover:_suspect_run", "1 << suspects.FAILOVER_SHIFT", "1"), "does not fence"),
         (("engine.failover:_begin", "sorted(s.schedules.items())", "()"), "is not paused"),
         (("engine.members:set_standbys", "member.id in command.standbys", "False"), "runs on a standby"),
     ],
     ids=["later steps", "hooks", "tokens", "schedules", "standbys"],
 )
+@pytest.mark.slow
 def test_planted_engine_bugs_are_found(change, message):
     with bug(*change):
         assert any(message in run_trial(engine_regions.draw_regional(seed)).text for seed in range(500))
@@ -136,6 +146,7 @@ def test_region_faults_are_opt_in():
     assert default.scenario.cluster.members == ("a", "b", "c")
 
 
+@pytest.mark.slow
 def test_region_faults_combine_with_others():
     flow = simulator(ORDER, "regions", "crash", "partition")
     results = [flow.run_seed(seed) for seed in range(15)]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from attrs import evolve
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.sim.__main__ import main, replay_command
@@ -24,6 +24,7 @@ from graft.sim.raft.phases import run
 from graft.sim.raft.shrink import shrink
 from graft.sim.raft.sweep import MIN_SEEDS_FOR_COVERAGE, MIN_SEEDS_FOR_RARE, RARE, REQUIRED, Summary, run_seeds, sweep
 from graft.sim.trace import first_divergence
+from tests.support.sweeps import release_unless, sampled, sizes
 
 ROOT = Path(__file__).parent.parent.parent
 REGRESSIONS = [
@@ -47,8 +48,9 @@ def _hashes(seeds: list[int], hash_seed: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_trace_is_independent_of_the_hash_seed() -> None:
-    seeds = list(range(900, 930))
+@sizes("count", 4, 30)
+def test_trace_is_independent_of_the_hash_seed(count: int) -> None:
+    seeds = list(range(900, 900 + count))
     one, other = _hashes(seeds, "1"), _hashes(seeds, "4242")
     assert len(set(one)) == len(seeds)
     assert one == other, [seed for seed, a, b in zip(seeds, one, other, strict=True) if a != b]
@@ -68,7 +70,7 @@ def test_a_run_does_not_depend_on_the_one_before() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(0, 80, 20))
+@pytest.mark.parametrize("first", release_unless(range(0, 80, 20), lambda first: first == 20))
 def test_invariants_hold_for_sample_seeds(first: int) -> None:
     summary = run_seeds(range(first, first + 20))
     assert summary.failures == []
@@ -162,9 +164,14 @@ def test_leadership_may_transfer_while_a_lease_read_is_pending() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("plan", "why", "bug"), REGRESSIONS, ids=[why for _, why, _ in REGRESSIONS])
-def test_regression_plan_fails_only_with_its_bug(plan: str, why: str, bug: str) -> None:
+def test_regression_plan_passes(plan: str, why: str, bug: str) -> None:
     result = run(loads(plan))
     assert result.ok, f"{result.rule}: {result.text}\n{replay_command(result.plan)}"
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(("plan", "why", "bug"), REGRESSIONS, ids=[why for _, why, _ in REGRESSIONS])
+def test_regression_plan_fails_only_with_its_bug(plan: str, why: str, bug: str) -> None:
     with planted(BY_NAME[bug]):
         assert not run(loads(plan)).ok
 
@@ -231,8 +238,7 @@ _PLANS = st.builds(
 
 
 @pytest.mark.slow
-@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-@given(_PLANS)
+@sampled(40, _PLANS)
 def test_invariants_hold_for_any_plan(plan: SimulationPlan) -> None:
     result = run(plan)
     assert result.ok, f"{result.rule}: {result.text}\n{replay_command(plan)}"
@@ -264,14 +270,16 @@ def test_faults_have_independent_rngs() -> None:
 
 
 @pytest.mark.slow
-def test_failure_shrinks_and_replays(capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.parametrize(("runs", "max_faults"), [(8, 99), pytest.param(600, 3, marks=pytest.mark.release)])
+def test_failure_shrinks_and_replays(capsys: pytest.CaptureFixture[str], runs: int, max_faults: int) -> None:
     bug = BY_NAME["4"]
     found = hunt(bug, 0, 100)
     assert found is not None
     with planted(bug):
-        small = shrink(found)
+        small = shrink(found, runs=runs)
     assert small.rule == found.rule
-    assert len(small.plan.faults) <= 3 < len(found.plan.faults)
+    assert len(small.plan.faults) <= min(max_faults, len(found.plan.faults) - 1)
+    assert len(found.plan.faults) > 3
     assert json.loads(small.plan.dumps())["seed"] == found.plan.seed
     assert main(["--replay", small.plan.dumps(), "--bug", "4"]) == 1
     printed = capsys.readouterr().out
@@ -286,8 +294,9 @@ def test_passing_run_cannot_be_shrunk() -> None:
 
 
 @pytest.mark.slow
-def test_sweep_is_independent_of_process_count() -> None:
-    one, two = sweep(range(30), 1), sweep(range(30), 2)
+@sizes("count", 4, 30)
+def test_sweep_is_independent_of_process_count(count: int) -> None:
+    one, two = sweep(range(count), 1), sweep(range(count), 2)
     assert (one.seeds, one.events, one.fired) == (two.seeds, two.events, two.fired)
     assert one.failures == two.failures == []
 

@@ -49,7 +49,14 @@ def test_when_full_policy(tmp_path: Path, when_full: str, told: str) -> None:
     assert any(told in line.text for line in sim.baseline.story)
 
 
-@pytest.mark.parametrize(("tier", "seeds"), [("core", 60), ("full", 6)])
+@pytest.mark.parametrize(
+    ("tier", "seeds"),
+    [
+        ("core", 15),
+        pytest.param("core", 60, marks=pytest.mark.release),
+        pytest.param("full", 6, marks=pytest.mark.slow),
+    ],
+)
 def test_concurrency_limit_holds_under_faults(tmp_path: Path, tier: str, seeds: int) -> None:
     sim = written(tmp_path, "concurrency = { limit = 1 }\n" + DEPLOY.replace(", 'params.env'", ""), tier)
     results = list(run_seeds(sim, range(seeds), 1))

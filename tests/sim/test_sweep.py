@@ -58,6 +58,7 @@ def players(monkeypatch: pytest.MonkeyPatch) -> list[Player]:
     return [Player((sys.executable, *ME), seed) for seed in "12"]
 
 
+@pytest.mark.release
 def test_set_order_dependence_in_a_step_is_detected(players: list[Player], tmp_path: Path) -> None:
     (tmp_path / "party.py").write_text(GUESTS)
     (tmp_path / "flow.toml").write_text("[nodes.a]\npython = 'party:invite'\n[sim.mock.a]\nreal = true")
@@ -68,6 +69,7 @@ def test_set_order_dependence_in_a_step_is_detected(players: list[Player], tmp_p
     assert '"ada"' in other
 
 
+@pytest.mark.release
 def test_set_order_dependence_in_graft_is_detected(players: list[Player]) -> None:
     words = (str(ROOT / "examples/hello"), "--core", "3", "--full", "0")
     assert compare(players, words) == ""

@@ -9,12 +9,14 @@ from pathlib import Path
 from random import Random
 from unittest.mock import patch
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from graft.interfaces import Change, LogEntry, Store, Switch, Turn
 from graft.storage import MemoryStore, open_store, verify
+from tests.support.sweeps import run_short_sample
 
 TABLES = ("runs", "steps", "events")
 KEYS = st.binary(min_size=1, max_size=3) | st.integers(0, 40).map(lambda n: n.to_bytes(8, "big"))
@@ -232,4 +234,8 @@ class AgainstModel(RuleBasedStateMachine):
 
 
 AgainstModel.TestCase.settings = settings(max_examples=25, stateful_step_count=25, deadline=None)
-TestAgainstModel = AgainstModel.TestCase
+TestAgainstModel = pytest.mark.release(AgainstModel.TestCase)
+
+
+def test_short_sample() -> None:
+    run_short_sample(AgainstModel)

@@ -171,6 +171,7 @@ def test_verify_rejects_empty_directory(tmp_path: Path) -> None:
         verify(tmp_path)
 
 
+@pytest.mark.release
 def test_check_finds_everything_lmdb_verify_finds(path: Path) -> None:
     """Compare with the structural verifier in py-lmdb 3."""
     theirs = pytest.importorskip("lmdb.verify")

@@ -371,7 +371,7 @@ def positions(path: Path) -> list[tuple[int, int]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("generation", ["even", "odd"])
+@pytest.mark.parametrize("generation", ["even", pytest.param("odd", marks=pytest.mark.release)])
 def test_a_flipped_bit_is_detected_or_changes_nothing(
     sound: Path, sound_odd: Path, tmp_path: Path, generation: str
 ) -> None:

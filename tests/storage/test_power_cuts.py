@@ -19,8 +19,8 @@ from graft.storage.batches import bounds_after, purge_end
 from graft.storage.records import EMPTY
 from graft.storage.segment_log import SegmentLog, Watermark
 from tests.storage.simulated_disk import SimulatedFiles, Stopped
+from tests.support.sweeps import sizes
 
-SEEDS = 300
 TURNS = 60
 
 
@@ -133,13 +133,14 @@ class Member:
         self.doubtful.clear()
 
 
-def test_acknowledged_writes_survive_kills_and_power_cuts(monkeypatch: pytest.MonkeyPatch) -> None:
+@sizes("seeds", 100, 300)
+def test_acknowledged_writes_survive_kills_and_power_cuts(monkeypatch: pytest.MonkeyPatch, seeds: int) -> None:
     monkeypatch.setattr(segment_log, "SEGMENT_BYTES", 8000)
     monkeypatch.setattr(segment_log, "MIN_ROTATE_BYTES", 3000)
     monkeypatch.setattr(segment_log, "MIN_PREALLOCATION", 1000)
     monkeypatch.setattr(segment_log, "MAX_PREALLOCATION", 2000)
     cuts = 0
-    for seed in range(SEEDS):
+    for seed in range(seeds):
         member = Member(seed)
         try:
             member.live()
@@ -147,4 +148,4 @@ def test_acknowledged_writes_survive_kills_and_power_cuts(monkeypatch: pytest.Mo
             error.add_note(f"seed {seed}")
             raise
         cuts += member.cuts
-    assert cuts > 200
+    assert cuts > seeds * 2 // 3
