@@ -59,6 +59,7 @@ async def test_next_leader_reports_what_a_crashed_one_missed(tmp_path):
         await first.member.wait_bootstrapped()
         for count in COUNTS:
             run = await cluster.end(first, await cluster.start(MAP, first, n=count))
+        await cluster.settled()
         await first.kill()
         for node in cluster.running:
             cluster.nursery.start_soon(AnomalyHooks(node.member.host, node.member.runs).run)

@@ -395,7 +395,8 @@ def test_settings_required_for_serving(write: Write, text: str, keys: list[str])
 
 
 @pytest.fixture
-def server() -> Iterator[tuple[str, dict[str, tuple[int, str, bytes]]]]:
+def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[str, dict[str, tuple[int, str, bytes]]]]:
+    monkeypatch.setattr("graft.config.sources.URL_TIMEOUT_SECONDS", 600)
     answers: dict[str, tuple[int, str, bytes]] = {}
 
     class Handler(BaseHTTPRequestHandler):

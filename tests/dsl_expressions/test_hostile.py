@@ -18,7 +18,7 @@ from graft.errors import BudgetExceeded, ExpressionError
 from graft.expressions import Budget, compile_tree
 from graft_dsl.expressions import ExpressionScope, check, parse_expression, parse_template
 
-MAX_SECONDS = 2.0  # generous, to tolerate a busy machine
+MAX_CPU_SECONDS = 10.0  # not wall time, which depends on the machine's other work
 MAX_BYTES = 48 * 1024 * 1024
 
 BIG = "a" * 1_000_000
@@ -36,15 +36,15 @@ VALUES: dict[str, Any] = {
 def bounded() -> Iterator[None]:
     """Assert that the block stays within the time and memory bounds."""
     tracemalloc.start()
-    start = time.perf_counter()
+    start = time.thread_time()
     try:
         yield
-        seconds = time.perf_counter() - start
+        seconds = time.thread_time() - start
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
     assert peak < MAX_BYTES, f"{peak:,} bytes"
-    assert seconds < MAX_SECONDS * 5, f"{seconds:.2f} s, with allocations traced"
+    assert seconds < MAX_CPU_SECONDS, f"{seconds:.2f} s, with allocations traced"
 
 
 DEEP = {

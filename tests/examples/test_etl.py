@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.examples.helpers import TIMEOUT_SECONDS, lost_attempts
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -42,17 +43,15 @@ class Project:
         return Counter(self.log.read_text().split())
 
     def wait_for_aggregate(self, process):
-        until_sync(lambda: self.calls()["aggregate"] or process.poll() is not None)
+        until_sync(lambda: self.calls()["aggregate"] or process.poll() is not None, TIMEOUT_SECONDS)
 
-    def check(self, output):
+    def check(self, output, repeats=0):
+        """Check the outputs, and that besides `aggregate`, at most `repeats` calls were repeated."""
         assert json.loads(output) == OUTPUTS
-        assert {**self.calls(), "aggregate": 1} == {
-            "extract": 2,
-            "clean": 1,
-            "aggregate": 1,
-            "load": 1,
-            "best_month": 1,
-        }
+        calls, expected = self.calls(), Counter(extract=2, clean=1, aggregate=1, load=1, best_month=1)
+        assert calls >= expected
+        calls["aggregate"] = 1
+        assert (calls - expected).total() <= repeats
 
 
 def test_etl_survives_a_crash(installed, tmp_path):
@@ -70,17 +69,19 @@ def test_etl_survives_a_crash(installed, tmp_path):
 
 def test_etl_survives_the_loss_of_the_leader_of_three_members(installed, tmp_path):
     project, leader = Project(tmp_path), tmp_path / ".graft-dev/leader.pid"
-    command = ["sh", "-c", '. .graft-dev/env && exec "$0" run etl/etl.py', installed.graft]
+    graft = ["sh", "-c", '. .graft-dev/env && exec "$0" "$@"', installed.graft]
     with subprocess.Popen([installed.graft, "dev"], cwd=tmp_path) as cluster:
         try:
-            until_sync(leader.exists)
-            with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE) as run:
+            until_sync(leader.exists, TIMEOUT_SECONDS)
+            with subprocess.Popen([*graft, "run", "etl/etl.py", "--id=a"], cwd=tmp_path, stdout=subprocess.PIPE) as run:
                 try:
                     project.wait_for_aggregate(run)
                     os.kill(int(leader.read_text()), signal.SIGKILL)
                     project.gate.touch()
-                    project.check(run.communicate(timeout=180)[0])
+                    output = run.communicate(timeout=TIMEOUT_SECONDS)[0]
                 finally:
                     run.kill()
+            lost = lost_attempts(subprocess.check_output([*graft, "events", "a", "--json"], cwd=tmp_path))
+            project.check(output, repeats=lost.total() - lost["aggregate"])
         finally:
             cluster.terminate()

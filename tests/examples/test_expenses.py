@@ -10,6 +10,7 @@ import httpx2
 import pytest
 
 from graft.storage import LOCK, read_holder
+from tests.examples.helpers import TIMEOUT_SECONDS
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -24,7 +25,7 @@ def service(installed, directory):
         with subprocess.Popen(command, cwd=directory, pass_fds=[listener.fileno()]) as server:
             try:
                 url = f"http://127.0.0.1:{listener.getsockname()[1]}/claims"
-                with httpx2.Client(base_url=url, timeout=60, trust_env=False) as client:
+                with httpx2.Client(base_url=url, timeout=TIMEOUT_SECONDS, trust_env=False) as client:
                     yield client
                 server.send_signal(signal.SIGSTOP)
                 os.kill(read_holder(directory / ".graft" / LOCK).pid, signal.SIGKILL)

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.examples.helpers import TIMEOUT_SECONDS
+
 pytestmark = pytest.mark.slow
 
 
@@ -44,7 +46,7 @@ def test_agent_survives_a_crash_and_refunds_once_after_approval(installed, tmp_p
         assert waiting.returncode == 3, waiting.stderr
         assert not (tmp_path / "out").exists()
         with subprocess.Popen([installed.graft, "approve", "a"], start_new_session=True, **options) as process:
-            is_answering = answering.wait(90)
+            is_answering = answering.wait(TIMEOUT_SECONDS)
             os.killpg(process.pid, signal.SIGKILL)
         assert is_answering
         done = subprocess.run([installed.graft, "resume", "a"], capture_output=True, **options)

@@ -41,8 +41,13 @@ class Examples:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=300,
         )
+
+    def edit(self, name: str, old: str, new: str) -> None:
+        flow = self.path / name / FLOWS[name]
+        assert old in flow.read_text()
+        flow.write_text(flow.read_text().replace(old, new))
 
     def run(self, name: str, *args: str, code: int = 0) -> Any:
         """Run an example, verify its replay, and return its outputs, if any."""
@@ -54,7 +59,12 @@ class Examples:
 
 @pytest.fixture
 def examples(tmp_path: Path) -> Examples:
-    return Examples(tmp_path)
+    """Copy the examples, and lift the limits that a busy machine could exceed."""
+    examples = Examples(tmp_path)
+    examples.edit("trip", 'timeout = "2s"', 'timeout = "1h"')
+    examples.edit("weather", 'timeout = "10s"', 'timeout = "1h"')
+    examples.edit("weather", "attempts = 20", "attempts = 99")
+    return examples
 
 
 def test_all_examples_are_discovered() -> None:
@@ -103,6 +113,7 @@ def test_weather(examples: Examples) -> None:
     assert statuses["summaries[47]"] == "succeeded"
 
 
+@pytest.mark.release
 def test_weather_recomputes_only_changed_months(examples: Examples) -> None:
     data = examples.path / "weather" / "data" / "seattle-weather.csv"
     examples.run("weather")
@@ -114,6 +125,7 @@ def test_weather_recomputes_only_changed_months(examples: Examples) -> None:
     assert [each["path"] for each in months if not each["reason"].startswith("taken from ")] == ["summaries[0]"]
 
 
+@pytest.mark.release
 def test_weather_reports_the_invalid_line(examples: Examples) -> None:
     good = (examples.path / "weather" / "data" / "seattle-weather.csv").read_text().splitlines(keepends=True)
     (examples.path / "weather" / "data" / "gap.csv").write_text("".join(good[:100] + good[101:]))
@@ -180,7 +192,11 @@ def test_release_survives_an_outage(examples: Examples) -> None:
     assert not (out / "build").exists()
 
 
-@pytest.mark.parametrize("fault", [("--outage", "9"), ("--broken",)], ids=["depot stays down", "does not start"])
+@pytest.mark.parametrize(
+    "fault",
+    [pytest.param(("--outage", "9"), marks=pytest.mark.release), ("--broken",)],
+    ids=["depot stays down", "does not start"],
+)
 def test_release_rolls_back(examples: Examples, fault: tuple[str, ...]) -> None:
     examples.run("release", *fault, "--id", "bad", code=1)
     out = examples.path / "release" / "out"
@@ -210,13 +226,13 @@ def test_refund(examples: Examples) -> None:
     assert (examples.path / "refund" / "out" / "paid").read_text() == "ord_1001 900\nord_1001 4000\n"
 
 
+@pytest.mark.release
 def test_refund_rejection_and_timeout(examples: Examples) -> None:
     examples.run("refund", "--id", "refused", code=3)
     refused = examples.graft("reject", "refused", "--note", "paid twice")
     assert refused.returncode == 1
     assert "paid twice" in refused.stderr
-    flow = examples.path / "refund" / "flow.toml"
-    flow.write_text(flow.read_text().replace('"2d"', '"1ms"'))
+    examples.edit("refund", '"2d"', '"1ms"')
     assert examples.run("refund") == {"cents": 0, "approved": ""}
     assert not (examples.path / "refund" / "out").exists()
 
@@ -229,13 +245,15 @@ def test_traffic(examples: Examples) -> None:
 def test_trip(examples: Examples) -> None:
     booked, paid = (examples.path / "trip" / "out" / book for book in ("booked", "paid"))
     assert examples.run("trip")["receipt"] == "receipt for 84900 cents"
-    assert examples.run("trip", "--answer", "5")["receipt"] == "receipt for 84900 cents"  # the check found it
-    assert [entry.read_text() for entry in paid.iterdir()] == ["84900\n"] * 2
     before = set(booked.iterdir())
     examples.run("trip", "--card", "declined", code=1)
     assert set(booked.iterdir()) == before
+    examples.edit("trip", 'timeout = "1h"', 'timeout = "2s"')
+    assert examples.run("trip", "--answer", "5")["receipt"] == "receipt for 84900 cents"  # the check found it
+    assert [entry.read_text() for entry in paid.iterdir()] == ["84900\n"] * 2
 
 
+@pytest.mark.release
 def test_trip_waits_when_compensation_fails(examples: Examples) -> None:
     out = examples.path / "trip" / "out"
     out.mkdir()

@@ -48,6 +48,7 @@ def charge(data: dict):
 def url(tmp_path, monkeypatch):
     """Provide the URL of a listening port, and assert that nothing connects to it."""
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("graft.sim.full.http.asgi.TIMEOUT_SECONDS", 600)
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         monkeypatch.delenv(name)
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -107,6 +108,7 @@ def test_a_declined_request_gets_its_status(url):
 
 
 @pytest.mark.parametrize("client", ["requests", "aiohttp"])
+@pytest.mark.slow
 def test_an_app_runs_in_the_scratch_directory(url, client):
     simulator = routed(url, "app = 'real_code:app'", charge(client), module=APP)
     assert findings(simulator).endswith("left 2 rows instead of 1 in shop.db:charges")

@@ -202,7 +202,7 @@ def test_lock_error_names_owner(tmp_path: Path) -> None:
         with pytest.raises(StoreHeld) as caught:
             open_store(path)
         assert re.fullmatch(
-            rf"{path} is held by process {pid} \(graft run flow.toml, since \d\d:\d\d\)\n"
+            rf"{path} is held by process {pid} \(graft run flow.toml, since [-\d ]*\d\d:\d\d\)\n"
             r"  wait for it to finish, stop it, or choose another directory with --data",
             str(caught.value),
         )

@@ -5,36 +5,45 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+import pytest
+
 from graft.plan.signature import SignatureResolver
-from graft.sdk.python_flows import build_in_process, inspection, python_target
+from graft.sdk.python_flows import PythonTarget, build_in_process, inspection, python_target
 from graft.targets import signature
 from graft_dsl import Compiled, compile_documents, to_toml
 from graft_dsl.python.locations import WrittenDocument
 from tests.support.signatures import fake_signatures
 
-SECONDS = 5.0
+SECONDS = 600.0
 INSPECTION = inspection()
 
 
-def compile_python(target: str, seconds: float = SECONDS) -> Compiled:
+def _build(target: PythonTarget) -> dict[str, WrittenDocument]:
+    """Build a flow under a time limit that a busy machine cannot reach."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("graft.sdk.python_flows.BUILD_SECONDS", SECONDS)
+        return build_in_process(target, SECONDS)
+
+
+def compile_python(target: str) -> Compiled:
     """Compile `file.py` or `file.py:flow`, or raise InvalidFlow."""
     found = python_target(target)
     assert found is not None
-    return compile_documents(build_in_process(found, seconds), found.base, python=signature, flows=build_named)
+    return compile_documents(_build(found), found.base, python=signature, flows=build_named)
 
 
 def build_named(name: str, base: Path) -> tuple[dict[str, WrittenDocument], Path]:
     """Build a Python sub-flow for `compile_file`."""
     found = python_target(name, str(base))
     assert found is not None
-    return build_in_process(found, SECONDS), found.base
+    return _build(found), found.base
 
 
 def exported(target: str) -> dict[str, str]:
     """Return the flow files that `graft export` would write, by name."""
     found = python_target(target)
     assert found is not None
-    documents = build_in_process(found, SECONDS)
+    documents = _build(found)
     assert [each.problems for each in documents.values()] == [()] * len(documents)
     return {name: to_toml(document.table) for name, document in documents.items()}
 

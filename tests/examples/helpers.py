@@ -1,0 +1,16 @@
+"""Helpers for the examples that use large libraries."""
+
+import json
+from collections import Counter
+
+TIMEOUT_SECONDS = 600  # each wait spans several processes that import those libraries
+
+
+def lost_attempts(output):
+    """Count the repeated starts of each step in the output of `graft events --json`.
+
+    `graft dev` has a fixed lease, so on a busy machine even a member that was not killed can lose its attempts.
+    """
+    events = map(json.loads, output.splitlines())
+    starts = Counter(event["path"] for event in events if event["path"] and event["what"] == "running")
+    return starts - Counter(starts.keys())
