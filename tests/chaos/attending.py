@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
@@ -14,6 +13,7 @@ from graft.api.runs import RunView, StepView
 from graft.statuses import MAY_STILL_RUN
 from tests.chaos.evidence import read_evidence
 from tests.chaos.fleet import Fleet
+from tests.support.forking import graft_command
 
 LOST: Final = "it lost its member"  # exceeded `max_lost`, which is expected under faults
 FAULTS: Final = ("gave up", "internal")  # must never occur in this workload
@@ -38,7 +38,7 @@ async def attend(fleet: Fleet, evidence_file: Path, run: RunView) -> None:
 
 
 async def command(fleet: Fleet, *words: str) -> None:
-    program = [sys.executable, "-m", "graft", *words, "-q", *fleet.flags()]
+    program = [*graft_command(), *words, "-q", *fleet.flags()]
     await trio.run_process(program, check=False, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 

@@ -16,7 +16,7 @@ import trio
 
 from graft.errors import GraftError
 from graft.server.recovery import preview_recovery
-from tests.chaos.fleet import Fleet, limit_file_size
+from tests.chaos.fleet import Fleet, limit_file_size, poll
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 MIB: Final = 1 << 20
@@ -338,7 +338,7 @@ async def taken_for_dead(fleet: Fleet, member: str) -> None:
                 continue
         return False
 
-    await until(noticed)
+    await poll(noticed)
 
 
 async def incarnation_of(fleet: Fleet, member: str) -> int:
@@ -357,7 +357,7 @@ async def is_voter(fleet: Fleet, member: str, besides: int = 0) -> None:
                 for each in await client.members()
             )
 
-    await until(found, 2 * PATIENCE_SECONDS)
+    await poll(found, 2 * PATIENCE_SECONDS)
     for _ in range(2):  # the joint configuration, then the final one
         await all_committed(fleet)
 
@@ -370,7 +370,7 @@ async def all_committed(fleet: Fleet) -> None:
     async def reached() -> bool:
         return any(each.commit >= last for each in (await fleet.statuses()).values())
 
-    await until(reached)
+    await poll(reached)
 
 
 async def forgotten(fleet: Fleet, member: str) -> None:
@@ -379,7 +379,7 @@ async def forgotten(fleet: Fleet, member: str) -> None:
         async with fleet.client(*others, patience_seconds=0) as client:
             return all(each.id != member for each in await client.members())
 
-    await until(gone)
+    await poll(gone)
 
 
 Fault = Callable[[Fleet, random.Random], Awaitable[None]]

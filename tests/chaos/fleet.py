@@ -14,7 +14,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -33,9 +33,8 @@ from tests.support.waiting import PATIENCE_SECONDS, until
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 NAME: Final = "chaos"
-LOOK_SECONDS: Final = 0.05
-PORTS: Final = (20_000, 32_000)
-_GIVEN: Final[set[int]] = set()
+POLL_SECONDS: Final = 0.2
+PORT_BLOCKS: Final = range(20_000, 32_000, 100)
 POSSIBLE: Final = "abcdefghijk"  # available member ids
 
 
@@ -63,6 +62,7 @@ class Fleet:
         self, base: Path, ids: Iterable[str], settings: Mapping[str, Any], relays: Relays | None, plaintext: bool
     ) -> None:
         self.base, self.founders, self.settings, self.relays = base, tuple(ids), dict(settings), relays
+        self.settings.setdefault("resources.worker_processes", 1)
         self.certificates: DevCertificates | None = None
         if not plaintext:
             self.certificates = generate_dev_certificates(base / "certs", NAME, POSSIBLE)
@@ -194,12 +194,14 @@ class Fleet:
 
     # Queries
 
-    def client(self, *ids: str, patience_seconds: float = 30.0, role: str = "operator") -> graft.Client:
+    def client(self, *ids: str, patience_seconds: float = PATIENCE_SECONDS, role: str = "operator") -> graft.Client:
         """Return a client for the given members, or for all of them by default."""
         addresses = [f"127.0.0.1:{self.processes[id].port}" for id in ids or self.processes]
         return self.client_at(*addresses, patience_seconds=patience_seconds, role=role)
 
-    def client_at(self, *addresses: str, patience_seconds: float = 30.0, role: str = "operator") -> graft.Client:
+    def client_at(
+        self, *addresses: str, patience_seconds: float = PATIENCE_SECONDS, role: str = "operator"
+    ) -> graft.Client:
         security = None
         if self.certificates is not None:
             security = ClientSecurity(self.certificates.clients[role], NAME)
@@ -249,7 +251,7 @@ class Fleet:
                     return id
             return None
 
-        return str(await until(found, seconds))
+        return str(await poll(found, seconds))
 
     async def all_live(self, *ids: str, seconds: float = PATIENCE_SECONDS) -> None:
         """Wait until the cluster considers `ids` live. Defaults to all running members."""
@@ -261,7 +263,7 @@ class Fleet:
             async with self.client(*self.running, patience_seconds=0) as client:
                 return wanted <= {member.id for member in await client.members() if member.live}
 
-        await until(found, seconds)
+        await poll(found, seconds)
 
     async def settled(self, seconds: float = PATIENCE_SECONDS) -> dict[str, ClusterStatus]:
         """Wait until all running members reach the same applied index, and check that their states match."""
@@ -272,28 +274,58 @@ class Fleet:
                 return None
             return statuses
 
-        statuses = await until(equal, seconds)
+        statuses = await poll(equal, seconds)
         hashes = {id: each.state_hash for id, each in statuses.items()}
         assert len(set(hashes.values())) == 1, f"members have applied the same and differ: {hashes}"
         return dict(statuses)
 
 
-def free_port() -> int:
-    """Return a free port below the ephemeral range, so that a restarting member can rebind it.
+async def poll(condition: Callable[[], Awaitable[Any]], seconds: float = PATIENCE_SECONDS) -> Any:
+    """Wait like `until`, but check less often, since each check opens TLS connections to busy members."""
 
-    No port is returned twice, since the caller may not have bound it yet.
+    async def check() -> Any:
+        result = None
+        with suppress(GraftError):
+            result = await condition()
+        if not result:
+            await trio.sleep(POLL_SECONDS)
+        return result
+
+    return await until(check, seconds)
+
+
+def free_port() -> int:
+    """Return a port that no other test uses, below the ephemeral range so that a restarting member can rebind it."""
+    return next(_FREE_PORTS)
+
+
+def _reserve_ports() -> Iterator[int]:
+    """Yield free ports from blocks that belong to this process.
+
+    A port is unbound until its member starts and while it is down, so a free port may belong to another pytest worker.
+    Holding the UDP port at the start of a block reserves the block until this process exits.
     """
-    while True:
-        port = random.randrange(*PORTS)
-        if port in _GIVEN:
-            continue
-        with socket.socket() as sock:
-            try:
-                sock.bind(("127.0.0.1", port))
-            except OSError:
+    for first in random.sample(PORT_BLOCKS, len(PORT_BLOCKS)):
+        with socket.socket(type=socket.SOCK_DGRAM) as reservation:
+            if not _try_bind(reservation, first):
                 continue
-        _GIVEN.add(port)
-        return port
+            reservation.detach()
+        for port in range(first, first + PORT_BLOCKS.step):
+            with socket.socket() as probe:
+                is_free = _try_bind(probe, port)
+            if is_free:
+                yield port
+
+
+def _try_bind(sock: socket.socket, port: int) -> bool:
+    try:
+        sock.bind(("127.0.0.1", port))
+    except OSError:
+        return False
+    return True
+
+
+_FREE_PORTS: Final = _reserve_ports()
 
 
 def limit_file_size(pid: int, size: int) -> None:

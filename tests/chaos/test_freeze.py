@@ -9,8 +9,8 @@ from graft.platform.processes import processes
 from graft.worker.processes.process_table import descendants
 from graft_dsl import compile_text
 from tests.chaos.fleet import open_fleet
+from tests.support.forking import graft_command
 from tests.support.freezing import signal_all
-from tests.support.terminals import COMMAND
 from tests.support.waiting import until
 
 ITEMS = 6
@@ -58,7 +58,7 @@ async def test_a_frozen_member_causes_no_second_payment(tmp_path, ending):
             await succeeded(client, run_id)
         assert sorted(ledger.read_text().split()) == [f"{run_id}:pay[{item}]" for item in range(ITEMS)]
         await fleet.settled()
-        await trio.run_process([*COMMAND, "replay", run_id, *fleet.flags()], cwd=tmp_path)
+        await trio.run_process([*graft_command(), "replay", run_id, *fleet.flags()], cwd=tmp_path)
 
 
 async def succeeded(client, run_id):

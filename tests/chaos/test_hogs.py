@@ -1,87 +1,83 @@
-"""Steps that block their event loop, spin or hold the GIL for ten seconds.
+"""Steps that block their event loop, spin or hold the GIL until the test releases them.
 
-They run in separate processes, so they must not trigger elections or expire leases.
+They run in separate processes, so they must not trigger elections or expire leases. The members run in this process,
+where only their own timeouts can do that. A step that blocked its member would also block the test.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import pytest
-import trio
 
-from graft.api.membership import MemberView
-from graft_dsl import compile_text
-from tests.chaos.fleet import Fleet, open_fleet
+from graft import Client
+from graft.server.lifecycle import MemberProcess
+from tests.server.harness import Field, lazy_hosts, steady_members  # noqa: F401
+from tests.support.servers import plan_of
+from tests.support.steady_clock import steady_clock  # noqa: F401
+from tests.support.waiting import pause, until
 
-SECONDS = 10.0
+TIMEOUTS = {"engine.election_timeout": 0.3, "engine.heartbeat": 0.1, "engine.lease": 0.6, "engine.grace": 0.1}
+HOG_SECONDS = 1.0  # longer than an election timeout, and than a lease with its grace period
 
 MODULE = """
 import ctypes
+import os
 import time
 
 
-def sleeps(seconds):
-    time.sleep(seconds)
-    return "slept"
+def sleeps(flag):
+    open(flag, "w").close()
+    while os.path.exists(flag):
+        time.sleep(0.02)
 
 
-def spins(seconds):
-    end = time.monotonic() + seconds
-    while time.monotonic() < end:
+def spins(flag):
+    open(flag, "w").close()
+    while os.path.exists(flag):
         pass
-    return "spun"
 
 
-def holds_the_lock(seconds):
-    ctypes.PyDLL(None).usleep(int(seconds * 1e6))  # PyDLL does not let go of it
-    return "held"
+def holds_the_lock(flag):
+    script = f"touch '{flag}'; while [ -e '{flag}' ]; do sleep 0.05; done"
+    ctypes.PyDLL(None).system(script.encode())  # PyDLL does not release the GIL
 
 
-async def blocks_its_loop(seconds):
-    time.sleep(seconds)
-    return "blocked"
+async def blocks_its_loop(flag):
+    sleeps(flag)
 
 
-async def spins_in_its_loop(seconds):
-    return spins(seconds)
+async def spins_in_its_loop(flag):
+    spins(flag)
 """
+
 STEPS = ("sleeps", "spins", "holds_the_lock", "blocks_its_loop", "spins_in_its_loop")
-QUICK = "graft = 1\nname = 'quick'\n[nodes.one]\npython = 'hogs:sleeps'\nwith = { seconds = 0.0 }\n"
-
-
-def flow(step: str) -> str:
-    return f'graft = 1\nname = "{step}"\n[nodes.hog]\npython = "hogs:{step}"\nwith = {{ seconds = {SECONDS} }}\n'
 
 
 @pytest.mark.slow
 async def test_blocking_steps_do_not_disturb_elections_or_leases(tmp_path: Path) -> None:
-    # The timeouts tolerate CPU contention but are still shorter than the steps.
-    settings: Any = {"resources.worker_processes": 2}
-    async with open_fleet(tmp_path, election_timeout="3s", lease="8s", **settings) as fleet:
-        (tmp_path / "hogs.py").write_text(MODULE)
-        plans = [compile_text(flow(step), filename=f"{step}.toml", base=tmp_path).plan for step in STEPS]
-        quick = compile_text(QUICK, filename="quick.toml", base=tmp_path).plan
-        before = await how_it_stands(fleet)
-        async with fleet.client() as client:
-            runs = [await client.start(plan, base=tmp_path) for plan in plans]
-            with trio.move_on_after(SECONDS):  # other runs complete meanwhile
-                while True:
-                    await client.wait(await client.start(quick, base=tmp_path))
-                    await trio.sleep(0.5)
-            for run_id in runs:
-                assert (await client.wait(run_id)).status == "succeeded"
-                events = await client.events(run_id)
-                assert [event.what for event in events if event.path == "hog"] == ["running", "succeeded"]
-        assert await how_it_stands(fleet) == before
+    field, flag = Field(tmp_path, "abc"), tmp_path / "flag"
+    (tmp_path / "hogs.py").write_text(MODULE)
+    async with field.together("abc", **TIMEOUTS) as members, field.client() as client:
+        before = await cluster_state(members, client)
+        for step in STEPS:
+            plan = plan_of(f"nodes.hog = {{ python = 'hogs:{step}', with.flag = '{flag}' }}", tmp_path)
+            run_id = await client.start(plan, base=tmp_path)
+            await until(flag.exists)
+            await pause(HOG_SECONDS)
+            other = await client.wait(await client.start(plan_of("nodes.one.value = 1"), base=tmp_path))
+            assert other.status == "succeeded"
+            flag.unlink()
+            assert (await client.wait(run_id)).status == "succeeded"
+            events = await client.events(run_id)
+            assert [event.what for event in events if event.path == "hog"] == ["running", "succeeded"]
+        assert await cluster_state(members, client) == before
 
 
-async def how_it_stands(fleet: Fleet) -> tuple[set[tuple[int, str]], list[tuple[str, int, bool]]]:
+async def cluster_state(
+    members: dict[str, MemberProcess], client: Client
+) -> tuple[set[tuple[int, str]], set[tuple[str, int, bool]]]:
     """Return the known terms and leaders, and each member's incarnation and liveness."""
-    async with fleet.client() as client:
-        members: list[MemberView] = sorted(await client.members(), key=lambda member: member.id)
-    statuses = await fleet.settled()
-    return {(each.term, each.leader) for each in statuses.values()}, [
-        (member.id, member.incarnation, member.live) for member in members
-    ]
+    views = {(member.id, member.incarnation, member.live) for member in await client.members()}
+    drivers = [process.member.host.driver for process in members.values()]
+    return {(driver.term, driver.leader) for driver in drivers}, views

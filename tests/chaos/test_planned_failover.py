@@ -2,7 +2,6 @@
 
 import json
 import re
-import sys
 
 import httpx2
 import pytest
@@ -11,6 +10,7 @@ import trio
 from graft.blobs import BlobDirectory
 from graft.queries.history import FILES
 from tests.chaos.regions import open_regions
+from tests.support.forking import graft_command
 from tests.support.servers import plan_of
 from tests.support.waiting import until
 
@@ -59,7 +59,7 @@ class Orders:
 
 
 async def cli(fleet, *words):
-    command = [sys.executable, "-m", "graft", *words, *fleet.flags()]
+    command = [*graft_command(), *words, *fleet.flags()]
     return (await trio.run_process(command, capture_stdout=True)).stdout.decode()
 
 

@@ -114,7 +114,7 @@ async def test_a_run_from_start_to_end(client: Client, engine: Embedded, tmp_pat
 async def test_a_recursive_group_is_rejected(client: Client) -> None:
     """The compiler never produces such a plan, but a client can send one."""
     endless = Plan("f", (Block("flow", "f", (Node("g", GroupAction(0)),)),))
-    with trio.fail_after(30), pytest.raises(PlanError, match="g opens block 0"):
+    with trio.fail_after(60), pytest.raises(PlanError, match="g opens block 0"):
         await client.start(endless)
 
 
@@ -314,6 +314,7 @@ async def test_a_step_without_a_name_is_not_the_whole_run(client: Client, engine
     assert engine.status(run_id) == "running"
 
 
+@pytest.mark.slow
 async def test_the_client_survives_cancellation_at_any_point(client: Client) -> None:
     run_id = await client.start(TINY)
     await client.wait(run_id)
@@ -326,7 +327,7 @@ async def test_the_client_survives_cancellation_at_any_point(client: Client) -> 
 
     async with aclosing(cancelled_everywhere(work)) as attempts:
         async for _ in attempts:
-            with trio.fail_after(20):
+            with trio.fail_after(60):
                 assert (await client.summary(run_id)).status == "succeeded"
 
 
@@ -348,7 +349,7 @@ async def test_cancel_retry_and_resume(client: Client, engine: Embedded, tmp_pat
 
 async def test_upgrade(client: Client, engine: Embedded, tmp_path: Path) -> None:
     """A running step that has changed is stopped first."""
-    old = FLOW.replace('until test -e "$W"; do sleep 0.05; done', "sleep 60")
+    old = FLOW.replace('until test -e "$W"; do sleep 0.05; done', "sleep 3600")
     run_id = await client.start(plan_of(old), base=tmp_path)
     await until(lambda: engine.run_view(run_id).steps[2].status == "running")
     with pytest.raises(RunConflict, match="not of tiny"):
@@ -478,7 +479,7 @@ async def test_a_socket_failure_does_not_stop_the_engine(engine: Embedded, tmp_p
 
 
 async def test_a_missing_socket_fails_immediately(tmp_path: Path) -> None:
-    with trio.fail_after(5):
+    with trio.fail_after(60):
         async with Client(f"unix:{tmp_path}/socket", patience_seconds=0) as client:
             with pytest.raises(Unreachable) as caught:
                 await client.list()

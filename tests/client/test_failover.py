@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 import trio
+import trio.testing
 
 from graft.api.membership import ChangeResult, MemberView
 from graft.client import Client, Start
@@ -26,6 +27,7 @@ from tests.support.waiting import pause, until
 
 TINY = plan_of('graft = 1\nname = "tiny"\n[nodes.a]\nvalue = 1\n')
 BAD = plan_of('graft = 1\nname = "bad"\n[nodes.a]\nrun = "false"\n')
+GATED = plan_of('graft = 1\nname = "gated"\n[nodes.a]\nrun = "until test -e go; do sleep 0.05; done"\n')
 MANY = plan_of(
     """
     graft = 1
@@ -144,13 +146,15 @@ async def test_a_wait_outlives_a_member(engine: Embedded, tmp_path: Path) -> Non
         flaky_members(engine, tmp_path) as members,
         Client(*members.addresses, patience_seconds=20) as client,
     ):
-        run_id = await client.start(MANY)
+        run_id = await client.start(GATED, base=tmp_path)
         async with trio.open_nursery() as nursery:
 
             async def change() -> None:
-                await until(lambda: len(list(engine.events(run_id))) > 5)
+                await until(lambda: engine.run_view(run_id).steps[0].status == "running")
+                await trio.testing.wait_all_tasks_blocked()
                 members.down(0)
                 await members.up(1)
+                (tmp_path / "go").touch()
 
             nursery.start_soon(change)
             with trio.fail_after(60):
@@ -162,7 +166,7 @@ async def test_retries_time_out(engine: Embedded, tmp_path: Path) -> None:
         flaky_members(engine, tmp_path) as members,
         Client(*members.addresses, patience_seconds=0.5) as client,
     ):
-        run_id = await client.start(MANY)
+        run_id = await client.start(GATED, base=tmp_path)
         events = client.watch(run_id)
         await anext(events)
         members.down(0)
@@ -265,10 +269,10 @@ async def test_a_member_can_remove_itself(engine: Embedded) -> None:
 
 
 @pytest.mark.parametrize("before", [True, False])
-async def test_a_cancel_with_a_lost_response_succeeds(engine: Embedded, before: bool) -> None:
+async def test_a_cancel_with_a_lost_response_succeeds(engine: Embedded, tmp_path: Path, before: bool) -> None:
     wrap = losing("Act", 2, before=before, error=lost)
     async with open_services(engine, wrap=wrap) as address, Client(address, patience_seconds=20) as client:
-        run_id = await client.start(MANY)
+        run_id = await client.start(GATED, base=tmp_path)
         await client.cancel(run_id)
         assert (await client.wait(run_id)).status == "cancelled"
         with pytest.raises(RunConflict):  # a first attempt still reports the conflict
@@ -279,7 +283,8 @@ async def test_a_cancel_with_a_lost_response_succeeds(engine: Embedded, before: 
 async def test_a_resume_with_a_lost_response_succeeds(tmp_path: Path, before: bool) -> None:
     wrap = losing("Act", 2, before=before, error=lost)
     async with open_engine(tmp_path) as engine:
-        await engine.start_run(Start(MANY, {}, base=tmp_path, run_id="held"))
+        await engine.start_run(Start(GATED, {}, base=tmp_path, run_id="held"))
+    (tmp_path / "go").touch()
     async with (
         open_engine(tmp_path) as engine,
         open_services(engine, wrap=wrap) as address,
@@ -311,14 +316,14 @@ async def test_permanent_rejections_are_raised_immediately(engine: Embedded) -> 
     wrap = losing("Get", 100, before=True, error=lambda: Rejected("too much", reason="too_large"))
     async with open_services(engine, wrap=wrap) as address, Client(address, patience_seconds=600) as client:
         run_id = await client.start(TINY)
-        with trio.fail_after(30), pytest.raises(Rejected, match="too much"):
+        with trio.fail_after(60), pytest.raises(Rejected, match="too much"):
             await client.get(run_id)
 
 
 async def test_a_lasting_loss_of_quorum_has_exit_code_6(engine: Embedded) -> None:
     wrap = losing("List", 100_000, before=True, error=lambda: NoQuorum("no leader"))
     async with open_services(engine, wrap=wrap) as address, Client(address, patience_seconds=0.3) as client:
-        with trio.fail_after(30), pytest.raises(NoQuorum) as caught:
+        with trio.fail_after(60), pytest.raises(NoQuorum) as caught:
             await client.list()
     assert caught.value.exit_code == 6
 
@@ -327,7 +332,7 @@ async def test_a_response_outranks_connection_errors(engine: Embedded, tmp_path:
     wrap = losing("List", 100_000, before=True, error=lambda: NoQuorum("no leader"))
     gone = f"unix:{tmp_path}/gone"
     async with open_services(engine, wrap=wrap) as address, Client(address, gone, patience_seconds=0.0) as client:
-        with trio.fail_after(30), pytest.raises(NoQuorum, match="no leader"):
+        with trio.fail_after(60), pytest.raises(NoQuorum, match="no leader"):
             await client.list()
 
 

@@ -8,12 +8,12 @@ import sys
 OF_MEMBERS = ("graft.engine_driver", "graft.cluster", "graft.server", "graft.raft_driver", "graft_dsl")
 
 
-def test_using_the_client_imports_no_server_code() -> None:
+def test_using_the_client_imports_no_server_code(tmp_path) -> None:
     program = f"""
 import sys, trio, graft
 
 async def main():
-    async with graft.Client("127.0.0.1:1", patience_seconds=0) as client:
+    async with graft.Client("unix:{tmp_path}/missing", patience_seconds=0) as client:
         try:
             await client.status()
         except graft.errors.Unreachable:

@@ -35,7 +35,7 @@ from graft_dsl import compile_text
 from tests.raft_driver.members import HASTY, Clock, Dice
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-# Short enough for fast tests, but long enough for a loaded machine.
+# Without `steady_clock`, a stalled machine can expire these leases and change the leader at any time.
 TIMES = LeaseTimes(lease=1.5, grace=0.3)
 CONFIG = evolve(HASTY, retain_entries=200, purge_step_entries=100, max_version=CLUSTER_VERSION)
 

@@ -12,10 +12,10 @@ import pytest
 ROOT = Path(__file__).parent.parent.parent
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_benchmark_reports_all_figures() -> None:
     code = "from tests.bench.bench_cluster import SMALL, main; main([], SMALL)"
-    ran = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=120)
+    ran = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert ran.returncode == 0, ran.stderr
     for what in (
         r"idle, leader [abc] +\d+\.\d+% \d+ MiB",

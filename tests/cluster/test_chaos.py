@@ -319,7 +319,7 @@ class Chaos:
 
         try:
             ids = await until(configured, RECOVER_SECONDS)
-        except trio.TooSlowError:
+        except AssertionError:
             how = describe(self.cluster)
             raise AssertionError(f"there is no leader\n{self.told}\n{self.pulse}\n{how}") from None
         for node in self.cluster.nodes.values():
@@ -336,7 +336,7 @@ class Chaos:
     async def judge(self) -> None:
         try:
             await until(self.is_over, RECOVER_SECONDS)
-        except trio.TooSlowError:
+        except AssertionError:
             node = self.leader or self.cluster.running[0]
             open_runs = node.member.host.engine.state.live_runs()
             steps = [step for run in open_runs[:3] for step in node.member.host.engine.state.steps_of_run(run.no)]

@@ -10,6 +10,7 @@ import trio
 
 from graft.system import SystemClock
 from tests.cluster.members import open_cluster
+from tests.raft_driver.members import Clock
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 DAY_MS = 86_400_000
@@ -19,8 +20,11 @@ NAP = "[nodes.nap]\nsleep = '1h'\n"
 @pytest.mark.parametrize("set_ms", [DAY_MS, -DAY_MS])
 @pytest.mark.parametrize("is_alone", [False, True], ids=["two others", "one other"])
 async def test_skewed_leader_uses_the_majority_clock(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, set_ms: int, is_alone: bool
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, set_ms: int, is_alone: bool
 ) -> None:
+    epoch_ms = SystemClock().wall() - round(trio.current_time() * 1000)  # on real time, a stall would look like skew
+    monkeypatch.setattr(Clock, "wall", lambda clock: epoch_ms + round(clock.monotonic() * 1000) + clock.set_ms)
+    monkeypatch.setattr(Clock, "boottime", Clock.monotonic)
     with trio.fail_after(2 * PATIENCE_SECONDS), caplog.at_level(logging.WARNING, "graft"):
         async with open_cluster(tmp_path, "abc") as cluster:
             first = await cluster.leader()

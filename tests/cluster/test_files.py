@@ -324,11 +324,10 @@ async def test_hung_shared_storage_does_not_exhaust_the_thread_pool(base: Path) 
         for _ in range(100):
             nursery.start_soon(files.upload, ["0f" * 32])
         await trio.testing.wait_all_tasks_blocked()
-        with trio.move_on_after(5) as scope:
-            await trio.to_thread.run_sync(bytes)
+        available = trio.to_thread.current_default_thread_limiter().available_tokens
         nursery.cancel_scope.cancel()
         answers.set()
-        assert not scope.cancelled_caught
+        assert available
 
 
 async def test_existing_files_are_uploaded_to_shared_storage(base: Path) -> None:

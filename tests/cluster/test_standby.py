@@ -170,7 +170,9 @@ async def test_logs_are_not_flushed_until_those_from_before_a_restart_are(tmp_pa
         nursery.cancel_scope.cancel()
 
 
-async def test_busy_leader_hands_over_without_an_election_timeout(tmp_path):
+@pytest.mark.slow
+async def test_busy_leader_hands_over_without_an_election_timeout(tmp_path, steady_clock):
+    steady_clock.max_busy_seconds = 0.05
     times, config = LeaseTimes(lease=10, grace=1), evolve(CONFIG, election_timeout_seconds=3600.0)
     async with open_cluster(tmp_path, "a", files=tmp_path / "files", times=times, config=config) as cluster:
         a, run_ids = cluster["a"], []

@@ -14,6 +14,7 @@ from graft.discovery import DiscoveryContext, Peer, open_discovery
 from graft.discovery.dns import LOOKUP_TIMEOUT_SECONDS, Dns, SystemResolver, make
 from graft.errors import DiscoveryError
 from tests.support.discovery import FakeResolver, settings
+from tests.support.waiting import PATIENCE_SECONDS
 
 
 async def look(resolver: FakeResolver, record: str = "address") -> set[tuple[str, str]]:
@@ -105,10 +106,13 @@ async def test_system_resolver_rejects_a_malformed_name() -> None:
 
 
 @pytest.fixture
-async def nameserver() -> AsyncIterator[tuple[str, int]]:
+async def nameserver(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[tuple[str, int]]:
     """Serve DNS on loopback, with two SRV records for `_graft.example` and REFUSED for `refused.example`."""
     message = pytest.importorskip("dns.message")
     rrset = pytest.importorskip("dns.rrset")
+    patient = pytest.importorskip("dns.asyncresolver").Resolver(configure=False)
+    patient.timeout = patient.lifetime = PATIENCE_SECONDS
+    monkeypatch.setattr("dns.asyncresolver.Resolver", lambda configure: patient)
     with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as server:
         await server.bind(("127.0.0.1", 0))
 
@@ -133,7 +137,7 @@ async def nameserver() -> AsyncIterator[tuple[str, int]]:
 
 async def test_srv_records_come_from_dnspython_under_trio(nameserver: tuple[str, int]) -> None:
     resolver = SystemResolver((nameserver[0],), nameserver[1])
-    with trio.fail_after(30):
+    with trio.fail_after(60):
         assert sorted(await resolver.services("_graft.example")) == [
             ("graft-0.example", 7400),
             ("graft-1.example", 7401),

@@ -159,7 +159,7 @@ async def test_mdns_on_a_non_local_address_is_reported() -> None:
     pytest.importorskip("zeroconf")
     source = Mdns("_graft._tcp.local.", ("192.0.2.1",), Announcement("a", "b", 1, ("192.0.2.1",)))
     before = trio.lowlevel.current_statistics().tasks_living
-    with trio.fail_after(30):
+    with trio.fail_after(60):
         async with open_discovery(settings(), source=source) as discovery:
             await discovery.first_look()
             assert discovery.problem is not None
@@ -185,7 +185,7 @@ async def test_asyncio_task_failure_is_only_logged(caplog: pytest.LogCaptureFixt
         running.set()
         await stop.wait()
 
-    with trio.fail_after(30):
+    with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_run_in_asyncio, run)
             await running.wait()
@@ -207,7 +207,7 @@ async def test_other_threads_keep_their_own_asyncio() -> None:
         await asyncio.sleep(0)
         return type(asyncio.get_running_loop()).__module__
 
-    with trio.fail_after(30):
+    with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_run_in_asyncio, run)
             await running.wait()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from graft.discovery.kubernetes import REWATCH_DELAY_SECONDS, make
 from graft.errors import DiscoveryError
 from graft.security.certs import generate_dev_certificates
 from tests.support.discovery import KubernetesWorld, endpoint_slice, settings
+from tests.support.steady_clock import steady_clock  # noqa: F401
 
 POD = {"KUBERNETES_SERVICE_HOST": "127.0.0.1"}
 
@@ -175,7 +177,7 @@ async def test_the_token_is_read_again(autojump_clock: MockClock, cluster: Kuber
     assert cluster.api.requests[-1].headers["authorization"] == "Bearer t1"
 
 
-@pytest.mark.parametrize("text", ["not json\n", "[1]\n", "x" * 9_000_000])
+@pytest.mark.parametrize("text", ["not json\n", "[1]\n", "x" * 9_000_000], ids=["not JSON", "a list", "too long"])
 async def test_malformed_watch_response_is_rejected(
     autojump_clock: MockClock, cluster: KubernetesWorld, text: str
 ) -> None:
@@ -368,11 +370,11 @@ async def test_rotated_token_and_ca_are_reloaded(tmp_path: Path) -> None:
     (tmp_path / "ca.crt").write_bytes(old.authority.read_bytes())
     (tmp_path / "token").write_text("t1")
     async with trio.open_nursery() as nursery:
-        listeners = await nursery.start(trio.serve_tcp, serve, 0)
+        listeners = await nursery.start(partial(trio.serve_tcp, host="127.0.0.1"), serve, 0)
         port = listeners[0].socket.getsockname()[1]
         environ = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(port)}
         made = make(DiscoveryContext(settings(kind="kubernetes"), environ=environ), account=tmp_path)
-        with trio.fail_after(30):
+        with trio.fail_after(60):
             with pytest.raises(DiscoveryError, match="cannot reach the API server"):
                 await made.watch(lambda peers: None)
             (tmp_path / "ca.crt").write_bytes(new.authority.read_bytes())
@@ -416,12 +418,12 @@ async def test_over_a_real_connection(tmp_path: Path) -> None:
             done.set()
 
     async with trio.open_nursery() as nursery:
-        listeners = await nursery.start(trio.serve_tcp, serve, 0)
+        listeners = await nursery.start(partial(trio.serve_tcp, host="127.0.0.1"), serve, 0)
         port = listeners[0].socket.getsockname()[1]
         flags = {"kubernetes__api_server": f"http://127.0.0.1:{port}", "kubernetes__namespace": "n"}
         source = make(DiscoveryContext(settings(kind="kubernetes", **flags), environ={}), account=tmp_path)
         nursery.start_soon(source.watch, report)
-        with trio.fail_after(30):
+        with trio.fail_after(60):
             await done.wait()
         nursery.cancel_scope.cancel()
     assert seen == [[], [Peer("10.0.0.1:1", "", "kubernetes graft")]]

@@ -26,13 +26,14 @@ QUIET = raft.Config(id="", election_timeout_seconds=5.0, heartbeat_seconds=0.05)
 """For tests unrelated to elections: a one-second stall does not change the leader."""
 
 HASTY = raft.Config(id="", election_timeout_seconds=0.3, heartbeat_seconds=0.05)
-"""Elections after 0.3 to 0.6 s. On a loaded machine the leader may change at any time."""
+"""Elections after 0.3 to 0.6 s. Without `steady_clock`, the leader may change at any time."""
 
 
 class Clock:
-    """A system clock that tests can freeze or advance to simulate a paused process."""
+    """A clock that tests can freeze or advance to simulate a paused process. Its timeouts follow Trio's clock."""
 
     def __init__(self) -> None:
+        self._now = trio.lowlevel.current_clock().current_time if trio.lowlevel.in_trio_run() else time.monotonic
         self._stopped_at: float | None = None
         self._ahead = 0.0
         self.set_ms = 0  # wall clock offset
@@ -48,10 +49,10 @@ class Clock:
         self._ahead += seconds
 
     def monotonic(self) -> float:
-        return time.monotonic() + self._ahead if self._stopped_at is None else self._stopped_at
+        return self._now() + self._ahead if self._stopped_at is None else self._stopped_at
 
     def boottime(self) -> float:
-        return self.monotonic()
+        return time.monotonic() + self._ahead  # keeps pace with `wall`
 
     def wall(self) -> int:
         return time.time_ns() // 1_000_000 + self.set_ms

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -18,6 +17,8 @@ from graft.raft.events import MembershipChange
 from graft.raft_driver.hard_state import to_stored
 from tests.raft_driver.members import HASTY, QUIET, Cluster, KeyValues, Member, open_cluster, stored
 from tests.support.waiting import PATIENCE_SECONDS, pause, until
+
+pytestmark = pytest.mark.usefixtures("skip_idle_time")
 
 
 async def fill(cluster: Cluster, first: int, last: int, **where: Any) -> None:
@@ -441,9 +442,9 @@ async def test_slow_links_only_add_latency() -> None:
                 if source != target:
                     cluster.network.delay(source, target, 0.01)
         await fill(cluster, 1, 10)
-        began = time.monotonic()
+        began = trio.current_time()
         await fill(cluster, 11, 11)
-        assert time.monotonic() - began > 0.02
+        assert trio.current_time() - began > 0.02
         await cluster.settled()
 
 

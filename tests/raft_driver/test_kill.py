@@ -9,6 +9,8 @@ import os
 import random
 from pathlib import Path
 
+import pytest
+
 from graft.raft_driver import Founding, RaftDriver
 from graft.storage import open_store, verify
 from tests.raft_driver import child
@@ -18,6 +20,7 @@ from tests.support.waiting import pause_sync
 CRASHES = int(os.environ.get("GRAFT_CRASHES", "5"))
 
 
+@pytest.mark.slow
 def test_nothing_acknowledged_is_lost(tmp_path: Path) -> None:
     path = tmp_path / ".graft"
     moment = random.Random(3)

@@ -9,6 +9,8 @@ from attrs import evolve
 from graft.raft_driver.loop_lag import TIMEOUT_FRACTION, WINDOW_SECONDS, LagMonitor
 from tests.raft_driver.members import HASTY, QUIET, Clock, Member, open_cluster
 
+pytestmark = pytest.mark.usefixtures("skip_idle_time")
+
 TIMEOUT = 4.0
 LONG = evolve(HASTY, election_timeout_seconds=TIMEOUT, heartbeat_seconds=0.05)
 """Long enough that real event loop lag cannot affect these tests."""

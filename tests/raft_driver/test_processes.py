@@ -83,14 +83,21 @@ async def put_and_cut(leader: Process, first: int, last: int) -> None:
     await until(is_cut)
 
 
+async def elect(member: Process, cluster: Processes) -> Process:
+    """Make `member` the leader without waiting for an election timeout."""
+    for other in cluster.members.values():
+        await other.ask("status")  # its socket is bound, so the one request for its vote arrives
+    await member.ask("campaign")
+    return await cluster.leader()
+
+
 @pytest.mark.slow
 async def test_kill_while_a_snapshot_is_installed(tmp_path: Path) -> None:
     """Kill before, during and after each kind of write, and at random times."""
-    config = evolve(CONFIG, election_timeout_seconds=5.0, hold_silence_seconds=0.0)  # each start needs a snapshot
+    config = evolve(CONFIG, election_timeout_seconds=3600.0, hold_silence_seconds=0.0)  # each start needs a snapshot
     dice = random.Random(20261123)
     async with open_processes(tmp_path, config=config) as cluster:
-        await cluster.members["a"].ask("campaign")
-        leader = await cluster.leader()
+        leader = await elect(cluster.members["a"], cluster)
         put = ROWS
         await leader.ask("put", 1, put, ROWS, PAD)
         await caught_up(cluster.members["c"], leader)
@@ -118,7 +125,7 @@ async def test_kill_while_a_snapshot_is_installed(tmp_path: Path) -> None:
 # Paused leader
 
 
-@pytest.mark.parametrize("lease", [False, True])
+@pytest.mark.parametrize("lease", [pytest.param(False, marks=pytest.mark.release), True])
 async def test_stopped_leader_never_serves_stale_read(tmp_path: Path, lease: bool) -> None:
     """Stop the leader mid-read for longer than its lease, while a new leader commits a newer value.
 

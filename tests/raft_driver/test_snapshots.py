@@ -18,6 +18,8 @@ from graft.interfaces import Store, Turn
 from tests.raft_driver.members import QUIET, Cluster, Member, open_cluster, stored
 from tests.support.waiting import PATIENCE_SECONDS, until
 
+pytestmark = pytest.mark.usefixtures("skip_idle_time")
+
 ENTRIES = int(os.environ.get("GRAFT_SNAPSHOT_ENTRIES", "5000"))
 CONFIG = evolve(QUIET, retain_entries=200, purge_step_entries=100, snapshot_chunk_bytes=4 << 10)
 

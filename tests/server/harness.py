@@ -2,23 +2,29 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 
 from graft.client import Client
 from graft.config import Settings, load
 from graft.errors import UsageError
 from graft.observability.audit import AuditRecord
+from graft.platform.clocks import boottime
 from graft.sdk.server_process import root_cause
 from graft.security.certs import generate_dev_certificates
 from graft.security.tls import ClientSecurity, TlsFiles
 from graft.server.lifecycle import MemberProcess
 from graft.server.process import open_member_process
+from graft.system import SystemClock
+from graft.worker.hosts.pool import HostedWorker
 from tests.chaos.fleet import free_port
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 NAME = "test"
 
@@ -34,6 +40,43 @@ output = "json"
 [outputs]
 result = "${ a.out }"
 """
+
+
+class MemberClock(SystemClock):
+    """A clock whose timeouts follow Trio's clock.
+
+    Worker hosts enforce leases on the real boot time. This one is a day ahead, so only the member expires its lease.
+    """
+
+    def __init__(self) -> None:
+        self._now = trio.lowlevel.current_clock().current_time
+
+    def monotonic(self) -> float:
+        return self._now()
+
+    @staticmethod
+    def boottime() -> float:
+        return boottime() + 86_400
+
+
+@pytest.fixture(autouse=True)
+def steady_members(steady_clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Put the elections and leases of in-process members on `steady_clock`. Import both fixtures to apply them."""
+    monkeypatch.setattr("graft.server.process.SystemClock", MemberClock)
+    monkeypatch.setattr("graft.server.process.boottime", MemberClock.boottime)
+
+
+@pytest.fixture(autouse=True)
+def lazy_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Start a member's worker hosts with its first step. They cost more than the member, which often runs no step."""
+    maintain_host = HostedWorker._maintain_host
+
+    async def maintain_once_needed(worker: HostedWorker) -> None:
+        if not worker._settings.worker.serves_one_run and worker._caller is None:  # the others start on demand already
+            await until(lambda: worker._attempts, math.inf)
+        await maintain_host(worker)
+
+    monkeypatch.setattr(HostedWorker, "_maintain_host", maintain_once_needed)
 
 
 class Field:
@@ -114,4 +157,5 @@ class Field:
 
     def client(self, *names: str, role: str = "operator", **options: Any) -> Client:
         security = ClientSecurity(self.clients[role], NAME)
+        options.setdefault("patience_seconds", PATIENCE_SECONDS)
         return Client(*(self.address[name] for name in names or self.names), security=security, **options)

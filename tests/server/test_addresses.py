@@ -9,9 +9,10 @@ import pytest
 import trio
 
 from graft.errors import UsageError
+from graft.sdk.data_directory import has_owner
 from graft.server import process
 from tests.server.harness import Field
-from tests.support.waiting import until
+from tests.support.waiting import pause, until
 
 
 @pytest.fixture
@@ -119,3 +120,15 @@ async def test_adding_an_unreachable_member_reports_its_address(field: Field) ->
             ) as told:
                 await client.add_member("b", field.address["b"], "voter")
     assert field.address["a"] not in str(told.value)
+
+
+async def test_restarted_member_reconnects_without_backoff(field: Field) -> None:
+    """The member with the smaller id dials with backoff, so the other one must announce its return."""
+    backoff = {"transport.reconnect_min": "60s", "transport.reconnect_max": "300s"}
+    async with field.together("abc", **backoff):
+        field.scopes["c"].cancel()
+        await until(lambda: not has_owner(str(field.base / "c")))
+        await pause(0.5)  # the others fail to reconnect
+        with trio.fail_after(25):  # jitter shortens the backoff to 30 s at most
+            async with field.open("c", **backoff) as restarted:
+                assert restarted.has_joined

@@ -33,10 +33,12 @@ async def test_progress_and_attribution_from_any_member(tmp_path: Path) -> None:
     with trio.fail_after(90):
         async with field.together("ab"), field.client("a") as client:
             run_id = await client.start(plan, {}, base=tmp_path)
-            said: dict[str, str] = {}
-            while len(said) < 2:  # members need time to start a new plan
-                said = {each.path: each.text for each in await client.progress(run_id)}
-            assert said == {"each[0]": "item 1", "each[1]": "item 2"}
+
+            async def both_reports() -> dict[str, str]:
+                reports = {each.path: each.text for each in await client.progress(run_id)}
+                return reports if len(reports) == 2 else {}
+
+            assert await until(both_reports) == {"each[0]": "item 1", "each[1]": "item 2"}
             view = await client.get(run_id)
             assert {step.member for step in view.steps[0].children} == {"a", "b"}
             await client.pause(run_id, "deploy")

@@ -110,12 +110,18 @@ STEP = st.one_of(
 )
 
 
-@settings(max_examples=120, deadline=None)
-@given(
-    st.lists(STEP, min_size=20, max_size=60),
-    st.lists(st.tuples(st.integers(0, 60), st.sampled_from(NAMES)), max_size=1),
-)
-def test_at_most_one_cluster_is_founded(steps: list[tuple[str, str, str | None]], wipes: list[tuple[int, str]]) -> None:
+@pytest.mark.parametrize("examples", [40, pytest.param(120, marks=pytest.mark.release)])
+def test_at_most_one_cluster_is_founded(examples: int) -> None:
+    scenarios = given(
+        st.lists(STEP, min_size=20, max_size=60),
+        st.lists(st.tuples(st.integers(0, 60), st.sampled_from(NAMES)), max_size=1),
+    )
+    settings(max_examples=examples)(scenarios(check_at_most_one_cluster_is_founded))()
+
+
+def check_at_most_one_cluster_is_founded(
+    steps: list[tuple[str, str, str | None]], wipes: list[tuple[int, str]]
+) -> None:
     """One disk may be lost at any time, as Raft allows, and responses may be arbitrarily stale."""
     world = World()
     lost = dict(wipes)
@@ -155,13 +161,17 @@ def ordinals(count: int) -> tuple[str, ...]:
     return DiscoverySettings(founders=(f"graft-{{0..{count - 1}}}",)).initial_set()
 
 
-@settings(max_examples=300, deadline=None)
-@given(
-    st.one_of(REPLICAS.map(lambda count: [count] * 4), st.lists(REPLICAS, min_size=4, max_size=4)),
-    st.lists(POD_STEP, min_size=10, max_size=40),
-    st.lists(st.tuples(st.integers(0, 40), POD), max_size=1),
-)
-def test_at_most_one_cluster_with_any_replica_counts(
+@pytest.mark.parametrize("examples", [100, pytest.param(300, marks=pytest.mark.release)])
+def test_at_most_one_cluster_with_any_replica_counts(examples: int) -> None:
+    scenarios = given(
+        st.one_of(REPLICAS.map(lambda count: [count] * 4), st.lists(REPLICAS, min_size=4, max_size=4)),
+        st.lists(POD_STEP, min_size=10, max_size=40),
+        st.lists(st.tuples(st.integers(0, 40), POD), max_size=1),
+    )
+    settings(max_examples=examples)(scenarios(check_at_most_one_cluster_with_any_replica_counts))()
+
+
+def check_at_most_one_cluster_with_any_replica_counts(
     counts: list[int], steps: list[tuple[str, str, Any]], wipes: list[tuple[int, str]]
 ) -> None:
     """Each pod has its own replica count and may restart with a different one at any time.

@@ -1,4 +1,4 @@
-"""Twenty concurrent runs of a real pipeline give the same results as each run alone.
+"""Concurrent runs of a real pipeline give the same results as each run alone.
 
 Every run writes to the same file names. Some share cached results, and some are rejected, which undoes their draft.
 """
@@ -127,13 +127,24 @@ def run_locally(directory, run_ids):
     return {run_id: until_sync(partial(final_record, run_id))["outputs"] or None for run_id in run_ids}
 
 
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param(["y2012m2", "y2012m1", "y2013m2"], id="3 runs"),
+        pytest.param(list(RUNS), id="20 runs", marks=pytest.mark.release),
+    ],
+)
+def run_ids(request):
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def alone(tmp_path_factory):
-    """Return the outputs and pages of all runs, each run in a fresh project and data directory."""
+def alone(tmp_path_factory, run_ids):
+    """Return the outputs and pages of the runs, each run in a fresh project and data directory."""
     outputs, site = {}, {}
     days = list(csv.DictReader((WEATHER / "data/seattle-weather.csv").read_text().splitlines()))
-    for run_id, params in RUNS.items():
-        directory = tmp_path_factory.mktemp("alone")
+    for run_id in run_ids:
+        directory, params = tmp_path_factory.mktemp("alone"), RUNS[run_id]
         outputs |= run_locally(directory, [run_id])
         site |= pages(directory)
         assert f"{run_id}.{'withdrawn' if run_id in REJECTED else 'html'}" in site
@@ -141,33 +152,31 @@ def alone(tmp_path_factory):
             months = [f"{params['year']}/{month + 1:02}" for month in range(params["months"])]
             rain = [sum(float(day["precipitation"]) for day in days if day["date"][:7] == month) for month in months]
             assert outputs[run_id]["rain"] == pytest.approx(rain)
-    assert len(set(site.values())) == len(RUNS) == 20
+    assert len(set(site.values())) == len(run_ids)
     return outputs, site
 
 
-def test_in_one_local_directory(tmp_path, alone):
-    assert (run_locally(tmp_path, list(RUNS)), pages(tmp_path)) == alone
+def test_in_one_local_directory(tmp_path, run_ids, alone):
+    assert (run_locally(tmp_path, run_ids), pages(tmp_path)) == alone
 
 
-async def test_on_three_members_whose_leader_is_killed(tmp_path, alone):
+async def test_on_three_members_whose_leader_is_killed(tmp_path, run_ids, alone):
     project = make_project(tmp_path)
     plan, outputs = compile_file(project / "flow.toml").plan, {}
     (tmp_path / "hold").touch()
     async with open_fleet(tmp_path / "fleet") as fleet, fleet.client(patience_seconds=120) as client:
         base = (await until(lambda: client.send_bundle(plan, project))).base
-        for run_id, params in RUNS.items():
-            await client.start(plan, params | {"site": str(tmp_path / "site")}, base=base, run_id=run_id)
+        for run_id in run_ids:
+            await client.start(plan, RUNS[run_id] | {"site": str(tmp_path / "site")}, base=base, run_id=run_id)
 
-        async def busy_leader():
-            leader = await fleet.leader()
-            return any(tmp_path.glob(f"started.*.{leader}")) and leader
-
-        fleet.kill(await until(busy_leader, 300))
+        busy = (await until(lambda: next(tmp_path.glob("started.*"), None), 300)).suffix.removeprefix(".")
+        await until(lambda: client.transfer(busy))
+        fleet.kill(busy)
         (tmp_path / "hold").unlink()
-        for run_id in RUNS:
+        for run_id in run_ids:
             view = await client.wait(run_id)
             assert view.waiting, view.error
             await (client.reject if run_id in REJECTED else client.approve)(run_id, "review")
-        for run_id in RUNS:
+        for run_id in run_ids:
             outputs[run_id] = (await client.wait(run_id)).outputs or None
     assert (outputs, pages(tmp_path)) == alone

@@ -20,7 +20,7 @@ from tests.support.waiting import until
 
 
 async def get(address: str, path: str) -> tuple[int, str]:
-    async with httpx2.AsyncClient() as client:
+    async with httpx2.AsyncClient(timeout=60, trust_env=False) as client:
         answer = await client.get(f"http://{address}{path}")
     return answer.status_code, answer.text
 

@@ -105,7 +105,8 @@ async def test_file_is_replicated_to_all_members(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_example_transfers_200_mb_between_members(tmp_path: Path) -> None:
+@pytest.mark.parametrize("megabytes", [20, pytest.param(200, marks=pytest.mark.release)])
+async def test_example_transfers_200_mb_between_members(tmp_path: Path, megabytes: int) -> None:
     example = tmp_path / "traffic"
     shutil.copytree(EXAMPLES / "traffic", example, ignore=shutil.ignore_patterns("out", "__pycache__"))
     plan = compile_file(example / "flow.toml").plan
@@ -113,9 +114,9 @@ async def test_example_transfers_200_mb_between_members(tmp_path: Path) -> None:
     with trio.fail_after(600):
         async with field.together("abc") as members, field.client() as client:
             await until(lambda: take_part(members))
-            view = await client.wait(await client.start(plan, {"megabytes": 200}, bundle=example))
-            assert view.outputs["bytes"] == 200_000_000, view.error
-            assert sum(view.outputs["pages"].values()) == 1_000_000
+            view = await client.wait(await client.start(plan, {"megabytes": megabytes}, bundle=example))
+            assert view.outputs["bytes"] == megabytes * 1_000_000, view.error
+            assert sum(view.outputs["pages"].values()) == megabytes * 5_000
             record, count, _ = view.steps
             assert {step.member for step in count.children} - {record.member}, "others read it, too"
 

@@ -1,7 +1,6 @@
 """A forced failover of real members under load, to a standby that lags across an 80 ms link."""
 
 import json
-import sys
 
 import pytest
 import trio
@@ -10,6 +9,7 @@ from graft.blobs import BlobDirectory
 from graft.queries.history import FILES
 from tests.chaos.fleet import NAME
 from tests.chaos.regions import open_regions
+from tests.support.forking import graft_command
 from tests.support.servers import plan_of
 from tests.support.waiting import until
 
@@ -40,7 +40,7 @@ nodes.charge = { needs = ["gate"], for_each = [0, 1], effect = "once", run = "tr
 
 
 async def cli(*words, code=0):
-    command = [sys.executable, "-m", "graft", *words]
+    command = [*graft_command(), *words]
     result = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     assert result.returncode == code, result.stderr.decode()
     return result.stdout.decode()

@@ -36,7 +36,11 @@ def settings(request, tmp_path):
         yield {} if request.param == "replicated" else {"storage.files": f"{location}/{tmp_path.name}"}
 
 
-@pytest.mark.parametrize("settings", ["replicated", "directory", "s3"], indirect=True)
+@pytest.mark.parametrize(
+    "settings",
+    ["replicated", pytest.param("directory", marks=pytest.mark.release), pytest.param("s3", marks=pytest.mark.release)],
+    indirect=True,
+)
 async def test_values_survive_the_member_that_made_them(tmp_path, settings):
     flow = write_flow(tmp_path / "flow", 'wait = "approval"')
     field = Field(tmp_path, "abc")

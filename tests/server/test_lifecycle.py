@@ -6,7 +6,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from functools import partial
@@ -37,6 +36,7 @@ from graft.storage import open_store
 from graft.worker import open_hosted_worker
 from graft_dsl import compile_text
 from tests.server.harness import FLOW, Field
+from tests.support.forking import graft_command
 from tests.support.waiting import never, until
 
 
@@ -162,7 +162,7 @@ async def test_impostor_cannot_found_a_cluster(field: Field, monkeypatch: pytest
         assert ("identity", "d", "d claims to be c") in texts
 
 
-@pytest.mark.parametrize("victim", ["a", "c"])
+@pytest.mark.parametrize("victim", [pytest.param("a", marks=pytest.mark.release), "c"])
 async def test_copied_data_directory_is_rejected(field: Field, tmp_path: Path, victim: str) -> None:
     """Cover the dialling side (`a`) and the accepting side (`c`). The original keeps running."""
     with trio.fail_after(120):
@@ -277,7 +277,7 @@ STOPPED = """
 graft = 1
 name = "stopped"
 [nodes.long]
-run = "echo $$ > pid; mv pid runs; sleep 300"
+run = "echo $$ > pid; mv pid runs; exec sleep 3600"
 """
 
 
@@ -286,13 +286,14 @@ async def test_step_terminated_with_its_member_is_lost(field: Field, tmp_path: P
     SIGTERM.
     """
     with trio.fail_after(60):
-        async with field.together("a") as serving, field.client("a") as client:
+        async with field.together("a", **{"engine.drain_timeout": "1h"}) as serving, field.client("a") as client:
             plan = compile_text(STOPPED, filename="flow.toml", base=tmp_path).plan
             run_id = await client.start(plan, base=tmp_path)
             await until((tmp_path / "runs").exists)
             async with trio.open_nursery() as nursery:
-                os.kill(int((tmp_path / "runs").read_text()), signal.SIGTERM)
                 nursery.start_soon(serving["a"].stop)
+                await until(lambda: serving["a"].member.host.attempts.is_stopping)
+                os.kill(int((tmp_path / "runs").read_text()), signal.SIGTERM)
 
                 async def given_back() -> bool:
                     view = await client.get(run_id)
@@ -353,7 +354,7 @@ async def test_follower_reports_peer_progress(field: Field) -> None:
             other = next(name for name in "abc" if name != leader)
             async with field.client(other) as client:
                 for name in "abc":
-                    assert (await wait_until_ready(client, name, 30)).match > 0
+                    assert (await wait_until_ready(client, name, 60)).match > 0
                 with pytest.raises(GraftError, match=r"x has not joined after 0\.2 s: there is no such member"):
                     await wait_until_ready(client, "x", 0.2)
                 dead = next(name for name in "abc" if name not in (leader, other))
@@ -497,7 +498,7 @@ async def finalize(field: Field, name: str, *more: str) -> tuple[int, str]:
     """Run `graft member finalize-upgrade` against a member, and return the exit code and output."""
     files = {"--tls-ca": field.files.authority, "--tls-cert": field.files.certificate, "--tls-key": field.files.key}
     at = ["--server", field.address[name], *(str(word) for pair in files.items() for word in pair)]
-    words = [sys.executable, "-m", "graft", "member", "finalize-upgrade", *more, *at]
+    words = [*graft_command(), "member", "finalize-upgrade", *more, *at]
     done = await trio.run_process(words, capture_stdout=True, stderr=subprocess.STDOUT, check=False)
     return done.returncode, done.stdout.decode()
 

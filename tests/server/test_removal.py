@@ -9,7 +9,9 @@ from tests.support.waiting import pause, until
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_leader", [False, True], ids=["follower", "leader"])
+@pytest.mark.parametrize(
+    "is_leader", [pytest.param(False, marks=pytest.mark.release), True], ids=["follower", "leader"]
+)
 async def test_a_member_confirms_its_own_removal(tmp_path, monkeypatch, is_leader):
     """The other members notice the new configuration before the leader has replied."""
     monkeypatch.setattr(background, "POLL_SECONDS", 0.01)
@@ -30,7 +32,7 @@ async def test_a_member_confirms_its_own_removal(tmp_path, monkeypatch, is_leade
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("role", ["voter", "executor"])
+@pytest.mark.parametrize("role", ["voter", pytest.param("executor", marks=pytest.mark.release)])
 async def test_a_member_that_misses_the_commit_of_its_removal_still_exits(tmp_path, monkeypatch, role):
     field = Field(tmp_path, "abc")
     async with field.together("abc") as serving, field.client("b") as client:

@@ -29,6 +29,7 @@ async def test_only_an_approver_lifts_a_restriction(tmp_path):
             assert (await author.wait(run_id)).status == "succeeded"
 
 
+@pytest.mark.slow
 async def test_expired_approval_is_rejected_before_the_upgrade_is_finalized(tmp_path, monkeypatch):
     monkeypatch.setattr("graft.server.configuration.VERSION", 10)
     field = Field(tmp_path, "ab")

@@ -16,6 +16,7 @@ import trio
 
 from graft.engine.commands import CLUSTER_VERSION
 from tests.chaos.fleet import Fleet, open_fleet
+from tests.support.forking import graft_command
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "change-members.md"
 MEMBERS = ("graft-0", "graft-1", "graft-2")
@@ -65,7 +66,7 @@ class Machine:
     async def graft(self, *words: str) -> str:
         """Run `graft` and return its combined stdout and stderr."""
         addresses = ",".join(f"127.0.0.1:{process.port}" for process in self.fleet.processes.values())
-        command = [sys.executable, "-m", "graft", *words]
+        command = [*graft_command(), *words]
         environment = os.environ | {"GRAFT_SERVER": addresses}
         done = await trio.run_process(
             command, env=environment, capture_stdout=True, stderr=subprocess.STDOUT, check=False
@@ -74,7 +75,7 @@ class Machine:
         return done.stdout.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_documented_procedure_upgrades_a_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     on_each_machine, for_the_cluster, printed = blocks()
     async with open_fleet(tmp_path, MEMBERS, plaintext=True) as fleet:

@@ -33,7 +33,11 @@ async def test_webhook_signals_only_its_step(tmp_path: Path) -> None:
     field = Field(tmp_path, "a")
     plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
     with trio.fail_after(90):
-        async with field.together("a", **SETTINGS), field.client() as client, httpx2.AsyncClient() as http:
+        async with (
+            field.together("a", **SETTINGS),
+            field.client() as client,
+            httpx2.AsyncClient(timeout=60, trust_env=False) as http,
+        ):
 
             async def asked() -> dict[str, str]:
                 return {each.path: each.address for each in await client.inbox() if each.kind == "signal"}

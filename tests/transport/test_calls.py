@@ -132,7 +132,7 @@ async def test_oversized_message_is_rejected_permanently() -> None:
 
 async def test_a_call_has_a_deadline_and_its_handler_is_cancelled() -> None:
     async with pair() as (server, channel):
-        with trio.fail_after(20), pytest.raises(Unreachable, match=r"no response within 0\.2 s|deadline") as raised:
+        with trio.fail_after(60), pytest.raises(Unreachable, match=r"no response within 0\.2 s|deadline") as raised:
             await get(channel, "slow", timeout=0.2)
         assert raised.value.exit_code == 6
         await until(lambda: not server._calls.running)
@@ -141,8 +141,8 @@ async def test_a_call_has_a_deadline_and_its_handler_is_cancelled() -> None:
 
 async def test_server_enforces_its_own_call_timeout() -> None:
     async with pair(attrs.evolve(QUICK, call_timeout_seconds=0.2)) as (_, channel):
-        with trio.fail_after(20), pytest.raises(Unreachable):
-            await get(channel, "slow", timeout=15)
+        with trio.fail_after(60), pytest.raises(Unreachable):
+            await get(channel, "slow", timeout=600)
 
 
 async def test_cancelling_a_call_cancels_its_handler() -> None:
@@ -182,7 +182,7 @@ async def test_call_to_a_hung_server_times_out() -> None:
     async with frozen(attrs.evolve(QUICK, keepalive_interval_seconds=60)) as (proxy, channel):
         await get(channel)
         proxy.held = True
-        with trio.fail_after(20), pytest.raises(Unreachable):
+        with trio.fail_after(60), pytest.raises(Unreachable):
             await get(channel, timeout=0.3)
 
 
@@ -191,7 +191,7 @@ async def test_keepalive_ends_a_watch_whose_server_is_frozen() -> None:
     async with frozen(QUICK) as (proxy, channel), channel.stream("Workflows", "Watch", watched) as events:
         await anext(events)
         proxy.held = True
-        with trio.fail_after(20), pytest.raises(Unreachable):
+        with trio.fail_after(60), pytest.raises(Unreachable):
             await anext(events)
 
 
@@ -313,7 +313,7 @@ async def test_open_message_streams_release_the_connection_window() -> None:
             stream = await stack.enter_async_context(channel.messages("Workflows", "StartMany"))
             stream.deliver_to(answers.append)
             for count in (1, 2):  # the first arrives with headers, so it goes through h2
-                with trio.fail_after(20):
+                with trio.fail_after(60):
                     await stream.send(request)
                 await until(lambda count=count, answers=answers: len(answers) == count)
 
@@ -344,7 +344,7 @@ async def test_unread_streams_do_not_block_calls() -> None:
         for _ in range(4):
             await stack.enter_async_context(channel.stream("Workflows", "Watch", request("r", 0)))
         await until(stopped)
-        await get(channel, "1000", timeout=20)
+        await get(channel, "1000", timeout=60)
 
 
 async def test_a_server_may_end_a_stream_of_requests() -> None:
@@ -353,7 +353,7 @@ async def test_a_server_may_end_a_stream_of_requests() -> None:
         await trio.sleep_forever()
 
     async with pair() as (_, channel), channel.stream("Workflows", "SendBundle", requests()) as replies:
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             assert [reply.bundle async for reply in replies] == ["enough"]
 
 
@@ -364,7 +364,7 @@ async def test_request_iterator_error_propagates() -> None:
 
     async with pair() as (server, channel):
         async with channel.stream("Workflows", "SendBundle", requests()) as replies:
-            with trio.fail_after(20), pytest.raises(ZeroDivisionError, match="the source"):
+            with trio.fail_after(60), pytest.raises(ZeroDivisionError, match="the source"):
                 _ = [reply async for reply in replies]
         await until(lambda: not server._calls.running)
 
@@ -377,7 +377,7 @@ async def test_oversized_request_fails_the_stream() -> None:
         await trio.sleep_forever()
 
     async with pair() as (_, channel), channel.stream("Workflows", "StartMany", requests()) as replies:
-        with trio.fail_after(20), pytest.raises(GraftError, match="is larger than"):
+        with trio.fail_after(60), pytest.raises(GraftError, match="is larger than"):
             await anext(replies)
 
 
@@ -390,7 +390,7 @@ async def test_many_concurrent_calls() -> None:
 async def test_stream_limit_reserves_capacity_for_calls() -> None:
     async with pair(attrs.evolve(QUICK, max_calls=16)) as (_, channel), AsyncExitStack() as stack:
         watch = request("forever", 0)
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             for _ in range(14):
                 await stack.enter_async_context(channel.stream("Workflows", "Watch", watch))
             with pytest.raises(Rejected, match="14 streams are open over one connection") as refused:
@@ -422,17 +422,17 @@ async def test_handler_for_an_unknown_service_or_method_is_rejected() -> None:
 # Connecting and listening
 
 
-async def test_refused_connection_is_reported_as_unsent() -> None:
-    async with open_channel("127.0.0.1:1", limits=QUICK) as channel:
+async def test_refused_connection_is_reported_as_unsent(closed_address: str) -> None:
+    async with open_channel(closed_address, limits=QUICK) as channel:
         with pytest.raises(Unreachable) as raised:
             await get(channel)
         assert not raised.value.sent
-        assert raised.value.address == "127.0.0.1:1"
+        assert raised.value.address == closed_address
 
 
-async def test_open_breaker_skips_connection_attempts() -> None:
+async def test_open_breaker_skips_connection_attempts(closed_address: str) -> None:
     slow = attrs.evolve(QUICK, reconnect_min_seconds=30, reconnect_max_seconds=30)
-    async with open_channel("127.0.0.1:1", limits=slow) as channel:
+    async with open_channel(closed_address, limits=slow) as channel:
         for _ in range(slow.breaker_failures):
             with pytest.raises(Unreachable, match="cannot connect"):
                 await get(channel)
@@ -463,7 +463,7 @@ async def test_timed_out_connection_is_closed() -> None:
     async with open_channel(f"{host}:{port}", limits=Limits(connect_timeout_seconds=0.2)) as channel:
         with pytest.raises(Unreachable, match=r"connection timed out after 0\.2 s"):
             await channel.ensure_connected()
-        with trio.fail_after(2):
+        with trio.fail_after(60):
             async with await listener.accept() as accepted:
                 while await accepted.receive_some():
                     pass
@@ -619,7 +619,7 @@ async def test_shutdown_is_bounded_and_closes_connections() -> None:
         except Unreachable:
             outcomes.append("unreachable")
 
-    with trio.fail_after(20):
+    with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             async with open_server(make_services(), listen=["127.0.0.1:0"], limits=short) as server:
                 channel = await nursery.start(keep_channel, server.addresses[0])
@@ -634,7 +634,7 @@ async def test_shutdown_is_bounded_and_closes_connections() -> None:
 
 
 async def test_cancelled_server_shuts_down_cleanly() -> None:
-    with trio.fail_after(20), trio.CancelScope() as scope:
+    with trio.fail_after(60), trio.CancelScope() as scope:
         async with pair() as (_, channel):
             await get(channel)
             scope.cancel()

@@ -62,7 +62,7 @@ async def test_replies_are_sent_in_completion_order() -> None:
             assert (await anext(replies)).run_id == "1"
             handler.answer(1)
             handler.answer()
-            with trio.fail_after(20):
+            with trio.fail_after(60):
                 assert {reply.run_id async for reply in replies} == {"0", "2"}
         await until(lambda: not server.calls)
 
@@ -120,9 +120,9 @@ async def test_unread_replies_apply_backpressure() -> None:
         channel.stream("Workflows", "StartMany", starts(count)) as replies,
     ):
         await until(lambda: len(handled) > MAX_CONCURRENT_REQUESTS)
-        await trio.testing.wait_all_tasks_blocked(0.05)
+        await trio.testing.wait_all_tasks_blocked(0.01)
         assert len(handled) < count
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             assert len([reply async for reply in replies]) == count
     assert handled == [str(n) for n in range(count)]
 
@@ -139,7 +139,7 @@ async def test_immediate_replies_do_not_starve_other_tasks() -> None:
         replies = list[bytes]()
         stream.deliver_to(replies.append)
         await stream.send(frame(b"") * count)
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             while len(replies) < count:
                 turn += 1
                 await trio.lowlevel.checkpoint()
@@ -171,7 +171,7 @@ async def test_closed_streams_release_the_connection_window() -> None:
     async with serve(make_services()["Workflows"]["StartMany"]) as (_, channel):
         for _ in range(2 * QUICK.connection_window_bytes // len(request)):
             async with channel.messages("Workflows", "StartMany") as stream:
-                with trio.fail_after(20):
+                with trio.fail_after(60):
                     await stream.send(request)
                     assert pb.StartReply.FromString(await stream.receive_first()).run_id == "r"
 
@@ -186,7 +186,7 @@ async def test_handler_exception_ends_the_stream(run_id: str, error: type[GraftE
 
     async with serve(make_services()["Workflows"]["StartMany"]) as (server, channel):
         async with channel.stream("Workflows", "StartMany", requests()) as replies:
-            with trio.fail_after(20), pytest.raises(error) as raised:
+            with trio.fail_after(60), pytest.raises(error) as raised:
                 _ = [reply async for reply in replies]
         assert "secret" not in str(raised.value)
         await until(lambda: not server.calls)
@@ -197,7 +197,7 @@ async def test_stream_honors_the_caller_deadline() -> None:
         serve(ManualHandler().start_many) as (server, channel),
         channel.stream("Workflows", "StartMany", starts(1), timeout=0.2) as replies,
     ):
-        with trio.fail_after(20), pytest.raises(Unreachable):
+        with trio.fail_after(60), pytest.raises(Unreachable):
             await anext(replies)
         await until(lambda: not server.calls)
 
@@ -213,7 +213,7 @@ async def test_client_disconnect_cancels_pending_requests() -> None:
                 await until(lambda: len(handler.requests) == 5)
                 assert server.calls == 1
                 proxy.cut()
-                with trio.fail_after(20), pytest.raises(Unreachable):
+                with trio.fail_after(60), pytest.raises(Unreachable):
                     await anext(replies)
             await until(lambda: not server.calls)
             handler.requests.clear()

@@ -56,7 +56,7 @@ async def test_file_streams_require_a_valid_member_certificate(certificates: Dev
 async def test_both_ends_time_out(certificates: DevCertificates) -> None:
     """Cover a server with a hung disk and a member that sends no request."""
     refused: list[AuditRecord] = []
-    limits = evolve(QUICK, stall_seconds=0.2, connect_timeout_seconds=0.5)
+    limits = evolve(QUICK, stall_seconds=0.05, connect_timeout_seconds=0.5)
     may_end = trio.Event()
 
     def hanging(sha256: str) -> Iterator[bytes]:

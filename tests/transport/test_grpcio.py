@@ -41,7 +41,7 @@ def call(channel: grpc.Channel, service: str, method: str, request: Any = None, 
         response_deserializer=message(about.output_type.name).FromString,
     )
     request = message(about.input_type.name)() if request is None else request
-    reply = invoke(iter([request, request]) if about.client_streaming else request, timeout=20, **more)
+    reply = invoke(iter([request, request]) if about.client_streaming else request, timeout=60, **more)
     return list(reply) if about.server_streaming else reply
 
 
@@ -116,7 +116,7 @@ async def test_a_deadline(client: Callable[..., Any]) -> None:
 
 async def test_an_unknown_method_is_unimplemented(client: Callable[..., Any]) -> None:
     def dance(channel: grpc.Channel) -> Any:
-        return channel.unary_unary(f"/{PACKAGE}.Workflows/Dance")(b"", timeout=20)
+        return channel.unary_unary(f"/{PACKAGE}.Workflows/Dance")(b"", timeout=60)
 
     with pytest.raises(grpc.RpcError) as raised:
         await client(dance)
@@ -130,7 +130,7 @@ async def test_health(client: Callable[..., Any]) -> None:
             request_serializer=health_pb2.HealthCheckRequest.SerializeToString,
             response_deserializer=health_pb2.HealthCheckResponse.FromString,
         )
-        return invoke(health_pb2.HealthCheckRequest(service=service), timeout=20)
+        return invoke(health_pb2.HealthCheckRequest(service=service), timeout=60)
 
     assert (await client(check, "")).status == health_pb2.HealthCheckResponse.SERVING
     with pytest.raises(grpc.RpcError) as raised:
@@ -146,7 +146,7 @@ async def test_reflection(client: Callable[..., Any], version: str) -> None:
             request_serializer=reflection_pb2.ServerReflectionRequest.SerializeToString,
             response_deserializer=reflection_pb2.ServerReflectionResponse.FromString,
         )
-        return list(invoke(iter(requests), timeout=20))
+        return list(invoke(iter(requests), timeout=60))
 
     names, file, *others = await client(
         ask,

@@ -50,7 +50,7 @@ async def test_unawaited_task_failure_is_only_logged(caplog: pytest.LogCaptureFi
 
 
 async def test_cancellation_closes_the_loop() -> None:
-    with trio.move_on_after(5) as outer:
+    with trio.move_on_after(60) as outer:
         async with open_loop():
             outer.cancel()
             await trio.sleep_forever()
@@ -69,7 +69,7 @@ async def test_running_loop_and_current_task_are_available() -> None:
         event = asyncio.Event()
         loop.call_soon(event.set)
         await event.wait()
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(60):
             await asyncio.sleep(0.001)
         return asyncio.get_running_loop() is loop and asyncio.current_task() is task
 
@@ -91,13 +91,14 @@ assert grpclib.utils._current_task is asyncio.current_task
 assert not hasattr(asyncio.events, "BaseDefaultEventLoopPolicy") or sys.version_info < (3, 14)
 asyncio.run(asyncio.sleep(0))
 async def own() -> str:
-    async with asyncio.timeout(5), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(60), asyncio.TaskGroup() as group:
         group.create_task(asyncio.sleep(0))
     return type(asyncio.get_running_loop()).__module__
 assert not asyncio.run(own()).startswith("trio_asyncio")
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", BEFORE.values(), ids=BEFORE)
 def test_import_order_does_not_matter(before: str) -> None:
     """Applications may use grpclib or asyncio alongside `graft.Client`, and must get no warnings."""

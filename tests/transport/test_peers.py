@@ -18,6 +18,7 @@ from graft.transport.framing import frame
 from graft.transport.peers import PeerHub
 from graft.transport.proto import graft_pb2
 from graft.transport.rpc_messages import RpcRequest
+from tests.chaos.fleet import free_port
 from tests.support.network import QUICK, Node, connected, introduce, make_node, open_proxy, serving
 from tests.support.waiting import never, until
 
@@ -34,6 +35,15 @@ async def pair(certificates: DevCertificates, **of_b: Any) -> AsyncIterator[tupl
 
 def message(n: int = 1, source: str = "a", target: str = "b") -> TimeoutNow:
     return TimeoutNow(source, target, 1, n)
+
+
+@asynccontextmanager
+async def reconnecting(a: Node, b: Node) -> AsyncIterator[None]:
+    """Wait after the block until the connection has been replaced. Polling could miss the gap in between."""
+    lanes = [a.hub._peers["b"].lanes["Exchange"], b.hub._peers["a"].lanes["Exchange"]]
+    old = [None, *(lane.stream for lane in lanes)]
+    yield
+    await until(lambda: all(lane.stream not in old for lane in lanes))
 
 
 async def test_three_members_reach_each_other(certificates: DevCertificates) -> None:
@@ -138,11 +148,10 @@ async def test_a_clients_certificate_cannot_serve(certificates: DevCertificates)
 
 async def test_messages_to_a_down_peer_are_dropped_until_it_returns() -> None:
     async with serving(make_node("a")) as a:
-        b = make_node("b")
-        async with serving(b):
+        b, port = make_node("b"), free_port()
+        async with serving(b, port=port):
             introduce([a, b])
             await until(lambda: a.is_connected("b"))
-        port = int(b.address.rpartition(":")[2])
         (before,) = a.hub.statuses()
         await until(lambda: a.hub.statuses()[0].breaker == "open")
         for n in range(100):
@@ -191,16 +200,15 @@ async def test_broken_connection_is_replaced() -> None:
         a.hub.set_address("b", proxy.address)
         await until(lambda: a.is_connected("b") and b.is_connected("a"))
         for n in range(5):
-            proxy.cut()
-            await until(lambda: not a.is_connected("b"))
-            await until(lambda: a.is_connected("b") and b.is_connected("a"))
+            async with reconnecting(a, b):
+                proxy.cut()
             b.hub.send(message(n, "b", "a"))
             await until(lambda n=n: message(n, "b", "a") in a.received)
 
 
-async def test_a_new_address_is_dialled_at_once() -> None:
+async def test_a_new_address_is_dialled_at_once(closed_address: str) -> None:
     async with serving(make_node("a")) as a, serving(make_node("b")) as b:
-        a.hub.set_address("b", "127.0.0.1:1")
+        a.hub.set_address("b", closed_address)
         await until(lambda: a.hub.statuses()[0].breaker == "open")
         a.hub.set_address("b", b.address)
         await until(lambda: a.is_connected("b"))
@@ -217,11 +225,9 @@ async def test_malformed_peer_address_does_not_crash_the_hub() -> None:
 
 async def test_dial_now_skips_the_backoff() -> None:
     patient = attrs.evolve(QUICK, reconnect_min_seconds=300.0, reconnect_max_seconds=600.0, breaker_failures=1)
-    b = make_node("b")
-    async with serving(b):
-        port = int(b.address.rpartition(":")[2])
+    b, port = make_node("b"), free_port()
     async with serving(make_node("a", limits=patient)) as a:
-        a.hub.set_address("b", b.address)
+        a.hub.set_address("b", f"127.0.0.1:{port}")
         a.hub.dial_now("nobody")
         await until(lambda: a.hub.statuses()[0].breaker == "open")  # now backing off for minutes
         async with serving(b, port=port):
@@ -421,16 +427,10 @@ async def test_duplicated_tls_records_close_the_connection(certificates: DevCert
     async with pair(certificates) as (a, b), open_proxy(b.address) as proxy:
         a.hub.set_address("b", proxy.address)
         await until(lambda: a.is_connected("b") and b.is_connected("a"))
-        repeat = False
-
-        def change(data: bytes) -> bytes:
-            return data * 2 if repeat else data
-
-        proxy.change, repeat = change, True
-        a.hub.send(message(1))
-        await until(lambda: not b.is_connected("a") or not a.is_connected("b"))
-        repeat = False
-        await until(lambda: a.is_connected("b") and b.is_connected("a"))
+        copies = iter([2])
+        async with reconnecting(a, b):
+            proxy.change = lambda data: data * next(copies, 1)
+            a.hub.send(message(1))
         a.hub.send(message(2))
         await until(lambda: message(2) in b.received)
         assert b.received.count(message(1)) <= 1

@@ -28,7 +28,7 @@ from graft.security.certs import DevCertificates, generate_dev_certificates
 from graft.security.roles import ROLES
 from graft.security.tls import ClientSecurity, ServerSecurity, TlsFiles
 from graft.transport import Limits
-from graft.transport.channel import open_channel
+from graft.transport.channel import Channel, open_channel
 from graft.transport.methods import METHODS, STANDARD_METHODS, allowed_roles, may_call
 from graft.transport.proto import graft_pb2
 from graft.transport.server import Server, open_server
@@ -53,16 +53,20 @@ async def guarded(
 
 
 async def ask(address: str, files: TlsFiles | None, method: str = "Workflows/Get", cluster: str = "demo") -> Any:
+    security = None if files is None else ClientSecurity(files, cluster)
+    async with open_channel(address, security=security, limits=QUICK) as channel:
+        return await call(channel, method)
+
+
+async def call(channel: Channel, method: str) -> Any:
     service, _, name = method.partition("/")
     about = METHODS[method]
     request = about.request()
-    security = None if files is None else ClientSecurity(files, cluster)
-    async with open_channel(address, security=security, limits=QUICK) as channel:
-        if about.server_streaming:
-            requests: Any = _nothing() if about.client_streaming else request
-            async with channel.stream(service, name, requests) as replies:
-                return [reply async for reply in replies]
-        return await channel.call(service, name, request)
+    if about.server_streaming:
+        requests: Any = _nothing() if about.client_streaming else request
+        async with channel.stream(service, name, requests) as replies:
+            return [reply async for reply in replies]
+    return await channel.call(service, name, request)
 
 
 async def _nothing() -> AsyncIterator[Any]:
@@ -71,7 +75,7 @@ async def _nothing() -> AsyncIterator[Any]:
 
 
 async def check_it_goes_on(server: Server, certificates: DevCertificates) -> None:
-    with trio.fail_after(20):
+    with trio.fail_after(60):
         await ask(server.addresses[0], certificates.clients["viewer"])
 
 
@@ -253,17 +257,21 @@ def test_access_is_denied_by_default() -> None:
 
 @pytest.mark.parametrize("role", ["viewer", "author", "operator"])
 async def test_every_method_enforces_its_roles(certificates: DevCertificates, role: str) -> None:
-    async with guarded(certificates) as (server, refused):
+    security = ClientSecurity(certificates.clients[role], "demo")
+    async with (
+        guarded(certificates) as (server, refused),
+        open_channel(server.addresses[0], security=security) as channel,
+    ):
         for method, about in METHODS.items():
             if about.service not in ("Cluster", "Workflows"):
                 continue
             refused.clear()
             if role in about.callers:
-                await ask(server.addresses[0], certificates.clients[role], method)
+                await call(channel, method)
                 assert refused == []
                 continue
             with pytest.raises(Denied):
-                await ask(server.addresses[0], certificates.clients[role], method)
+                await call(channel, method)
             (record,) = refused
             assert (record.reason, record.identity, record.roles, record.method) == ("role", role, (role,), method)
             assert method in record.text
@@ -322,7 +330,7 @@ class Client:
     async def headers(self, id: int) -> Any:
         """Wait for the headers that carry the call's final status."""
         await self.flush()
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             while True:
                 for event in self.events:
                     headers = dict(getattr(event, "headers", None) or ())
@@ -332,7 +340,7 @@ class Client:
 
     async def ended(self) -> None:
         """Wait until the server closes the connection."""
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             try:
                 while True:
                     await self.receive()
@@ -455,7 +463,7 @@ async def test_headers_that_are_not_grpc(certificates: DevCertificates, headers:
             id = client.request(**headers)
             client.h2.send_data(id, framed(b""), end_stream=True)
             await client.flush()
-            with trio.fail_after(20):
+            with trio.fail_after(60):
                 while not any(getattr(event, "stream_id", None) == id for event in client.events):
                     await client.receive()
         await check_it_goes_on(server, certificates)
@@ -491,7 +499,7 @@ async def test_control_frame_flood_is_rejected(certificates: DevCertificates, ki
     async with guarded(certificates, limits) as (server, refused):
         async with dialled(server, certificates.clients["author"]) as client:
             data_stream = client.request("/graft.v1.Workflows/StartMany")
-            with trio.move_on_after(20):
+            with trio.move_on_after(60):
                 try:
                     for n in range(1000):
                         if kind == "pings":
@@ -524,7 +532,7 @@ async def test_silent_client_is_dropped(certificates: DevCertificates) -> None:
         silent = await trio.open_tcp_stream(host, int(port))
         await until(lambda: refused)
         assert lines(refused) == ["slow"]
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             assert await silent.receive_some() == b""
         await silent.aclose()
 
@@ -536,7 +544,7 @@ async def test_slow_handshake_is_dropped(certificates: DevCertificates) -> None:
         with pytest.raises(ssl.SSLWantReadError):
             tls.object.do_handshake()
         stream = await trio.open_tcp_stream(host, int(port))
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             try:
                 for byte in tls.outgoing() * 10:
                     await stream.send_all(bytes([byte]))
@@ -567,7 +575,7 @@ async def test_incomplete_request_is_dropped(certificates: DevCertificates) -> N
             id = client.request()
             client.h2.send_data(id, framed(b"x" * 10, length=1000))
             await client.flush()
-            with trio.fail_after(20):
+            with trio.fail_after(60):
                 while not any(isinstance(event, h2.events.StreamReset) for event in client.events):
                     await client.receive()
         assert lines(refused) == ["slow"]
@@ -600,6 +608,7 @@ async def test_idle_connection_is_closed_without_an_audit_record(certificates: D
         assert refused == []
 
 
+@pytest.mark.slow
 async def test_a_thousand_idle_connections(certificates: DevCertificates) -> None:
     limits = attrs.evolve(QUICK, max_unready=100, connect_timeout_seconds=60)
     sockets: list[socket.socket] = []

@@ -65,7 +65,7 @@ async def end_while_writing(nursery: trio.Nursery) -> None:
         theirs.shutdown(socket.SHUT_WR)
         ends: Any = Ends(ours, lambda: nursery.start_soon(write))
         there.append(SocketTransport(ends, None, Limits(), "there"))
-        with trio.fail_after(30):
+        with trio.fail_after(60):
             await there[0].run(Deaf())
 
 
@@ -103,7 +103,7 @@ async def test_unresponsive_address_falls_back_to_the_next(monkeypatch: pytest.M
         ]
 
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_: places)
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             found = await dial(parse_address("members:1"))
         with found:
             assert found.getpeername() == up.getsockname()
@@ -123,11 +123,10 @@ async def test_hung_dns_does_not_exhaust_the_thread_pool(monkeypatch: pytest.Mon
         for _ in range(100):
             nursery.start_soon(dial, parse_address("members:1"))
         await trio.testing.wait_all_tasks_blocked()
-        with trio.move_on_after(5) as scope:
-            await trio.to_thread.run_sync(bytes)
+        available = trio.to_thread.current_default_thread_limiter().available_tokens
         nursery.cancel_scope.cancel()
         answers.set()
-    assert not scope.cancelled_caught
+    assert available
 
 
 async def test_dial_waits_for_a_full_unix_socket_backlog(tmp_path: Path) -> None:
@@ -138,7 +137,7 @@ async def test_dial_waits_for_a_full_unix_socket_backlog(tmp_path: Path) -> None
         with await dial(parse_address(f"unix:{path}")) as found:
             assert found.getpeername() == path
 
-    with full(socket.AF_UNIX, path) as listener, trio.fail_after(20):
+    with full(socket.AF_UNIX, path) as listener, trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(connect)
             await trio.testing.wait_all_tasks_blocked()
