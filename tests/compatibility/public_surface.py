@@ -3,6 +3,8 @@
 To record a release, run this with that release's interpreter:
 
     python tests/compatibility/public_surface.py CHECKOUT > tests/compatibility/surface/COMMIT.txt
+
+Any further arguments are the command line that runs `graft`.
 """
 
 import inspect
@@ -157,12 +159,12 @@ def key_paths(value, path=""):
             yield from key_paths(item, f"{path}.{key}")
 
 
-def json_facts(checkout):
+def json_facts(graft):
     with tempfile.TemporaryDirectory() as directory:
         for name, text in {"flow": FLOW, "waiting": WAITING_FLOW, "broken": "graft = 1\nnodes.a.rnu = 1\n"}.items():
             Path(directory, f"{name}.toml").write_text(text)
         for command in map(str.strip, JSON_COMMANDS.split(";")):
-            argv = [sys.executable, "-m", "graft", *command.split(), "--json"]
+            argv = [*graft, *command.split(), "--json"]
             output = subprocess.run(argv, cwd=directory, capture_output=True, text=True, input="").stdout
             while output := output.strip():
                 document, end = json.JSONDecoder().raw_decode(output)
@@ -170,10 +172,10 @@ def json_facts(checkout):
                 output = output[end:]
 
 
-def collect(checkout):
-    sources = (python_facts, cli_facts, setting_facts, reference_facts, protobuf_facts, json_facts)
-    return {fact for source in sources for fact in source(checkout)}
+def collect(checkout, graft):
+    sources = (python_facts, cli_facts, setting_facts, reference_facts, protobuf_facts)
+    return {fact for source in sources for fact in source(checkout)} | set(json_facts(graft))
 
 
 if __name__ == "__main__":
-    print(*sorted(collect(Path(sys.argv[1]))), sep="\n")
+    print(*sorted(collect(Path(sys.argv[1]), sys.argv[2:] or [sys.executable, "-m", "graft"])), sep="\n")

@@ -9,6 +9,7 @@ from tests.compatibility.record_engine_logs import state_hash
 from tests.compatibility.releases import FIXTURES, RELEASES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_logs_of_a_release_replay_to_its_state_hashes(release):
     logs = msgspec.msgpack.decode(lzma.decompress((FIXTURES / f"{release}-engine-logs.xz").read_bytes()))

@@ -9,7 +9,7 @@ from graft import Client
 from graft.api.starts import Start
 from graft.errors import UsageError
 from graft.transport.methods import METHODS
-from tests.compatibility.releases import FIRST, check_out, open_mixed_fleet
+from tests.compatibility.releases import FIRST, open_mixed_fleet
 from tests.support.servers import open_engine, open_services, plan_of
 from tests.support.waiting import until
 
@@ -40,17 +40,13 @@ trio.run(main)
 """
 
 
-@pytest.fixture(scope="module")
-def first(tmp_path_factory):
-    return check_out(FIRST, tmp_path_factory.mktemp("first"))
-
-
 @pytest.mark.parametrize(("old", "new"), [("Cancel", "Act"), ("Resume", "Act"), ("Retry", "Act"), ("GetStep", "Step")])
 def test_an_adapter_needs_the_same_role_as_its_successor(old, new):
     adapter, successor = METHODS[f"Workflows/{old}"], METHODS[f"Workflows/{new}"]
     assert (adapter.callers, adapter.mutates) == (successor.callers, successor.mutates)
 
 
+@pytest.mark.slow
 async def test_an_old_client_uses_the_adapters_and_is_refused_a_conflicting_call(first, tmp_path):
     async with open_engine(tmp_path) as engine, open_services(engine) as address, Client(address) as client:
         await client.start(plan_of(FLOW), {}, run_id="r", base=str(tmp_path))

@@ -5,7 +5,6 @@ import subprocess
 
 import pytest
 
-from tests.compatibility.releases import PREVIOUS, check_out
 from tests.support.background import background_server
 
 pytestmark = pytest.mark.slow
@@ -17,15 +16,14 @@ nodes.make = { python = "long_text:make", with.size = "${ params.size }" }
 """
 
 
-def test_released_client_gets_the_value_or_an_error(tmp_path):
-    program = check_out(PREVIOUS, tmp_path / "release")
+def test_released_client_gets_the_value_or_an_error(previous, tmp_path):
     (base := tmp_path / "flow").mkdir()
     (base / "flow.toml").write_text(FLOW)
     (base / "long_text.py").write_text("def make(size): return 'x' * size")
     with background_server(tmp_path / "server") as address:
 
         def released(*arguments):
-            command = [*program, *arguments, "--server", address]
+            command = [*previous, *arguments, "--server", address]
             return subprocess.run(command, cwd=base, capture_output=True, text=True, check=False)
 
         done = released("run", "flow.toml", "--size", "2000000", "--id", "a")

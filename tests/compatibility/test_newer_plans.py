@@ -4,17 +4,16 @@ import pytest
 
 from graft.errors import GraftError
 from graft_dsl import compile_text
-from tests.compatibility.releases import PREVIOUS, check_out, open_mixed_fleet
+from tests.compatibility.releases import open_mixed_fleet
 
 FLOW = 'graft = 1\nname = "new"\n[nodes.a]\nrun = "true"\n'
 FEATURES = {"anomaly": '[on.anomaly]\nrun = "true"', "affinity": 'affinity.spread = "members"'}
 
 
 @pytest.mark.slow
-async def test_the_previous_release_rejects_new_features(tmp_path):
-    program = check_out(PREVIOUS, tmp_path / "release")
+async def test_the_previous_release_rejects_new_features(previous, tmp_path):
     async with open_mixed_fleet(tmp_path, "a") as fleet:
-        fleet.start("a", program)
+        fleet.start("a", previous)
         await fleet.all_live()
         async with fleet.client() as client:
             for name, text in FEATURES.items():

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from graft.engine.commands import CLUSTER_VERSION
-from tests.compatibility.releases import PREVIOUS, check_out, open_mixed_fleet
+from tests.compatibility.releases import open_mixed_fleet
 from tests.support.servers import plan_of
 from tests.support.waiting import until
 
@@ -83,8 +83,7 @@ async def restart(fleet, client, member, program=None):
 
 
 @pytest.mark.slow
-async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(tmp_path):
-    previous = check_out(PREVIOUS, tmp_path / "previous")
+async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(previous, tmp_path):
     settings = {"engine.lease": "60s"}  # a stalled machine must not turn a `once` step uncertain
     async with open_mixed_fleet(tmp_path, settings=settings) as fleet, fleet.client(patience_seconds=60) as client:
         for member in "abc":

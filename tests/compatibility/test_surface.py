@@ -14,6 +14,7 @@ import graft
 from graft import config, discovery, raft
 from graft.security.tls import Contexts, TlsFiles
 from graft_dsl import Compiled, compile_file, explain
+from tests.support.forking import graft_command
 
 HERE = Path(__file__).parent
 RELEASES = {file.stem: set(file.read_text().splitlines()) for file in sorted(HERE.glob("surface/*.txt"))}
@@ -35,7 +36,7 @@ NOT_IN_SIGNATURES = re.compile(
 
 @pytest.fixture(scope="module")
 def current():
-    script = [sys.executable, HERE / "public_surface.py", HERE.parents[1]]
+    script = [sys.executable, HERE / "public_surface.py", HERE.parents[1], *graft_command()]
     return set(subprocess.run(script, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines())
 
 
