@@ -5,6 +5,7 @@ Dependencies are pinned by uv.lock, except in the sessions that test their lowes
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import shutil
@@ -26,11 +27,13 @@ PYTHONS = ["3.11", "3.12", "3.13", "3.14"]
 SMOKE = ["tests/transport/test_loop.py", "tests/house/test_pythons.py"]
 DIST = Path("dist")
 STATIC = Path("graft/web/static")
+LINT_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "graft-lint"
 CONSTRAINTS = Path("constraints.txt")
 CONSTRAINTS_HEAD = (
     "# The versions in uv.lock, for `pip install -c constraints.txt`. Written by `nox -s generated -- --write`.\n"
 )
 
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # uv installs no bytecode, so every process would compile its imports
 
 # pyenv keeps its Pythons off the path.
 PYENV = Path(os.environ.get("PYENV_ROOT", "~/.pyenv")).expanduser()
@@ -43,10 +46,16 @@ def lint(session: nox.Session) -> None:
     _sync(session, "--group=lint", "--no-install-project")
     session.run("ruff", "check", *PYTHON)
     session.run("ruff", "format", "--check", *PYTHON)
-    files, halves = _async_files(), min(2, os.cpu_count() or 1)
     check = ("python", "-m", "flake8_async", "--startable-in-context-manager=run")
-    with ThreadPoolExecutor(halves) as pool:
-        list(pool.map(lambda i: session.run(*check, *files[i::halves], log=False), range(halves)))
+    # flake8-async takes minutes and has no cache, so remember the contents that have passed.
+    setup = repr(check).encode() + Path("uv.lock").read_bytes()
+    stamps = {file: LINT_CACHE / hashlib.sha256(setup + Path(file).read_bytes()).hexdigest() for file in _async_files()}
+    files = [file for file, stamp in stamps.items() if not stamp.exists()]
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda half: session.run(*check, *half, log=False), filter(None, (files[::2], files[1::2]))))
+    LINT_CACHE.mkdir(parents=True, exist_ok=True)
+    for file in files:
+        stamps[file].touch()
 
 
 @nox.session
@@ -181,7 +190,22 @@ def quick(session: nox.Session) -> None:
 def slow(session: nox.Session) -> None:
     """Run the slow tier against the source tree."""
     _sync(session, "--extra=test")
-    session.run("pytest", "-n", "auto", "-m", "slow", *session.posargs)
+    session.run("pytest", "-n", "auto", "-m", "slow and not release", *session.posargs)
+
+
+@nox.session
+def release(session: nox.Session) -> None:
+    """Run what `.ci/run` leaves out: the release tier, longer simulations, other Pythons and the lowest versions."""
+    _sync(session, "--extra=test")
+    for installer in sorted(Path(".ci").glob("install-*")):
+        session.run_install(installer.absolute(), external=True)
+    session.run("pytest", "-n", "auto", "-m", "release", env={"GRAFT_TEST_SERVERS": "required"})
+    session.run("pytest", "-n", "auto", "docs", env={"GRAFT_TEST_FORK": "0"})  # every command with its own imports
+    session.notify("simulate", ["--seeds", "0:300", "--jobs", "2", "--quiet"])
+    session.notify("simulate_engine", ["--seeds", "0:500", "--jobs", "2", "--quiet"])
+    session.notify("simulate_flows", ["--core", "100", "--full", "5", "--jobs", "2"])
+    session.notify("pythons-3.13", [])
+    session.notify("smoke_lowest")
 
 
 @nox.session
