@@ -159,6 +159,7 @@ def make_environment(home: Path, fork: bool = True) -> dict[str, str]:
     return inherited | {
         "PATH": path,
         FORK_VARIABLE: str(int(fork)),
+        "GRAFT_IMPORT_SECONDS": str(TIMEOUT_SECONDS),
         "HOME": str(home),
         "NO_COLOR": "1",
         "COLUMNS": "100",

@@ -23,6 +23,8 @@ if str(ROOT) not in sys.path:
 
 # Tests start hundreds of Python processes, each of which would otherwise recompile Graft.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+# A stalled machine can exceed the five seconds that a flow function gets.
+os.environ["GRAFT_IMPORT_SECONDS"] = "120"
 # A shell makes its background jobs ignore SIGINT, and the processes that tests interrupt would inherit that.
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from graft.cli import main
+from tests.support.forking import graft_command
 
 GOLDEN = Path(__file__).with_name("messages.txt")
 REWRITE = os.environ.get("GRAFT_REWRITE") == "1"
@@ -47,7 +48,7 @@ CASES: dict[str, tuple[str, tuple[str, ...], int]] = {
 
 def graft(*words: str, cwd: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "graft", *words],
+        [*graft_command(), *words],
         cwd=cwd,
         stdin=subprocess.DEVNULL,
         capture_output=True,

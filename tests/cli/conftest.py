@@ -37,8 +37,7 @@ def plain_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 @pytest.fixture(autouse=True)
 def generous_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Raise the limits that a busy machine could exceed. A subprocess inherits only the one for building a flow."""
-    monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "120")
+    """Raise the limits that a busy machine could exceed. Subprocesses keep the defaults."""
     for name in SHORT_WAITS:
         monkeypatch.setattr(name, PATIENCE_SECONDS)
 

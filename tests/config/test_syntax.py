@@ -10,7 +10,7 @@ import tomli
 from hypothesis import strategies as st
 
 from graft.config.syntax import MAX_NODES, ConfigSyntaxError, parse
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 SAME = {
     "toml": 'node_id = "a"\n\n[transport]\nlisten_port = 7401\n[resources]\nslots = { run = 4 }\n',

@@ -9,7 +9,7 @@ from graft.errors import InvalidFlow
 from graft.plan.quantities import MAX_INT64, MIN_INT64
 from graft_dsl import Diagnostic, compile_text, format_text
 from graft_dsl.toml.document import MAX_ENTRIES
-from tests.support.sweeps import release_unless
+from tests.support.matrices import release_unless
 
 DIGITS = "9" * 4301  # one over Python's digit limit
 

@@ -14,7 +14,7 @@ import pytest
 from graft.errors import InvalidFlow
 from graft_dsl import Diagnostic, compile_text
 from graft_dsl.diagnostics import MAX_SHOWN, OVERFLOW_CODE
-from tests.support.sweeps import sizes
+from tests.support.matrices import sizes
 
 B = "[nodes.b]\nvalue = 1\n"
 A = B + "[nodes.a]\nvalue = 1\n"

@@ -14,7 +14,7 @@ from graft_dsl.editor.cursor import find_cursor
 from graft_dsl.editor.fixes import find_fix
 from graft_dsl.editor.hover import definition, hover
 from graft_dsl.editor.references import MentionIndex, is_taken, rename_node
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 FLOWS = [*Path("examples").glob("*/flow.toml"), *Path("tests/dsl/golden").glob("ok_*/flow.toml")]
 FLOW = """\

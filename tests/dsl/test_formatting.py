@@ -15,8 +15,8 @@ from graft.plan import encode
 from graft_dsl import compile_file, compile_text, format_text
 from graft_dsl.toml.syntax import scan
 from tests.support.flow_documents import documents, flows
+from tests.support.matrices import sampled
 from tests.support.python_flows import forget, signatures_of
-from tests.support.sweeps import sampled
 
 GOLDEN = Path(__file__).parent / "golden"
 VALID = sorted(path.parent for path in GOLDEN.glob("*/plan.json"))

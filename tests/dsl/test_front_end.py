@@ -18,8 +18,8 @@ from graft.plan.actions import FlowAction
 from graft.sim.flow.invariants import planned_steps
 from graft_dsl import Diagnostic, compile_file, compile_text
 from tests.support.flow_documents import documents, flows
+from tests.support.matrices import sampled
 from tests.support.signatures import fake_signatures
-from tests.support.sweeps import sampled
 
 
 def refused(text: str, **more: object) -> list[Diagnostic]:

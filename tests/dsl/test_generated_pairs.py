@@ -18,8 +18,8 @@ from graft import Retry, exec_, flow, fn, http, shell, template, value
 from graft.plan import plan_hash
 from graft_dsl import compile_documents, compile_text, to_toml
 from graft_dsl.python.documents import write_documents
+from tests.support.matrices import sampled
 from tests.support.python_flows import INSPECTION
-from tests.support.sweeps import sampled
 
 Names = dict[str, Any]  # Python handles for the param and the preceding steps
 

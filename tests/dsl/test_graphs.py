@@ -19,7 +19,7 @@ from graft_dsl.graphs import FORMATS, graph_of
 from graft_dsl.graphs.layout import Drawing, lay_out
 from graft_dsl.graphs.svg import measure
 from tests.support.flow_documents import flows
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 TEXT = """
 name = "demo"

@@ -18,7 +18,7 @@ from graft_dsl.importers.crontab import import_crontab
 from graft_dsl.importers.github_actions import import_workflow
 from graft_dsl.importers.github_expressions import Untranslatable, translate_expression
 from graft_dsl.importers.github_operands import Operand
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 WORKFLOW = """\
 name: CI

@@ -12,7 +12,7 @@ from graft_dsl.toml.locations import Offset, TomlSource
 from graft_dsl.toml.path_index import PathIndex
 from graft_dsl.toml.syntax import string_offsets
 from tests.support.flow_documents import documents
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 
 def paths(value: Any, path: tuple[Any, ...] = ()) -> set[tuple[Any, ...]]:

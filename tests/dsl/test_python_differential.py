@@ -31,8 +31,8 @@ from graft.worker.results import encode_result
 from graft_dsl import compile_documents
 from graft_dsl.python.documents import write_documents
 from graft_dsl.python.references import Misuse
+from tests.support.matrices import sizes
 from tests.support.python_flows import INSPECTION
-from tests.support.sweeps import sizes
 
 
 class Color(enum.Enum):

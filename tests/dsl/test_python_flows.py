@@ -22,8 +22,8 @@ from graft.targets.functions import inspect_function
 from graft_dsl import Diagnostic, compile_documents, compile_file, to_toml
 from graft_dsl.python.documents import write_documents
 from graft_dsl.python.references import Misuse
+from tests.support.matrices import sampled
 from tests.support.python_flows import INSPECTION, compile_python
-from tests.support.sweeps import sampled
 
 
 def document_of(plan: Callable[..., Any]) -> dict[str, Any]:

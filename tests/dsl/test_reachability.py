@@ -20,7 +20,7 @@ from graft_dsl.compiler import _Compiler
 from graft_dsl.declarations import BlockDecl
 from graft_dsl.diagnostics import DiagnosticReport
 from graft_dsl.toml.locations import TomlSource
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 DRAWN = (DEFAULT_JOIN, DEFAULT_JOIN, *JOINS)
 

@@ -15,7 +15,7 @@ from graft.expressions import Budget, Tree, compile_tree, free_vars, render, wal
 from graft.plan.types import head, problems, required
 from graft_dsl.expressions import ExpressionScope, Parsed, check, parse_bare, parse_expression, parse_template
 from graft_dsl.expressions.scanner import is_simple, scan
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 from tests.support.trees import NODES, TYPES, absent, as_json, environments, trees
 
 SCOPE = ExpressionScope(TYPES, {"gone.out"}, NODES)

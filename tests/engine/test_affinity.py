@@ -20,7 +20,7 @@ from graft.sim.engine.world import EngineWorld
 from graft.sim.raft.bugbank.mutation import Bug, edit, planted
 from graft_dsl import compile_text
 from tests.support.engines import EngineHarness
-from tests.support.sweeps import sizes
+from tests.support.matrices import sizes
 
 SAME, APART = "affinity = 'build'\n", "affinity.apart_from = ['build']\n"
 ZONES = "for_each = [1]\naffinity.spread = 'zones'\n"

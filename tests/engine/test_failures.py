@@ -12,7 +12,7 @@ from graft.engine.scopes import FINALLY_MS
 from graft.plan import Block, Catch, ErrorRecord, ForEach, Node, Plan
 from graft.plan.actions import GroupAction
 from tests.support.engines import EngineHarness, flow, group, load, task
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 DECLINED, BROKEN = ErrorRecord("http.402", "no money"), ErrorRecord("exit.1", "no")
 

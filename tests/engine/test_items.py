@@ -13,8 +13,8 @@ from graft.sim.engine.runner import run_world
 from graft.sim.engine.trial import draw
 from graft.sim.engine.world import EngineWorld
 from tests.support.engines import EngineHarness, ForEach, flow, task
+from tests.support.matrices import sampled
 from tests.support.recorded_logs import replay
-from tests.support.sweeps import sampled
 
 EACH = ForEach(("var", "params.items"))
 

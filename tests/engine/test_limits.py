@@ -14,7 +14,7 @@ from graft.engine.scheduler.fair_queue import AGING_INTERVAL, STARVATION_THRESHO
 from graft.plan import Block, Concurrency, DeclaredPool, Node, Plan, Retry, encode
 from graft.plan.actions import GroupAction
 from tests.support.engines import EngineHarness, ForEach, flow, group, task
-from tests.support.sweeps import sizes
+from tests.support.matrices import sizes
 
 
 def driven_with(slots: int = 100, **offer: Any) -> EngineHarness:

@@ -14,7 +14,7 @@ from graft.plan.amounts import CPU, MEMORY, ONE_CPU, parse_amount, render_amount
 from graft.sim.engine.runner import run_trial
 from graft.sim.engine.trial import draw
 from tests.support.engines import EngineHarness, flow, task
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 GIB = 1 << 30
 SOON = 5

@@ -11,7 +11,7 @@ from graft.engine.records import NONE
 from graft.plan import Block, Node, Retry
 from graft.plan.actions import FlowAction, GroupAction, SleepAction
 from tests.support.engines import EngineHarness, flow, group, task
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 
 def begun() -> EngineHarness:

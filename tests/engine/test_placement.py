@@ -13,7 +13,7 @@ from graft.engine.scheduler.queue import ReadyQueue
 from graft.engine.scheduler.slot_ledger import TOTAL, SlotLedger
 from tests.support.engines import EngineHarness, flow, task
 from tests.support.images import image
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 LINES = ("http", "run")
 MEMBERS = ("a", "b", "c", "d")

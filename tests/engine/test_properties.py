@@ -34,7 +34,7 @@ from graft.plan.actions import FlowAction, GroupAction, PythonAction, RunAction,
 from graft.plan.joins import JOINS, RULES
 from graft.statuses import FINAL, NO_ANSWER
 from tests.support.engines import EngineHarness, load, load_and_apply, store
-from tests.support.sweeps import run_short_sample, sampled
+from tests.support.matrices import run_short_sample, sampled
 
 SETTLED = ("succeeded", "succeeded", "failed", "skipped", "timed_out", "cancelled")
 ERRORS = ("exit.1", "http.402", "timeout")

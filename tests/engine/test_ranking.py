@@ -17,7 +17,7 @@ from graft.sim.engine.runner import check_replay, run_world
 from graft.sim.engine.trial import draw
 from tests.engine.test_affinity import plan
 from tests.support.engines import EngineHarness, ForEach, GroupAction, flow, group, task
-from tests.support.sweeps import sizes
+from tests.support.matrices import sizes
 
 ITEMS = ForEach(("const", None))
 IN_US = (("at", "us"),)

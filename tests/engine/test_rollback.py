@@ -24,7 +24,7 @@ from graft.engine.records import NONE, Run, decode_record
 from graft.plan import DeclaredPool, ErrorRecord
 from tests.engine.test_properties import Random
 from tests.support.engines import EngineHarness, check_stored, flow, load, load_and_apply, store, task
-from tests.support.sweeps import run_short_sample
+from tests.support.matrices import run_short_sample
 
 Rows = dict[tuple[str, bytes], bytes]
 

@@ -16,7 +16,7 @@ from graft.engine.commands import TimersDue, decode_command
 from graft.engine.engine import TICK_MS
 from graft.plan import Retry
 from tests.support.engines import EngineHarness, flow, load, load_and_apply, store, task
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 
 class Leader:

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import pytest
 from uv import find_uv_bin
 
+from tests.support.forking import graft_command
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -43,6 +44,7 @@ class Project:
     def __init__(self, root):
         self.root, self.directory = root, root / "project"
         self.variables = {name: value for name, value in os.environ.items() if not name.startswith(("UV_", "GRAFT_"))}
+        self.variables["GRAFT_IMPORT_SECONDS"] = os.environ["GRAFT_IMPORT_SECONDS"]
         self.variables |= {"UV_OFFLINE": "1", "UV_PYTHON": sys.executable, "PATH": os.defpath}
         paths = {"UV_FIND_LINKS": "wheels", "UV_CACHE_DIR": "uv", "GRAFT_ENVIRONMENT_CACHE": "cache", "SEEN": "seen"}
         self.variables |= {name: str(root / path) for name, path in paths.items()}
@@ -61,7 +63,7 @@ class Project:
         (self.directory / name).write_text(text)
 
     def start(self, line, output=subprocess.PIPE):
-        command = [sys.executable, "-m", "graft", *line.split()]
+        command = [*graft_command(), *line.split()]
         streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": subprocess.STDOUT}
         return subprocess.Popen(command, cwd=self.directory, env=self.variables, text=True, **streams)
 

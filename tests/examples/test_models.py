@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.examples.helpers import TIMEOUT_SECONDS, lost_attempts
-from tests.support.sweeps import sizes
+from tests.support.matrices import sizes
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow

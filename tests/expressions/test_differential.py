@@ -13,7 +13,7 @@ from hypothesis import assume
 
 from graft.errors import BudgetExceeded, ExpressionError
 from graft.expressions import Tree, compile_tree, render, walk
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 from tests.support.trees import as_json, environments, trees
 
 OURS = frozenset({"str", "json", "hash", "default", "column", "count", "join", "dict", "format", "fmt"})

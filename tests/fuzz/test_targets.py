@@ -21,8 +21,8 @@ from graft.errors import InvalidFlow
 from graft.expressions import render
 from graft.plan import encode
 from graft_dsl import compile_text, to_toml
+from tests.support.matrices import release_unless, sampled, sizes
 from tests.support.plan_strategies import plans, types
-from tests.support.sweeps import release_unless, sampled, sizes
 from tests.support.trees import trees
 
 

@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 
 from graft.cli import main
+from tests.support.forking import graft_command
 
 ROOT = Path(__file__).resolve().parents[2]
 FLOWS = {path.parent.name: path.name for path in sorted((ROOT / "examples").glob("*/flow.*"))}
 FLOWS["invoices"] = "flow.py"  # this example demonstrates Python flows
-GRAFT = str(Path(sys.executable).with_name("graft"))
 
 
 class Examples:
@@ -35,7 +35,7 @@ class Examples:
         # Make the flows use the test interpreter as python3.
         environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{environment['PATH']}"
         return subprocess.run(
-            [GRAFT, *args],
+            [*graft_command(), *args],
             cwd=self.path,
             env=environment,
             stdin=subprocess.DEVNULL,

@@ -7,7 +7,6 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 
 import pytest
 
@@ -16,6 +15,7 @@ from graft.keys import keyring_of
 from graft_dsl import compile_file
 from tests.keys.markers import KEY, MARKER, files_with_marker
 from tests.server.harness import Field, steady_members  # noqa: F401
+from tests.support.forking import graft_command
 from tests.support.s3 import s3_bucket
 from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.waiting import until
@@ -80,7 +80,7 @@ def flow(tmp_path):
 
 def graft(flow, *argv, code=0, key=KEY):
     variables = {"GRAFT_DATA": str(flow.parent.with_name("data"))} | ({"GRAFT_ENCRYPTION__KEY": key} if key else {})
-    command = [sys.executable, "-m", "graft", *argv]
+    command = [*graft_command(), *argv]
     result = subprocess.run(
         command, cwd=flow.parent, env=os.environ | variables, capture_output=True, text=True, check=False
     )

@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import sys
 from contextlib import suppress
 
 import httpx2
@@ -19,6 +18,7 @@ from graft.server.restore import restore
 from graft_dsl import compile_text
 from tests.chaos.fleet import free_port
 from tests.keys.markers import MARKER, files_with_marker
+from tests.support.forking import graft_command
 from tests.support.programs import find_program
 from tests.support.terminals import graft_process
 from tests.support.waiting import until, until_sync
@@ -111,7 +111,7 @@ def test_a_local_run_is_encrypted_and_survives_a_rotation(tmp_path, vault):
 
 
 async def graft_keys(cluster, action):
-    command = [sys.executable, "-m", "graft", "keys", action, "--json", "--server", cluster.servers]
+    command = [*graft_command(), "keys", action, "--json", "--server", cluster.servers]
     result = await trio.run_process(command, capture_stdout=True, check=False)
     return result.returncode, {row["member"]: row.get("master_key") for row in json.loads(result.stdout)["members"]}
 

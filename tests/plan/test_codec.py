@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 from graft.errors import PlanError, PlanFormatUnknown
 from graft.plan import FORMAT, Block, Node, Plan, decode, encode, plan_hash
 from graft.plan.actions import ValueAction
+from tests.support.matrices import sampled
 from tests.support.plan_strategies import plans
-from tests.support.sweeps import sampled
 
 PLAN = Plan("hello", (Block("flow", "hello", (Node("a", ValueAction(("const", 1))),)),))
 

@@ -19,7 +19,7 @@ from graft.plan.error_types import (
     matches,
     signal_name,
 )
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 OWN = ("out_of_stock", "shop.out-of-stock", "a.b.c")
 GIVEN: dict[str, list[str]] = {

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.plan.nesting import nests_deeper
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 TEXT = st.text(alphabet=st.sampled_from('[]{}"\\,:ab\n é'))
 VALUES = st.recursive(

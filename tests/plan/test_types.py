@@ -26,7 +26,7 @@ from graft.plan.types import (
     read_json,
     render_type,
 )
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 from tests.support.trees import json_values, short_texts, values_of
 
 scalars = st.sampled_from(["string", "int", "float", "bool", "date", "datetime", "duration", "bytes", "none"])

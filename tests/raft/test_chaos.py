@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.raft.chaos import walk
-from tests.support.sweeps import release_unless
+from tests.support.matrices import release_unless
 
 
 @pytest.mark.slow

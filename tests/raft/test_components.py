@@ -20,7 +20,7 @@ from graft.raft.roles import TRANSITIONS as ROLES
 from graft.raft.trace import FORMATTERS
 from tests.raft.cluster import Cluster, dice, founding
 from tests.raft.timing import quick
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 IDS = ("a", "b", "c", "d", "e", "f", "g")
 groups = st.lists(st.sampled_from(IDS), min_size=1, unique=True).map(tuple)

@@ -16,7 +16,7 @@ from graft.raft import events as ev
 from graft.raft import messages as ms
 from tests.raft.cluster import Cluster
 from tests.raft.timing import quick
-from tests.support.sweeps import sizes
+from tests.support.matrices import sizes
 
 
 def sent(c: Cluster, kind: type) -> list[ms.Message]:

@@ -6,7 +6,7 @@ from graft.errors import UsageError
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.full.tier import TrioTier
 from graft_dsl import compile_text
-from tests.support.sweeps import sizes
+from tests.support.matrices import sizes
 
 TASKS = """
 import asyncio, contextlib, anyio

@@ -15,7 +15,7 @@ from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowTrial, FlowWorld
 from graft.sim.tiers import CORE, FULL, make_tier
 from graft_dsl import compile_text
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 FLOW = """
 graft = 1

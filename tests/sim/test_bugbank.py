@@ -18,7 +18,7 @@ from graft.sim.raft.bugbank import BUGS, BY_NAME, KINDS, Bug, Edit, StaleEdit, h
 from graft.sim.raft.bugbank.mutation import resolve_target
 from graft.sim.raft.phases import run
 from graft.sim.raft.sweep import BugSearch
-from tests.support.sweeps import release_unless
+from tests.support.matrices import release_unless
 
 LIMIT = 2_000
 RARE = ("3", "6", "9", "13", "14", "16", "16r", "18", "18m")

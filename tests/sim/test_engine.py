@@ -18,7 +18,7 @@ from graft.sim.engine.shrinking import shrink_trial
 from graft.sim.engine.trial import KINDS, Trial, draw, loads
 from graft.sim.engine.world import EngineWorld
 from graft.sim.raft.bugbank.mutation import Bug, planted
-from tests.support.sweeps import release_unless
+from tests.support.matrices import release_unless
 
 
 @pytest.mark.parametrize("first", release_unless(range(0, 100, 25), lambda first: first == 0))

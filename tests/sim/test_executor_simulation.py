@@ -6,7 +6,7 @@ from graft.sim.__main__ import main
 from graft.sim.executors.bugs import BUGS, find_bug
 from graft.sim.executors.world import run_seed
 from graft.sim.raft.bugbank.mutation import planted
-from tests.support.sweeps import sizes
+from tests.support.matrices import sizes
 
 pytestmark = [pytest.mark.pure, pytest.mark.slow]
 

@@ -15,7 +15,7 @@ from graft.sim.network import PARTITION_SHAPES, Network, Rates, both_ways
 from graft.sim.raft.registers import ANSWERS, REGISTERS, RegisterCommand, Registers, decode
 from graft.sim.rng import SplitMix
 from graft.sim.trace import Trace, first_divergence
-from tests.support.sweeps import sampled
+from tests.support.matrices import sampled
 
 
 def test_simultaneous_events_keep_their_order() -> None:

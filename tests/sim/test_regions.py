@@ -21,7 +21,7 @@ from graft.sim.raft.sweep import run_seeds
 from graft.sim.raft.world import World
 from graft.sim.tiers import make_tier
 from graft_dsl import compile_text
-from tests.support.sweeps import release_unless, sizes
+from tests.support.matrices import release_unless, sizes
 
 NO_HOLD = ("engine.steps:_join_queue", "hold_suspect(s, step)", "pass")
 ORDER = """

@@ -24,7 +24,7 @@ from graft.sim.raft.phases import run
 from graft.sim.raft.shrink import shrink
 from graft.sim.raft.sweep import MIN_SEEDS_FOR_COVERAGE, MIN_SEEDS_FOR_RARE, RARE, REQUIRED, Summary, run_seeds, sweep
 from graft.sim.trace import first_divergence
-from tests.support.sweeps import release_unless, sampled, sizes
+from tests.support.matrices import release_unless, sampled, sizes
 
 ROOT = Path(__file__).parent.parent.parent
 REGRESSIONS = [

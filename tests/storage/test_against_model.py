@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from graft.interfaces import Change, LogEntry, Store, Switch, Turn
 from graft.storage import MemoryStore, open_store, verify
-from tests.support.sweeps import run_short_sample
+from tests.support.matrices import run_short_sample
 
 TABLES = ("runs", "steps", "events")
 KEYS = st.binary(min_size=1, max_size=3) | st.integers(0, 40).map(lambda n: n.to_bytes(8, "big"))

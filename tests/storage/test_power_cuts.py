@@ -19,7 +19,7 @@ from graft.storage.batches import bounds_after, purge_end
 from graft.storage.records import EMPTY
 from graft.storage.segment_log import SegmentLog, Watermark
 from tests.storage.simulated_disk import SimulatedFiles, Stopped
-from tests.support.sweeps import sizes
+from tests.support.matrices import sizes
 
 TURNS = 60
 

@@ -2,7 +2,6 @@
 
 import ssl
 import subprocess
-import sys
 from contextlib import contextmanager
 
 import httpx2
@@ -10,6 +9,7 @@ import trio
 
 from graft.client import Client
 from tests.chaos.fleet import free_port
+from tests.support.forking import GraftProcess
 from tests.support.waiting import until, until_sync
 
 
@@ -51,11 +51,11 @@ class WebCluster:
             "storage.quota": "256MiB",
             "storage.map_size": "1GiB",
         } | self.settings
-        command = [sys.executable, "-m", "graft", "serve", "--plaintext", "--stop-at-eof", "--name", name]
+        command = ["serve", "--plaintext", "--stop-at-eof", "--name", name]
         command += ["--data", self.directory / name, "--listen", self.addresses[name]]
         command += [f"--set={key}={value}" for key, value in settings.items()]
         with open(self.directory / f"{name}.log", "wb") as log:
-            self.processes[name] = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log)
+            self.processes[name] = GraftProcess(command, stdin=subprocess.PIPE, stdout=log, stderr=log)
 
     def is_serving(self, name):
         log = (self.directory / f"{name}.log").read_text()

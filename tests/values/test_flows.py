@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-import sys
 from functools import partial
 
 import numpy as np
@@ -14,6 +13,7 @@ import trio
 from graft.plan.tags import TAG
 from graft.testing import play
 from graft.values import encode
+from tests.support.forking import graft_command
 from tests.support.http_server import answer, open_server
 
 TASKS = """
@@ -153,7 +153,7 @@ def graft(tmp_path):
 
     def run(*args, code=0):
         variables = os.environ | {"GRAFT_DATA": str(tmp_path / "data"), "KEY": "hunter22", "NO_PROXY": "127.0.0.1"}
-        command = [sys.executable, "-m", "graft", *args]
+        command = [*graft_command(), *args]
         done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True)
         assert done.returncode == code, done.stdout + done.stderr
         return done.stdout + done.stderr if code else done.stdout

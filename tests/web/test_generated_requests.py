@@ -5,7 +5,6 @@ Set GRAFT_TEST_API_EXAMPLES for a longer search.
 
 import os
 import subprocess
-import sys
 
 import pytest
 import requests
@@ -17,6 +16,7 @@ from schemathesis.specs.openapi.checks import content_type_conformance, response
 
 from graft.web.openapi import build_document
 from graft.web.routing import PREFIX, all_routes
+from tests.support.forking import graft_command
 from tests.support.web_cluster import web_cluster
 
 pytestmark = pytest.mark.slow
@@ -55,7 +55,7 @@ def member(tmp_path_factory):
     flow = tmp_path_factory.mktemp("flow") / "f.toml"
     flow.write_text(FLOW)
     with web_cluster(tmp_path_factory.mktemp("member"), "a") as cluster:
-        subprocess.run([sys.executable, "-m", "graft", "deploy", flow, "--server", cluster.servers], check=True)
+        subprocess.run([*graft_command(), "deploy", flow, "--server", cluster.servers], check=True)
         trio.run(start_runs, cluster)
         yield cluster
 

@@ -2,16 +2,17 @@
 
 import os
 import subprocess
-import sys
 import tomllib
 
 import pytest
+
+from tests.support.forking import graft_command
 
 ASCII = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
 
 
 def pipe(command, data, directory):
-    argv = [sys.executable, "-m", "graft", *command.split(), "-"]
+    argv = [*graft_command(), *command.split(), "-"]
     return subprocess.run(argv, input=data, capture_output=True, env=os.environ | ASCII, cwd=directory, check=False)
 
 

@@ -16,6 +16,7 @@ import trio
 from graft.api.logs import LogLine
 from tests.chaos.fleet import Fleet, open_fleet
 from tests.support.commands import Ended
+from tests.support.forking import graft_command
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -46,9 +47,7 @@ def flow(tmp_path: Path) -> str:
 
 
 async def command(*words: str) -> Ended:
-    done = await trio.run_process(
-        [sys.executable, "-m", "graft", *words], capture_stdout=True, capture_stderr=True, check=False
-    )
+    done = await trio.run_process([*graft_command(), *words], capture_stdout=True, capture_stderr=True, check=False)
     return Ended(done.returncode, done.stdout.decode(), done.stderr.decode())
 
 

@@ -1,13 +1,13 @@
 """A request that the server confirmed with 303 is not sent again, whatever happens to its result."""
 
 import json
-import sys
 
 import pytest
 import trio
 
 from graft.engine.retries import may_have_happened, may_retry
 from graft.plan import ErrorRecord, Retry
+from tests.support.forking import graft_command
 from tests.support.http_server import answer, open_server
 from tests.support.matrices import release_except
 
@@ -25,7 +25,7 @@ def post(write):
             server.answers = {"/a": answer("303 See Other", Location="/b"), "/b": respond}
             node = f"http = {{ url = '{server.url}/a', method = 'POST' }}\n{settings}"
             flow = write("flow.toml", f"[nodes.a]\n{node}")
-            command = [sys.executable, "-m", "graft", "run", str(flow)]
+            command = [*graft_command(), "run", str(flow)]
             ended = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
             return ended, [request.method for request in server.received]
 

@@ -8,7 +8,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +19,7 @@ import graft.cli
 from graft.cli.render import terminal
 from graft.cli.render.terminal import Paint, sanitize
 from graft.safe_text import json_text, plain_text
+from tests.support.forking import graft_command
 from tests.support.terminals import Terminal
 
 EVIL = "a\x1b[2Jb\x1b]0;owned\x07c\x9b31md\u202eeli\u2066f\u200e\rover\u2028g\x7fh\ufdd0i\ufdef"
@@ -140,7 +140,7 @@ def test_outputs_are_the_same_json_in_every_encoding(write: Any, tmp_path: Path,
         else {"PYTHONIOENCODING": encoding}
     )
     for options in ((), ("--json",)):
-        command = [sys.executable, "-m", "graft", "run", "flow.toml", *options]
+        command = [*graft_command(), "run", "flow.toml", *options]
         ended = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, timeout=60)
         assert ended.returncode == 0, ended.stderr
         last = json.loads(ended.stdout.splitlines()[-1])

@@ -5,7 +5,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -15,11 +14,11 @@ from attrs import frozen
 from playwright.sync_api import BrowserContext, expect, sync_playwright
 
 from graft.storage import LOCK, read_holder
+from tests.support.forking import SCRIPT
 from tests.support.waiting import PATIENCE_SECONDS, until_sync
 
 NODE_MODULES = Path(__file__).resolve().parents[3] / "graft/web/ui/node_modules"
 AXE = NODE_MODULES / "axe-core/axe.min.js"
-GRAFT = (sys.executable, "-m", "graft")
 THEMES = ("dark", "light")
 PHONE = {"width": 390, "height": 844}
 LOOPBACK = ("127.0.0.1", "localhost")
@@ -128,7 +127,7 @@ def _body(response):
 @contextmanager
 def serve_ui(data, browser, **process_options):
     """Run `graft ui` on a data directory, and sign in through the one-time link."""
-    command = [*GRAFT, "ui", "--data", str(data), "--listen", "127.0.0.1:0"]
+    command = [SCRIPT, "ui", "--data", str(data), "--listen", "127.0.0.1:0"]
     with (
         tempfile.NamedTemporaryFile() as log,
         subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **process_options) as process,

@@ -4,14 +4,14 @@ import shutil
 import subprocess
 from pathlib import Path
 
+from tests.support.forking import graft_command
 from tests.support.waiting import until_sync
-from tests.web.browser.harness import GRAFT
 
 FLOWS = Path(__file__).with_name("flows")
 
 
 def deploy(flow, *options):
-    result = subprocess.run([*GRAFT, "deploy", flow, *options], capture_output=True, text=True)
+    result = subprocess.run([*graft_command(), "deploy", flow, *options], capture_output=True, text=True)
     assert result.returncode == 0, result.stderr
 
 

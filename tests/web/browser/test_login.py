@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
+from tests.support.forking import graft_command
 from tests.support.waiting import until_sync
 from tests.support.web_cluster import web_cluster
-from tests.web.browser.harness import GRAFT, NODE_MODULES, check_accessibility
+from tests.web.browser.harness import NODE_MODULES, check_accessibility
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +37,7 @@ def url(cluster):
 
 
 def graft(cluster, *arguments):
-    return subprocess.check_output([*GRAFT, *arguments, "--server", cluster.servers], text=True)
+    return subprocess.check_output([*graft_command(), *arguments, "--server", cluster.servers], text=True)
 
 
 def log_in(page, name):

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from tests.web.browser.harness import GRAFT, check_accessibility, serve_ui
+from tests.support.forking import graft_command
+from tests.web.browser.harness import check_accessibility, serve_ui
 from tests.web.browser.run_page import button, confirm, download, expect_status, node, region, tab
 
 pytestmark = pytest.mark.slow
@@ -21,7 +22,7 @@ def project(tmp_path_factory):
 
 def run_flow(project, *arguments, code):
     result = subprocess.run(
-        [*GRAFT, "run", *arguments, "--data", "data"],
+        [*graft_command(), "run", *arguments, "--data", "data"],
         cwd=project,
         input="",
         capture_output=True,

@@ -1,18 +1,18 @@
 """The report of `graft sim --html`, in a browser."""
 
 import subprocess
-import sys
 from pathlib import Path
 
 from playwright.sync_api import expect
 
+from tests.support.forking import graft_command
 from tests.web.browser.harness import check_accessibility
 
 FLOW = Path(__file__).resolve().parents[3] / "examples/sim-gallery/double-charge.toml"
 
 
 def test_fix_comes_first_and_traffic_on_request(page, tmp_path):
-    command = [sys.executable, "-m", "graft", "sim", FLOW, "--explore", "--only", "a@2,b@2", "--html", "sim.html"]
+    command = [*graft_command(), "sim", FLOW, "--explore", "--only", "a@2,b@2", "--html", "sim.html"]
     assert subprocess.run(command, cwd=tmp_path, capture_output=True, check=False).returncode == 1
     page.set_content((tmp_path / "sim.html").read_text())
     expect(page.locator(".fix").first).to_be_in_viewport()
