@@ -18,6 +18,7 @@ Other blocks are ignored. At the end of the page, background blocks receive SIGI
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import shlex
@@ -28,7 +29,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, gettempdir
 from textwrap import dedent
 from typing import Any
 
@@ -44,6 +45,7 @@ TIMEOUT_SECONDS = 600  # only for blocks that hang
 STOP_SECONDS = 20
 SHELL = ["bash", "-euo", "pipefail", "-c"]
 JOB_CONTROL = re.compile(r"(?<![&>])&(?![&>])|\b(kill|timeout) ")
+FIXED_PORT = re.compile(r"127\.0\.0\.1:\d{4}")
 fences = RawFencedCodeBlockLexer(re.compile(r"(?P<language>\w+)[ \t]*(?P<attributes>[^\n]*)\n"))
 
 
@@ -96,6 +98,10 @@ def run_shell(example: Example) -> None:
 def open_terminal(example: Example) -> None:
     """Start a block in a new process group, and wait for its expected output."""
     directory, terminals = example.namespace["directory"], example.namespace["terminals"]
+    if not terminals and FIXED_PORT.search(example.document.text):
+        lock = Path(gettempdir(), f"graft-docs-{os.getuid()}-{Path(example.path).stem}.lock")
+        example.namespace["lock"] = lock.open("w")
+        fcntl.flock(example.namespace["lock"], fcntl.LOCK_EX)  # another test run may be on the same page
     path = Path(example.namespace["temporary"].name + f".terminal-{len(terminals)}")
     with path.open("w") as output:
         process = subprocess.Popen(
@@ -183,6 +189,8 @@ def tear_down(namespace: dict[str, Any]) -> None:
         close_terminal(process)
         path.unlink()
     kill_marked(f"HOME={namespace['directory']}\0")  # a background process could write during the clean-up
+    if "lock" in namespace:
+        namespace["lock"].close()
     namespace["temporary"].cleanup()
 
 
