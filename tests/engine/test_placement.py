@@ -104,7 +104,7 @@ members = st.builds(
     resources=st.sampled_from([(), (("cpu", 2000),), (("cpu", 1000), ("disk", 2))]),
 )
 lines = st.builds(
-    Requirements,
+    lambda *fields: Requirements(*fields),  # `builds` would invent values for the optional fields
     st.sampled_from(LINES),
     st.sampled_from([(), (("gpu", "*"),), (("gpu", "b"), ("ssd", "*"))]),
     st.sampled_from([(), (("cpu", 2000),), (("cpu", 1000), ("disk", 1))]),

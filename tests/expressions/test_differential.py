@@ -81,6 +81,8 @@ def test_results_match_python(tree: Tree, environment: dict[str, Any]) -> None:
         expected = error
     # In Python, a later `for item in …` shadows `item` in the whole comprehension; here, only from that point.
     assume(not (isinstance(expected, NameError) and "not associated with a value" in str(expected)))
+    # `x.note == null` is the documented test for an absent field, where Python raises.
+    assume(not (isinstance(expected, AttributeError | KeyError) and ("== null" in text or "!= null" in text)))
     try:
         value = as_json(compile_tree(tree)(environment.__getitem__))
     except BudgetExceeded:
