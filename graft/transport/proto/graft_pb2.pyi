@@ -92,7 +92,7 @@ class Rule(_message.Message):
     changes: bool
     dense: bool
     each: bool
-    def __init__(self, callers: _Optional[_Union[Callers, str]] = ..., changes: _Optional[bool] = ..., dense: _Optional[bool] = ..., each: _Optional[bool] = ...) -> None: ...
+    def __init__(self, callers: _Optional[_Union[Callers, str]] = ..., changes: bool = ..., dense: bool = ..., each: bool = ...) -> None: ...
 
 class Batch(_message.Message):
     __slots__ = ("hello", "messages")
@@ -244,7 +244,7 @@ class FailoverRequest(_message.Message):
     regions: _containers.RepeatedScalarFieldContainer[str]
     allow_missing_files: bool
     resume: bool
-    def __init__(self, regions: _Optional[_Iterable[str]] = ..., allow_missing_files: _Optional[bool] = ..., resume: _Optional[bool] = ...) -> None: ...
+    def __init__(self, regions: _Optional[_Iterable[str]] = ..., allow_missing_files: bool = ..., resume: bool = ...) -> None: ...
 
 class DrainRequest(_message.Message):
     __slots__ = ("member", "undo")
@@ -252,7 +252,7 @@ class DrainRequest(_message.Message):
     UNDO_FIELD_NUMBER: _ClassVar[int]
     member: str
     undo: bool
-    def __init__(self, member: _Optional[str] = ..., undo: _Optional[bool] = ...) -> None: ...
+    def __init__(self, member: _Optional[str] = ..., undo: bool = ...) -> None: ...
 
 class RaiseVersionRequest(_message.Message):
     __slots__ = ("version",)
@@ -272,7 +272,7 @@ class BackupRequest(_message.Message):
     __slots__ = ("without_files",)
     WITHOUT_FILES_FIELD_NUMBER: _ClassVar[int]
     without_files: bool
-    def __init__(self, without_files: _Optional[bool] = ...) -> None: ...
+    def __init__(self, without_files: bool = ...) -> None: ...
 
 class BackupChunk(_message.Message):
     __slots__ = ("data", "checksum", "size")
@@ -317,7 +317,7 @@ class StartRequest(_message.Message):
     no_cache: bool
     retention: Retention
     environment: bytes
-    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: _Optional[bool] = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., environment: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., environment: _Optional[bytes] = ...) -> None: ...
 
 class Retention(_message.Message):
     __slots__ = ("keep", "age_ms")
@@ -347,7 +347,7 @@ class GetRequest(_message.Message):
     around: str
     brief: bool
     references: bool
-    def __init__(self, run_id: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ..., around: _Optional[str] = ..., brief: _Optional[bool] = ..., references: _Optional[bool] = ...) -> None: ...
+    def __init__(self, run_id: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ..., around: _Optional[str] = ..., brief: bool = ..., references: bool = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("limit", "read", "prefix", "before", "name", "hooks", "where", "search", "below", "live")
@@ -371,7 +371,7 @@ class ListRequest(_message.Message):
     search: str
     below: int
     live: bool
-    def __init__(self, limit: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ..., prefix: _Optional[str] = ..., before: _Optional[str] = ..., name: _Optional[str] = ..., hooks: _Optional[bool] = ..., where: _Optional[bytes] = ..., search: _Optional[str] = ..., below: _Optional[int] = ..., live: _Optional[bool] = ...) -> None: ...
+    def __init__(self, limit: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ..., prefix: _Optional[str] = ..., before: _Optional[str] = ..., name: _Optional[str] = ..., hooks: bool = ..., where: _Optional[bytes] = ..., search: _Optional[str] = ..., below: _Optional[int] = ..., live: bool = ...) -> None: ...
 
 class ListReply(_message.Message):
     __slots__ = ("runs", "below")
@@ -425,7 +425,7 @@ class EventsReply(_message.Message):
     ENDED_FIELD_NUMBER: _ClassVar[int]
     events: _containers.RepeatedCompositeFieldContainer[_records_pb2.EventView]
     ended: bool
-    def __init__(self, events: _Optional[_Iterable[_Union[_records_pb2.EventView, _Mapping]]] = ..., ended: _Optional[bool] = ...) -> None: ...
+    def __init__(self, events: _Optional[_Iterable[_Union[_records_pb2.EventView, _Mapping]]] = ..., ended: bool = ...) -> None: ...
 
 class WatchRequest(_message.Message):
     __slots__ = ("run_id", "after", "read")
@@ -449,7 +449,7 @@ class LogsRequest(_message.Message):
     follow: bool
     read: Read
     archived_except: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., follow: _Optional[bool] = ..., read: _Optional[_Union[Read, str]] = ..., archived_except: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., follow: bool = ..., read: _Optional[_Union[Read, str]] = ..., archived_except: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class LogSliceRequest(_message.Message):
     __slots__ = ("query", "read")
@@ -513,7 +513,7 @@ class FileRequest(_message.Message):
     offset: int
     here: bool
     apart: bool
-    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., here: _Optional[bool] = ..., apart: _Optional[bool] = ...) -> None: ...
+    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., here: bool = ..., apart: bool = ...) -> None: ...
 
 class FileChunk(_message.Message):
     __slots__ = ("data", "apart")
@@ -521,7 +521,7 @@ class FileChunk(_message.Message):
     APART_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     apart: bool
-    def __init__(self, data: _Optional[bytes] = ..., apart: _Optional[bool] = ...) -> None: ...
+    def __init__(self, data: _Optional[bytes] = ..., apart: bool = ...) -> None: ...
 
 class BundlePiece(_message.Message):
     __slots__ = ("files", "data", "ends")
@@ -531,7 +531,7 @@ class BundlePiece(_message.Message):
     files: bytes
     data: bytes
     ends: bool
-    def __init__(self, files: _Optional[bytes] = ..., data: _Optional[bytes] = ..., ends: _Optional[bool] = ...) -> None: ...
+    def __init__(self, files: _Optional[bytes] = ..., data: _Optional[bytes] = ..., ends: bool = ...) -> None: ...
 
 class BundleReply(_message.Message):
     __slots__ = ("lacking", "bundle")
@@ -551,7 +551,7 @@ class StepRequest(_message.Message):
     path: str
     read: Read
     references: bool
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ..., references: _Optional[bool] = ...) -> None: ...
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ..., references: bool = ...) -> None: ...
 
 class ProgressRequest(_message.Message):
     __slots__ = ("run_id",)
@@ -621,7 +621,7 @@ class StepReply(_message.Message):
     out: bytes
     is_map: bool
     map_total: int
-    def __init__(self, status: _Optional[str] = ..., has_out: _Optional[bool] = ..., out: _Optional[bytes] = ..., is_map: _Optional[bool] = ..., map_total: _Optional[int] = ...) -> None: ...
+    def __init__(self, status: _Optional[str] = ..., has_out: bool = ..., out: _Optional[bytes] = ..., is_map: bool = ..., map_total: _Optional[int] = ...) -> None: ...
 
 class RemoveRequest(_message.Message):
     __slots__ = ("run_ids", "reason")
@@ -791,7 +791,7 @@ class PauseScheduleRequest(_message.Message):
     schedule: str
     reason: str
     undo: bool
-    def __init__(self, schedule: _Optional[str] = ..., reason: _Optional[str] = ..., undo: _Optional[bool] = ...) -> None: ...
+    def __init__(self, schedule: _Optional[str] = ..., reason: _Optional[str] = ..., undo: bool = ...) -> None: ...
 
 class TriggerScheduleRequest(_message.Message):
     __slots__ = ("schedule", "run_id", "environment")
@@ -835,7 +835,7 @@ class ReceiptRequest(_message.Message):
     key: str
     receipt: _records_pb2.Receipt
     release: bool
-    def __init__(self, key: _Optional[str] = ..., receipt: _Optional[_Union[_records_pb2.Receipt, _Mapping]] = ..., release: _Optional[bool] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., receipt: _Optional[_Union[_records_pb2.Receipt, _Mapping]] = ..., release: bool = ...) -> None: ...
 
 class CachedRequest(_message.Message):
     __slots__ = ("node", "read")

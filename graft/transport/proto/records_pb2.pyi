@@ -151,7 +151,7 @@ class StepView(_message.Message):
     left_out: int
     cost: float
     placement: str
-    def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: _Optional[bool] = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ...) -> None: ...
+    def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: bool = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ...) -> None: ...
 
 class StepResult(_message.Message):
     __slots__ = ("status", "out", "items", "inputs", "why_ran", "gave")
@@ -236,7 +236,7 @@ class LogLine(_message.Message):
     text: str
     continues: bool
     member: str
-    def __init__(self, time: _Optional[str] = ..., path: _Optional[str] = ..., attempt: _Optional[int] = ..., stream: _Optional[str] = ..., text: _Optional[str] = ..., continues: _Optional[bool] = ..., member: _Optional[str] = ...) -> None: ...
+    def __init__(self, time: _Optional[str] = ..., path: _Optional[str] = ..., attempt: _Optional[int] = ..., stream: _Optional[str] = ..., text: _Optional[str] = ..., continues: bool = ..., member: _Optional[str] = ...) -> None: ...
 
 class ClusterStatus(_message.Message):
     __slots__ = ("cluster", "member", "role", "leader", "term", "first_index", "last_index", "commit", "applied", "state_hash", "cluster_version", "store_used_bytes", "store_quota_bytes", "has_quorum", "graft_version", "live_runs", "warnings", "metrics")
@@ -283,7 +283,7 @@ class ClusterStatus(_message.Message):
     live_runs: int
     warnings: _containers.RepeatedScalarFieldContainer[str]
     metrics: _containers.ScalarMap[str, float]
-    def __init__(self, cluster: _Optional[str] = ..., member: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., first_index: _Optional[int] = ..., last_index: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., state_hash: _Optional[int] = ..., cluster_version: _Optional[int] = ..., store_used_bytes: _Optional[int] = ..., store_quota_bytes: _Optional[int] = ..., has_quorum: _Optional[bool] = ..., graft_version: _Optional[str] = ..., live_runs: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., metrics: _Optional[_Mapping[str, float]] = ...) -> None: ...
+    def __init__(self, cluster: _Optional[str] = ..., member: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., first_index: _Optional[int] = ..., last_index: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., state_hash: _Optional[int] = ..., cluster_version: _Optional[int] = ..., store_used_bytes: _Optional[int] = ..., store_quota_bytes: _Optional[int] = ..., has_quorum: bool = ..., graft_version: _Optional[str] = ..., live_runs: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., metrics: _Optional[_Mapping[str, float]] = ...) -> None: ...
 
 class MemberView(_message.Message):
     __slots__ = ("id", "incarnation", "role", "address", "live", "draining", "labels", "node_types", "zone", "slots", "used", "match", "version", "unknown", "heard_seconds", "resources", "taken", "executors", "region", "hourly_cost", "lag_entries", "lag_seconds", "missing_files")
@@ -368,7 +368,7 @@ class MemberView(_message.Message):
     lag_entries: int
     lag_seconds: float
     missing_files: int
-    def __init__(self, id: _Optional[str] = ..., incarnation: _Optional[int] = ..., role: _Optional[str] = ..., address: _Optional[str] = ..., live: _Optional[bool] = ..., draining: _Optional[bool] = ..., labels: _Optional[_Mapping[str, str]] = ..., node_types: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., slots: _Optional[_Mapping[str, int]] = ..., used: _Optional[_Mapping[str, int]] = ..., match: _Optional[int] = ..., version: _Optional[int] = ..., unknown: _Optional[bool] = ..., heard_seconds: _Optional[float] = ..., resources: _Optional[_Mapping[str, int]] = ..., taken: _Optional[_Mapping[str, int]] = ..., executors: _Optional[_Iterable[str]] = ..., region: _Optional[str] = ..., hourly_cost: _Optional[float] = ..., lag_entries: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., missing_files: _Optional[int] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., incarnation: _Optional[int] = ..., role: _Optional[str] = ..., address: _Optional[str] = ..., live: bool = ..., draining: bool = ..., labels: _Optional[_Mapping[str, str]] = ..., node_types: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., slots: _Optional[_Mapping[str, int]] = ..., used: _Optional[_Mapping[str, int]] = ..., match: _Optional[int] = ..., version: _Optional[int] = ..., unknown: bool = ..., heard_seconds: _Optional[float] = ..., resources: _Optional[_Mapping[str, int]] = ..., taken: _Optional[_Mapping[str, int]] = ..., executors: _Optional[_Iterable[str]] = ..., region: _Optional[str] = ..., hourly_cost: _Optional[float] = ..., lag_entries: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., missing_files: _Optional[int] = ...) -> None: ...
 
 class ChangeResult(_message.Message):
     __slots__ = ("index", "text")
@@ -398,7 +398,7 @@ class FailoverProgress(_message.Message):
     TEXT_FIELD_NUMBER: _ClassVar[int]
     is_done: bool
     text: str
-    def __init__(self, is_done: _Optional[bool] = ..., text: _Optional[str] = ...) -> None: ...
+    def __init__(self, is_done: bool = ..., text: _Optional[str] = ...) -> None: ...
 
 class RegionLoss(_message.Message):
     __slots__ = ("region", "members", "quorum", "blobs", "notes")
@@ -456,7 +456,7 @@ class TokenView(_message.Message):
     expires_at: int
     created_by: str
     is_session: bool
-    def __init__(self, id: _Optional[str] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., created_at: _Optional[int] = ..., expires_at: _Optional[int] = ..., created_by: _Optional[str] = ..., is_session: _Optional[bool] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., created_at: _Optional[int] = ..., expires_at: _Optional[int] = ..., created_by: _Optional[str] = ..., is_session: bool = ...) -> None: ...
 
 class Receipt(_message.Message):
     __slots__ = ("fingerprint", "request_id", "response")
@@ -478,7 +478,7 @@ class OutlineQuery(_message.Message):
     path: str
     at: int
     with_items: bool
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., at: _Optional[int] = ..., with_items: _Optional[bool] = ...) -> None: ...
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., at: _Optional[int] = ..., with_items: bool = ...) -> None: ...
 
 class ItemQuery(_message.Message):
     __slots__ = ("run_id", "path", "at", "status", "search", "start", "limit")
@@ -514,7 +514,7 @@ class EventQuery(_message.Message):
     cursor: int
     reverse: bool
     limit: int
-    def __init__(self, run_id: _Optional[str] = ..., paths: _Optional[_Iterable[str]] = ..., what: _Optional[str] = ..., search: _Optional[str] = ..., cursor: _Optional[int] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ...) -> None: ...
+    def __init__(self, run_id: _Optional[str] = ..., paths: _Optional[_Iterable[str]] = ..., what: _Optional[str] = ..., search: _Optional[str] = ..., cursor: _Optional[int] = ..., reverse: bool = ..., limit: _Optional[int] = ...) -> None: ...
 
 class SampleQuery(_message.Message):
     __slots__ = ("run_id", "limit")
@@ -544,7 +544,7 @@ class RunOutline(_message.Message):
     collapsed: _containers.RepeatedScalarFieldContainer[str]
     is_truncated: bool
     artifacts: _containers.RepeatedCompositeFieldContainer[ArtifactView]
-    def __init__(self, view: _Optional[_Union[RunView, _Mapping]] = ..., seq: _Optional[int] = ..., counts: _Optional[_Iterable[_Union[ItemCounts, _Mapping]]] = ..., collapsed: _Optional[_Iterable[str]] = ..., is_truncated: _Optional[bool] = ..., artifacts: _Optional[_Iterable[_Union[ArtifactView, _Mapping]]] = ...) -> None: ...
+    def __init__(self, view: _Optional[_Union[RunView, _Mapping]] = ..., seq: _Optional[int] = ..., counts: _Optional[_Iterable[_Union[ItemCounts, _Mapping]]] = ..., collapsed: _Optional[_Iterable[str]] = ..., is_truncated: bool = ..., artifacts: _Optional[_Iterable[_Union[ArtifactView, _Mapping]]] = ...) -> None: ...
 
 class ItemCounts(_message.Message):
     __slots__ = ("path", "counts")
@@ -579,7 +579,7 @@ class EventSlice(_message.Message):
     events: _containers.RepeatedCompositeFieldContainer[EventView]
     has_more: bool
     total: int
-    def __init__(self, events: _Optional[_Iterable[_Union[EventView, _Mapping]]] = ..., has_more: _Optional[bool] = ..., total: _Optional[int] = ...) -> None: ...
+    def __init__(self, events: _Optional[_Iterable[_Union[EventView, _Mapping]]] = ..., has_more: bool = ..., total: _Optional[int] = ...) -> None: ...
 
 class RunAssessment(_message.Message):
     __slots__ = ("anomalies", "remaining_ms", "baseline_runs", "is_partial")
@@ -591,7 +591,7 @@ class RunAssessment(_message.Message):
     remaining_ms: int
     baseline_runs: int
     is_partial: bool
-    def __init__(self, anomalies: _Optional[_Iterable[_Union[Anomaly, _Mapping]]] = ..., remaining_ms: _Optional[int] = ..., baseline_runs: _Optional[int] = ..., is_partial: _Optional[bool] = ...) -> None: ...
+    def __init__(self, anomalies: _Optional[_Iterable[_Union[Anomaly, _Mapping]]] = ..., remaining_ms: _Optional[int] = ..., baseline_runs: _Optional[int] = ..., is_partial: bool = ...) -> None: ...
 
 class Anomaly(_message.Message):
     __slots__ = ("kind", "node", "path", "value", "usual", "message", "is_running")
@@ -609,7 +609,7 @@ class Anomaly(_message.Message):
     usual: int
     message: str
     is_running: bool
-    def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., path: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., message: _Optional[str] = ..., is_running: _Optional[bool] = ...) -> None: ...
+    def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., path: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., message: _Optional[str] = ..., is_running: bool = ...) -> None: ...
 
 class LogQuery(_message.Message):
     __slots__ = ("run_id", "path", "offsets", "time", "reverse", "search", "resume", "limit", "max_files", "anchor", "archived_except", "nested")
@@ -644,7 +644,7 @@ class LogQuery(_message.Message):
     anchor: str
     archived_except: _containers.RepeatedScalarFieldContainer[str]
     nested: bool
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., offsets: _Optional[_Mapping[str, int]] = ..., time: _Optional[str] = ..., reverse: _Optional[bool] = ..., search: _Optional[str] = ..., resume: _Optional[_Union[LogPosition, _Mapping]] = ..., limit: _Optional[int] = ..., max_files: _Optional[int] = ..., anchor: _Optional[str] = ..., archived_except: _Optional[_Iterable[str]] = ..., nested: _Optional[bool] = ...) -> None: ...
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., offsets: _Optional[_Mapping[str, int]] = ..., time: _Optional[str] = ..., reverse: bool = ..., search: _Optional[str] = ..., resume: _Optional[_Union[LogPosition, _Mapping]] = ..., limit: _Optional[int] = ..., max_files: _Optional[int] = ..., anchor: _Optional[str] = ..., archived_except: _Optional[_Iterable[str]] = ..., nested: bool = ...) -> None: ...
 
 class LogPosition(_message.Message):
     __slots__ = ("path", "file", "offset")
@@ -684,7 +684,7 @@ class LogSlice(_message.Message):
     has_more: bool
     omitted: int
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, lines: _Optional[_Iterable[_Union[LocatedLine, _Mapping]]] = ..., offsets: _Optional[_Mapping[str, int]] = ..., sizes: _Optional[_Mapping[str, int]] = ..., has_more: _Optional[bool] = ..., omitted: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, lines: _Optional[_Iterable[_Union[LocatedLine, _Mapping]]] = ..., offsets: _Optional[_Mapping[str, int]] = ..., sizes: _Optional[_Mapping[str, int]] = ..., has_more: bool = ..., omitted: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class LocatedLine(_message.Message):
     __slots__ = ("line", "file", "start", "end")
