@@ -549,7 +549,7 @@ COMMANDS: Final[tuple[type[Command], ...]] = (
     *TRIGGER_COMMANDS,
     *FAILOVER_COMMANDS,
 )
-CLUSTER_VERSION: Final = 11
+CLUSTER_VERSION: Final = 12
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
 
 SINCE: Final[dict[type[Command], int]] = {
