@@ -32,7 +32,7 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
 
 VERSION: Final = 1
-RULES: Final = 8
+RULES: Final = 9
 """The latest version of the replay rules. A registration activates it, so older logs replay unchanged.
 
 2: The time between generations counts as a pause.
@@ -48,10 +48,11 @@ lost a race competes again after a retry. `cancel_running` names the newer run.
 8: Overdue timers fire before an answer is accepted. Retries and upgrades drop stale early answers. An upgrade renews
 wait timeouts. Reused results are not undone. Only pure steps are cached under a sub-flow's undo. A lost `once` attempt
 must be confirmed stopped. A request confirmed with 303 had its effect and is not retried.
+9: A preempted job is restarted unless the flow handles that. A job that never started had no effect.
 """
 
 FAIR_RULES: Final = 3
-_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: RULES}  # by cluster version
+_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: RULES}  # by cluster version
 
 
 def rules_for(version: int) -> int:
@@ -119,6 +120,7 @@ class RegisterMember(Command):
     region: str = ""
     hourly_cost: int = 0  # in millionths
     leader_region: str = ""  # the region in which this member wants the leader
+    host_failure: str = ""  # why it cannot run steps
 
 
 class AttemptSettled(Command):
@@ -585,6 +587,7 @@ DECIDED_SINCE: Final = 6
 LEADER_SINCE: Final = 10
 BACKFILL_SINCE: Final = 11
 REGIONS_SINCE: Final = 11
+HOST_FAILURE_SINCE: Final = 12
 FIELDS_SINCE: Final = 3
 _NEW_FIELDS: Final = {
     "given_items": FIELDS_SINCE,
@@ -603,6 +606,7 @@ _NEW_FIELDS: Final = {
     "leader": LEADER_SINCE,
     "backfill": BACKFILL_SINCE,
     "undo_inputs": 11,
+    "host_failure": HOST_FAILURE_SINCE,
     **dict.fromkeys(("started_by", "audit"), SINCE[AppendAudit]),
     "origin": SINCE[ConfirmStopped],
     "executors": SINCE[ReportJobs],
