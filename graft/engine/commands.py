@@ -147,6 +147,8 @@ class AttemptSettled(Command):
     artifacts: bytes | None = None  # JSON list
     adds: bytes | None = None  # encoded plan (`graft.plan.added_nodes`)
     cost: float | None = None  # of an external job, so never set before cluster version 11
+    dependencies: KeyParts = ()  # of the result to cache: see `CachedResult`
+    key_digest: int = 0  # of the key and dependencies of the result, if it is cached or came from the cache
 
 
 class Decision(msgspec.Struct, frozen=True, array_like=True):
@@ -588,6 +590,7 @@ LEADER_SINCE: Final = 10
 BACKFILL_SINCE: Final = 11
 REGIONS_SINCE: Final = 11
 HOST_FAILURE_SINCE: Final = 12
+CACHE_DEPENDENCIES_SINCE: Final = 12
 FIELDS_SINCE: Final = 3
 _NEW_FIELDS: Final = {
     "given_items": FIELDS_SINCE,
@@ -606,6 +609,7 @@ _NEW_FIELDS: Final = {
     "leader": LEADER_SINCE,
     "backfill": BACKFILL_SINCE,
     "undo_inputs": 11,
+    **dict.fromkeys(("dependencies", "key_digest"), CACHE_DEPENDENCIES_SINCE),
     "host_failure": HOST_FAILURE_SINCE,
     **dict.fromkeys(("started_by", "audit"), SINCE[AppendAudit]),
     "origin": SINCE[ConfirmStopped],
@@ -685,7 +689,7 @@ _RESTORE: Final[dict[str, Callable[[Any], Any]]] = {
     **dict.fromkeys(("given", "given_items", "slots", "resources", "labels"), _pairs),
     "reports": lambda value: tuple(map(JobReport._make, value)),
     **dict.fromkeys(("executors", "jobs", "triggers", "receipts"), tuple),
-    **dict.fromkeys(("runs", "cache_key", "results", "again", "inside", "chunks", "anomalies"), _pairs),
+    **dict.fromkeys(("runs", "cache_key", "dependencies", "results", "again", "inside", "chunks", "anomalies"), _pairs),
     "successes": lambda value: tuple(map(Success._make, value)),
     **dict.fromkeys(("excluded", "node_types", "plans", "schedules", "unused_flows", "unused_pools"), tuple),
 }

@@ -314,6 +314,7 @@ class Step(Record):
     input_bytes: RegionBytes = None  # see `graft.engine.scheduler.locality`
     output_bytes: RegionBytes = None
     affinity: Binding | None = None  # its rules, as resolved when it was last queued
+    key_digest: int = 0  # see `AttemptSettled`
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)

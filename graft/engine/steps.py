@@ -359,6 +359,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     if command.status != "succeeded":
         _settle_unsuccessful(s, step, command, restarts=restarts)
         return None
+    step.key_digest = command.key_digest
     if len(s.members) > 1:
         _record_locality(s, step, ran_on)
         locality.record_result(s, step, ran_on, command)
