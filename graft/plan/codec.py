@@ -55,7 +55,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
         "affinity": 11,
     },
     ForEach: {"each_key": 3},
-    Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5},
+    Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5, "validated": 12},
     RunAction: {"shell": 1, "skip_on": 1},
     ExecAction: {"skip_on": 1},
     PythonAction: {"event_loop": 11, "pickle": 11},
