@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from attrs import frozen
 
 from graft.config.fields import SecretText, every, matches, setting
 from graft.namespaces import NAMESPACE
+
+DEFAULT_SCOPES: Final = ("email", "groups")
 
 is_provider_url = matches(
     r"((https://[^\s/?#@]+|http://(localhost|127\.0\.0\.1|\[::1\])(:\d+)?)(/[^\s#]*)?)?",
@@ -27,7 +30,9 @@ class OidcSettings:
     client_secret: SecretText = setting(SecretText(), "The client secret. Leave it empty for a public client.")  # noqa: RUF009 - returns an attrs field
     ca_file: str = setting("", "PEM file of the CA that signs the provider's certificate. Defaults to the system's.")
     scopes: tuple[str, ...] = setting(
-        ("email", "groups"), "The scopes to request besides `openid`.", check=every(matches(r"[!-~]+", "a scope name"))
+        DEFAULT_SCOPES,
+        "The scopes to request besides `openid`. If unset, `groups` is sent only if the provider lists or needs it.",
+        check=every(matches(r"[!-~]+", "a scope name")),
     )
     user_claim: str = setting(
         "email", "The claim that names the user. If it is missing, or is an unverified `email`, `sub` is used."
@@ -42,7 +47,13 @@ class OidcSettings:
 
     def roles_for(self, groups: Collection[str]) -> frozenset[str]:
         """Return the grants of a user who is in `groups`."""
+        return frozenset(grant for grant, group in self._group_grants() if group == "*" or group in groups)
+
+    def names_groups(self) -> bool:
+        """Return whether any grant depends on the user's groups."""
+        return any(group != "*" for _, group in self._group_grants())
+
+    def _group_grants(self) -> list[tuple[str, str]]:
         grants = {"operator": self.operator_groups, "author": self.author_groups, "viewer": self.viewer_groups}
         pairs = [(role, group) for role, granted in grants.items() for group in granted]
-        pairs += [entry.partition("=")[::2] for entry in self.grants]
-        return frozenset(grant for grant, group in pairs if group == "*" or group in groups)
+        return pairs + [entry.partition("=")[::2] for entry in self.grants]

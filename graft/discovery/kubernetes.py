@@ -27,13 +27,13 @@ from graft.discovery.kubernetes_api import (
     ACCOUNT,
     CONNECT_TIMEOUT_SECONDS,
     CONNECTION_ERRORS,
-    create_tls_context,
     error_message,
     in_cluster_server,
 )
 from graft.discovery.records import DiscoveryContext, Peer, ReportPeers, join_host_port
 from graft.errors import DiscoveryError, DiscoveryUnfit
 from graft.files import read_file
+from graft.platform.tls import create_tls_context
 
 WATCH_GRACE_SECONDS = 15.0  # a watch that stays silent this long past its timeout is considered dead
 REWATCH_DELAY_SECONDS = 0.5  # avoids a busy loop if the server closes each watch immediately

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import ssl
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -20,14 +19,6 @@ def in_cluster_server(environ: Mapping[str, str]) -> str:
     """Return the API server's URL inside a Pod, and an empty string elsewhere."""
     host, port = environ.get("KUBERNETES_SERVICE_HOST", ""), environ.get("KUBERNETES_SERVICE_PORT", "443")
     return f"https://{join_host_port(host, int(port))}" if host and port.isdecimal() else ""
-
-
-def create_tls_context(*, ca_file: Path | None = None, ca_pem: str | None = None) -> ssl.SSLContext:
-    """Return a context that trusts the cluster's CA, or the system's CAs if none is given. Raises OSError."""
-    context = ssl.create_default_context(cafile=ca_file, cadata=ca_pem)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the default since Python 3.13, but older CAs fail it
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # `ca.crt` may be an intermediate
-    return context
 
 
 def error_message(body: bytes) -> str:

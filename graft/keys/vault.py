@@ -10,12 +10,14 @@ from typing import Any, Final
 import msgspec
 
 from graft.config.encryption import EncryptionSettings
+from graft.config.oidc import is_provider_url
 from graft.errors import KeyUnavailable
 from graft.files import read_file
 
 TIMEOUT_SECONDS: Final = 15
 _CONTEXT: Final = b64encode(b"graft data key").decode()  # required by derived keys, and ignored by others
 _HINTS: Final = {
+    307: "check Vault's `api_addr`: Graft follows one redirect, and only to https",
     400: "check `encryption.vault_key`, and that the key's version has not been retired",
     403: "check the token, and that its policy allows this path",
     404: "create the transit key, or check `encryption.vault_mount` and `encryption.vault_key`",
@@ -57,11 +59,14 @@ def _call(settings: EncryptionSettings, operation: str, batch: list[dict[str, An
         raise _error("the master key is in Vault", "set `encryption.vault_address` (GRAFT_ENCRYPTION__VAULT_ADDRESS)")
     url = f"{settings.vault_address.rstrip('/')}/v1/{settings.vault_mount}/{operation}/{settings.vault_key}"
     body = msgspec.json.encode({"batch_input": [item | {"context": _CONTEXT} for item in batch]}) if batch else None
-    status, content = _request(settings, url, body)
+    status, content, location = _request(settings, url, body)
+    if status == 307 and _may_redirect(url, location):  # from a standby that does not forward requests
+        url = location
+        status, content, location = _request(settings, url, body)
     try:
         response = _decode_response(content)
     except (ValueError, RecursionError):
-        response = _Response(errors=("not a Vault response",))
+        response = _Response(errors=(f"a redirect to {location[:200]}" if location else "not a Vault response",))
     results = response.data.batch_results if response.data else ()
     errors = [*response.errors, *(result.error for result in results if result.error)]
     if status != 200 or errors or len(results) != len(batch):
@@ -70,13 +75,19 @@ def _call(settings: EncryptionSettings, operation: str, batch: list[dict[str, An
     return results
 
 
-def _request(settings: EncryptionSettings, url: str, body: bytes | None) -> tuple[int, bytes]:
-    import ssl
+def _may_redirect(source: str, target: str) -> bool:
+    """Return whether `target` is valid as `vault_address`, and uses TLS if `source` does."""
+    return target.startswith(("https:", source.partition("//")[0])) and is_provider_url(target) is None
 
+
+def _request(settings: EncryptionSettings, url: str, body: bytes | None) -> tuple[int, bytes, str]:
+    """Return the response's status, content and `Location`."""
     import httpx2
 
+    from graft.platform.tls import create_tls_context
+
     try:
-        context = ssl.create_default_context(cafile=settings.vault_ca_file or None)
+        context = create_tls_context(ca_file=settings.vault_ca_file)
     except (OSError, ValueError) as error:
         raise _error(f"{settings.vault_ca_file} cannot be read: {error}", "check `encryption.vault_ca_file`") from None
     try:
@@ -90,8 +101,13 @@ def _request(settings: EncryptionSettings, url: str, body: bytes | None) -> tupl
             trust_env=url.startswith("https:"),  # never send keys through a proxy in plaintext
         )
     except (httpx2.HTTPError, httpx2.InvalidURL) as error:
-        raise _error(f"cannot reach Vault at {url}: {error}", "check `encryption.vault_address`") from None
-    return response.status_code, response.content
+        hint = "check `encryption.vault_address`"
+        if "CERTIFICATE_VERIFY_FAILED" in str(error):
+            hint = (
+                "check that Vault's certificate is valid for this host, and that `encryption.vault_ca_file` has its CA"
+            )
+        raise _error(f"cannot reach Vault at {url}: {error}", hint) from None
+    return response.status_code, response.content, response.headers.get("location", "")
 
 
 def _token(settings: EncryptionSettings) -> str:

@@ -73,9 +73,17 @@ class TokenOperations:
         return grants
 
     async def open_session(
-        self, user: str, roles: Collection[str], lifetime_seconds: float, parent: TokenView | None = None
+        self,
+        user: str,
+        roles: Collection[str],
+        lifetime_seconds: float,
+        parent: TokenView | None = None,
+        alias: str = "",
     ) -> IssuedToken:
-        """Store a session for an authenticated user. It does not outlive the `parent` token that opened it."""
+        """Store a session for an authenticated user. It does not outlive the `parent` token that opened it.
+
+        `alias` is another name of the user, which the session has as its creator.
+        """
         secret, now = generate_secret(), self._now()
         expires_at = now + round(lifetime_seconds * 1000)
         command = AddToken(
@@ -84,6 +92,7 @@ class TokenOperations:
             _validate_roles(roles),
             now,
             min(expires_at, parent.expires_at) if parent else expires_at,
+            created_by=alias,
             is_session=True,
             parent=parent.id if parent else "",
             **self._host.stamp(),

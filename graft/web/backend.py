@@ -12,15 +12,25 @@ from graft.api.membership import ClusterStatus, MemberView
 from graft.api.protocol import RunReader, Service
 from graft.api.regions import RegionReport
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.security.grants import roles_in
 
 
 @frozen
 class Caller:
-    """The client of a request. `user` is the name to record in a run's history, and `roles` all of their grants."""
+    """The client of a request. `user` is the name to record in a run's history, and `roles` all of their grants.
+
+    `alias` is another name by which approvals admit them: the OIDC subject, if earlier releases named them by it.
+    """
 
     user: str
     roles: frozenset[str]
     namespace: str = DEFAULT_NAMESPACE
+    alias: str = ""
+
+    @property
+    def service_roles(self) -> frozenset[str]:
+        """The roles in `namespace` and the alias, as `LocalService.for_caller` takes them."""
+        return roles_in(self.roles, self.namespace).union([f"name:{self.alias}"] if self.alias else [])
 
 
 ANONYMOUS = Caller("", frozenset())

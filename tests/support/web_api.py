@@ -7,7 +7,6 @@ import trio
 
 from graft.api.regions import RegionReport
 from graft.api.starts import Start
-from graft.security.grants import roles_in
 from graft.service.local import LocalService
 from graft.web.app import create_app
 from graft.web.backend import Caller
@@ -23,7 +22,7 @@ class EngineBackend:
 
     @asynccontextmanager
     async def writing(self, caller):
-        yield self.service.for_caller(caller.user, roles_in(caller.roles, caller.namespace), caller.namespace)
+        yield self.service.for_caller(caller.user, caller.service_roles, caller.namespace)
 
     reading = writing
 

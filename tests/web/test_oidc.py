@@ -8,6 +8,7 @@ import pytest
 from attrs import evolve
 from joserfc import jwk
 
+from graft.config import load
 from graft.config.fields import SecretText
 from graft.config.oidc import OidcSettings
 from graft.config.settings import WebSettings
@@ -41,6 +42,9 @@ async def log_in(provider, **settings):
         ({"email": "a@x.test", "email_verified": True}, {}, "a@x.test", {"operator"}),
         ({"email": "a@x.test", "email_verified": False}, {}, "u1", {"operator"}),
         ({"email": "a@x.test", "aud": ["other", "graft"], "azp": "graft"}, {}, "u1", {"operator"}),
+        ({"email": "a@x.test", "xms_edov": True}, {}, "a@x.test", {"operator"}),
+        ({"email": "a@x.test", "xms_edov": "0"}, {}, "u1", {"operator"}),
+        ({"email": "a@x.test", "xms_edov": True, "email_verified": False}, {}, "u1", {"operator"}),
         ({"upn": "ann", "groups": "dev"}, {"user_claim": "upn"}, "ann", {"author"}),
         ({"realm": {"roles": ["dev", "ops", {}]}}, {"groups_claim": "realm.roles"}, "u1", {"author", "operator"}),
         ({"x.test/groups": ["dev"]}, {"groups_claim": "x.test/groups"}, "u1", {"author"}),
@@ -90,6 +94,49 @@ async def test_userinfo_supplies_missing_claims_of_the_same_user(provider):
         await log_in(provider)
 
 
+@pytest.mark.parametrize(
+    ("userinfo", "user"),
+    [
+        ({"email": "A@x.test", "email_verified": True}, "a@x.test"),
+        ({"email": "other@x.test", "email_verified": True}, "u1"),
+        ({}, "u1"),
+        (None, "u1"),
+    ],
+)
+async def test_userinfo_can_verify_the_address(provider, caplog, userinfo, user):
+    provider.claims["email"] = "a@x.test"
+    provider.userinfo |= userinfo or {}
+    provider.overrides = {"/userinfo": httpx2.Response(401)} if userinfo is None else {}
+    assert (await log_in(provider)).user == user
+    assert ("web.oidc.user_claim" in caplog.text) == (user == "u1")
+
+
+@pytest.mark.parametrize("marker", [{"_claim_names": {"groups": "src1"}}, {"hasgroups": True}])
+async def test_a_groups_overage_is_named(provider, caplog, marker):
+    provider.claims |= {"groups": None, **marker}
+    with pytest.raises(Denied, match=r"too many groups.*app roles"):
+        await log_in(provider)
+    assert (await log_in(provider, viewer_groups=("*",))).roles == {"viewer"}
+    assert "too many groups" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("supported", "configured", "expected"),
+    [
+        (["openid", "email"], None, "openid email"),
+        (["openid", "groups"], None, "openid email groups"),
+        (None, None, "openid email groups"),
+        (["openid", "email"], "email,groups", "openid email groups"),
+    ],
+)
+async def test_the_default_scopes_follow_the_discovery_document(provider, supported, configured, expected):
+    provider.metadata["scopes_supported"] = supported
+    environ = {"GRAFT_WEB__OIDC__CLIENT_ID": "graft"} | ({"GRAFT_WEB__OIDC__SCOPES": configured} if configured else {})
+    settings = load(environ=environ).settings.web.oidc
+    url = await OidcProvider(evolve(settings, issuer=ISSUER), provider.transport).authorization_url(Login(""))
+    assert httpx2.URL(url).params["scope"] == expected
+
+
 async def test_the_client_authenticates_as_the_provider_requires(provider):
     await log_in(provider, client_secret=SecretText("s"))
     assert (provider.authorization, provider.form.get("client_secret")) == ("Basic Z3JhZnQ6cw==", None)
@@ -107,6 +154,7 @@ async def test_the_client_authenticates_as_the_provider_requires(provider):
         ({}, {"/token": httpx2.ConnectError("refused")}, "cannot reach"),
         ({}, {"/token": httpx2.Response(502, text="<html>")}, "502 without a JSON object"),
         ({}, {"/token": httpx2.Response(401, json={"error": "invalid_client"})}, "invalid_client"),
+        ({}, {"/token": httpx2.Response(400, json={"error": "e", "error_description": "AADSTS70"})}, "AADSTS70"),
         ({}, {"/token": httpx2.Response(200, json={})}, "invalid ID token"),
         ({}, {"/keys": httpx2.Response(200, json={})}, "invalid ID token"),
         ({}, {"/keys": httpx2.Response(200, content=bytes(2 << 20))}, "exceeds"),
@@ -166,3 +214,46 @@ async def test_a_rejected_login_opens_no_session(site, api, provider):
     declined = (await site.start()).copy_set_param("error", "access_denied")
     assert await destination(site.client, declined) == "/sign-in?error=denied"
     assert await api.service.tokens() == []
+
+
+async def test_the_providers_reason_is_audited(site, api):
+    callback = (await site.start()).copy_merge_params({"error": "invalid_client", "error_description": "AADSTS650053"})
+    assert await destination(site.client, callback) == "/sign-in?error=provider"
+    assert "AADSTS650053" in api.audit[-1].text
+
+
+@pytest.mark.parametrize("overrides", [{}, {"/userinfo": httpx2.Response(401)}])
+async def test_groups_that_need_an_unlisted_scope_are_still_received(site, provider, overrides):
+    provider.overrides = overrides
+    provider.metadata["scopes_supported"], provider.claims["groups"] = ["openid", "email"], None
+    url = await destination(site.client, await site.start("/runs"))
+    assert httpx2.URL(url).params["scope"] == "openid email groups"
+    provider.claims |= {"groups": ["dev"], "email": "a@x.test"}
+    assert await destination(site.client, provider.authorize(url)) == "/runs"
+    assert (await session_of(site.client))["roles"] == ["author"]
+
+
+async def test_a_login_continues_without_a_refused_groups_scope(site, provider):
+    provider.metadata["scopes_supported"], provider.claims["groups"] = ["openid", "email"], None
+    url = await destination(site.client, await site.start())
+    url = await destination(site.client, provider.authorize(url).copy_set_param("error", "invalid_scope"))
+    assert httpx2.URL(url).params["scope"] == "openid email"
+    assert await destination(site.client, provider.authorize(url)) == "/sign-in?error=no_role"
+
+
+async def test_the_groups_scope_is_not_tried_if_no_role_needs_it(provider):
+    provider.metadata["scopes_supported"], provider.claims["groups"] = ["openid", "email"], None
+    assert (await log_in(provider, operator_groups=(), author_groups=(), viewer_groups=("*",))).roles == {"viewer"}
+
+
+@pytest.mark.parametrize(("claim", "admitted"), [("xms_edov", ["a@x.test", "u1"]), ("email_verified", ["a@x.test"])])
+async def test_a_user_whom_earlier_releases_named_by_subject_keeps_those_approvals(
+    site, api, provider, claim, admitted
+):
+    provider.claims |= {"email": "a@x.test", claim: True}
+    await destination(site.client, await site.start())
+    headers = {"X-CSRF-Token": (await session_of(site.client))["csrf_token"]}
+    for number, approver in enumerate(["a@x.test", "u1", "u2"]):
+        await api.run(f"[nodes.ok]\nwait = 'approval'\nby = ['name:{approver}']\n", f"r{number}")
+        response = await site.client.post(f"/api/v1/runs/r{number}/approve", json={"path": "ok"}, headers=headers)
+        assert response.is_success == (approver in admitted)

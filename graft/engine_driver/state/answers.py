@@ -31,10 +31,14 @@ def encode_question(text: str) -> tuple[bytes, str]:
 
 
 def may_answer(wait: WaitAction, user: str, roles: frozenset[str] | None) -> bool:
-    """Return whether `by` admits the caller. `roles` is None for a local user, who has every role."""
+    """Return whether `by` admits the caller. `roles` is None for a local user, who has every role.
+
+    If the caller has a second name, `roles` includes it as `name:ALIAS`.
+    """
     # the operator role includes author
     held = {"operator", "author"} if roles is None or "operator" in roles else roles
-    return not wait.by or f"name:{user}" in wait.by or any(f"role:{role}" in wait.by for role in held)
+    entries = {f"name:{user}", *(f"role:{role}" for role in held), *(roles or ())}
+    return not wait.by or not entries.isdisjoint(wait.by)
 
 
 def check_may_answer(wait: WaitAction, path: str, user: str, roles: frozenset[str] | None) -> None:

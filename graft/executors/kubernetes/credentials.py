@@ -13,10 +13,10 @@ from typing import Any
 import msgspec
 import trio
 
-from graft.discovery.kubernetes_api import create_tls_context
 from graft.executors.interface import Unavailable
 from graft.executors.kubernetes.kubeconfig import Cluster, Connection, Plugin
 from graft.files import read_file
+from graft.platform.tls import create_tls_context
 
 PLUGIN_TIMEOUT_SECONDS = 60.0
 REREAD_INTERVAL = timedelta(minutes=1)

@@ -62,7 +62,8 @@ async def verify_secret(
 
 
 def token_identity(token: TokenView, session: str = "") -> Identity:
-    return Identity(Caller(token.user, frozenset(token.roles)), session)
+    alias = token.created_by if token.is_session else ""
+    return Identity(Caller(token.user, frozenset(token.roles), alias=alias), session)
 
 
 def bearer_token(request: Request) -> str:

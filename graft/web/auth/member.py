@@ -47,10 +47,17 @@ class MemberAccess:
         return self._service.token_operations.find(id)
 
     async def sign_in(
-        self, request: Request, response: Response, user: str, roles: Collection[str], parent: TokenView | None = None
+        self,
+        request: Request,
+        response: Response,
+        user: str,
+        roles: Collection[str],
+        parent: TokenView | None = None,
+        *,
+        alias: str = "",
     ) -> Identity:
         """Replace the browser's session with one for an authenticated user."""
-        issued = await self._service.token_operations.open_session(user, roles, self._session_seconds, parent)
+        issued = await self._service.token_operations.open_session(user, roles, self._session_seconds, parent, alias)
         await self._end_session(request)
         seconds = (issued.token.expires_at - issued.token.created_at) // 1000
         self.site.set_cookie(request, response, COOKIE, issued.secret, seconds)

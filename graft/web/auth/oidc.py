@@ -3,12 +3,16 @@
 A login has one secret, the PKCE verifier, which stays in a cookie. `state` and `nonce` are derived from it, so a login
 is bound to its browser and any member can complete it. The provider's keys are fetched for each login, which makes key
 rotation a non-event.
+
+`groups` is not a standard scope. Some providers refuse it, and others need it without listing it in their discovery
+document. By default, a login therefore omits it if it is unlisted. If that yields no groups claim, the login is
+repeated with the scope, and if the provider refuses that, once more without.
 """
 
 from __future__ import annotations
 
 import json
-import ssl
+import logging
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping
 from contextlib import aclosing
@@ -21,12 +25,15 @@ from urllib.parse import quote, urlencode
 import httpx2
 import msgspec
 import trio
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from graft.api.tokens import USER_PREFIX
-from graft.config.oidc import OidcSettings, is_provider_url
+from graft.config.oidc import DEFAULT_SCOPES, OidcSettings, is_provider_url
 from graft.errors import Denied, UsageError
+from graft.platform.tls import create_tls_context
 from graft.web.backend import Caller
+
+log = logging.getLogger("graft.web")
 
 TIMEOUT_SECONDS: Final = 10.0  # per request to the provider
 METADATA_SECONDS: Final = 300.0  # how long the discovery document is cached
@@ -34,6 +41,7 @@ CLOCK_SKEW_SECONDS: Final = 60
 MAX_RESPONSE_BYTES: Final = 1 << 20
 MAX_USER_LENGTH: Final = 255
 ALGORITHMS: Final = [f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)]
+WITH_GROUPS, WITHOUT_GROUPS = "~with-groups", "~without-groups"  # suffixes for the verifier of a repeated login
 
 
 def _digest(text: str) -> str:
@@ -42,6 +50,15 @@ def _digest(text: str) -> str:
 
 def _provider_error(message: str) -> Denied:
     return Denied(f"OIDC login failed: {message}", reason="provider")
+
+
+def describe_error(response: Mapping[str, Any]) -> str:
+    """Return the code and description of an OAuth error response, quoted for a log."""
+    return repr(": ".join(str(response[key]) for key in ("error", "error_description") if key in response)[:400])
+
+
+class GroupsNotRequested(Denied):
+    """The login yielded no groups, and should be repeated with the `groups` scope."""
 
 
 @frozen
@@ -59,6 +76,9 @@ class Login:
     def nonce(self) -> str:
         return _digest(f"nonce:{self.verifier}")
 
+    def repeat(self, suffix: str) -> Login:
+        return Login(self.redirect_uri, Login(self.redirect_uri).verifier + suffix)
+
 
 @frozen
 class _Metadata:
@@ -68,6 +88,7 @@ class _Metadata:
     jwks_uri: str
     userinfo_endpoint: str = ""
     token_endpoint_auth_methods_supported: tuple[str, ...] = ("client_secret_basic",)
+    scopes_supported: Any = None
 
 
 class OidcProvider:
@@ -77,7 +98,7 @@ class OidcProvider:
         if find_spec("joserfc") is None:
             raise UsageError("`web.oidc` requires the joserfc package", hint="install Graft with the `oidc` extra")
         try:
-            self._tls = ssl.create_default_context(cafile=settings.ca_file or None)
+            self._tls = create_tls_context(ca_file=settings.ca_file)
         except OSError as error:
             raise UsageError(f"web.oidc.ca_file: cannot load {settings.ca_file}: {error.strerror}") from None
         self._settings, self._transport = settings, transport
@@ -85,12 +106,14 @@ class OidcProvider:
 
     async def authorization_url(self, login: Login) -> str:
         """Return the provider's page on which the user signs in."""
-        endpoint = (await self._metadata()).authorization_endpoint
+        metadata = await self._metadata()
+        endpoint, omits_groups = metadata.authorization_endpoint, self._omits_groups(metadata, login)
+        scopes = [scope for scope in self._settings.scopes if not (omits_groups and scope == "groups")]
         query = {
             "response_type": "code",
             "client_id": self._settings.client_id,
             "redirect_uri": login.redirect_uri,
-            "scope": " ".join(dict.fromkeys(("openid", *self._settings.scopes))),
+            "scope": " ".join(dict.fromkeys(("openid", *scopes))),
             "state": login.state,
             "nonce": login.nonce,
             "code_challenge": _digest(login.verifier),
@@ -98,19 +121,48 @@ class OidcProvider:
         }
         return f"{endpoint}{'&' if '?' in endpoint else '?'}{urlencode(query)}"
 
+    def _omits_groups(self, metadata: _Metadata, login: Login) -> bool:
+        is_unlisted = isinstance(metadata.scopes_supported, list) and "groups" not in metadata.scopes_supported
+        is_default = self._settings.scopes is DEFAULT_SCOPES  # an equal value that is configured is sent as it is
+        return is_default and is_unlisted and not login.verifier.endswith(WITH_GROUPS)
+
     async def authenticate(self, login: Login, code: str) -> Caller:
         """Redeem an authorization code, and return the user with their roles."""
         settings, metadata = self._settings, await self._metadata()
         tokens = await self._redeem(metadata, login, code)
         claims = self._verify(metadata, login, tokens.get("id_token"), await self._request("GET", metadata.jwks_uri))
         is_complete = all(_claim(claims, name) is not None for name in (settings.user_claim, settings.groups_claim))
-        if metadata.userinfo_endpoint and not is_complete:
-            headers = {"Authorization": f"Bearer {tokens.get('access_token')}"}
-            userinfo = await self._request("GET", metadata.userinfo_endpoint, headers=headers)
-            if userinfo.get("sub") != claims["sub"]:
-                raise _provider_error("the userinfo response describes another user")
-            claims = {**userinfo, **claims}
-        return _caller(settings, claims)
+        may_repeat = self._omits_groups(metadata, login) and not login.verifier.endswith(WITHOUT_GROUPS)
+        if not is_complete:
+            try:
+                claims = await self._add_userinfo(metadata, tokens, claims)
+            except Denied as error:  # with the scope, the ID token may be enough
+                raise (GroupsNotRequested(error.message, reason=error.reason) if may_repeat else error) from None
+        was_named_by_subject = settings.user_claim == "email" and "email_verified" not in claims  # in earlier releases
+        if was_named_by_subject and is_complete and "xms_edov" not in claims:
+            try:
+                claims = await self._add_userinfo(metadata, tokens, claims)
+            except Denied as error:  # the ID token is enough to sign in
+                log.warning("cannot check whether the address of %r is verified: %s", claims["sub"], error.message)
+        lacks_groups = not _claim(claims, settings.groups_claim) and not _has_overage(settings, claims)
+        if lacks_groups and may_repeat and settings.names_groups():
+            raise GroupsNotRequested(f"the provider sent no `{settings.groups_claim}` claim", reason="no_role")
+        caller, subject = _caller(settings, claims), str(claims["sub"])
+        has_alias = was_named_by_subject and caller.user != subject and not subject.startswith(USER_PREFIX)
+        return evolve(caller, alias=subject) if has_alias else caller
+
+    async def _add_userinfo(
+        self, metadata: _Metadata, tokens: dict[str, Any], claims: dict[str, Any]
+    ) -> dict[str, Any]:
+        if not metadata.userinfo_endpoint:
+            return claims
+        headers = {"Authorization": f"Bearer {tokens.get('access_token')}"}
+        userinfo = await self._request("GET", metadata.userinfo_endpoint, headers=headers)
+        if userinfo.get("sub") != claims["sub"]:
+            raise _provider_error("the userinfo response describes another user")
+        if len({str(source["email"]).lower() for source in (claims, userinfo) if "email" in source}) > 1:
+            userinfo["email_verified"] = userinfo["xms_edov"] = None  # they describe another address
+        return {name: value for name, value in userinfo.items() if value is not None} | claims
 
     async def _metadata(self) -> _Metadata:
         if self._cached is None or self._cached[0] < trio.current_time():
@@ -169,7 +221,7 @@ class OidcProvider:
         if not isinstance(document, dict):
             raise _provider_error(f"{url} returned status {status} without a JSON object")
         if status != 200:
-            raise _provider_error(f"{url} returned status {status}: {str(document.get('error'))[:100]!r}")
+            raise _provider_error(f"{url} returned status {status}: {describe_error(document)}")
         return document
 
     async def _download(self, method: str, url: str, options: dict[str, Any]) -> tuple[int, bytearray]:
@@ -212,9 +264,22 @@ def _claim(claims: Mapping[str, Any], name: str) -> Any:
     return _claim(claims[outer], inner) if isinstance(claims.get(outer), dict) else None
 
 
+def _has_overage(settings: OidcSettings, claims: Mapping[str, Any]) -> bool:
+    """Return whether the provider left out the groups because there are too many, as Entra ID does."""
+    elsewhere = claims.get("_claim_names")
+    is_elsewhere = isinstance(elsewhere, dict) and settings.groups_claim in elsewhere
+    return is_elsewhere or (settings.groups_claim == "groups" and bool(claims.get("hasgroups")))
+
+
 def _caller(settings: OidcSettings, claims: Mapping[str, Any]) -> Caller:
     user = _claim(claims, settings.user_claim)
-    if not user or (settings.user_claim == "email" and claims.get("email_verified") not in (True, "true")):
+    is_verified = claims.get("email_verified", claims.get("xms_edov")) in (True, "true", "1")
+    if not user or (settings.user_claim == "email" and not is_verified):
+        problem = "an unverified" if user else "no"
+        fix = "set `web.oidc.user_claim` to a claim that users cannot edit, or to `sub` to keep this name"
+        log.warning(
+            "the user %r is named by `sub`, having %s `%s`; %s", claims["sub"], problem, settings.user_claim, fix
+        )
         user = claims["sub"]  # an unverified address could impersonate an approver
     if not isinstance(user, str) or not user.isprintable() or len(user) > MAX_USER_LENGTH:
         raise _provider_error(f"the claim `{settings.user_claim}` is not a valid user name")
@@ -222,6 +287,10 @@ def _caller(settings: OidcSettings, claims: Mapping[str, Any]) -> Caller:
         raise _provider_error(f"the user name {user!r} is reserved for an API token")
     value = _claim(claims, settings.groups_claim)
     groups = [group for group in (value if isinstance(value, list) else [value]) if isinstance(group, str)]
+    cause = f"`{settings.groups_claim}` is {str(groups)[:300]}"
+    if value is None and _has_overage(settings, claims):
+        cause = 'they have too many groups for a token; assign app roles, and set `web.oidc.groups_claim = "roles"`'
+        log.warning("the groups of %s are unknown: %s", user, cause)
     if not (roles := settings.roles_for(groups)):
-        raise Denied(f"{user} has no role; `{settings.groups_claim}` is {str(groups)[:300]}", reason="no_role")
+        raise Denied(f"{user} has no role; {cause}", reason="no_role")
     return Caller(user, roles)

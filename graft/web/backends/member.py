@@ -13,7 +13,6 @@ from graft.api.regions import RegionReport
 from graft.client import Client
 from graft.namespaces import DEFAULT_NAMESPACE, stored_name
 from graft.sdk.location import RETRY_SECONDS, Location
-from graft.security.grants import roles_in
 from graft.server.web import WebHost
 from graft.service.local import LocalService
 from graft.web.backend import Caller
@@ -40,7 +39,7 @@ class MemberBackend:
     @asynccontextmanager
     async def writing(self, caller: Caller) -> AsyncIterator[Service]:
         await self._host.service.read_barrier(lease=False)
-        service = self._host.service.for_caller(caller.user, roles_in(caller.roles, caller.namespace), caller.namespace)
+        service = self._host.service.for_caller(caller.user, caller.service_roles, caller.namespace)
         is_shared = caller.namespace == self._peers.namespace
         async with nullcontext(self._peers) if is_shared else peer_client(self._host, caller.namespace) as peers:
             gathered = () if self._host.environments.is_standalone else UNREPLICATED

@@ -19,7 +19,7 @@ from graft.web.auth.access import Access, Identity, matches_secret, verify_secre
 from graft.web.auth.gate import GATE, IDENTITY
 from graft.web.auth.local import LocalAccess
 from graft.web.auth.member import MemberAccess
-from graft.web.auth.oidc import Login, OidcProvider
+from graft.web.auth.oidc import WITH_GROUPS, WITHOUT_GROUPS, GroupsNotRequested, Login, OidcProvider, describe_error
 from graft.web.problems import HttpError, not_found
 from graft.web.routing import PREFIX, PUBLIC, Call, Route
 
@@ -124,13 +124,17 @@ async def start_oidc_login(
     call: Call, next: Annotated[str, Meta(description="The page to return to.")] = "/"
 ) -> Response:
     """Redirect the browser to the OIDC provider."""
+    access, _ = _oidc(call)
+    return await _redirect_to_provider(call, Login(_redirect_uri(call, access)), next)
+
+
+async def _redirect_to_provider(call: Call, login: Login, next_page: str) -> Response:
     access, provider = _oidc(call)
-    login = Login(_redirect_uri(call, access))
     try:
         response = RedirectResponse(await provider.authorization_url(login), 303)
     except Denied as error:
         return _failure(call, error)
-    page = quote(next, safe="")
+    page = quote(next_page, safe="")
     cookie = f"{login.verifier}.{page if len(page) <= MAX_PAGE_LENGTH else ''}"
     access.site.set_cookie(call.request, response, LOGIN_COOKIE, cookie, LOGIN_SECONDS)
     return response
@@ -146,14 +150,19 @@ async def finish_oidc_login(call: Call) -> Response:
         if not (verifier and matches_secret(query.get("state", ""), login.state)):
             raise Denied("the OIDC login expired, or was started in another browser", reason="expired")
         if problem := query.get("error"):
+            if verifier.endswith(WITH_GROUPS):
+                return await _redirect_to_provider(call, login.repeat(WITHOUT_GROUPS), unquote(page))
             reason = "denied" if problem == "access_denied" else "provider"
-            raise Denied(f"the OIDC provider reported {problem[:100]!r}", reason=reason)
+            raise Denied(f"the OIDC provider reported {describe_error(query)}", reason=reason)
         caller = await provider.authenticate(login, query.get("code", ""))
+    except GroupsNotRequested:
+        return await _redirect_to_provider(call, login.repeat(WITH_GROUPS), unquote(page))
     except Denied as error:
         return _failure(call, error)
     response = _redirect(call, unquote(page))
     access.site.delete_cookie(call.request, response, LOGIN_COOKIE)
-    await _record_sign_in(call, await access.sign_in(call.request, response, caller.user, caller.roles))
+    identity = await access.sign_in(call.request, response, caller.user, caller.roles, alias=caller.alias)
+    await _record_sign_in(call, identity)
     return response
 
 

@@ -146,6 +146,7 @@ def revoke(selector: str, as_json: bool, location: Location) -> int:
 def _select(tokens: Sequence[TokenView], selector: str, namespace: str) -> list[TokenView]:
     keys = {selector, USER_PREFIX + selector, f"{USER_PREFIX}{selector}@{namespace}", token_id(selector)}
     selected = [token for token in tokens if keys & {token.user, token.id, token.id[:SHORT_ID_LENGTH]}]
+    selected += [token for token in tokens if token.is_session and selector and token.created_by == selector]
     if not selected:
         shown = "this secret" if selector.startswith(SECRET_PREFIX) else repr(selector[:80])
         raise UsageError(f"no valid token or session matches {shown}", hint="`graft token ls` lists the tokens")
