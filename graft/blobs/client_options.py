@@ -19,13 +19,13 @@ OPTIONS: Final = (
 )
 
 
-def client_options(url: str) -> dict[str, str] | None:
+def client_options(url: str, endpoint: str = "") -> dict[str, str] | None:
     """Return the options for the store at `url`: Graft's defaults, overridden by the environment."""
     prefix = PREFIXES.get(url.partition(":")[0])
     if prefix is None:
         return None
     options = {"timeout": TIMEOUT}
     endpoints = (os.environ.get(f"{prefix}_ENDPOINT{suffix}", "") for suffix in ("", "_URL", "_URL_S3"))
-    if any(endpoint.startswith("http://") for endpoint in endpoints):
+    if any(address.startswith("http://") for address in (endpoint, *endpoints)):
         options["allow_http"] = "true"
     return options | {name: value for name in OPTIONS if (value := os.environ.get(f"{prefix}_{name.upper()}"))}

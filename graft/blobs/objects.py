@@ -32,7 +32,7 @@ from attrs import frozen
 
 from graft.blobs.client_options import client_options
 from graft.blobs.common import PIECE, RECOVERY_HINT, Pins, check_content
-from graft.blobs.credentials import aws_credentials
+from graft.blobs.credentials import aws_options
 from graft.errors import KeyUnavailable, StorageError, StoreCorrupt, UsageError
 from graft.files import sync_directory
 from graft.interfaces import Blob, BlobStore
@@ -62,6 +62,7 @@ _PERMANENT = re.compile(
     r"<Code>(AccessDenied|InvalidAccessKeyId|SignatureDoesNotMatch|NoSuchBucket|ContainerNotFound|EntityTooLarge"
     r"|InvalidArgument|InvalidRequest|NotImplemented)</Code>"
 )
+_WRONG_REGION = re.compile(r"redirect without LOCATION|<Code>(PermanentRedirect|AuthorizationHeaderMalformed)</Code>")
 _INVALID_REQUEST = "builder error"  # obstore's only message for a forbidden or invalid URL
 
 
@@ -101,9 +102,9 @@ def connect(location: str, setting: str, directory: Path | None = None) -> Objec
     except ImportError:
         hint = "pip install 'graft-flow[object-storage]'"
         raise UsageError(f"{setting} needs the extra `object-storage`", hint=hint) from None
-    options: dict[str, Any] = {"retry_config": {"max_retries": RETRIES}, "client_options": client_options(location)}
-    if location.startswith("s3:") and (credentials := aws_credentials()) is not None:
-        options["credential_provider"] = credentials
+    options: dict[str, Any] = aws_options() if location.startswith("s3:") else {}
+    options["retry_config"] = {"max_retries": RETRIES}
+    options["client_options"] = client_options(location, options.get("endpoint", ""))
     try:
         return (
             from_url(location, **options)
@@ -384,6 +385,8 @@ def translate_errors(location: str, setting: str = "storage.files") -> Iterator[
         if _INVALID_REQUEST in message:
             hint = "check the endpoint; plain http:// needs AWS_ALLOW_HTTP=true (for Azure, AZURE_ALLOW_HTTP)"
             raise PermanentStorageError(message, hint=hint) from None
+        if _WRONG_REGION.search(str(error)):
+            raise PermanentStorageError(message, hint="set AWS_REGION to the bucket's region") from None
         if isinstance(error, (PermissionDeniedError, UnauthenticatedError)) or _PERMANENT.search(str(error)):
             raise PermanentStorageError(message, hint=f"check `{setting}` and the credentials") from None
         raise StorageError(message) from None

@@ -70,12 +70,12 @@ def test_prefix_belongs_to_one_cluster() -> None:
 def test_credentials_file_is_a_fallback_for_the_environment(tmp_path: Path) -> None:
     file = tmp_path / "credentials"
     file.write_text("[default]\naws_access_key_id = a\naws_secret_access_key = %b\n[other]\naws_access_key_id = c\n")
-    where = {"AWS_SHARED_CREDENTIALS_FILE": str(file)}
+    where = {"AWS_SHARED_CREDENTIALS_FILE": str(file), "AWS_CONFIG_FILE": str(tmp_path / "none")}
     found = aws_credentials(where)
     assert found is not None
     assert found()["secret_access_key"] == "%b"
     assert aws_credentials(where | {"AWS_ACCESS_KEY_ID": "x"}) is None
-    assert aws_credentials({"AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "none")}) is None
+    assert aws_credentials(where | {"AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "none")}) is None
     with pytest.raises(UsageError, match="has no keys for profile other"):
         aws_credentials(where | {"AWS_PROFILE": "other"})
 

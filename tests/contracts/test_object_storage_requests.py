@@ -84,7 +84,7 @@ def test_a_missing_bucket_is_a_permanent_error(bucket):
 def test_a_credentials_file_without_default_keys_is_skipped(tmp_path, text):
     """No store is opened here: without credentials it would contact the instance metadata service."""
     (tmp_path / "credentials").write_text(text)
-    environment = {"AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "credentials")}
+    environment = {"AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "credentials"), "AWS_CONFIG_FILE": str(tmp_path)}
     assert aws_credentials(environment) is None
     with pytest.raises(errors.UsageError, match="profile default"):
         aws_credentials(environment | {"AWS_PROFILE": "default"})
