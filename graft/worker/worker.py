@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from graft.ids import StepKey
 from graft.plan.actions import Action, PythonAction
+from graft.plan.validators import is_validator
 from graft.targets import Skip
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
@@ -190,7 +191,10 @@ class Worker:
         returns = None if assignment.is_check and _is_check_verdict(action, value) else assignment.node.returns
         data = encode_result(value, returns, assignment.max_result_bytes)
         await attempt.record_result(data)
-        return Outcome("succeeded", attempt.redact_result(data), state=attempt.state, adds=attempt.adds)
+        redacted = attempt.redact_result(data)
+        if is_validator(assignment.node.name) and redacted != data:  # every step would see the mask
+            raise Skip("the param is valid, but contains a secret: each task converts it")
+        return Outcome("succeeded", redacted, state=attempt.state, adds=attempt.adds)
 
     def _failure_outcome(self, attempt: RunningAttempt, error: BaseException) -> Outcome:
         """Convert `error` to an outcome, or re-raise it if an enclosing scope was cancelled."""

@@ -99,6 +99,7 @@ class Inspection:
     type_of: Callable[[Any], Any]
     signature_of: Callable[[Callable[..., Any]], Signature]
     target_of: Callable[[Any], str] | None = None  # names the tasks of a flow object, which need not be importable
+    validation_of: Callable[..., dict[str, Any]] = lambda *_: {}  # the `validate` key of a param, if it needs one
 
 
 def write_documents(root: Recording, inspection: Inspection, base: Path = _HERE) -> dict[str, WrittenDocument]:
@@ -220,7 +221,7 @@ class _Writer:
             if table.keys() & {"min", "max"} and "Decimal" in part_type(self.declared["params"], name).names:
                 message = "`min` and `max` would limit the length of this Decimal, not its value"
                 self.report(Misuse(message, f'use `fail("…").when({name} > …)`', code="GR502"), at)
-            tables[name] = table
+            tables[name] = table | self.inspection.validation_of(function, name, self.inspection.target_of)
         return tables
 
     # Steps

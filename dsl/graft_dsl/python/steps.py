@@ -410,6 +410,11 @@ class FlowFunction:
         call = _map_arguments(items, args, kwargs)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
 
+    @functools.cached_property
+    def validators(self) -> Any:
+        """The targets of the steps that validate the params, as attributes. They belong to a higher layer."""
+        return importlib.import_module("graft.sdk.validated_params").validators_of(self)
+
     def _repr_mimebundle_(self, **_: Any) -> Any:
         """Display the flow as its graph in a notebook. Compiling it belongs to a higher layer."""
         return importlib.import_module("graft.sdk.flow_objects").display_data(self)
