@@ -147,10 +147,10 @@ class Runs(RunReader):
         if namespace != DEFAULT_NAMESPACE:
             await enable_namespaces(self._host)
 
-    async def reach_bundles(self) -> None:
-        """Raise Rejected if the cluster version does not support bundles."""
-        if self._host.driver.version < BUNDLES_SINCE:
-            raise too_old(self._host.driver.version, BUNDLES_SINCE)
+    async def reach_bundles(self, since: int = BUNDLES_SINCE) -> None:
+        """Raise Rejected if the cluster version does not support bundles, or a later feature of them."""
+        if self._host.driver.version < since:
+            raise too_old(self._host.driver.version, since)
 
     async def _checkpoint(self) -> None:
         await trio.lowlevel.checkpoint()
