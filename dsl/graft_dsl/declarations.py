@@ -124,6 +124,7 @@ class ParamDecl(msgspec.Struct, eq=False):
     max: float | int | None = None
     values: tuple[Any, ...] = ()
     secret: bool = False
+    validator: tuple[str, Any] | None = None  # its target and input type
 
     def record(self, default: str | None) -> Param:
         """Return the plan's record for this param. `default` is JSON."""

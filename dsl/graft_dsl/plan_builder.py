@@ -12,6 +12,7 @@ import msgspec
 
 from graft.plan import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
 from graft.plan.executors import LOCAL_EXECUTORS
+from graft.plan.validators import add_validators
 from graft_dsl.checks.affinity import build_affinity
 from graft_dsl.checks.cache import build_cache
 from graft_dsl.checks.resources import build_concurrency, build_priority
@@ -43,7 +44,7 @@ def _block(flow: FlowDecl, block: BlockDecl, numbers: dict[int, int], root: Path
     finals = tuple([_node(node, numbers) for node in block.finals.values()])
     if block.owner is not None:
         return Block("group", block.name, nodes, finals)
-    return Block(
+    built = Block(
         kind="flow",
         name=flow.name,
         nodes=nodes,
@@ -57,6 +58,12 @@ def _block(flow: FlowDecl, block: BlockDecl, numbers: dict[int, int], root: Path
         concurrency=build_concurrency(flow.concurrency),
         state=tuple(flow.state.values()),
     )
+    if not (validators := {name: param.validator for name, param in flow.params.items() if param.validator}):
+        return built
+    # If every function is restricted to some machines, the flow's module may be importable only there.
+    functions = [_node(node, numbers) for node in flow.nodes() if node.kind == "python"]
+    is_restricted = functions and all(node.runs_on or node.executor for node in functions)
+    return add_validators(built, validators, functions[0] if is_restricted else None)
 
 
 def _directory(base: Path, root: Path) -> str:

@@ -27,6 +27,7 @@ from graft.expressions import evaluate, free_vars
 from graft.plan.actions import TASK_KINDS, Action, ExecAction, PythonAction, RunAction, evaluated_fields
 from graft.plan.caching import FILES
 from graft.plan.migration import nodes_of
+from graft.plan.validators import is_validator
 from graft.statuses import REUSED
 from graft.worker.cache.command_files import CommandFiles
 from graft.worker.cache.digests import DIGESTS
@@ -81,7 +82,7 @@ async def changed_files(source: RunReader, run: RunView, base: Path, roots: Iter
     for root in (step for step in run.steps if step.node in names):
         run_id, origin = await _origin(source, run, root)
         for path, step in _tasks(origin, nodes):
-            if path in changes and not changes[path].suspicion:
+            if is_validator(nodes[path][0].name) or (path in changes and not changes[path].suspicion):
                 continue
             node, directory = nodes[path]
             inputs = literal_inputs(node.action)

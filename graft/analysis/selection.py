@@ -29,6 +29,7 @@ from graft.analysis.suggestions import closest
 from graft.errors import UsageError
 from graft.plan import Action, Block, Node, Plan
 from graft.plan.affinity import required_anchors
+from graft.plan.validators import validator_name
 from graft.statuses import BAD
 
 if TYPE_CHECKING:
@@ -87,6 +88,11 @@ async def select(
     else:
         chosen = {name} | downstream_nodes(block, name)
         required = {node.name for node in block.nodes} - chosen
+    validators = {validator_name(param) for param, _ in block.validated} - chosen
+    if required - validators or name != path:  # reused results and new ones must come from the same params
+        required |= validators
+    else:
+        chosen, required = chosen | validators, set()
     rest = {node.name for node in block.nodes} - chosen - required
     if not required and name == path:
         return Selection(plan, _ordered(block, chosen), {}, _ordered(block, rest), None)

@@ -20,6 +20,7 @@ from graft.expressions.trees import Tree, brief, children, operation_of
 from graft.plan import Node, Plan
 from graft.plan.actions import Action, FlowAction, GroupAction, PythonAction, ValueAction, evaluated_fields
 from graft.plan.python_types import ITERATED, KEYS, ValuePath
+from graft.plan.validators import is_validator, validator_name
 
 MAX_PATH: Final = 16
 _WHOLE: Final = frozenset({"==", "<", "sort", "argument", "fold", "zoned"})
@@ -253,15 +254,19 @@ class PlanDataflow:
             elif source[0] == "var":
                 if source[1] == "state" or (source[1], operation) == ("params", "map"):
                     yield source[1], path
-                elif source[1] == "params" and any(
-                    (param.name,) == path[:1] and param.default not in (None, "null") for param in self.plan.root.params
-                ):
+                elif source[1] == "params" and self._may_be_default(path, site):
                     yield "literal", path
                 stack += self._variable_parts(source[1], path, site, is_whole)
             elif source[0] == "const":
                 yield "literal", path
             else:
                 stack += _expression_parts(source, path, site, is_whole)
+
+    def _may_be_default(self, path: ValuePath, site: _Site) -> bool:
+        """Return whether a param may be the literal that is its default. A validator recognizes that by itself."""
+        return not (site.node and is_validator(site.node.name)) and any(
+            (param.name,) == path[:1] and param.default not in (None, "null") for param in self.plan.root.params
+        )
 
     def _node_parts(self, node: Node, path: ValuePath, site: _Site, is_whole: bool) -> Iterator[_Part]:
         match node.action:
@@ -293,6 +298,10 @@ class PlanDataflow:
             site = openers[0]
         if name == "run" and path[:1] == ("outputs",) and self.plan.root.outputs:
             yield _Part(self.plan.root.outputs, path[1:], _Site(0, None))
+        for param in self.plan.blocks[site.block].params if name == "params" else ():
+            validator = self._nodes[site.block].get(validator_name(param.name))
+            if validator and validator is not site.node and not param.secret and _selects(path, param.name, is_whole):
+                yield _Part(validator, path[1:], _Site(site.block, validator))
         for caller in openers if name == "params" else ():
             if caller.node and isinstance(caller.node.action, FlowAction):
                 yield _Part(caller.node.action.with_, path, caller)

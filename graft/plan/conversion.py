@@ -38,7 +38,10 @@ def convert(type_: Type, value: Any, *, from_text: bool = False) -> Any:
     """
     result = _convert(type_, _plain(value), from_text, 0)
     if errors := problems(type_, result):
-        raise ValueError("; ".join(errors))
+        is_unquoted = any(
+            error.endswith(("expected string, got float", "expected string, got int")) for error in errors
+        )
+        raise ValueError("; ".join(errors) + is_unquoted * ' (put text and decimals in quotes, as in "19.99")')
     _check_json(result)
     return result
 

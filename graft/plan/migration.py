@@ -19,6 +19,7 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.codec import plan_hash
 from graft.plan.executors import with_executor
 from graft.plan.records import Block, Node, Plan
+from graft.plan.validators import is_validator, retain_validators
 
 ChangeKind = Literal["same", "changed", "new", "gone"]
 
@@ -37,7 +38,7 @@ def align_plan(old: Plan, new: Plan) -> Plan:
 
     It inherits the `--executor` of `old` unless it has its own.
     """
-    new = with_executor(new, new.executor or old.executor)
+    new = align_validators(old, with_executor(new, new.executor or old.executor))
     places: dict[int, tuple[str, ...]] = {}
     for before, number in _pairs(old, new):
         names = dict.fromkeys(names_of(before))
@@ -49,6 +50,14 @@ def align_plan(old: Plan, new: Plan) -> Plan:
         evolve(block, places=places.get(number, ()) if places.get(number) != _as_written(block) else ())
         for number, block in enumerate(new.blocks)
     )
+    return evolve(new, blocks=tuple(blocks))
+
+
+def align_validators(old: Plan, new: Plan) -> Plan:
+    """Remove the validators that `old` lacks. Every step depends on them, so all would run again."""
+    blocks = list(new.blocks)
+    for before, number in _pairs(old, new):
+        blocks[number] = retain_validators(blocks[number], dict(before.validated))
     return evolve(new, blocks=tuple(blocks))
 
 
@@ -128,6 +137,7 @@ def _compare(
             is_kept = any(path == kept_path or path.startswith(f"{kept_path}/") for kept_path in kept) and shape(
                 previous
             ) == shape(node)
+            is_kept |= is_validator(node.name)  # a param keeps its value
             fate: ChangeKind = (
                 "same" if is_kept or _own_definition(old, previous) == _own_definition(new, node) else "changed"
             )

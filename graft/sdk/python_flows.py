@@ -128,11 +128,14 @@ def build_in_process(target: PythonTarget, seconds: float) -> dict[str, WrittenD
         return import_module(f"{target.module}:{target.name or 'flow'}", target.module, target.base)
 
     build_seconds = min(seconds, configured_timeout(BUILD_SECONDS))
-    return build_flow(load, target.name, target.display_name, target.base, inspection(), build_seconds, seconds)
+    return build_flow(
+        load, target.name, target.display_name, target.base, inspection(target.base), build_seconds, seconds
+    )
 
 
-def inspection() -> Inspection:
-    """Return the hooks through which the compiler inspects annotations."""
+def inspection(base: Path | None = None) -> Inspection:
+    """Return the hooks through which the compiler inspects the annotations of a flow in the directory `base`."""
+    from graft.sdk.validated_params import validate_key
     from graft.targets.annotations import type_tree
     from graft.targets.functions import inspect_function
     from graft.targets.signatures import signature_of
@@ -142,7 +145,8 @@ def inspection() -> Inspection:
     def signature(function: Callable[..., Any]) -> Signature:
         return signature_of(inspect_function(f"{function.__module__}:{function.__qualname__}", function))
 
-    return Inspection(lambda annotation: type_tree(annotation, argument=True), signature)
+    validation = functools.partial(validate_key, base or Path())
+    return Inspection(lambda annotation: type_tree(annotation, argument=True), signature, validation_of=validation)
 
 
 @frozen

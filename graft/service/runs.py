@@ -55,10 +55,11 @@ from graft.maintenance.blob_claims import enable_namespaces
 from graft.maintenance.quotas import Quotas
 from graft.maintenance.removals import removal_batches, removal_command
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.plan import Plan
+from graft.plan import Plan, plan_hash
 from graft.plan.migration import names_of
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.undo_blocks import undone_path
+from graft.plan.validators import without_validators
 from graft.queries.brief_events import brief_events
 from graft.queries.history import RunReader
 from graft.queries.run_views import index_before
@@ -180,7 +181,7 @@ class Runs(RunReader):
             command = replace(command, backfill=backfill, decided=())
         applied = await self._plans.submit_with_plan(start.plan, command, start.retention)
         if applied.refused == EXISTS:
-            self._check_is_duplicate(command, start.params)
+            self._check_is_duplicate(command, start)
         elif applied.refused is not None:
             hint = (
                 "`graft resources` shows which runs hold the key" if start.plan.root.concurrency is not None else None
@@ -206,7 +207,7 @@ class Runs(RunReader):
             tuple(sorted((ordinals[name], msgspec.json.encode(value)) for name, value in nodes.items())),
             tuple(sorted(ordinals[name] for name in start.excluded)),
             tuple(sorted((ordinals[name], msgspec.json.encode(by_key)) for name, by_key in items.items())),
-            concurrency_key(plan, run_id, start.params, host.environment.clock.wall()),
+            concurrency_key(plan, run_id, start.params, host.environment.clock.wall(), self._read_blob),
             start.schedule,
             start.moment,
             start.no_cache and has_cache(plan),
@@ -215,10 +216,12 @@ class Runs(RunReader):
             **host.stamp(),
         )
 
-    def _check_is_duplicate(self, command: StartRun, params: Mapping[str, Any]) -> None:
-        """Raise RunConflict if the existing run differs. It may predate the encryption of secret params."""
-        unencrypted = replace(command, params=msgspec.json.encode(dict(params)))
-        if self._run(command.run_id).request not in map(request_digest, (command, unencrypted)):
+    def _check_is_duplicate(self, command: StartRun, start: Start) -> None:
+        """Raise RunConflict if the existing run differs. It may predate validators, or encrypted params."""
+        forms = [command, replace(command, params=msgspec.json.encode(dict(start.params)))]
+        if any(block.validated for block in start.plan.blocks):
+            forms += [replace(form, plan=plan_hash(without_validators(start.plan))) for form in forms]
+        if self._run(command.run_id).request not in map(request_digest, forms):
             raise RunConflict(
                 f"run {command.run_id} already exists with a different flow or different params",
                 hint=f"choose another --id, or see it with `graft show {command.run_id}`",

@@ -167,8 +167,9 @@ def _serve(channel: socket.socket) -> NoReturn:
         os.dup2(null, 0)
         os.dup2(2, 1)
         sys.stdout = sys.stderr
-        while data := channel.recv(1 << 16):
-            function, arguments = pickle.loads(data)
+        requests = channel.makefile("rb")
+        while requests.peek(1):
+            function, arguments = pickle.load(requests)
             channel.sendall(_dumps(function(*arguments)))
     finally:
         with contextlib.suppress(Exception):

@@ -18,6 +18,7 @@ from graft.plan.tags import has_tags
 from graft.targets.context import Context
 from graft.targets.importer import TargetProblem, did_you_mean, import_target
 from graft.targets.node_classes import NodeClass, config_fields, inspect_class
+from graft.targets.param_validators import ParamValidator
 from graft.targets.secret import Secret, wrap_secrets
 from graft.targets.structuring import IsInstance, converter, copy_json, restorer
 from graft.targets.typed_arguments import convert_typed
@@ -94,6 +95,12 @@ class PythonFunction:
         """
         if not (self._required <= arguments.keys() and (self.accepts_any or arguments.keys() <= self.params.keys())):
             raise ArgumentProblem(*self._signature_errors(arguments))
+        if isinstance(self.function, ParamValidator):
+            ((name, value),) = arguments.items()
+            try:
+                return {name: self.function.validate(value, decoder, constructed.get(name))}
+            except ValueError as error:
+                raise ArgumentProblem(f"invalid param `{name}`: {error}") from None
         if self.config is not None:
             arguments, secret = {self.config.name: self._wrap_secrets(arguments, secret)}, ()
         if self.state is not None:
@@ -159,7 +166,7 @@ def resolve(target: str, base: Path) -> PythonFunction:
 
 
 def inspect_function(target: str, function: Any) -> PythonFunction:
-    is_task = hasattr(function, "__graft_function__")
+    is_task = hasattr(function, "__graft_function__") or isinstance(function, ParamValidator)
     function = getattr(function, "__graft_function__", function)  # unwrap a `@task`
     if not callable(function):
         raise TargetProblem(f"`{target}` is a {type(function).__name__}, not a function", type="python.TypeError")

@@ -50,7 +50,7 @@ def converter(annotation: Any) -> Converter:
     if not _needs_descent(annotation, ()):
         return plain
     exact = functools.partial(Structurer({}).convert, annotation, location="$")
-    if plain is copy_json or annotated_type(annotation).rich_names:
+    if plain is copy_json or annotated_type(annotation).rich_names or _has_pydantic_type(annotation, ()):
         return exact
     # Only TypedDicts of JSON values: msgspec is much faster, and right unless it dropped a key.
     return lambda value: converted if (converted := plain(value)) == value else exact(value)
@@ -67,7 +67,9 @@ def restorer(annotation: Any) -> Callable[[Any, IsInstance], Any] | None:
 def _needs_descent(annotation: Any, seen: tuple[Any, ...]) -> bool:
     annotation = unwrap_annotation(annotation)
     cls, parts = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
-    if annotation in seen or is_model(cls) or not (cls in UNIONS or isinstance(cls, type)):
+    if is_pydantic_type(cls):  # msgspec would require an instance, but `AwareDatetime` gives a `datetime`
+        return not is_model(cls)
+    if annotation in seen or not (cls in UNIONS or isinstance(cls, type)):
         return False
     if cls in UNIONS:
         if not _is_supported(annotation):
@@ -75,7 +77,7 @@ def _needs_descent(annotation: Any, seen: tuple[Any, ...]) -> bool:
     elif class_kind(cls) == "dict" and parts and _is_path(parts[0]):  # msgspec leaves such keys as strings
         return True
     elif (fields := field_annotations(cls)) is not None:
-        if typing.is_typeddict(cls) or _has_hooks(cls) or cls.__subclasses__():
+        if typing.is_typeddict(cls) or has_hooks(cls) or cls.__subclasses__():
             return True
         parts = tuple(fields.values())
     return any(_needs_descent(part, (*seen, annotation)) for part in parts)
@@ -85,7 +87,19 @@ def _is_path(annotation: Any) -> bool:
     return annotated_type(annotation).name == "Path"
 
 
-def _has_hooks(cls: Any) -> bool:
+def is_pydantic_type(cls: Any) -> bool:
+    """Return whether pydantic defines how to build a class: a model, or a field type such as `HttpUrl`."""
+    return isinstance(cls, type) and hasattr(cls, "__get_pydantic_core_schema__")
+
+
+def _has_pydantic_type(annotation: Any, seen: tuple[Any, ...]) -> bool:
+    annotation = unwrap_annotation(annotation)
+    fields = field_annotations(annotation) if isinstance(annotation, type) else None
+    parts = () if annotation in seen else fields.values() if fields else typing.get_args(annotation)
+    return is_pydantic_type(annotation) or any(_has_pydantic_type(part, (*seen, annotation)) for part in parts)
+
+
+def has_hooks(cls: Any) -> bool:
     return hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_post_init__")
 
 
@@ -111,7 +125,7 @@ class Structurer:
             self._converters[id(annotation)] = (
                 annotation,
                 _msgspec_converter(annotation),
-                _needs_descent(annotation, ()),
+                self.needs_descent(annotation),
             )
         _, plain, descends = self._converters[id(annotation)]
         if (
@@ -125,11 +139,19 @@ class Structurer:
             message, _, inner = str(error).partition(" - at `$")
             raise ValueError(at_location(message, location + inner.removesuffix("`"))) from None
 
+    def needs_descent(self, annotation: Any) -> bool:
+        return _needs_descent(annotation, ())
+
+    def construct(self, cls: Any, fields: dict[str, Any]) -> Any:
+        return _construct(cls, fields)
+
     def _descend(self, annotation: Any, value: Any, location: str) -> Any:
         """Convert a container element by element. Return NODEFAULT to leave the value to msgspec."""
         cls, args = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
         if cls in UNIONS:
             return self._member(args, value, location)
+        if is_pydantic_type(cls) and not is_model(cls):
+            return validate_pydantic(annotation, value, is_json=True, location=location)
         kind, fields = class_kind(cls), field_annotations(cls)
         if type(value) is dict and fields is not None and kind != "namedtuple":
             return self._record(annotation, value, location)
@@ -207,9 +229,9 @@ class Structurer:
             return {
                 key: fields[key] if key in fields else self.convert(Any, part, location) for key, part in value.items()
             }
-        if self._is_instance and _has_hooks(cls) and len(fields) == len(hints):
+        if self._is_instance and has_hooks(cls) and len(fields) == len(hints):
             return _restore(cls, fields, self._is_instance)
-        return _construct(cls, fields)
+        return self.construct(cls, fields)
 
 
 def _subclasses(cls: Any) -> list[Any]:
@@ -304,7 +326,7 @@ def _restore(cls: Any, fields: dict[str, Any], is_instance: IsInstance) -> Any:
 
 def is_reset_by_hook(instance: Any) -> bool:
     """Return whether a field would change if an undeclared instance were stored and rebuilt."""
-    if _has_hooks(type(instance)):
+    if has_hooks(type(instance)):
         with suppress(Exception):  # the receiving step reports the error
             fields = field_values(instance)
             return field_values(_restore(type(instance), fields, lambda _: False)) != fields
@@ -366,7 +388,7 @@ def _decode(expected: type[Any], value: Any) -> Any:
     if isinstance(expected, type) and issubclass(expected, (PurePath, Secret)):
         return expected(value)
     if is_model(expected):
-        return validate_model(expected, value, is_json=True)
+        return validate_pydantic(expected, value, is_json=True)
     if isinstance(expected, type) and (scalar := _library_scalar(expected, value)) is not None:
         return scalar
     if isinstance(expected, type) and not isinstance(value, expected) and isinstance(value, (dict, list)):
@@ -374,17 +396,22 @@ def _decode(expected: type[Any], value: Any) -> Any:
     return value
 
 
-def validate_model(cls: Any, value: Any, *, is_json: bool) -> Any:
-    """Build a pydantic model from its fields, by alias or by name. Raises ValueError."""
-    from pydantic import ValidationError
+def validate_pydantic(annotation: Any, value: Any, *, is_json: bool, location: str = "$") -> Any:
+    """Convert a value with pydantic. The fields of a model may be given by alias or by name. Raises ValueError."""
+    from pydantic import TypeAdapter, ValidationError
 
-    validate = cls.model_validate_json if is_json else cls.model_validate
+    if is_model(annotation):
+        validate = annotation.model_validate_json if is_json else annotation.model_validate
+    else:
+        adapter = TypeAdapter(annotation)
+        validate = adapter.validate_json if is_json else adapter.validate_python
     options = {"by_name": True} if "by_name" in validate.__code__.co_varnames else {}  # since pydantic 2.11
     try:
         return validate(msgspec.json.encode(value) if is_json else value, **options)
     except ValidationError as error:
-        problems = (f"{'.'.join(map(str, (cls.__name__, *item['loc'])))}: {item['msg']}" for item in error.errors())
-        raise ValueError("; ".join(problems)) from None
+        name = getattr(unwrap_annotation(annotation), "__name__", "value")
+        problems = (f"{'.'.join(map(str, (name, *item['loc'])))}: {item['msg']}" for item in error.errors())
+        raise ValueError(at_location("; ".join(problems), location)) from None
 
 
 def _library_scalar(expected: Any, value: Any) -> Any:

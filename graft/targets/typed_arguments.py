@@ -9,13 +9,14 @@ from __future__ import annotations
 import inspect
 import typing
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
 from graft.plan.python_classes import annotated_type, class_kind, field_annotations, is_model, unwrap_annotation
 from graft.plan.tags import Body, describe, has_tags, tag_body, view
-from graft.targets.structuring import UNIONS, IsInstance, Structurer, at_location, validate_model
+from graft.targets.structuring import UNIONS, IsInstance, Structurer, at_location, is_pydantic_type, validate_pydantic
 from graft.values import Decoder
 
 _CONTAINER_CODECS = ("tuple", "set", "frozenset", "dict")
@@ -23,11 +24,11 @@ _CONTAINER_CODECS = ("tuple", "set", "frozenset", "dict")
 
 def convert_typed(annotation: Any, value: Any, decoder: Decoder, is_instance: IsInstance | None) -> Any:
     """Decode `value` for a parameter. Raises ValueError or TypeError for a mismatch, and CodecError."""
-    decoder.prefer(_classes_in(annotation, set()))
-    return _TypedStructurer(decoder, is_instance).convert(annotation, value, "$")
+    decoder.prefer(classes_in(annotation, set()))
+    return TypedStructurer(decoder, is_instance).convert(annotation, value, "$")
 
 
-def _classes_in(annotation: Any, seen: set[type]) -> Iterator[type]:
+def classes_in(annotation: Any, seen: set[type]) -> Iterator[type]:
     annotation = unwrap_annotation(annotation)
     cls, parts = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
     if isinstance(cls, type) and cls not in seen:
@@ -35,7 +36,7 @@ def _classes_in(annotation: Any, seen: set[type]) -> Iterator[type]:
         yield cls
         parts += tuple((field_annotations(cls) or {}).values())
     for part in parts:
-        yield from _classes_in(part, seen)
+        yield from classes_in(part, seen)
 
 
 def _satisfies(value: Any, annotation: Any) -> bool:
@@ -52,7 +53,7 @@ def _satisfies(value: Any, annotation: Any) -> bool:
         return True
 
 
-class _TypedStructurer(Structurer):
+class TypedStructurer(Structurer):
     def __init__(self, decoder: Decoder, is_instance: IsInstance | None) -> None:
         super().__init__({}, is_instance)
         self._decoder = decoder
@@ -86,6 +87,9 @@ class _TypedStructurer(Structurer):
                 if isinstance(decoded, float) and typing.get_origin(annotation) is typing.Annotated:
                     super().convert(annotation, float(decoded), location)  # check the constraints
                 return decoded
+            if is_pydantic_type(cls) and not is_model(cls):  # its view would lose a time zone
+                with suppress(ValueError):
+                    return validate_pydantic(bare, decoded, is_json=False)
         opened = view(value, lambda _: msgspec.NODEFAULT)
         if opened is msgspec.NODEFAULT:
             raise _mismatch(bare, describe(body), location)
@@ -94,12 +98,12 @@ class _TypedStructurer(Structurer):
     def _container(self, annotation: Any, value: Any, location: str) -> Any:
         """Convert a list or table that has tags inside."""
         bare = unwrap_annotation(annotation)
-        if not is_model(bare) and (converted := self._descend(bare, value, location)) is not msgspec.NODEFAULT:
+        if not is_pydantic_type(bare) and (converted := self._descend(bare, value, location)) is not msgspec.NODEFAULT:
             return converted
         decode = self._decoder.decode
         decoded = {key: decode(part) for key, part in value.items()} if type(value) is dict else decode(value)
-        if is_model(bare):
-            return validate_model(bare, decoded, is_json=False)
+        if is_pydantic_type(bare):
+            return validate_pydantic(bare, decoded, is_json=False)
         if bare in (tuple, set, frozenset) and type(value) is list:
             return bare(decoded)
         members = typing.get_args(bare) if typing.get_origin(bare) in UNIONS else (bare,)

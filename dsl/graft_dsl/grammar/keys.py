@@ -91,6 +91,14 @@ def inner_shape(kind: NodeKind, key: str) -> Shape:
     return kind.shape.keys[key].shape
 
 
+VALIDATE = Fields(
+    {
+        "python": KeySpec(Text("`package.module:function`", plain=True), "takes the param by name", required=True),
+        "type": KeySpec(TypeText(), "decides what the unquoted values of an `any` param mean in YAML"),
+    },
+    shorthand="python",
+    example='"shop.orders:parse_order"',
+)
 PARAM = Fields(
     {
         "type": KeySpec(TypeText(), "the type; inferred from `default` if omitted"),
@@ -101,6 +109,7 @@ PARAM = Fields(
         "max": KeySpec(Bound(), "the maximum value, or maximum length of a string or list"),
         "values": KeySpec(ListOf(Anything(), min_length=1), "the allowed values"),
         "secret": KeySpec(Bool(), "redact the value in all output"),
+        "validate": KeySpec(VALIDATE, "a Python function that runs before all steps; its result replaces the value"),
     },
     example='{ type = "int", default = 3, min = 1 }',
 )

@@ -12,6 +12,7 @@ from graft.plan.types import convert, head, infer, is_number, members_of, render
 from graft_dsl.declarations import MISSING, ParamDecl
 from graft_dsl.diagnostics import At
 from graft_dsl.grammar.keys import PARAM
+from graft_dsl.grammar.names import TARGET
 from graft_dsl.reader.values import INVALID, ValueReader
 from graft_dsl.suggest import closest, quoted, with_article
 
@@ -34,6 +35,8 @@ def read_param(values: ValueReader, name: str, table: dict[str, Any], at: At) ->
     for key in ("doc", "secret"):
         if read.get(key, INVALID) is not INVALID:
             setattr(param, key, read[key])
+    if read.get("validate", INVALID) is not INVALID:
+        _read_validator(values, param, read["validate"])
     if param.type is INVALID:
         param.type, param.default = "any", table.get("default", MISSING) and None
         return param
@@ -41,6 +44,16 @@ def read_param(values: ValueReader, name: str, table: dict[str, Any], at: At) ->
     if "default" in table and read.get("default") is not INVALID:
         _read_default(values, param, table["default"])
     return param
+
+
+def _read_validator(values: ValueReader, param: ParamDecl, keys: dict[str, Any]) -> None:
+    at = (*param.at, "validate")
+    if param.at[0] != "params":
+        values.report.error("GR502", "`validate` applies only to the params of a flow", at, part="key")
+    elif not TARGET.fullmatch(target := keys["python"]):
+        values.report.error("GR029", f"invalid Python target {quoted(target)}", at, expected="package.module:function")
+    else:
+        param.validator = target, keys.get("type", "any")
 
 
 def _known_keys(values: ValueReader, table: dict[str, Any], at: At) -> list[str]:

@@ -25,7 +25,7 @@ import msgspec
 from click.core import ParameterSource
 
 from graft.errors import UsageError
-from graft.plan import Param
+from graft.plan import Block, Param
 from graft.plan.quantities import render_measure
 from graft.plan.types import kind, read_json
 from graft.sdk.files import read_stdin, read_text
@@ -108,7 +108,23 @@ def shadowed_params(ctx: click.Context, flags: Flags) -> list[Param]:
     return [param for param in flags.only_in_file if flag_name(param.name) in spellings]
 
 
-def read_params_file(name: str, params: Iterable[Param] = ()) -> dict[str, Any]:
+def read_params_files(names: Iterable[str], flow: Block) -> dict[str, Any]:
+    """Read several files. Later ones override earlier ones, field by field in a table. Raises UsageError."""
+    values: dict[str, Any] = {}
+    for name in names:
+        values = _merged(values, read_params_file(name, flow.params, flow.validated))
+    return values
+
+
+def _merged(base: Any, override: Any) -> Any:
+    if not (isinstance(base, dict) and isinstance(override, dict)):
+        return override
+    return base | {key: _merged(base.get(key), value) for key, value in override.items()}
+
+
+def read_params_file(
+    name: str, params: Iterable[Param] = (), input_types: Iterable[tuple[str, Any]] = ()
+) -> dict[str, Any]:
     """Read parameters from a TOML, YAML or JSON file, or from JSON on standard input (`-`). Raises UsageError."""
     if name == "-":
         text, path = read_stdin(), Path("standard input")
@@ -120,7 +136,7 @@ def read_params_file(name: str, params: Iterable[Param] = ()) -> dict[str, Any]:
         if path.suffix.lower() in (".yaml", ".yml"):
             from graft.cli.options.yaml_params import parse_yaml_params
 
-            table = parse_yaml_params(text, params)
+            table = parse_yaml_params(text, params, input_types)
         else:
             table = _toml(text) if path.suffix == ".toml" else read_json(text, wrappers=1)
     except RecursionError:

@@ -1,7 +1,8 @@
 """YAML params files, in which the declared type decides what an unquoted value means.
 
 YAML 1.1 reads `NO` as false, `010` as 8, `1.10` as 1.1 and `12:30` as 750. Here a value for a typed parameter stays
-text, and is converted like a command-line argument. An untyped one is a number only if JSON would spell it that way.
+text, and is converted like a command-line argument. An untyped one is a number only if YAML 1.1 or 1.2
+and Python agree on its value.
 """
 
 from __future__ import annotations
@@ -18,11 +19,14 @@ MAX_EXPANSION: Final = 100_000  # values that aliases may add
 _TAG: Final = "tag:yaml.org,2002:"
 _UNQUOTED: Final = "unquoted"
 _NULL: Final = ("", "~", "null", "Null", "NULL")
-_JSON_SCALAR: Final = re.compile(r"true|True|TRUE|false|False|FALSE|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+_BOOLEANS: Final = {spelling(str(value)): value for value in (True, False) for spelling in (str, str.lower, str.upper)}
+_INTEGER: Final = re.compile(r"[-+]?(0|[1-9](_?[0-9])*|0x(_?[0-9a-fA-F])+|0o[0-7]+|0b(_?[01])+)")
+_FLOAT: Final = re.compile(r"[-+]?((0|[1-9](_?[0-9])*)(\.([0-9](_?[0-9])*)?)?|\.[0-9](_?[0-9])*)([eE][-+]?[0-9]+)?")
+_NOT_FINITE: Final = re.compile(r"[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN)")
 
 
-def parse_yaml_params(text: str, params: Iterable[Param]) -> Any:
-    """Return the document as input for `coerce_params`. Raises ValueError."""
+def parse_yaml_params(text: str, params: Iterable[Param], input_types: Iterable[tuple[str, Any]] = ()) -> Any:
+    """Return the document as input for `coerce_params`. `input_types` is `Block.validated`. Raises ValueError."""
     import yaml  # type: ignore[import-untyped]
 
     try:
@@ -35,12 +39,27 @@ def parse_yaml_params(text: str, params: Iterable[Param]) -> Any:
     except yaml.YAMLError as error:
         raise ValueError(str(error).partition("\n")[0]) from None
     types = {param.name: param.type for param in params}
-    table = root and _Reader(len(text) + MAX_EXPANSION).value(root, ("record", tuple(types.items())))
+    type_ = _refined(("record", tuple(types.items())), ("record", tuple(input_types)))
+    table = root and _Reader(len(text) + MAX_EXPANSION).value(root, type_)
     if isinstance(table, dict):  # a string for an untyped parameter is parsed as JSON, so "12" needs its quotes
         for name, value in table.items():
             if isinstance(value, str) and head(_required(types.get(name, "string"))) == "any":
                 table[name] = json.dumps(value)
     return {} if table is None else table
+
+
+def _refined(declared: Any, submitted: Any) -> Any:
+    """Fill the `any` parts of a type from the input type of its validator."""
+    match declared, submitted:
+        case "any", _:
+            return submitted
+        case (("list" | "table" as name, inner), ("list" | "table", other)):
+            return name, _refined(inner, other)
+        case ("optional", inner), _:
+            return "optional", _refined(inner, submitted)
+        case ("record", fields), ("record", others):
+            return "record", tuple((name, _refined(inner, dict(others).get(name, "any"))) for name, inner in fields)
+    return declared
 
 
 def _required(type_: Any) -> Any:
@@ -66,8 +85,7 @@ class _Reader:
             return node.value
         if node.value in _NULL:
             return None
-        is_text = head(type_) not in ("any", "union", "int", "float", "bool")
-        return node.value if is_text or not _JSON_SCALAR.fullmatch(node.value) else json.loads(node.value.lower())
+        return _scalar(node) if head(type_) in ("any", "union", "int", "float", "bool") else node.value
 
     def _mapping(self, node: Any, type_: Any) -> dict[str, Any]:
         fields = dict(type_[1]) if type_[0] == "record" else {}
@@ -86,6 +104,15 @@ class _Reader:
                     raise _error(source, "only a mapping can be merged with `<<`")
                 merged = self.value(source, type_) | merged
         return merged | table
+
+
+def _scalar(node: Any) -> Any:
+    text = node.value
+    if _NOT_FINITE.fullmatch(text):
+        raise _error(node, f"`{text}` is not a finite number; put it in quotes to pass it as text")
+    if _INTEGER.fullmatch(text):
+        return int(text, 0)
+    return float(text) if _FLOAT.fullmatch(text) else _BOOLEANS.get(text, text)
 
 
 def _error(node: Any, message: str) -> ValueError:

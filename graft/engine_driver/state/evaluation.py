@@ -6,7 +6,7 @@ logged as `Decided`, so replay does not depend on the evaluator.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from hashlib import blake2b
@@ -383,19 +383,32 @@ def redact_key(value: Any, hidden: frozenset[str]) -> str:
     return blake2b(text.encode(), digest_size=16).hexdigest() if is_secret else text
 
 
-def concurrency_key(plan: Plan, run_id: str, params: Mapping[str, Any], started: int) -> str:
-    """Evaluate the flow's `concurrency.key` for a run that starts at `started` (Unix ms). Raises ExpressionError."""
+def concurrency_key(
+    plan: Plan,
+    run_id: str,
+    params: Mapping[str, Any],
+    started: int,
+    read_blob: Callable[[str], Iterable[bytes]] | None = None,
+) -> str:
+    """Evaluate the flow's `concurrency.key` for a run that starts at `started` (Unix ms). Raises ExpressionError.
+
+    `read_blob` loads the instances that a Python caller has passed, which are spilled even if they are small.
+    """
+
+    def read(sha256: str, size: int) -> bytes:
+        if read_blob is None or size > INLINE_BYTES:
+            raise ExpressionError(
+                "`concurrency.key` cannot read a large param", hint="pass the key as a separate param"
+            )
+        return b"".join(read_blob(sha256))
+
     concurrency = plan.root.concurrency
     if concurrency is None or concurrency.key is None:
         return ""
     started_at = datetime.fromtimestamp(started / 1000, UTC).isoformat(timespec="milliseconds")
     names = {"params": escape_input(dict(params)), "run": {"id": run_id, "name": plan.name, "started_at": started_at}}
-    key = InputLoader(_reject_large_param).evaluate(compile_tree(concurrency.key), names.__getitem__)
+    key = InputLoader(read).evaluate(compile_tree(concurrency.key), names.__getitem__)
     return redact_key(key, plaintext_secrets(plan.root.params, params))
-
-
-def _reject_large_param(sha256: str, size: int) -> bytes:
-    raise ExpressionError("`concurrency.key` cannot read a large param", hint="pass the key as a separate param")
 
 
 def _epoch_ms(value: Any) -> int:

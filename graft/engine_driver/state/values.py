@@ -8,6 +8,7 @@ lookup decodes a fresh copy, so steps may mutate their inputs. Spilled values re
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -27,6 +28,7 @@ from graft.plan import Block, ErrorRecord, Param
 from graft.plan.spilled import decode_stored
 from graft.plan.state import initial
 from graft.plan.tags import escape_input, wrap
+from graft.plan.validators import validator_name
 from graft.security.encryption import SecretCipher
 
 CACHED_MAPS: Final = 64
@@ -279,7 +281,18 @@ class Lookup:
         flow, stored = self.stored_params()
         if any(param.secret for param in flow):
             stored = secret_params.decrypt(self._values.sealer, self.run_id, flow, stored)
-        return self._escaped(stored)
+        return self._validated(self._escaped(stored))
+
+    def _validated(self, params: Any) -> Any:
+        """Replace the params whose validators have succeeded with their results."""
+        scope = self._flow_scope()
+        graph = self._values.graph(scope)
+        for name, _ in graph.block.validated:
+            with suppress(AbsentValue):
+                value = self._values.out(self._run, scope.no, graph.ordinals[validator_name(name)])
+                if not any(param.secret and param.name == name for param in graph.block.params):
+                    params[name] = value
+        return params
 
     def _escaped(self, params: dict[str, Any]) -> Any:
         """Escape the params of the run itself, which are stored as they were submitted."""
@@ -288,7 +301,7 @@ class Lookup:
 
     def masked_params(self) -> Any:
         """Return the params with secrets masked."""
-        return self._escaped(secret_params.mask(*self.stored_params()))
+        return self._validated(self._escaped(secret_params.mask(*self.stored_params())))
 
     @property
     def run_id(self) -> str:

@@ -26,6 +26,7 @@ from graft.plan.added_nodes import NextNode, encode_next
 from graft.plan.error_types import NOTIFY_UNDELIVERED, PREEMPTED
 from graft.plan.sim_settings import LOST_REPLY, Mock, Simulation
 from graft.plan.types import problems
+from graft.plan.validators import is_validator
 from graft.sim.flow.cache_keys import cache_key
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import AttemptHost, KnownSteps
@@ -222,6 +223,9 @@ class MockWorker:
         known = self._known.attempt(assignment, attempt.number)
         if known is None and self._try_cache(attempt):
             return
+        if known is None and is_validator(node.name):
+            self._validate(attempt)
+            return
         self._note_overlaps(attempt)
         self._note_undone(attempt)
         failure = self.observer.attempt_started(attempt)
@@ -237,6 +241,14 @@ class MockWorker:
         is_called = mock.real and has_effect
         if not (is_called and process.call(assignment, Path(self._simulation.base), partial(self._called, attempt))):
             self._simulate(attempt, mock, has_effect=has_effect)
+
+    def _validate(self, attempt: MockAttempt) -> None:
+        """Run a param's validator if any code is real, and otherwise pass the param through. No error is injected."""
+        self.observer.attempt_started(attempt)
+        is_real, base = any(mock.real for mock in self._simulation.mocks.values()), Path(self._simulation.base)
+        if not (is_real and attempt.process.call(attempt.assignment, base, partial(self.finish, attempt))):
+            (value,) = self._inputs(attempt)["with_"].values()
+            self.cluster.after(CACHE_HIT_US, self.finish, attempt, Outcome("succeeded", msgspec.json.encode(value)))
 
     def _called(self, attempt: MockAttempt, outcome: Outcome) -> None:
         """Handle the return of a real function, which took effect if it succeeded."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
@@ -16,13 +17,13 @@ from graft.api.protocol import MAX_SUGGESTION_RUNS
 from graft.cli.options.common import SingleUseOption, outside_option
 from graft.cli.options.flow_command import COMPILED, DEPLOYED, FLAGS, INTERRUPTS, RunCommand
 from graft.cli.options.location import location_options
-from graft.cli.options.params import Flags, flag_name, pop_flow_params, read_params_file, shadowed_params
+from graft.cli.options.params import Flags, flag_name, pop_flow_params, read_params_files, shadowed_params
 from graft.cli.options.runs import StepName, bundle_option
 from graft.cli.options.verbosity import verbosity_options
 from graft.cli.render import styles
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.clock import now_ms
-from graft.errors import InvalidParams, UsageError
+from graft.errors import InvalidParams, UnknownRun, UsageError
 from graft.plan.affinity import anchor_names
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import check_id
@@ -43,7 +44,12 @@ if TYPE_CHECKING:
 
 @click.command("run", cls=RunCommand)
 @click.argument("flow", metavar="FLOW")
-@click.option("--params-file", metavar="FILE", help="Parameters from a TOML, YAML or JSON file; `-` is JSON on stdin.")
+@click.option(
+    "--params-file",
+    metavar="FILE",
+    multiple=True,
+    help="Parameters from a TOML, YAML or JSON file; `-` is JSON on stdin. May be repeated: later files override.",
+)
 @click.option(
     "--id", "run_id", metavar="KEY", help="The run id. Repeating an id with the same parameters reuses that run."
 )
@@ -121,6 +127,8 @@ def command(ctx: click.Context, /, **options: Any) -> int:
     if options.get("pdb"):
         _enable_post_mortem(is_attached=not (location.is_remote or options["detach"]))
     params = _params(ctx, compiled, flags, options["params_file"])
+    if compiled.plan.root.validated and not options["deployed"]:
+        _check_validated(compiled, params, options)
     for unschedulable_warning in compiled.warnings:
         from graft_dsl import render
 
@@ -146,17 +154,31 @@ def _enable_post_mortem(*, is_attached: bool) -> None:
         os.environ[POST_MORTEM] = "1"
 
 
-def _params(ctx: click.Context, compiled: Compiled, flags: Flags, params_file: str | None) -> dict[str, Any]:
-    """Return the validated parameters. Command-line values override the file."""
+def _params(ctx: click.Context, compiled: Compiled, flags: Flags, files: tuple[str, ...]) -> dict[str, Any]:
+    """Return the validated parameters. Command-line values override the files."""
     from graft_dsl import coerce_params
 
-    values = read_params_file(params_file, compiled.plan.root.params) if params_file is not None else {}
+    values = read_params_files(files, compiled.plan.root)
     for name in (param.name for param in shadowed_params(ctx, flags) if param.name not in values):
         warn(f"{flag_name(name)} is an option of `graft run`, and does not set the param `{name}`: use --params-file")
     try:
         return coerce_params(compiled.plan, values | pop_flow_params(ctx, flags))
     except InvalidParams as error:
         raise InvalidParams(error.message, hint=f"`graft run {quote(ctx.params['flow'])} --help` lists them") from None
+
+
+def _check_validated(compiled: Compiled, params: dict[str, Any], options: dict[str, Any]) -> None:
+    """Raise InvalidParams if a validator refuses a param, unless the run exists: they were valid when it started."""
+    from graft.cli.read_session import read
+    from graft.sdk.validated_params import find_invalid_params
+
+    if (error := find_invalid_params(compiled, params)) is None:
+        return
+    if options["run_id"] is not None and not options["ephemeral"]:
+        with suppress(UnknownRun, UsageError):  # there may be no data directory yet
+            read(options["location"], lambda source: source.get(options["run_id"], brief=True))
+            return
+    raise error
 
 
 def _select(compiled: Compiled, params: dict[str, Any], options: dict[str, Any]) -> Selection | None:
