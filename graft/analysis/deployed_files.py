@@ -45,7 +45,8 @@ async def read_manifest(reader: RunReader, reference: str) -> dict[str, BundledF
 async def read_source(reader: RunReader, deployment: DeploymentView, path: str = "") -> FlowSource:
     """Return a file of a version, by default its flow file. Raises UnknownFlow."""
     content = deployment.content
-    files = await read_manifest(reader, content.source or content.base)
+    manifest = await read_manifest(reader, content.source or content.base)
+    files = {name: file for name, file in manifest.items() if not file.is_directory}
     file = files.get(path or content.source.partition("/")[2])
     if file is None:
         missing = f"file {path[:80]}" if path else "stored flow file"

@@ -10,24 +10,30 @@ import re
 import stat
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Final
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from graft.api.bundles import MAX_BYTES, MAX_FILES, BundledFile, bundle_base
 from graft.api.ignore_rules import IGNORE_FILE, IgnoreRules, ignores_itself
 from graft.environments import ENV_FILE_VARIABLE
-from graft.environments.declarations import files_for_bundle
+from graft.environments.declarations import Declaration, files_for_bundle, find_declaration, is_switched_off
+from graft.environments.source_trees import imported_trees, locked_trees
 from graft.errors import UsageError
 from graft.plan import Plan, encode
+from graft.plan.actions import PythonAction
 from graft.plan.quantities import render_size
 from graft.targets.by_value.files import targets_in, task_file
+from graft.targets.import_path import IMPORT_PATH_FILE
+from graft.targets.importer import source_of
+from graft.targets.source_tracking import is_project_code
 
 CHUNK_BYTES: Final = 256 << 10
 MAX_LISTED: Final = 5  # files to list when the bundle is too large
 PARENT_PATH: Final = re.compile(r"(?<![\w./])(?:\.\./)+[\w./-]*\w")
 PRIVATE_KEY: Final = b"PRIVATE KEY-----"
+EMPTY_HASH: Final = sha256().hexdigest()
 NO_BUNDLE_HINT: Final = "or pass --no-bundle to use the files on the members"
 
 
@@ -37,6 +43,8 @@ class _Scan:
 
     paths: dict[str, Path] = field(factory=dict)
     sizes: dict[str, int] = field(factory=dict)
+    directories: set[str] = field(factory=set)
+    directory_links: dict[str, str] = field(factory=dict)  # to their targets, which may turn out to be excluded
     included: set[str] = field(factory=set)  # explicitly included, even if they look like private keys
     secrets: list[str] = field(factory=list)
     links: list[str] = field(factory=list)
@@ -53,6 +61,8 @@ class SentBundle:
         secrets: Files that were skipped because they may contain secrets.
         links: Symbolic links that were skipped.
         outside: Files that the flow mentions but that are outside its directory.
+        code: Python modules and source trees that the flow may import, but that were not sent.
+        directories: Empty directories and links to directories that the bundle could not hold.
     """
 
     base: str
@@ -62,23 +72,33 @@ class SentBundle:
     secrets: Sequence[str] = ()
     links: Sequence[str] = ()
     outside: Sequence[str] = ()
+    code: Sequence[str] = ()
+    directories: Sequence[str] = ()
 
 
 @frozen
 class BundleContents:
-    """The contents of a bundle. `paths` maps each hash to a local file."""
+    """The contents of a bundle. `paths` maps each hash to a local file, or to generated content."""
 
     files: Sequence[BundledFile]
-    paths: Mapping[str, Path]
+    paths: Mapping[str, Path | bytes]
     subdirectory: str  # the flow's directory within the bundle
     secrets: Sequence[str]
     links: Sequence[str]
     outside: Sequence[str]  # paths that the flow mentions but that are not included
+    code: Sequence[str] = ()
+    directories: Sequence[str] = ()
+
+    def without_directories(self) -> BundleContents:
+        """Return only the regular files, and report the other entries as skipped."""
+        skipped = [*self.directories, *(file.path for file in self.files if file.is_directory)]
+        return evolve(self, files=[file for file in self.files if not file.is_directory], directories=sorted(skipped))
 
     def report(self, bundle: str, sent: int) -> SentBundle:
         """Describe an upload in which `sent` files were missing from the bundle with the given hash."""
         base, size = bundle_base(bundle, self.subdirectory), sum(file.size for file in self.files)
-        return SentBundle(base, len(self.files), size, sent, self.secrets, self.links, self.outside)
+        skipped = self.secrets, self.links, self.outside, self.code, self.directories
+        return SentBundle(base, len(self.files), size, sent, *skipped)
 
 
 def single_file(path: Path) -> BundleContents:
@@ -106,7 +126,8 @@ def collect_files(base: Path, plan: Plan, flow_file: Path | None = None) -> Bund
     for copy, source in files_for_bundle(base, flow_file, top).items():
         scan.paths[copy.relative_to(top).as_posix()] = source
     _check_size(base, scan.sizes)
-    files, paths = [], {}
+    files: list[BundledFile] = []
+    paths: dict[str, Path | bytes] = {EMPTY_HASH: b""}
     for name, path in sorted(scan.paths.items()):
         file = _hash_file(name, path, may_be_key=name in scan.included)
         if file is None:
@@ -114,9 +135,50 @@ def collect_files(base: Path, plan: Plan, flow_file: Path | None = None) -> Bund
         else:
             files.append(file)
             paths[file.sha256] = path
+    declaration = None if is_switched_off() else find_declaration(base, flow_file)
+    import_path, code = _locate_code(base, plan, declaration, top, scan)
+    if import_path and IMPORT_PATH_FILE not in scan.paths:
+        files.append(BundledFile(IMPORT_PATH_FILE, len(import_path), sha256(import_path).hexdigest()))
+        paths[files[-1].sha256] = import_path
+    files += _directory_entries(scan, files)
     subdirectory = base.relative_to(top).as_posix()
-    skipped = sorted(scan.secrets), sorted(scan.links), _outside_references(base, plan, roots)
-    return BundleContents(files, paths, "" if subdirectory == "." else subdirectory, *skipped)
+    skipped = sorted(scan.secrets), sorted(scan.links), _outside_references(base, plan, roots), code
+    contents = BundleContents(files, paths, "" if subdirectory == "." else subdirectory, *skipped)
+    return contents if len(files) <= MAX_FILES else contents.without_directories()
+
+
+def _directory_entries(scan: _Scan, files: Sequence[BundledFile]) -> list[BundledFile]:
+    """Return the links to included directories, and the directories that no other entry implies."""
+    links = {name: target for name, target in scan.directory_links.items() if target in scan.directories}
+    scan.links += scan.directory_links.keys() - links.keys()
+    names = (*(file.path for file in files), *links, *scan.directories)
+    implied = {".", *(str(parent) for name in names for parent in PurePosixPath(name).parents)}
+    entries = links | dict.fromkeys(scan.directories - implied, "")
+    return [BundledFile(name, 0, EMPTY_HASH, is_directory=True, link=link) for name, link in sorted(entries.items())]
+
+
+def _locate_code(
+    base: Path, plan: Plan, declaration: Declaration | None, top: Path, scan: _Scan
+) -> tuple[bytes, list[str]]:
+    """Return the content of `IMPORT_PATH_FILE`, and the paths of the Python code that is not in the bundle."""
+    sent = {top / name for name in (*scan.directories, *scan.paths)}
+    trees = imported_trees(declaration)
+    targets = {
+        (node.action.target, Path(os.path.normpath(base / block.directory)))
+        for block in plan.blocks
+        for node in (*block.nodes, *block.finals, *(plan.hooks if block is plan.root else ()))
+        if isinstance(node.action, PythonAction)
+    }
+    modules = [file for target, home in targets if (file := source_of(target, home)) and file.is_relative_to(home)]
+    missing = {
+        *locked_trees(declaration),
+        *(file for file in modules if is_project_code(str(file))),
+        *(trees if targets else ()),
+    } - sent
+    # Members install the project themselves if it has extension modules, which are built for one platform.
+    extensions = [top / name for name in scan.paths if name.endswith(".so") and declaration and declaration.has_lock]
+    portable = [tree for tree in trees if tree in sent and not any(file.is_relative_to(tree) for file in extensions)]
+    return "\n".join(tree.relative_to(top).as_posix() for tree in portable).encode(), sorted(map(str, missing))
 
 
 def flow_roots(base: Path, plan: Plan) -> list[Path]:
@@ -175,6 +237,8 @@ class _Walk:
 
         for directory, names, files in os.walk(self._root, onerror=fail):
             parent = Path(directory)
+            if _is_utf8(self._name(parent)):
+                self._scan.directories.add(self._name(parent))
             names[:] = [name for name in names if self._should_enter(parent / name)]
             for name in files:
                 self._visit_file(parent / name)
@@ -183,16 +247,24 @@ class _Walk:
         return path.relative_to(self._top).as_posix()
 
     def _should_enter(self, path: Path) -> bool:
+        if path.is_symlink():
+            self._visit_directory_link(path)
+            return False
         verdict = self._rules.classify(f"{path.relative_to(self._root).as_posix()}/")
         if verdict == "secret":
             self._scan.secrets.append(f"{self._name(path)}/")
             return False
-        if verdict == "ignore" or (verdict == "send" and ignores_itself(path)):
-            return False
-        if path.is_symlink():
+        return verdict == "wanted" or (verdict == "send" and not ignores_itself(path))
+
+    def _visit_directory_link(self, path: Path) -> None:
+        """Record a link. As in git it is matched as a file, but `data/` silences the report about a skipped `data`."""
+        relative, target = path.relative_to(self._root).as_posix(), _target(path)
+        if self._rules.classify(relative) in ("ignore", "secret"):
+            return
+        if target.is_relative_to(self._top) and _is_utf8(self._name(path)):
+            self._scan.directory_links[self._name(path)] = self._name(target)
+        elif self._rules.classify(f"{relative}/") != "ignore" and not ignores_itself(path):
             self._scan.links.append(self._name(path))
-            return False
-        return True
 
     def _visit_file(self, path: Path) -> None:
         verdict, name = self._rules.classify(path.relative_to(self._root).as_posix()), self._name(path)
@@ -213,11 +285,9 @@ class _Walk:
         except OSError as error:
             raise read_error(path, error) from None
         if stat.S_ISREG(status.st_mode):
-            try:
-                name.encode()
-            except UnicodeEncodeError:
+            if not _is_utf8(name):
                 hint = f"rename it, or add it to {IGNORE_FILE}"
-                raise UsageError(f"the file name {name!r} is not valid UTF-8", hint=hint) from None
+                raise UsageError(f"the file name {name!r} is not valid UTF-8", hint=hint)
             self._scan.paths[name], self._scan.sizes[name] = path, status.st_size
 
     def _is_sent(self, target: Path) -> bool:
@@ -227,6 +297,10 @@ class _Walk:
         names = target.relative_to(self._root)
         directories = (f"{part.as_posix()}/" for part in names.parents if part.name)
         return all(self._rules.classify(part) in ("send", "wanted") for part in (names.as_posix(), *directories))
+
+
+def _is_utf8(name: str) -> bool:
+    return name.encode(errors="replace").decode() == name
 
 
 def _target(path: Path) -> Path:
@@ -263,8 +337,11 @@ def _hash_file(name: str, path: Path, *, may_be_key: bool) -> BundledFile | None
     return BundledFile(name, size, digest.hexdigest(), is_program=bool(mode & 0o100))
 
 
-def read_chunks(path: Path) -> Iterator[bytes]:
+def read_chunks(path: Path | bytes) -> Iterator[bytes]:
     """Yield the contents of a collected file. Raises UsageError."""
+    if isinstance(path, bytes):
+        yield path
+        return
     try:
         with open(path, "rb") as file:
             while chunk := file.read(CHUNK_BYTES):

@@ -4,7 +4,7 @@ Each file is stored under its SHA-256, and so is the manifest that lists them. T
 bundle, and a run refers to it as `bundle:SHA256` or `bundle:SHA256/subdirectory`. A file is therefore uploaded and
 stored once, and a run's base directory is enough to tell which files must be retained for it.
 
-Manifests are untrusted input: `decode_manifest` rejects paths that would escape the bundle's directory.
+Manifests are untrusted input: `decode_manifest` rejects paths and links that would escape the bundle's directory.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from graft.plan.artifacts import HASH, stored_file
 from graft.plan.quantities import render_size
 
 MIN_CLUSTER_VERSION: Final = 4  # the cluster version that introduced bundles
+DIRECTORIES_SINCE: Final = 12  # older members would unpack a directory entry as a file
 SCHEME: Final = "bundle:"
 MAX_FILES: Final = 10_000
 MAX_BYTES: Final = 256 << 20  # per bundle
@@ -40,6 +41,9 @@ class BundledFile:
     """A manifest entry, with a path relative to the bundle root.
 
     `kept` is always true. It marks the entry as a reference to a stored file (see `graft.plan.artifacts`).
+
+    With `is_directory`, the stored file is empty, and the entry is an empty directory or a symbolic link to the
+    directory `link`. That is relative to the bundle root too, and contains no other link.
     """
 
     path: str
@@ -47,6 +51,8 @@ class BundledFile:
     sha256: str
     kept: bool = True
     is_program: bool = False
+    is_directory: bool = False
+    link: str = ""
 
 
 def reads_files(plan: Plan) -> bool:
@@ -61,8 +67,13 @@ def encode_manifest(files: Iterable[BundledFile]) -> bytes:
     return msgspec.json.encode([stored_file(file.path, file.size, file.sha256) | _mode(file) for file in rows])
 
 
-def _mode(file: BundledFile) -> dict[str, bool]:
-    return {"is_program": True} if file.is_program else {}
+def _mode(file: BundledFile) -> dict[str, bool | str]:
+    fields: dict[str, bool | str] = {
+        "is_program": file.is_program,
+        "is_directory": file.is_directory,
+        "link": file.link,
+    }
+    return {name: value for name, value in fields.items() if value}
 
 
 def decode_manifest(data: bytes) -> Sequence[BundledFile]:
@@ -87,12 +98,20 @@ def _find_problem(files: Sequence[BundledFile]) -> str | None:
             return f"{name} is not a path inside the bundle"
         if file.path in paths:
             return f"{name} is listed twice"
-        if file.size < 0 or not file.kept or HASH.fullmatch(file.sha256) is None:
+        if (
+            file.size < 0
+            or not file.kept
+            or HASH.fullmatch(file.sha256) is None
+            or (file.link and not file.is_directory)
+        ):
             return f"the entry for {name} is malformed"
         paths.add(file.path)
         directories.update(map(str, PurePosixPath(file.path).parents))
     if conflicts := paths & directories:
         return f"{min(conflicts)[:80]!r} is both a file and a directory"
+    directories.update(file.path for file in files if file.is_directory and not file.link)
+    if broken := [file.path for file in files if file.link and file.link not in directories]:
+        return f"the link {broken[0][:80]!r} does not point to a directory of the bundle"
     size = sum(file.size for file in files if file.path != file.sha256)  # large params are uploaded under their hash
     return f"its size is {render_size(size)}; the limit is {render_size(MAX_BYTES)}" if size > MAX_BYTES else None
 
@@ -101,6 +120,18 @@ def _is_safe_path(path: str) -> bool:
     names = path.split("/")
     is_short = len(path.encode()) <= MAX_PATH and all(len(name.encode()) <= MAX_NAME for name in names)
     return is_short and "\0" not in path and {"", ".", ".."}.isdisjoint(names)
+
+
+def create_layout(files: Sequence[BundledFile], root: Path) -> list[BundledFile]:
+    """Create the directories and links of a valid manifest, and return the files left to write. Raises OSError."""
+    for file in files:
+        path = root / file.path
+        (path if file.is_directory and not file.link else path.parent).mkdir(parents=True, exist_ok=True)
+    for file in files:  # last, so that no path leads through a link even if the file system ignores case
+        if file.link:
+            path = root / file.path
+            path.symlink_to(os.path.relpath(root / file.link, path.parent))
+    return [file for file in files if not file.is_directory]
 
 
 # Base directories

@@ -9,8 +9,10 @@ from hashlib import sha256
 from pathlib import Path, PurePosixPath
 from typing import Protocol
 
-from graft.api.bundle_contents import BundleContents, collect_files, single_file
-from graft.api.bundles import absolute_base, bundle_base, encode_manifest, reads_files
+from attrs import evolve
+
+from graft.api.bundle_contents import BundleContents, SentBundle, collect_files, single_file
+from graft.api.bundles import absolute_base, bundle_base, encode_manifest, reads_files, split_base
 from graft.api.deployments import Deploy
 from graft.environments.flow_base import with_flow_file
 from graft.plan import Plan
@@ -57,3 +59,11 @@ def package_flow(flow: CompiledFlow, *, bundle: bool = True) -> tuple[Deploy, Bu
     else:
         base = with_flow_file(absolute_base(directory), file) if file else absolute_base(directory)
     return Deploy(flow.plan, base, source, flow.schedules, flow.triggers, flow.retention), contents
+
+
+def with_bundle(request: Deploy, sent: SentBundle) -> Deploy:
+    """Refer to the bundle that was really sent, which lacks directory entries on an older cluster."""
+    source, bundle = split_base(request.source), split_base(sent.base)
+    if not sent.directories or bundle is None:
+        return request
+    return evolve(request, base=sent.base, source=bundle_base(bundle[0], source[1]) if source else "")

@@ -40,8 +40,14 @@ Verdict = Literal["send", "ignore", "secret", "wanted"]
 
 _FILE, _DIRECTORY = "\0f", "\0d"  # the markers
 _CHARACTER_CLASSES: Final = {  # which pathspec lacks
-    **{"alnum": "0-9A-Za-z", "alpha": "A-Za-z", "digit": "0-9", "lower": "a-z", "upper": "A-Z"},
-    **{"blank": " \t", "space": " \t\n\r", "xdigit": "0-9A-Fa-f"},
+    "alnum": "0-9A-Za-z",
+    "alpha": "A-Za-z",
+    "digit": "0-9",
+    "lower": "a-z",
+    "upper": "A-Z",
+    "blank": " \t",
+    "space": " \t\n\r",
+    "xdigit": "0-9A-Fa-f",
 }
 
 

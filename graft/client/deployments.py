@@ -9,7 +9,7 @@ from typing import Any
 import trio
 
 from graft.api.bundle_contents import BundleContents, SentBundle
-from graft.api.deployed_bundles import CompiledFlow, package_flow
+from graft.api.deployed_bundles import CompiledFlow, package_flow, with_bundle
 from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView
 from graft.api.wire import unpack
 from graft.client.asyncio_support import supports_asyncio
@@ -57,8 +57,7 @@ class DeploymentClient(ClusterClient):
             bundle: If False, runs use the flow's directory on the members instead of an uploaded copy.
         """
         request, contents = await trio.to_thread.run_sync(partial(package_flow, flow, bundle=bundle))
-        await self.send_files(contents)
-        return await self.deploy(request, reason)
+        return await self.deploy(with_bundle(request, await self.send_files(contents)), reason)
 
     async def deploy(self, request: Deploy, reason: str = "") -> int:
         """Make `request` the current version of its flow, and return the version's number.

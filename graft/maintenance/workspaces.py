@@ -17,7 +17,7 @@ import trio
 from msgspec.structs import replace
 
 from graft.api.blob_fetch import Fetch, fetch_all, no_fetch, read_bundle
-from graft.api.bundles import BundledFile, split_base
+from graft.api.bundles import BundledFile, create_layout, split_base
 from graft.engine.records import NONE
 from graft.engine_driver.host import AttemptRunner, Host
 from graft.errors import GraftError, StoreCorrupt
@@ -170,10 +170,8 @@ def unpack(blobs: BlobStore, files: Sequence[BundledFile], target: Path, owner: 
         target.parent.mkdir(parents=True, exist_ok=True)
         target.parent.chmod(0o755)
         staging = Path(tempfile.mkdtemp(prefix=STAGING_PREFIX, dir=target.parent))
-        for file in files:
-            path = staging / file.path
-            path.parent.mkdir(parents=True, exist_ok=True)
-            _write(blobs, file, path)
+        for file in create_layout(files, staging):
+            _write(blobs, file, staging / file.path)
         _chown_tree(staging, os.stat(owner))
         shutil.rmtree(target, ignore_errors=True)
         staging.rename(target)

@@ -85,6 +85,8 @@ def describe_upload(bundle: SentBundle) -> list[str]:
 
 
 def describe_skipped(bundle: BundleContents | SentBundle) -> list[str]:
+    from graft.api.bundles import DIRECTORIES_SINCE, MAX_FILES
+
     lines = []
     if bundle.secrets:
         lines.append(
@@ -95,6 +97,14 @@ def describe_skipped(bundle: BundleContents | SentBundle) -> list[str]:
     if bundle.outside:
         hint = "create a .graftignore in a common parent directory to send them"
         lines.append(f"  skipped files outside the flow directory: {_abbreviate(bundle.outside)} ({hint})")
+    if bundle.code:
+        hint = "to send it, create a .graftignore in a common parent directory, and do not ignore it"
+        lines.append(f"  skipped Python code that the flow may import: {_abbreviate(bundle.code)} ({hint})")
+    if bundle.directories:
+        hint = f"they need cluster version {DIRECTORIES_SINCE}, and count towards the limit of {MAX_FILES} files"
+        lines.append(
+            f"  skipped empty directories and links to directories: {_abbreviate(bundle.directories)} ({hint})"
+        )
     return lines
 
 

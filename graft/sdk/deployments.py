@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from graft.analysis.deployed_files import read_file, read_manifest
-from graft.api.bundles import BundledFile, reads_files, split_base
+from graft.api.bundles import BundledFile, create_layout, reads_files, split_base
 from graft.environments.declarations import find_declaration, is_switched_off
 from graft.environments.flow_base import base_directory
 from graft.errors import InvalidParams
@@ -52,9 +52,13 @@ async def check_path_params(reader: RunReader, plan: Plan, base: str, params: Ma
 def _compare_paths(paths: list[tuple[str, str]], manifest: Mapping[str, BundledFile], subdirectory: str) -> list[str]:
     files = {os.path.relpath(path, subdirectory): file for path, file in manifest.items()}
     directories = {str(parent) for path in files for parent in Path(path).parents}
+    directories.update(path for path, file in files.items() if file.is_directory)
+    links = {path: os.path.relpath(file.link, subdirectory) for path, file in files.items() if file.link}
     warnings = []
     for name, text in dict.fromkeys(paths):
-        path = os.path.normpath(text)
+        path = "."
+        for part in Path(text).parts:
+            path = os.path.normpath(os.path.join(links.get(path, path), part))
         if path in files and _differs(text, files[path].sha256):
             raise InvalidParams(
                 f"the param `{name}` names {text}, which differs from the deployed copy that the run would read",
@@ -85,9 +89,8 @@ async def flow_directory(reader: RunReader, base: str, scratch: Path) -> Path:
     parts = split_base(base)
     if parts is None:
         return Path(base_directory(base))
-    for name, file in (await read_manifest(reader, base)).items():
-        path = scratch / name
-        path.parent.mkdir(parents=True, exist_ok=True)
+    for file in create_layout(list((await read_manifest(reader, base)).values()), scratch):
+        path = scratch / file.path
         path.write_bytes(await read_file(reader, file.sha256))
         path.chmod(0o700 if file.is_program else 0o600)
     return scratch / parts[1]

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import trio
 
 from graft.api.blob_fetch import Fetch, fetch_all, no_fetch, read_bundle
-from graft.api.bundles import BundledFile, decode_manifest, encode_manifest, split_base
+from graft.api.bundles import DIRECTORIES_SINCE, BundledFile, decode_manifest, encode_manifest, split_base
 from graft.api.channels import items_in_thread
 from graft.blobs import BlobDirectory
 from graft.errors import StorageError, StoreCorrupt, UsageError
@@ -94,8 +94,11 @@ class Bundles:
 
     async def find_missing(self, data: bytes) -> Sequence[BundledFile]:
         """Return the distinct files of a manifest that the cluster lacks. Raises UsageError or Rejected."""
-        files = {file.sha256: file for file in decode_manifest(data)}
+        manifest = decode_manifest(data)
+        files = {file.sha256: file for file in manifest}
         await self._runs.reach_bundles()
+        if any(file.is_directory for file in manifest):
+            await self._runs.reach_bundles(DIRECTORIES_SINCE)
         await self._runs.prepare_namespace(self._namespace)
         bundle = sha256(data).hexdigest()
         missing = await self._pin([bundle, *files])

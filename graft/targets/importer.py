@@ -127,9 +127,21 @@ def _enter_directory(base: Path) -> str:
     track_directory(directory)
     if directory not in _dependencies.guarded:
         _dependencies.guard(directory)
+    _evict_conflicts(directory)
+    return directory
+
+
+def prefer_directories(directories: list[str]) -> None:
+    """Give only the standard library and flow directories precedence over `directories`, and not PYTHONPATH."""
+    standard = list(filter(_is_standard_library, sys.path))
+    sys.path[:] = dict.fromkeys([*standard, *directories, *sys.path])
+    for directory in directories:
+        _evict_conflicts(directory)
+
+
+def _evict_conflicts(directory: str) -> None:
     for entry in _top_names(_files(directory)) & sys.modules.keys():
         _evict_conflicting(entry, directory)
-    return directory
 
 
 def _put_first(directory: str) -> None:

@@ -22,7 +22,7 @@ from graft.api.bundles import (
 )
 from graft.api.validation import validate_base
 from graft.errors import UsageError
-from graft.plan.artifacts import named_hashes, stored_hashes
+from graft.plan.artifacts import named_hashes, stored_file, stored_hashes
 
 HASH = "0f" * 32
 
@@ -31,8 +31,23 @@ def file(path: str, size: int = 1, **more: Any) -> BundledFile:
     return BundledFile(path, size, HASH, **more)
 
 
+def directory(path: str, link: str = "") -> BundledFile:
+    return file(path, is_directory=True, link=link)
+
+
+def test_plain_files_keep_their_encoding() -> None:
+    assert msgspec.json.decode(encode_manifest([file("a")])) == [stored_file("a", 1, HASH)]
+
+
 def test_a_manifest_round_trips_in_canonical_order() -> None:
-    files = [file("b/c.sh", is_program=True), file("a"), file("b/ä ö"), file("...")]
+    files = [
+        file("b/c.sh", is_program=True),
+        file("a"),
+        file("b/ä ö"),
+        file("..."),
+        directory("d"),
+        directory("e", "d"),
+    ]
     assert decode_manifest(encode_manifest(files)) == sorted(files, key=lambda each: each.path)
     assert encode_manifest(files) == encode_manifest(reversed(files))
 
@@ -58,6 +73,12 @@ def test_a_manifest_references_its_stored_files() -> None:
         ([file("a"), file("a")], "'a' is listed twice"),
         ([file("a/b"), file("a")], "'a' is both a file and a directory"),
         ([file("a/b/c"), file("a")], "'a' is both a file and a directory"),
+        ([directory("a", ".."), file("b/c")], "the link 'a' does not point to a directory"),
+        ([directory("a", "/"), file("b/c")], "the link 'a' does not point to a directory"),
+        ([directory("a", "."), directory("b", "a/..")], "the link 'b' does not point to a directory"),
+        ([directory("a", "."), directory("b", "a")], "the link 'b' does not point to a directory"),
+        ([directory("a", "."), file("a/b")], "'a' is both a file and a directory"),
+        ([file("a", link=".")], "is malformed"),
         ([file("a", -1)], "is malformed"),
         ([file("a", kept=False)], "is malformed"),
         ([BundledFile("a", 1, "../" + HASH[3:])], "is malformed"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from pathlib import Path
 
@@ -12,8 +13,11 @@ from graft.api.bundle_contents import BundleContents, collect_files
 from graft.api.bundles import reads_files
 from graft.errors import UsageError
 from graft.plan import Plan
+from graft.sdk.bundles import describe_skipped
+from graft.targets.import_path import IMPORT_PATH_FILE
 from graft_dsl import compile_file, compile_text
 
+PYTHON_FLOW = 'name = "f"\n[nodes.a]\npython = "tasks:load"\n'
 FLOW = 'graft = 1\nname = "f"\n[nodes.a]\nrun = "true"\n'
 Write = Callable[..., Path]
 
@@ -34,7 +38,7 @@ def plan_of(text: str = FLOW) -> Plan:
 
 
 def names(found: BundleContents) -> list[str]:
-    return [each.path for each in found.files]
+    return [file.path for file in found.files if not file.is_directory]
 
 
 def test_the_flow_directory_is_included(write: Write, tmp_path: Path) -> None:
@@ -157,3 +161,59 @@ def test_a_file_deleted_during_the_scan(write: Write, tmp_path: Path, monkeypatc
     monkeypatch.setattr(Path, "is_symlink", vanish)
     with pytest.raises(UsageError, match=r"cannot read .*a\.tmp"):
         collect_files(tmp_path, plan_of())
+
+
+def test_directories_without_files_and_links_to_included_ones_are_recorded(write: Write, tmp_path: Path) -> None:
+    write(".graftignore", "*.log\nraw/\n")
+    for name in ("sql/a.sql", "logs/today/a.log", "raw/a.csv"):
+        write(name)
+    for name, target in {"current": "sql", "sql/top": "..", "data": "raw", ".venv": "/"}.items():
+        (tmp_path / name).symlink_to(target)
+    found = collect_files(tmp_path, plan_of())
+    directories = {file.path: file.link for file in found.files if file.is_directory}
+    assert (directories, found.links) == ({"current": "sql", "logs/today": "", "sql/top": "."}, ["data"])
+
+
+def test_directories_do_not_make_a_bundle_too_large(
+    write: Write, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(bundle_contents, "MAX_FILES", 2)
+    for name in ("a.py", "1/.gitignore", "2/.gitignore"):
+        write(name)
+    found = collect_files(tmp_path, plan_of())
+    assert ([file.path for file in found.files], found.directories) == (["a.py"], ["1", "2"])
+
+
+@pytest.mark.parametrize("installation", ["PYTHONPATH", "path file", "import hook"])
+def test_a_source_tree_is_on_the_import_path_or_reported(
+    write: Write, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, installation: str
+) -> None:
+    for name in ("pyproject.toml", "flows/tasks.py", "src/shop.py", ".venv/bin/python"):
+        write(name)
+    write(".venv/pyvenv.cfg", "version = 3.11.0")
+    tree, packages = tmp_path / "src", ".venv/lib/python3.11/site-packages"
+    if installation == "PYTHONPATH":
+        monkeypatch.setenv("PYTHONPATH", str(tree))
+    elif installation == "path file":
+        write(f"{packages}/shop.pth", f"import os\n{tree}\n")
+    else:
+        origin = {"url": tree.as_uri(), "dir_info": {"editable": True}}
+        write(f"{packages}/shop-1.dist-info/direct_url.json", json.dumps(origin))
+    assert collect_files(tmp_path / "flows", plan_of(PYTHON_FLOW)).code == [str(tree)]
+    write(".graftignore", "")
+    found = collect_files(tmp_path / "flows", plan_of(PYTHON_FLOW))
+    [import_path] = [found.paths[file.sha256] for file in found.files if file.path == IMPORT_PATH_FILE]
+    assert (import_path, found.code) == (b"src", [])
+    write(".graftignore", "src/\ntasks.py")
+    assert collect_files(tmp_path / "flows", plan_of(PYTHON_FLOW)).code == [str(tmp_path / "flows/tasks.py"), str(tree)]
+
+
+def test_a_locked_project_outside_the_bundle_is_reported(write: Write, tmp_path: Path) -> None:
+    for name in ("pyproject.toml", "flows/flow.toml", "src/shop/__init__.py"):
+        write(name)
+    write("uv.lock", '[[package]]\nname = "shop"\nsource = { editable = "." }\n')
+    [warning] = describe_skipped(collect_files(tmp_path / "flows", plan_of()))
+    assert str(tmp_path) in warning
+    assert ".graftignore" in warning
+    write(".graftignore", "")
+    assert describe_skipped(collect_files(tmp_path / "flows", plan_of())) == []

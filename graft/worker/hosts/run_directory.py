@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from graft.targets.import_path import bundled_import_path, prepend_python_path
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import AttemptLost
 
@@ -29,6 +30,7 @@ class RunDirectory:
     def __init__(self) -> None:
         self._current: tuple[bytes, Path, int] | None = None  # bundle copy, base directory, `since_ns`
         self._home = "/"  # the working directory outside of bundled runs
+        self._python_path: str | None = None  # likewise
         self.imported: set[str] = set()  # targets that this process has imported for some bundled run
 
     def enter(self, assignment: Assignment) -> bool:
@@ -41,6 +43,7 @@ class RunDirectory:
         if target == previous:
             return False
         if previous is None:
+            self._python_path = os.environ.get("PYTHONPATH")
             with suppress(OSError):
                 self._home = os.getcwd()
         elif previous[0] != workspace.bundle:
@@ -51,5 +54,19 @@ class RunDirectory:
             os.chdir(assignment.base if target else self._home)
         except OSError as error:
             raise AttemptLost("shortage", f"cannot enter {error.filename}: {error.strerror}") from None
+        if previous is None or previous[0] != workspace.bundle:
+            self._set_import_path(workspace.bundle)
         self._current = target
         return True
+
+    def _set_import_path(self, bundle: bytes) -> None:
+        """Make this process and its children import from the bundle, even if the working tree is on their path."""
+        from graft.targets.importer import prefer_directories
+
+        directories = bundled_import_path(bundle)
+        if bundle:
+            prefer_directories(directories)
+        if python_path := prepend_python_path(directories, self._python_path):
+            os.environ["PYTHONPATH"] = python_path
+        else:
+            os.environ.pop("PYTHONPATH", None)

@@ -14,7 +14,7 @@ from attrs import asdict, define, evolve
 from graft import exit_codes
 from graft.analysis.deployment_changes import VersionChange, version_changes
 from graft.api.bundle_contents import BundleContents
-from graft.api.deployed_bundles import package_flow
+from graft.api.deployed_bundles import package_flow, with_bundle
 from graft.api.deployments import Deploy
 from graft.api.protocol import RunReader, Service
 from graft.cli.commands.inspection.schedule import describe_schedule, environment_text, warn_if_no_scheduler
@@ -75,8 +75,11 @@ def command(
     async def body(service: Service) -> int:
         nonlocal comparison
         comparison = comparison or await compare(service)  # a repeated call may find this version deployed
-        await service.send_files(contents)
-        version = await service.deploy(request, reason)
+        sent = await service.send_files(contents)
+        for text in describe_skipped(sent):
+            if text not in describe_skipped(contents):
+                warn(text.strip())
+        version = await service.deploy(with_bundle(request, sent), reason)
         schedules = [schedule for schedule in await service.schedules() if schedule.flow == request.plan.name]
         _report(request, comparison, version, as_json)
         for schedule in schedules:

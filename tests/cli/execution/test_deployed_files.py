@@ -1,0 +1,73 @@
+"""A deployed flow finds the directories, links and Python code that it had in the working tree."""
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+from graft.service.bundles import Bundles
+from tests.support.background import background_server
+
+COMMAND = "name = 'etl'\noutputs.out = '${ a.out }'\n[nodes.a]\nrun = '%s'\n"
+RATES = """
+name = "etl"
+nodes.thread.python = "tasks:rate"
+nodes.command.run = "python -c 'import shop; print(shop.RATE)'"
+outputs.out = "${ [thread.out, command.out] }"
+"""
+TASKS = """
+import subprocess, sys
+
+VERSION = 1
+
+def rate():
+    import shop
+    return [VERSION, shop.RATE, int(subprocess.check_output([sys.executable, "-c", "import shop; print(shop.RATE)"]))]
+"""
+
+
+def run(graft):
+    ended = graft("run", "etl")
+    assert ended.code == 0, ended.err
+    return json.loads(ended.out)["out"]
+
+
+def test_empty_directories_and_links_are_deployed(graft, write):
+    write("src/flow.toml", COMMAND % "echo x > out/a && cat current/a.sql && echo 3 > v2/b && cat current/b")
+    write("src/v1/a.sql", "1")
+    write("src/v2/a.sql", "2")
+    os.mkdir("src/out")
+    os.symlink(os.path.abspath("src/v2"), "src/current")
+    assert "warning" not in graft("deploy", "src").err
+    assert run(graft) == "23"
+    assert not Path("src/v2/b").exists()
+    os.remove("src/current")
+    os.symlink("v1", "src/current")
+    assert "~ file current" in graft("deploy", "src").out
+
+
+def test_an_older_cluster_gets_only_files(graft, write, tmp_path, monkeypatch):
+    write("src/flow.toml", COMMAND % "mkdir -p out && ls -F")
+    os.mkdir("src/out")
+    os.symlink("out", "src/latest")
+    for module in ("graft.client.bundles", Bundles.__module__):
+        monkeypatch.setattr(f"{module}.DIRECTORIES_SINCE", 1000)
+    with background_server(tmp_path) as address:
+        monkeypatch.setenv("GRAFT_SERVER", address)
+        assert "latest, out" in graft("deploy", "src").err
+        assert run(graft).split() == ["flow.toml", "out/"]
+
+
+@pytest.mark.slow
+def test_the_import_path_leads_to_the_deployed_code(graft, write, monkeypatch):
+    for name, text in {".graftignore": "", "flows/flow.toml": RATES, "flows/tasks.py": TASKS}.items():
+        write(f"project/{name}", text)
+    write("project/shop/__init__.py", "RATE = 1")
+    monkeypatch.setenv("PYTHONPATH", f"{os.path.abspath('project')}:{os.path.abspath('project/flows')}")
+    assert "warning" not in graft("deploy", "project/flows").err
+    write("project/shop/__init__.py", "RATE = 22")
+    write("project/flows/tasks.py", TASKS.replace("= 1", "= 22"))
+    assert run(graft) == [[1, 1, 1], "1"]
+    monkeypatch.delenv("PYTHONPATH")
+    assert run(graft) == [[1, 1, 1], "1"]
