@@ -131,9 +131,9 @@ async def test_a_groups_overage_is_named(provider, caplog, marker):
 )
 async def test_the_default_scopes_follow_the_discovery_document(provider, supported, configured, expected):
     provider.metadata["scopes_supported"] = supported
-    environ = {"GRAFT_WEB__OIDC__CLIENT_ID": "graft"} | ({"GRAFT_WEB__OIDC__SCOPES": configured} if configured else {})
-    settings = load(environ=environ).settings.web.oidc
-    url = await OidcProvider(evolve(settings, issuer=ISSUER), provider.transport).authorization_url(Login(""))
+    flags = {"issuer": ISSUER, "client_id": "graft", "viewer_groups": "*", "scopes": configured}
+    settings = load(flags={f"web.oidc.{name}": value for name, value in flags.items() if value}).settings.web.oidc
+    url = await OidcProvider(settings, provider.transport).authorization_url(Login(""))
     assert httpx2.URL(url).params["scope"] == expected
 
 
