@@ -24,14 +24,16 @@ from urllib.parse import unquote
 
 from packaging.requirements import Requirement
 
-from graft.environments.declarations import BUNDLED, PROJECT_FILE, SWITCH, Declaration
+from graft.environments.declarations import BUNDLED, PROJECT_FILE, SWITCH, Declaration, find_uv_settings
 from graft.environments.header import Header
 from graft.environments.installed import DISTRIBUTION, OWN_NAMES, Installation, Unsatisfied, canonical, read_lock
 from graft.environments.store import HOLD_WHILE_RUNNING, get_or_build
+from graft.environments.uv_settings import is_discovery_disabled, merge_settings, read_settings
 from graft.errors import UsageError
 
 MAX_ERROR_LINES: Final = 15
 BYPASS_HINT: Final = f"to skip the build, set {SWITCH}=off"
+_PATH_KEYS: Final = ("path", "find-links", "url", "index-url", "extra-index-url")
 _OVERRIDDEN: Final = ("VIRTUAL_ENV", "UV_PYTHON", "UV_PROJECT", "UV_FROZEN", "UV_LOCKED", "UV_SYSTEM_PYTHON")
 
 
@@ -59,9 +61,22 @@ def build_inputs(declaration: Declaration) -> list[object]:
         location = BUNDLED if directory.name == BUNDLED else declaration.bundle or directory
         return [lock, is_local and location, _pinned_python(directory)]
     paths = [Path(unquote(path)) for text in header.dependencies for path in re.findall(r"file://([^\s#]+)", text)]
-    _with_absolute_paths(settings := header.tool.get("uv", {}), directory, paths)
+    _header_settings(declaration, header, paths)
+    settings = merge_settings(header.tool.get("uv", {}), _project_settings(declaration)[0])  # the same in every copy
     local = [declaration.bundle or (path, _modified_at(path)) for path in paths]
     return [sorted(header.dependencies), header.requires_python, settings, local]
+
+
+def _project_settings(declaration: Declaration) -> tuple[dict[str, Any], Path]:
+    """Return the uv settings that a header inherits, and the directory to which their paths are relative."""
+    file = None if is_discovery_disabled() else find_uv_settings(declaration)
+    return (read_settings(file), file.parent) if file else ({}, Path())
+
+
+def _header_settings(declaration: Declaration, header: Header, paths: list[Path]) -> dict[str, Any]:
+    """Return the header's and the project's uv settings with absolute paths, and append those to `paths`."""
+    own = _with_absolute_paths(header.tool.get("uv", {}), Path(declaration.directory), paths)
+    return merge_settings(own, _with_absolute_paths(*_project_settings(declaration), paths))
 
 
 def _modified_at(path: Path) -> int:
@@ -116,7 +131,7 @@ class _Builder:
                 text for text in header.dependencies if canonical(Requirement(text).name) not in OWN_NAMES
             ],
         }
-        settings = _with_absolute_paths(header.tool.get("uv", {}), Path(self._declaration.directory), [])
+        settings = _header_settings(self._declaration, header, [])
         never = [f"{name}; sys_platform == 'never'" for name in OWN_NAMES]  # a plugin may depend on Graft
         settings["override-dependencies"] = [*settings.get("override-dependencies", ()), *never]
         settings["environments"] = [f"sys_platform == '{sys.platform}'"]
@@ -207,7 +222,7 @@ def _with_absolute_paths(value: Any, base: Path, paths: list[Path], key: str = "
         return defaults | {name: _with_absolute_paths(item, base, paths, name) for name, item in value.items()}
     if isinstance(value, list):
         return [_with_absolute_paths(item, base, paths, key) for item in value]
-    if key in ("path", "find-links", "url") and isinstance(value, str) and "://" not in value:
+    if key in _PATH_KEYS and isinstance(value, str) and "://" not in value:
         paths.append(base / value)
         return str(paths[-1])
     return value

@@ -10,10 +10,12 @@ from typing import Final
 import msgspec
 
 from graft.environments.header import Header, valid_header
+from graft.environments.uv_settings import PROJECT_FILE as PROJECT_FILE
+from graft.environments.uv_settings import SETTINGS_FILE, configures_scripts, redact_credentials
 
 SWITCH: Final = "GRAFT_PYTHON_ENVIRONMENT"
 AUTOMATIC: Final = "auto"  # the value of SWITCH with which a member treats declarations as local commands do
-LOCK_FILE, PROJECT_FILE = "uv.lock", "pyproject.toml"
+LOCK_FILE: Final = "uv.lock"
 BUNDLED: Final = ".graft-environment"  # in a bundle, next to the flow: copies of the files that declare its needs
 _VENV_NAMES: Final = (".venv", "venv")
 _PROJECT_MARKERS: Final = (PROJECT_FILE, "requirements.txt", "setup.py", ".git")
@@ -62,6 +64,31 @@ def find_declaration(base: Path, file: Path | None) -> Declaration | None:
     return None
 
 
+def find_uv_settings(declaration: Declaration) -> Path | None:
+    """Return the nearest file with uv settings for the flow's header, if it has one."""
+    base = Path(declaration.directory)
+    directories = (base / BUNDLED, base, *base.parents) if declaration.header is not None else ()
+    files = (directory / name for directory in directories for name in (SETTINGS_FILE, PROJECT_FILE))
+    return next((file for file in files if _is_trusted(file, base) and configures_scripts(file)), None)
+
+
+def uploaded_uv_settings(declaration: Declaration) -> list[Path]:
+    """Return the file of `find_uv_settings` for use on other machines, unless it has credentials."""
+    file = find_uv_settings(declaration)
+    return [] if file is None or redact_credentials(file) else [file]
+
+
+def redacted_uv_settings(declaration: Declaration | None, base: Path, top: Path) -> dict[str, bytes]:
+    """Return what replaces a file with credentials in a bundle, by name, so that members still use its index."""
+    if declaration and (file := find_uv_settings(declaration)) and (content := redact_credentials(file)):
+        return {_location_in_bundle(file, base, top).relative_to(top).as_posix(): content}
+    return {}
+
+
+def _location_in_bundle(file: Path, base: Path, top: Path) -> Path:
+    return file if file.is_relative_to(top) else base / BUNDLED / file.name
+
+
 def _is_trusted(file: Path, base: Path) -> bool:
     """Return whether `file` exists, and was not left in a shared parent such as /tmp by another user."""
     try:
@@ -76,7 +103,8 @@ def files_for_bundle(base: Path, file: Path | None, top: Path) -> dict[Path, Pat
     if declaration is None:
         return {}
     if declaration.header is not None and file is not None:
-        return {base / BUNDLED / ("header.py" if file.suffix == ".py" else "header.toml"): file}
+        copies = {_location_in_bundle(path, base, top): path for path in uploaded_uv_settings(declaration)}
+        return copies | {base / BUNDLED / ("header.py" if file.suffix == ".py" else "header.toml"): file}
     project = Path(declaration.directory)
     target = project if project.is_relative_to(top) else base / BUNDLED
     return {target / name: project / name for name in (PROJECT_FILE, LOCK_FILE) if declaration.has_lock}

@@ -117,6 +117,7 @@ class RunFiles:
         files = [task_file(target, self._base) for target in targets_in(encode(self._origin.plan).decode())]
         if (project := self.declaration) and project.has_lock:
             files += (Path(project.directory, name) for name in (declarations.LOCK_FILE, declarations.PROJECT_FILE))
+        files += declarations.uploaded_uv_settings(project) if project else ()
         return list(map(str, files))
 
     def may_write(self, path: str) -> bool:
