@@ -18,7 +18,13 @@ from attrs import define, evolve, field, frozen
 from graft.api.bundles import MAX_BYTES, MAX_FILES, BundledFile, bundle_base
 from graft.api.ignore_rules import IGNORE_FILE, IgnoreRules, ignores_itself
 from graft.environments import ENV_FILE_VARIABLE
-from graft.environments.declarations import Declaration, files_for_bundle, find_declaration, is_switched_off
+from graft.environments.declarations import (
+    Declaration,
+    files_for_bundle,
+    find_declaration,
+    is_switched_off,
+    redacted_uv_settings,
+)
 from graft.environments.source_trees import imported_trees, locked_trees
 from graft.errors import UsageError
 from graft.plan import Plan, encode
@@ -137,9 +143,10 @@ def collect_files(base: Path, plan: Plan, flow_file: Path | None = None) -> Bund
             paths[file.sha256] = path
     declaration = None if is_switched_off() else find_declaration(base, flow_file)
     import_path, code = _locate_code(base, plan, declaration, top, scan)
-    if import_path and IMPORT_PATH_FILE not in scan.paths:
-        files.append(BundledFile(IMPORT_PATH_FILE, len(import_path), sha256(import_path).hexdigest()))
-        paths[files[-1].sha256] = import_path
+    for name, content in ({IMPORT_PATH_FILE: import_path} | redacted_uv_settings(declaration, base, top)).items():
+        if content and name not in scan.paths:
+            files.append(BundledFile(name, len(content), sha256(content).hexdigest()))
+            paths[files[-1].sha256] = content
     files += _directory_entries(scan, files)
     subdirectory = base.relative_to(top).as_posix()
     skipped = sorted(scan.secrets), sorted(scan.links), _outside_references(base, plan, roots), code

@@ -69,9 +69,15 @@ def test_invalid_settings_do_not_lead_to_the_public_index(declare, files):
 
 
 @pytest.mark.parametrize(
-    "files", [{"uv.toml": INDEX}, {"pyproject.toml": f"[tool.uv]\n{INDEX}"}, {"flows/uv.toml": INDEX}]
+    "files",
+    [
+        {"uv.toml": INDEX},
+        {"pyproject.toml": f"[tool.uv]\n{INDEX}"},
+        {"flows/uv.toml": INDEX},
+        {"uv.toml": INDEX.replace("//", "//ann:secret@")},
+    ],
 )
-def test_a_bundle_carries_the_settings(declare, files, tmp_path, tmp_path_factory):
+def test_a_bundle_carries_the_settings_without_outside_credentials(declare, files, tmp_path, tmp_path_factory):
     declare(files)
     contents, top = collect_files(tmp_path / "flows/flow.toml", compile_text(FLOW).plan), tmp_path_factory.mktemp("top")
     for file in contents.files:
