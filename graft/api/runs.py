@@ -152,6 +152,7 @@ class RunView(RunSummary):
         hooks: The most recent hook runs that it triggered.
         state: The flow's shared state.
         upgrades: The number of times that it was migrated to another plan.
+        hinted_outputs: The outputs with their type hints, if they have any. Earlier clients cannot decode those.
     """
 
     params: dict[str, Any]
@@ -166,6 +167,7 @@ class RunView(RunSummary):
     state: dict[str, Any] = field(factory=dict)
     added: tuple[AddedNodes, ...] = ()
     upgrades: int = 0
+    hinted_outputs: Any = None
 
     def condition_of(self, step: StepView) -> str:
         """Return the display status of a step. In an interrupted run, no step is running."""

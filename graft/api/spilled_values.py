@@ -71,8 +71,8 @@ async def load_value(value: Any, open_blob: OpenBlob | None) -> Any:
 
 async def load_run(run: RunView, open_blob: OpenBlob | None) -> RunView:
     """Apply `load_json` to the params and outputs of a run."""
-    params, outputs = await load_value((run.params, run.outputs), open_blob)
-    return run if params is run.params else evolve(run, params=params, outputs=outputs)
+    params, outputs, hinted = await load_value((run.params, run.outputs, run.hinted_outputs), open_blob)
+    return run if params is run.params else evolve(run, params=params, outputs=outputs, hinted_outputs=hinted)
 
 
 async def load_step(step: StepResult, open_blob: OpenBlob | None) -> StepResult:

@@ -109,6 +109,7 @@ class Assigner:
             max_result_bytes=self._limits.max_bytes,
             may_spill=self._limits.may_spill,
             may_tag=self._limits.may_tag,
+            may_hint=self._limits.may_hint,
             limits_payloads=bool(self._limits.configured),
             hidden=lookup.secrets(),
             state=flow.state if is_regular else (),

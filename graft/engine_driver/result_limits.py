@@ -9,6 +9,7 @@ from graft.engine.commands import rules_for
 from graft.plan.spilled import INLINE_BYTES, MAX_JSON_BYTES, SPILLING_SINCE
 
 _SPILLING_RULES: Final = rules_for(SPILLING_SINCE)
+_HINT_RULES: Final = rules_for(12)
 
 
 class ResultLimits:
@@ -26,6 +27,11 @@ class ResultLimits:
     def may_tag(self) -> bool:
         """True if results may contain tags, which were introduced together with spilling."""
         return self._engine.state.meta.rules >= _SPILLING_RULES
+
+    @property
+    def may_hint(self) -> bool:
+        """True if results may contain type hints."""
+        return self._engine.state.meta.rules >= _HINT_RULES
 
     @property
     def max_bytes(self) -> int:

@@ -32,6 +32,7 @@ import msgspec
 from graft.errors import ExpressionError
 
 TAG: Final = "$graft:typed"
+HINT: Final = "hint"  # the codec of a JSON form with its Python type (see `graft.values.hints`)
 CONTENT: Final = ("value", "json", "state", "items")
 MAX_ARRAY_ITEMS: Final = 10_000
 _TAG_BYTES: Final = TAG.encode()
@@ -163,6 +164,13 @@ def plain(value: Any) -> Any:
 
 def _plain(value: Any, _: None) -> Any:
     return map_children(_plain, view(value))
+
+
+def without_hints(value: Any, _: None = None) -> Any:
+    """Replace every type hint with the JSON form that it describes."""
+    if (body := tag_body(value)) is None:
+        return map_children(without_hints, value)
+    return without_hints(body["value"]) if body["codec"] == HINT else value
 
 
 def for_validation(value: Any, *, finite: bool = True) -> Any:

@@ -34,6 +34,7 @@ from graft.plan import Node, plan_hash
 from graft.plan.artifacts import is_file
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
+from graft.plan.tags import may_hold_tags, without_hints
 from graft.queries.placement import describe_placement
 from graft.statuses import FINAL, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
 
@@ -256,11 +257,14 @@ class TreeBuilder:
         plan = as_written(view.plan_of(run).plan)
         steps = self.scope_steps(self.scopes[0]) if self.scopes else ()
         params = None if run.caller else view.params(run.no, 0)  # a hook's params appear on its step
-        outputs = view.outputs(run.no) if run.out else None
+        data = view.outputs(run.no) if run.out else None
+        stored = None if data is None else decode_stored(data)
+        outputs = without_hints(stored) if data is not None and may_hold_tags(data) else stored
         return RunView(
             **asdict(head, recurse=False),
             params={} if params is None else mask(plan.root.params, decode_stored(params)),
-            outputs=None if outputs is None else decode_stored(outputs),
+            outputs=outputs,
+            hinted_outputs=None if outputs == stored else stored,
             error=None if run.error is None else self._paths.resolve_error(run.no, run.error),
             plan=plan,
             plan_hash=plan_hash(plan) if run.previous_plans else run.plan,

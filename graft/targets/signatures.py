@@ -55,10 +55,15 @@ def signature_of(function: PythonFunction) -> Signature:
 @functools.lru_cache(maxsize=4096)
 def result_type(function: PythonFunction) -> PythonType:
     """Return the Python type that a function declares for its result."""
+    return annotated_type(result_annotation(function))
+
+
+def result_annotation(function: PythonFunction) -> Any:
+    """Return the annotation of a function's result, which excludes any state update."""
     annotation = function.returns
     if annotation is NodeResult or get_origin(annotation) is NodeResult:
         (annotation,) = get_args(annotation) or (Any,)
-    return annotated_type(annotation)
+    return annotation
 
 
 def _declared_type(annotation: Any, argument: bool) -> Any | None:

@@ -13,7 +13,7 @@ import functools
 import inspect
 import types
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from numbers import Integral, Real
@@ -74,7 +74,9 @@ def _needs_descent(annotation: Any, seen: tuple[Any, ...]) -> bool:
     if cls in UNIONS:
         if not _is_supported(annotation):
             return True
-    elif class_kind(cls) == "dict" and parts and _is_path(parts[0]):  # msgspec leaves such keys as strings
+    elif (
+        class_kind(cls) in ("list", "set", "dict") and parts and (cls is Iterable or not _is_supported(annotation))
+    ) or (class_kind(cls) == "dict" and parts and _is_path(parts[0])):
         return True
     elif (fields := field_annotations(cls)) is not None:
         if typing.is_typeddict(cls) or has_hooks(cls) or cls.__subclasses__():
@@ -203,11 +205,12 @@ class Structurer:
         if type(value) is dict and len(names) > 1:
             hint = "give each class a field with its own `Literal` value"
             raise _Ambiguous(at_location(f"the value fits {' and '.join(names)} equally well: {hint}", location))
+        best.sort(key=lambda converted: type(converted) is not type(value))  # a list stays a list
         return best[0] if best else msgspec.NODEFAULT
 
     def _record(self, annotation: Any, value: dict[str, Any], location: str) -> Any:
         cls = typing.get_origin(annotation) or annotation
-        hints = _bound_annotations(annotation)
+        hints = bound_annotations(annotation)
         names = dict(zip(getattr(cls, "__struct_encode_fields__", hints), hints, strict=True))
         for key in _required_fields(cls):
             if key not in value:
@@ -258,7 +261,7 @@ def _required_fields(cls: Any) -> tuple[str, ...]:
 
 
 @functools.lru_cache(maxsize=1024)
-def _bound_annotations(annotation: Any) -> dict[str, Any]:
+def bound_annotations(annotation: Any) -> dict[str, Any]:
     """Return the annotations of the fields, with the arguments of a generic class for its type variables."""
     cls = typing.get_origin(annotation) or annotation
     bound = dict(zip(getattr(cls, "__parameters__", ()), typing.get_args(annotation), strict=False))

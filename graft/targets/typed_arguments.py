@@ -1,23 +1,34 @@
 """Turn a stored value that contains tags into an argument of the annotated type.
 
 A tagged value arrives as it was returned if that satisfies the annotation. Otherwise its view is converted like any
-JSON, so a `numpy.int64` suits `int`, and a model suits `dict` or another class with the same fields.
+JSON, so a `numpy.int64` suits `int`, and a model suits `dict` or another class with the same fields. A
+type hint narrows the annotation to the class of the returned value.
 """
 
 from __future__ import annotations
 
-import inspect
 import typing
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cached_property
+from types import GenericAlias
 from typing import Any
 
 import msgspec
 
 from graft.plan.python_classes import annotated_type, class_kind, field_annotations, is_model, unwrap_annotation
-from graft.plan.tags import Body, describe, has_tags, tag_body, view
+from graft.plan.tags import HINT, Body, describe, has_tags, tag_body, view, without_hints
+from graft.targets.losses import (
+    accepting_member,
+    class_of,
+    is_untyped,
+    key_annotation,
+    members_of,
+    narrowed,
+    part_annotation,
+)
 from graft.targets.structuring import UNIONS, IsInstance, Structurer, at_location, is_pydantic_type, validate_pydantic
-from graft.values import Decoder
+from graft.values import CodecError, Decoder
 
 _CONTAINER_CODECS = ("tuple", "set", "frozenset", "dict")
 
@@ -61,11 +72,45 @@ class TypedStructurer(Structurer):
     def convert(self, annotation: Any, value: Any, location: str) -> Any:
         if not has_tags(value):
             return super().convert(annotation, value, location)
-        if unwrap_annotation(annotation) in (Any, object, inspect.Parameter.empty) or isinstance(annotation, str):
+        if is_untyped(annotation):
             return self._decoder.decode(value)
         if body := tag_body(value):
+            if body["codec"] == HINT:
+                return self._hinted(annotation, body, location)
             return self._tagged(annotation, value, body, location)
         return self._container(annotation, value, location)
+
+    @cached_property
+    def _for_instances(self) -> TypedStructurer:
+        return TypedStructurer(self._decoder, lambda cls: True)
+
+    def _hinted(self, annotation: Any, body: Body, location: str) -> Any:
+        """Restore the type that a hint names if the annotation accepts it, or else convert the JSON form."""
+        form = body["value"]
+        try:
+            state = self._decoder.decode(body.get("state"))
+            cls = self._decoder.find_class(body["type"]) if "type" in body else type(state)
+        except (CodecError, ImportError, LookupError) as error:  # the class may exist only where it was returned
+            if _may_name_a_base(annotation, body.get("type", "")):
+                raise TypeError(at_location(f"cannot find the class of the value: {error}", location)) from None
+            return self.convert(annotation, form, location)
+        if (member := accepting_member(annotation, cls)) is None:
+            return self.convert(annotation, form, location)
+        if "type" not in body:
+            return state
+        if state is None:
+            return self._for_instances.convert(narrowed(member, cls), form, location)
+        (table, keys), of_keys, of_values = state, key_annotation(member), part_annotation(member, None)
+        if is_untyped(of_keys) or (
+            of_keys is not str and all(accepting_member(of_keys, type(key)) for key in keys.values())
+        ):
+            parts = {key: self.convert(of_values, form[text], f"{location}[...]") for text, key in keys.items()}
+        else:
+            plain = member if typing.is_typeddict(member) else GenericAlias(dict, (of_keys, of_values))
+            parts = self.convert(plain, {text: form[text] for text in keys}, location)
+        for key, part in parts.items():
+            table[key] = part
+        return table
 
     def _tagged(self, annotation: Any, value: Any, body: Body, location: str) -> Any:
         bare = unwrap_annotation(annotation)
@@ -100,6 +145,8 @@ class TypedStructurer(Structurer):
         bare = unwrap_annotation(annotation)
         if not is_pydantic_type(bare) and (converted := self._descend(bare, value, location)) is not msgspec.NODEFAULT:
             return converted
+        if not has_tags(form := without_hints(value)):
+            return super().convert(annotation, form, location)
         decode = self._decoder.decode
         decoded = {key: decode(part) for key, part in value.items()} if type(value) is dict else decode(value)
         if is_pydantic_type(bare):
@@ -110,6 +157,13 @@ class TypedStructurer(Structurer):
         if any(not typing.get_args(member) and _satisfies(decoded, member) for member in members):
             return decoded
         raise _mismatch(bare, f"a {type(value).__name__} that does not fit", location)
+
+
+def _may_name_a_base(annotation: Any, reference: str) -> bool:
+    """Return whether an annotation has a record class other than the one that `reference` names."""
+    name = reference.partition(":")[2].partition("@")[0]
+    classes = (cls for cls in map(class_of, members_of(annotation)) if isinstance(cls, type))
+    return bool(name) and any(field_annotations(cls) is not None and cls.__qualname__ != name for cls in classes)
 
 
 def _mismatch(annotation: Any, found: str, location: str) -> ValueError:

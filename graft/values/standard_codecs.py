@@ -149,7 +149,10 @@ def decode_zone(stored: Any) -> Any:
         case str():
             return ZoneInfo(stored)
         case {"pytz": name}:
-            return import_module("pytz").timezone(name)
+            try:
+                return import_module("pytz").timezone(name)
+            except ImportError:  # pandas 3 does not install it
+                return ZoneInfo(name)
         case [seconds, *name]:
             return timezone(timedelta(seconds=seconds), *name)
     return None

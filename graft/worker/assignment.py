@@ -68,6 +68,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     undoes_replaced: bool = False  # it undoes a replaced map item, and further attempts undo the rest
     may_spill: bool = False  # its values may be in the blob store
     may_tag: bool = True  # every member can read typed values
+    may_hint: bool = True  # every member can read type hints
     limits_payloads: bool = False  # codec payloads count toward `max_result_bytes`
     job: JobHandle | None = None  # set if it runs on an external executor
     may_read: Callable[[str], bool] = lambda sha256: True  # whether its namespace owns a blob; set only on the member

@@ -41,6 +41,7 @@ from graft_dsl.suggest import quoted
 
 MAX_PASSES: Final = 8
 """Bounds the fixed-point passes over a loop whose types depend on its previous iteration."""
+_MISLEADING_FORMS: Final = {"Decimal": "a Decimal as a string", "key": "the numeric keys of a dict as strings"}
 
 
 def lower_flow(flow: FlowDecl, signatures: Signatures) -> None:
@@ -247,15 +248,11 @@ class _Analysis:
                 self.flow.report.error("GR303", message, arguments.items[name].at, suggestion=advice)
                 return
         for name, type_, _ in signature.params:
-            if (
-                type_ is None
-                and name in arguments.items
-                and "Decimal" in without_models(self.types[arguments.items[name]]).rich_names
-            ):
-                message = f"the parameter {quoted(name)} has no annotation, so it receives a Decimal as a string"
-                self.flow.report.warning(
-                    "GR303", message, arguments.items[name].at, suggestion="annotate the parameter"
-                )
+            if type_ is None and (argument := arguments.items.get(name)):
+                names = without_models(self.types[argument]).rich_names
+                if lost := next((text for kind, text in _MISLEADING_FORMS.items() if kind in names), None):
+                    message = f"the parameter {quoted(name)} has no annotation, so it receives {lost}"
+                    self.flow.report.warning("GR303", message, argument.at, suggestion="annotate the parameter")
 
     def specialize_sub_flows(self) -> None:
         """Apply the analysis of each sub-flow's first call. Other calls share its block, so they must agree."""

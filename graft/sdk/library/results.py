@@ -26,7 +26,7 @@ from attrs import Factory, frozen
 from graft.errors import GraftError
 from graft.plan.python_classes import field_annotations, field_values
 from graft.plan.python_types import ANY, MODEL_LABEL, PythonType, part_type
-from graft.plan.tags import has_tags, tag_body
+from graft.plan.tags import HINT, has_tags, tag_body
 from graft.targets.importer import source_of
 from graft.targets.source_tracking import is_project_code
 from graft.targets.typed_arguments import convert_typed
@@ -118,9 +118,9 @@ class ResultType:
             else Any
         )
         if exact is Any and has_tags(value):  # a tag knows its type better than the compiler does
-            if tag_body(value):
+            if (body := tag_body(value)) and body["codec"] != HINT:
                 return decoder.decode(value)
-            if type_.label not in self.classes:
+            if not body and type_.label not in self.classes:
                 return self._restore({} if type(value) is dict else [...] * len(value), type_, value, decoder)
         for annotation in (exact, self._annotation(type_)):
             with suppress(TypeError, ValueError):  # a handler or a skipped step may have supplied the value

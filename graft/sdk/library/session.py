@@ -266,7 +266,7 @@ class Session:
             raise failure_of(view)
         payloads = downloads or Path(self._location.data, FILES)
         await download_payloads(self._service, view.outputs, payloads)
-        return Outputs(view.outputs, payloads, Path(view.flow_base), uses_pickle(view.plan))
+        return Outputs(view.hinted_outputs or view.outputs, payloads, Path(view.flow_base), uses_pickle(view.plan))
 
     async def _send_log(self, reply: Reply, run_id: str, printed: Counter[str], follow: bool) -> None:
         if follow:

@@ -108,6 +108,7 @@ class Start(Message, frozen=True):
     limits_payloads: bool
     cache_only: bool
     traceparent: str = ""
+    may_hint: bool = False
 
 
 class Cancel(Message, frozen=True):

@@ -32,7 +32,7 @@ from graft.worker.python.argument_origins import constructed_arguments
 from graft.worker.python.current_step import PythonStep
 from graft.worker.python.exceptions import as_raised, classify_exception, to_failure
 from graft.worker.python.library_hooks import hook_libraries
-from graft.worker.python.result_checks import check_handoffs, check_uses
+from graft.worker.python.result_checks import check_handoffs, check_uses, handoff_losses
 from graft.worker.python.thread_slots import ThreadSlot
 from graft.worker.python.typed_values import encode_typed, with_decoder
 from graft.worker.results import StoredValue
@@ -156,7 +156,9 @@ async def _check_shutdown(processes: StepProcesses) -> None:
 async def unpack_result(attempt: RunningAttempt, function: PythonFunction, result: Any) -> Any:
     """Validate a return value, record any state update and added nodes, and return the step's result."""
     check_uses(function, result, attempt.assignment.dataflow)
-    data = await encode_typed(attempt, result.data if isinstance(result, NodeResult) else result)
+    value = result.data if isinstance(result, NodeResult) else result
+    losses = handoff_losses(function, value, attempt.assignment.dataflow, attempt.assignment.base)
+    data = await encode_typed(attempt, value, losses=losses)
     if not (isinstance(data, StoredValue) and data.is_exact):
         check_handoffs(function, result, attempt.assignment.dataflow, attempt.assignment.base)
     if isinstance(result, NodeResult):

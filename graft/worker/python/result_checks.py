@@ -27,7 +27,8 @@ from graft.plan.python_types import (
 )
 from graft.plan.signature import Signature
 from graft.targets import NodeResult, PythonFunction, resolve
-from graft.targets.signatures import result_type, signature
+from graft.targets.losses import Loss, find_losses, is_untyped, members_of, part_annotation
+from graft.targets.signatures import result_annotation, result_type, signature
 from graft.targets.structuring import is_reset_by_hook
 from graft.worker.failures import StepFailure
 from graft.worker.python.argument_origins import class_names
@@ -93,6 +94,30 @@ def check_handoffs(function: PythonFunction, result: Any, dataflow: StepDataflow
             if id(part.value) not in seen:
                 seen.add(id(part.value))
                 parts += _step(part, None)
+
+
+def handoff_losses(
+    function: PythonFunction, result: Any, dataflow: StepDataflow, base: Path
+) -> Iterator[tuple[str, Loss]]:
+    """Yield what the JSON form of `result` would lose, with the annotated parameter that is known to receive it.
+
+    The function's own return annotation stands for all other receivers, which have no name.
+    """
+    yield from (("", loss) for loss in find_losses(result, result_annotation(function)))
+    root = _Located(result, class_kind(result.__class__), ANY, "")
+    for handoff in _visible_handoffs(function, dataflow):
+        name, *steps = handoff.position
+        try:
+            annotation = resolve(handoff.target, base).params[str(name)].annotation
+        except Exception:  # its module may be importable only where that step runs
+            continue
+        if is_untyped(annotation):
+            continue
+        for step in steps:
+            annotation = part_annotation(next(iter(members_of(annotation)), Any), step)
+        for part in _follow(root, handoff.path):
+            for loss in find_losses(part.value, annotation, part.where):
+                yield f"`{name}` of {handoff.target}", loss
 
 
 def _is_builtin(value: Any) -> bool:

@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import importlib
 import sys
-from collections.abc import Callable
-from functools import cache, partial
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache, lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+import msgspec
 import trio
 
 from graft.errors import StorageError
+from graft.plan.python_classes import is_zoned
 from graft.plan.tags import has_tags, view
 from graft.targets.by_value.files import is_by_value
 from graft.targets.by_value.run_copies import copy_for_run
 from graft.targets.importer import import_module
+from graft.targets.losses import Loss
 from graft.values import CodecError, Decoder, Encoder, needs_tags
+from graft.values.hints import Hinter, is_json, is_lossy
 from graft.worker.failures import StepFailure
 from graft.worker.files.artifacts import storage_failure
 from graft.worker.logs.redaction import is_too_short
-from graft.worker.results import StoredValue
+from graft.worker.results import StoredValue, encode_result
 
 if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
@@ -29,12 +33,20 @@ T = TypeVar("T")
 MIN_PATTERN_BYTES: Final = 8  # shorter encodings of a secret occur by chance in binary data
 
 
-async def encode_typed(attempt: RunningAttempt, value: Any, subject: str = "the result") -> Any:
-    """Return a `StoredValue`, or `value` itself if its JSON form is enough. Raises StepFailure."""
+async def encode_typed(
+    attempt: RunningAttempt, value: Any, subject: str = "the result", losses: Iterable[tuple[str, Loss]] = ()
+) -> Any:
+    """Return a `StoredValue`, or `value` itself if it is JSON. Raises StepFailure.
+
+    `losses` are the parts that need a type hint, with their receivers.
+    """
     assignment = attempt.assignment
     pickle = getattr(assignment.node.action, "pickle", False)
-    if value is None or value is False or not (pickle or needs_tags(value)):
+    if value is None or value is False or (not pickle and is_json(value)):
         return value
+    if not (pickle or needs_tags(value)):
+        form = msgspec.json.decode(encode_result(value, None, sys.maxsize))
+        return StoredValue(_with_hints(attempt, form, value, subject, losses))
     if not assignment.may_tag:
         hint = "upgrade every member, so that the cluster supports typed values"
         raise StepFailure("output_schema", f"{subject} is not JSON serializable", hint)
@@ -48,7 +60,45 @@ async def encode_typed(attempt: RunningAttempt, value: Any, subject: str = "the 
         raise storage_failure(assignment.node, error) from None
     if assignment.is_check and ((verdict := view(stored, bool)) is False or verdict is None):  # as from `mask.any()`
         return verdict
-    return StoredValue(stored, encoder.is_exact)
+    if encoder.is_exact:
+        return StoredValue(stored, is_exact=True)
+    return StoredValue(_with_hints(attempt, stored, value, subject, losses))
+
+
+def _with_hints(
+    attempt: RunningAttempt, form: Any, value: Any, subject: str, losses: Iterable[tuple[str, Loss]]
+) -> Any:
+    """Add type hints to the JSON form of `value`, and report what a receiver loses all the same."""
+    if not attempt.assignment.may_hint:
+        return form
+    losses = list(losses)
+    hinter = Hinter({type(loss.value) for _, loss in losses if not (loss.is_untyped or is_lossy(loss.value))})
+    stored = hinter.add(form, value)
+    for receiver, loss in losses:
+        failure = hinter.failures.get(id(loss.value))
+        if not receiver or not (loss.is_untyped or failure):
+            continue
+        if failure is None or loss.is_untyped:
+            problem = f"{loss.describe()}, but {receiver} receives its JSON form"
+            advice = "declare its type in the annotation of that parameter"
+        else:
+            problem = f"{failure.message}, so {receiver} receives its JSON form"
+            advice = "convert it before returning it"
+            if is_zoned(loss.value):
+                raise StepFailure("output_schema", f"{subject}{loss.path} {failure.message}")
+        warn_once(attempt, f"{subject}{loss.path} {problem}; {advice}")
+    return stored
+
+
+def warn_once(attempt: RunningAttempt, text: str) -> None:
+    """Write a warning to the step's log, unless this process has written one for the same node of the run."""
+    if next(_first_warning(attempt.assignment.run_id, attempt.assignment.node.name), False):
+        attempt.log.note(f"warning: {text}")
+
+
+@lru_cache(maxsize=1024)
+def _first_warning(run_id: str, node: str) -> Iterator[bool]:
+    return iter([True])
 
 
 def _secret_patterns(attempt: RunningAttempt) -> list[bytes]:
