@@ -7,7 +7,8 @@ a job that is submitted or started twice still runs once.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Literal, Protocol
 
@@ -20,6 +21,16 @@ class Unavailable(Exception):
 
 class JobRejected(Exception):
     """The engine refused a job for good, and did not create it."""
+
+
+@contextmanager
+def parsing(subject: str) -> Iterator[None]:
+    """Raise Unavailable if the block meets data of an unexpected shape. Such a response proves nothing about a job."""
+    try:
+        yield
+    except (LookupError, TypeError, ValueError, AttributeError) as error:
+        detail = f"{error} is missing" if isinstance(error, KeyError) else str(error)
+        raise Unavailable(f"cannot parse {subject}: {detail[:300]}") from error
 
 
 @frozen
@@ -54,6 +65,7 @@ class JobStatus:
         job_id: The engine's name for the job.
         reason: The explanation of why it is pending or how it finished.
         error_type: The cause of a failure, or of a pending job's inability to start, such as `executor.image_pull`.
+            An unknown job has `executor.preempted` if the engine has given up on its machine.
         exit_code: The command's exit status if it is known; negative for a signal.
     """
 

@@ -8,10 +8,11 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
 import trio
+from attrs import evolve
 
 from graft.executors.context import ExecutorContext
 from graft.executors.dask import local_cluster
-from graft.executors.dask.messages import WORKER_PYTHON, JobSpec, dask_resources, task_key
+from graft.executors.dask.messages import WORKER_PYTHON, JobSpec, dask_resources, task_key, validate_result
 from graft.executors.dask.settings import Settings, check, tls_files
 from graft.executors.dask.store import SchedulerStore
 from graft.executors.interface import Job, JobStatus, JobStore
@@ -51,20 +52,15 @@ class DaskExecutor:
         batch_seconds = max(min(wait_seconds, self.poll_seconds), min(len(keys) * SECONDS_PER_KEY, MAX_BATCH_SECONDS))
         await trio.sleep(batch_seconds)
         seen, wait_seconds = self._seen_changes.get(owner, -1), min(wait_seconds - batch_seconds, MAX_WAIT_SECONDS)
-        self._seen_changes[owner], groups = await self._connection.request(
-            "watch", owner, list(keys), seen, wait_seconds
-        )
-        return {
-            key: JobStatus(status["state"], task_key(key), status["reason"], status["error_type"], status["exit_code"])
-            for status, group in groups
-            for key in group
-        }
+        response = await self._connection.request("watch", owner, list(keys), seen, wait_seconds)
+        self._seen_changes[owner], groups = validate_result(response, tuple[int, list[tuple[JobStatus, list[str]]]])
+        return {key: evolve(status, job_id=task_key(key)) for status, group in groups for key in group}
 
     async def cancel(self, owner: str, keys: Collection[str]) -> None:
         await self._connection.request("cancel", owner, list(keys))
 
     async def reattach(self, owner: str) -> Collection[str]:
-        return list(await self._connection.request("reattach", owner))
+        return validate_result(await self._connection.request("reattach", owner), list[str])
 
     async def clean_up(self, owner: str, keys: Collection[str]) -> None:
         await self._connection.request("clean_up", owner, list(keys))

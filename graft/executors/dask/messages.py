@@ -7,12 +7,14 @@ so Graft's Python version need not match the cluster's. The epoch identifies one
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from attrs import field, frozen
-from msgspec import msgpack
+from msgspec import convert, msgpack
 
-from graft.executors.interface import JobRejected, Unavailable
+from graft.executors.interface import JobRejected, Unavailable, parsing
+
+T = TypeVar("T")
 
 PROTOCOL: Final = "graft-1"  # the name of the plugin and its handlers; change it along with the messages
 WORKER_PYTHON: Final = "dask-worker-python"  # in a command, the interpreter of whichever worker runs it
@@ -58,6 +60,12 @@ def envelope(message: object) -> Any:
 async def send_request(scheduler: Any, epoch: str, method: str, *arguments: object) -> Any:
     """Call the plugin through a Dask RPC object, under asyncio. Raises OSError, Unavailable or JobRejected."""
     return decode_response(await getattr(scheduler, PROTOCOL)(request=envelope((epoch, method, arguments))))
+
+
+def validate_result(value: object, expected: type[T]) -> T:
+    """Convert the value of a response to the expected type. Raises Unavailable."""
+    with parsing("the response of the Dask scheduler"):
+        return convert(value, expected)
 
 
 def decode_response(response: bytes | None) -> Any:

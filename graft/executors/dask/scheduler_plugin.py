@@ -199,7 +199,7 @@ class JobsPlugin(SchedulerPlugin):
                 status = JobStatus("finished", "", f"the Dask worker {worker} was lost", PREEMPTED)
                 asyncio.get_running_loop().call_later(KILL_SECONDS, self._update, job, status)
             else:
-                self._update(job, JobStatus("unknown", reason=f"the Dask worker {worker} stopped responding"))
+                self._update(job, JobStatus("unknown", "", f"the Dask worker {worker} stopped responding", PREEMPTED))
 
     async def before_close(self) -> None:
         await self.client.close()

@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 
 from msgspec import msgpack
 
-from graft.executors.dask.messages import decode_response
+from graft.executors.dask.messages import decode_response, validate_result
 from graft.executors.interface import JobRejected, Unavailable
 from graft.executors.layout import outcomes_directory, request_name
 
@@ -86,7 +86,7 @@ class SchedulerStore:
         target.write_bytes(content)
 
     def names(self, prefix: str) -> list[str]:
-        return list(self._request("names", prefix))
+        return validate_result(self._request("names", prefix), list[str])
 
     def remove(self, names: Collection[str]) -> None:
         if names:

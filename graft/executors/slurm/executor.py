@@ -5,6 +5,7 @@ A job's name is its key. Its directory exists from before submission until clean
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import re
@@ -19,9 +20,9 @@ from attrs import evolve
 
 from graft.errors import InvalidConfig
 from graft.executors.context import ExecutorContext
-from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
+from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable, parsing
 from graft.executors.slurm import submission
-from graft.executors.slurm.settings import Settings
+from graft.executors.slurm.settings import ONE_CLUSTER, Settings
 from graft.executors.slurm.states import FORMAT, parse_queue
 from graft.plan.error_types import JOB_FAILED
 
@@ -37,6 +38,9 @@ _TRANSIENT: Final = re.compile(
     r"|Submit\w*Limit",
     re.IGNORECASE,
 )
+_JOB_ID: Final = re.compile(r"^(Submitted batch job )?\d+\b", re.MULTILINE)  # a site's wrapper may drop `--parsable`
+
+log = logging.getLogger("graft.executors")
 
 
 class _Refused(Unavailable):
@@ -60,6 +64,7 @@ class SlurmExecutor:
         self._root = (context.base / os.path.expanduser(settings.directory)).absolute()
         self.default_store = str(self._root / "store")
         self._variables = {name: context.environ[name] for name in VARIABLES if name in context.environ}
+        self._cluster_options = _cluster_options(settings, context)
         self._submissions = trio.Semaphore(MAX_SUBMISSIONS)
         self._polled_at = -math.inf
 
@@ -68,52 +73,56 @@ class SlurmExecutor:
         async with self._submissions:
             is_new = await self._on_disk(_create, directory)
             if not is_new and (
-                job.key in await self._queue() or await self._on_disk(submission.has_started, directory)
+                job.key in await self._queue(job.owner) or await self._on_disk(submission.has_started, directory)
             ):
                 return
             await self._on_disk(submission.write_secrets, job, directory)
             script = submission.batch_script(job, self._settings, directory)
             try:
-                await self._run("sbatch", *submission.sbatch_options(job, self._settings), stdin=script)
+                output = await self._run("sbatch", *submission.sbatch_options(job, self._settings), stdin=script)
+                if not _JOB_ID.search(output):
+                    raise Unavailable(f"cannot parse the output of sbatch: {output[:300]!r} has no job id")
                 return
             except _Refused as error:
                 reason = str(error)
-            if _UNCONFIGURED in reason or job.key not in await self._queue():
+            if _UNCONFIGURED in reason or job.key not in await self._queue(job.owner):
                 await self.clean_up(job.owner, [job.key])
                 raise JobRejected(reason)
 
     async def watch(self, owner: str, keys: Collection[str], wait_seconds: float) -> Mapping[str, JobStatus]:
         await trio.sleep_until(max(trio.current_time() + wait_seconds, self._polled_at + self._settings.poll_interval))
         self._polled_at = trio.current_time()
-        queue = await self._queue()
+        queue = await self._queue(owner)
         listed = {key: queue[key][0] if key in queue else None for key in keys}
         return await self._on_disk(
             lambda: {key: status for key in listed if (status := _complete(listed[key], self._root / owner / key))}
         )
 
     async def cancel(self, owner: str, keys: Collection[str]) -> None:
-        queue = await self._queue()
+        queue = await self._queue(owner)
         if ids := [job.job_id for key in keys for job in queue.get(key, ()) if job.state != "finished"]:
             await self._run("scancel", "--quiet", *ids)
 
     async def reattach(self, owner: str) -> Collection[str]:
-        queue = await self._queue()
+        queue = await self._queue(owner)
         active = {key for key, jobs in queue.items() if key.startswith(f"{owner}-") and jobs[0].state != "finished"}
         return active | await self._on_disk(lambda: {path.name for path in (self._root / owner).glob("*")})
 
     async def clean_up(self, owner: str, keys: Collection[str]) -> None:
         await self._on_disk(_remove, [self._root / owner / key for key in keys])
 
-    async def _queue(self) -> dict[str, list[JobStatus]]:
+    async def _queue(self, owner: str) -> dict[str, list[JobStatus]]:
         """Return this user's jobs in every state and partition, including hidden ones."""
         options = ("--noheader", "--all", "--states=all", f"--user={os.getuid()}", f"--Format={FORMAT}")
-        return parse_queue(await self._run("squeue", *options))
+        output = await self._run("squeue", *options)
+        with parsing("the output of squeue"):
+            return parse_queue(output, owner)
 
-    async def _run(self, *command: str, stdin: bytes = b"") -> str:
+    async def _run(self, program: str, *arguments: str, stdin: bytes = b"") -> str:
         try:
             with trio.fail_after(self._settings.command_timeout):
                 result = await trio.run_process(
-                    command,
+                    (program, *self._cluster_options, *arguments),
                     stdin=stdin,
                     capture_stdout=True,
                     capture_stderr=True,
@@ -122,11 +131,11 @@ class SlurmExecutor:
                     start_new_session=True,  # Ctrl-C must not reach it
                 )
         except trio.TooSlowError:
-            raise Unavailable(f"{command[0]} did not respond within {self._settings.command_timeout:g} s") from None
+            raise Unavailable(f"{program} did not respond within {self._settings.command_timeout:g} s") from None
         except OSError as error:
-            raise Unavailable(f"cannot run {command[0]}: {error.strerror}") from None
+            raise Unavailable(f"cannot run {program}: {error.strerror}") from None
         if result.returncode:
-            message = "; ".join(result.stderr.decode(errors="replace").splitlines()) or f"{command[0]} failed"
+            message = "; ".join(result.stderr.decode(errors="replace").splitlines()) or f"{program} failed"
             is_transient = result.returncode < 0 or (_TRANSIENT.search(message) and _UNCONFIGURED not in message)
             raise (Unavailable if is_transient else _Refused)(message)
         return result.stdout.decode(errors="replace")
@@ -136,6 +145,15 @@ class SlurmExecutor:
             return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
         except OSError as error:
             raise Unavailable(f"cannot use {self._root}: {error.strerror}") from None
+
+
+def _cluster_options(settings: Settings, context: ExecutorContext) -> list[str]:
+    cluster = settings.cluster or context.environ.get("SLURM_CLUSTERS", "")
+    if ONE_CLUSTER(cluster):
+        message = "the executor `%s` uses the local cluster, because SLURM_CLUSTERS=%s names several; set `cluster`"
+        log.warning(message, context.name, cluster)
+        return []
+    return [f"--clusters={cluster}"] if cluster else []
 
 
 def _create(directory: Path) -> bool:
@@ -158,7 +176,8 @@ def _complete(status: JobStatus | None, directory: Path) -> JobStatus | None:
     if status is None or status.state == "unknown":
         if (exit_code := submission.recorded_exit(directory)) is None:
             return status
-        status = JobStatus("finished", "", f"exit status {exit_code}", JOB_FAILED if exit_code else "", exit_code)
+        cause = status or JobStatus("unknown", reason=f"exit status {exit_code}", error_type=JOB_FAILED)
+        status = evolve(cause, state="finished", error_type=cause.error_type if exit_code else "", exit_code=exit_code)
     if status.state != "finished":
         return status
     if not directory.exists():  # it was cleaned up

@@ -121,7 +121,7 @@ async def test_states_without_an_exit_code(slurm, connect):
     for state, expected in {
         "OUT_OF_MEMORY": ("finished", "executor.out_of_memory", None),
         "TIMEOUT": ("finished", "executor.time_limit", None),
-        "NODE_FAIL": ("unknown", "", None),
+        "NODE_FAIL": ("unknown", "executor.preempted", None),
         "COMPLETING": ("running", "", None),
     }.items():
         with slurm.fault("squeue", f'real "$@" | sed s/RUNNING/{state}/; exit'):
