@@ -12,11 +12,12 @@ import msgspec
 import trio
 
 from graft.discovery.kubernetes_api import CONNECT_TIMEOUT_SECONDS, CONNECTION_ERRORS, error_message
-from graft.executors.interface import Unavailable
+from graft.executors.interface import Unavailable, parsing
 from graft.executors.kubernetes.credentials import Credentials, create_client_context, load_credentials
 from graft.executors.kubernetes.kubeconfig import Connection
 
 TIMEOUT = httpx2.Timeout(60.0, connect=CONNECT_TIMEOUT_SECONDS)
+RESPONSE = "the response of the Kubernetes API server"
 
 
 class ApiError(Unavailable):
@@ -55,6 +56,12 @@ class ApiClient:
         if not isinstance(result, dict) or "metadata" not in result:
             raise Unavailable(f"{self._connection.cluster.server} sent a response that is not a Kubernetes object")
         return result
+
+    async def list_items(self, resource: str, **params: str) -> tuple[list[dict[str, Any]], str]:
+        """Return the objects of a resource, and the version of that list. Raises ApiError or Unavailable."""
+        listed = await self.request("GET", resource, **params)
+        with parsing(RESPONSE):
+            return msgspec.convert(listed["items"], list[dict[str, Any]]), listed["metadata"]["resourceVersion"]
 
     async def wait_for_event(self, path: str, **params: str) -> None:
         """Watch a resource until the server sends anything, even an ERROR event, or ends the watch."""

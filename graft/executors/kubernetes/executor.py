@@ -21,13 +21,19 @@ from attrs import evolve
 
 from graft.errors import InvalidConfig
 from graft.executors.context import ExecutorContext
-from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
+from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable, parsing
 from graft.executors.kubernetes import manifests
-from graft.executors.kubernetes.client import ApiClient, ApiError
+from graft.executors.kubernetes.client import RESPONSE, ApiClient, ApiError
 from graft.executors.kubernetes.kubeconfig import Connection, find_connection
 from graft.executors.kubernetes.manifests import KEY_LABEL, OWNER_LABEL, Object
 from graft.executors.kubernetes.settings import Settings
-from graft.executors.kubernetes.status import is_over_quota, status_from_job, status_from_pods
+from graft.executors.kubernetes.status import (
+    is_over_quota,
+    is_starting,
+    latest_warnings,
+    status_from_job,
+    status_from_pods,
+)
 from graft.plan.error_types import JOB_FAILED
 
 REFUSAL_CODES = frozenset({400, 403, 404, 413, 422})
@@ -77,8 +83,9 @@ class KubernetesExecutor:
     async def submit(self, job: Job) -> None:
         self._observed.discard(job.key)
         created = await self._create_or_adopt(job)
-        if not manifests.is_on_hold(created):
-            return
+        with parsing(RESPONSE):
+            if not manifests.is_on_hold(created):
+                return
         try:
             await self._create_secret(job, created)
             await self._client.request("PATCH", f"jobs/{job.key}", manifests.RELEASE_PATCH)
@@ -92,14 +99,23 @@ class KubernetesExecutor:
         with trio.move_on_after(wait_seconds):
             await self._wait_for_change(owner)
         jobs, pods = await self._list(owner)
-        needs_events = any(key in jobs and key not in pods for key in keys)
-        create_failures = await self._create_failures() if needs_events else {}
+        with parsing(RESPONSE):
+            events: list[Object] = []
+            if any(key in jobs and key not in pods for key in keys):
+                events += await self._events("involvedObject.kind=Job,reason=FailedCreate")
+            if starting := {pod["metadata"]["uid"] for key in keys for pod in pods.get(key, ()) if is_starting(pod)}:
+                events += await self._pod_events(starting)
+            return self._statuses(keys, jobs, pods, latest_warnings(events))
+
+    def _statuses(
+        self, keys: Collection[str], jobs: dict[str, Object], pods: dict[str, list[Object]], warnings: dict[str, Object]
+    ) -> dict[str, JobStatus]:
         statuses, now = {}, datetime.now(UTC)
         for key in keys:
             if key in pods:
-                status = status_from_pods(pods[key], now)
+                status = status_from_pods(pods[key], jobs.get(key), warnings, now)
             elif key in jobs and not manifests.is_on_hold(jobs[key]):
-                status = status_from_job(jobs[key], create_failures.get(jobs[key]["metadata"]["uid"], ""))
+                status = status_from_job(jobs[key], warnings.get(jobs[key]["metadata"]["uid"], {}).get("message", ""))
             elif key in self._observed and key not in jobs:
                 status = JobStatus("finished", reason="the Job and its Pod were deleted", error_type=JOB_FAILED)
             else:
@@ -119,7 +135,8 @@ class KubernetesExecutor:
                 missing.append(key)
         for selector in _selectors(owner, missing):  # deleting a Job can orphan its Pod
             deleted = await self._client.request("DELETE", "pods", labelSelector=selector)
-            self._observed.update(_key(pod) for pod in deleted.get("items") or ())
+            with parsing(RESPONSE):
+                self._observed.update(_key(pod) for pod in deleted.get("items") or ())
 
     async def reattach(self, owner: str) -> Collection[str]:
         jobs, pods = await self._list(owner)
@@ -148,12 +165,12 @@ class KubernetesExecutor:
     async def _find_job(self, job: Job) -> Object | None:
         [selector] = _selectors(job.owner, [job.key])
         try:
-            listed = await self._client.request("GET", "jobs", labelSelector=selector)
+            jobs, _ = await self._client.list_items("jobs", labelSelector=selector)
         except ApiError as error:
             if _is_refusal(error):
                 return None
             raise
-        return next(iter(listed["items"]), None)
+        return next(iter(jobs), None)
 
     async def _create_secret(self, job: Job, created: Object) -> None:
         try:
@@ -172,21 +189,24 @@ class KubernetesExecutor:
 
     async def _list(self, owner: str) -> tuple[dict[str, Object], dict[str, list[Object]]]:
         """Return Jobs and Pods by key. Jobs come first, so that a finished Job cannot have an unlisted Pod."""
-        jobs = await self._client.request("GET", "jobs", labelSelector=_owned_by(owner))
-        pods = defaultdict(list)
-        for pod in (await self._client.request("GET", "pods", labelSelector=_owned_by(owner)))["items"]:
-            pods[_key(pod)].append(pod)
-        self._versions[owner] = jobs["metadata"]["resourceVersion"]
-        return {_key(job): job for job in jobs["items"]}, pods
+        jobs, version = await self._client.list_items("jobs", labelSelector=_owned_by(owner))
+        pods, _ = await self._client.list_items("pods", labelSelector=_owned_by(owner))
+        self._versions[owner], pods_by_key = version, defaultdict(list)
+        with parsing(RESPONSE):
+            for pod in pods:
+                pods_by_key[_key(pod)].append(pod)
+            return {_key(job): job for job in jobs}, pods_by_key
 
-    async def _create_failures(self) -> dict[str, str]:
-        """Return the latest reason why each Job, by UID, could not create its Pod. Only events report this."""
-        events = []
+    async def _pod_events(self, uids: Collection[str]) -> list[Object]:
+        """Return the events of Pods if one of these has a warning. Normal events are too many to list every time."""
+        warnings = latest_warnings(await self._events("involvedObject.kind=Pod,type=Warning"))
+        return [] if warnings.keys().isdisjoint(uids) else await self._events("involvedObject.kind=Pod")
+
+    async def _events(self, selector: str) -> list[Object]:
+        """List events, which alone explain why a Pod is not created or does not start. Statuses do without them."""
         with suppress(ApiError):
-            selector = "involvedObject.kind=Job,reason=FailedCreate"
-            events = (await self._client.request("GET", "events", fieldSelector=selector))["items"]
-        events.sort(key=lambda event: event.get("lastTimestamp") or "")
-        return {event["involvedObject"].get("uid"): event.get("message", "") for event in events}
+            return (await self._client.list_items("events", fieldSelector=selector))[0]
+        return []
 
 
 def _is_refusal(error: ApiError) -> bool:

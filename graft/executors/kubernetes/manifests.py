@@ -29,6 +29,8 @@ CONTAINER = "step"
 OWNER_LABEL, KEY_LABEL = "graft/owner", "graft/job"
 STEP_ANNOTATION, SECRET_ANNOTATION = "graft/step", "graft/secret"
 DEFAULT_DEVICES = {"gpu": "nvidia.com/gpu"}
+NO_EVICTION = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "false", "karpenter.sh/do-not-disrupt": "true"}
+"""The annotations that keep node autoscalers from evicting a Pod in order to consolidate nodes."""
 FINISHED_TTL_SECONDS = 7 * 24 * 3600  # in case Graft never returns to clean up
 RELEASE_PATCH = {"spec": {"parallelism": 1}}
 CANCEL_PATCH = {"spec": {"activeDeadlineSeconds": 0}}
@@ -96,7 +98,7 @@ def job_manifest(job: Job, settings: Settings, template: Object, grace_seconds: 
         spec.setdefault("automountServiceAccountToken", False)
     pod_metadata = {
         "labels": metadata.get("labels", {}) | labels,
-        "annotations": metadata.get("annotations", {}) | annotations,
+        "annotations": NO_EVICTION | metadata.get("annotations", {}) | annotations,
     }
     return {
         "apiVersion": "batch/v1",

@@ -6,8 +6,10 @@ what happened to a Pod that no longer exists.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
+
+from attrs import evolve
 
 from graft.executors.interface import JobStatus
 from graft.executors.kubernetes.manifests import CONTAINER, Object, is_cancelled
@@ -27,6 +29,11 @@ IMAGE_ERRORS = frozenset(
 )  # fmt: skip
 BUSY_PHRASES = ("No preemption victims", "Insufficient", "Too many pods", "not eligible")
 STARTING_REASONS = frozenset({"", "ContainerCreating", "PodInitializing"})
+UNINFORMATIVE_EVENTS = frozenset(
+    {"Scheduled", "FailedScheduling", "SuccessfulAttachVolume", "DNSConfigForming", "MissingClusterDNS",
+     "FailedToRetrieveImagePullSecret"}
+)  # fmt: skip
+"""Events that show neither that a scheduled Pod is blocked nor that it no longer is."""
 EVICTION_REASONS = frozenset({"Evicted", "Preempting", "Terminated", "NodeShutdown"})
 ADMISSION_PREFIXES = ("OutOf", "NodeAffinity", "UnexpectedAdmissionError")  # the kubelet refused a scheduled Pod
 
@@ -36,10 +43,40 @@ def is_over_quota(message: str) -> bool:
     return "exceeded quota" in message or "status unknown for quota" in message
 
 
-def status_from_pods(pods: Sequence[Object], now: datetime) -> JobStatus:
+def is_starting(pod: Object) -> bool:
+    """Return whether a Pod has a node, but no container has started yet."""
+    is_scheduled = pod["status"].get("phase") == "Pending" and pod["spec"].get("nodeName")
+    return bool(is_scheduled) and not (_containers(pod, "running") or _containers(pod, "terminated"))
+
+
+def latest_warnings(events: Iterable[Object]) -> dict[str, Object]:
+    """Return the latest event of each object, by UID, if it is a warning. A later normal event shows progress."""
+    ordered = sorted(events, key=lambda event: (event.get("lastTimestamp") or "", event.get("type") == "Normal"))
+    latest = {
+        event["involvedObject"].get("uid"): event
+        for event in ordered
+        if event.get("reason") not in UNINFORMATIVE_EVENTS
+    }
+    return {uid: event for uid, event in latest.items() if event.get("type") == "Warning"}
+
+
+def status_from_pods(
+    pods: Sequence[Object], job: Object | None, warnings: Mapping[str, Object], now: datetime
+) -> JobStatus:
     """Return the status of a job that has Pods. If Kubernetes started several, all must stop for it to finish."""
     precedence = ("running", "unknown", "pending", "finished")
-    statuses = (_pod_status(pod, now) for pod in pods)
+    is_wanted = job is not None and not (is_cancelled(job) or job["metadata"].get("deletionTimestamp"))
+    statuses = []
+    for pod in pods:
+        status = _pod_status(pod, warnings, now)
+        is_deleted = (status.state, status.error_type) == ("finished", JOB_FAILED) and pod["metadata"].get(
+            "deletionTimestamp"
+        )
+        if is_wanted and is_deleted:
+            status = evolve(status, reason="the Pod was deleted", error_type=PREEMPTED)
+        elif is_wanted and status.state == "unknown":
+            status = evolve(status, error_type=PREEMPTED)
+        statuses.append(status)
     return min(statuses, key=lambda status: (precedence.index(status.state), not status.error_type))
 
 
@@ -53,7 +90,9 @@ def status_from_job(job: Object, create_failure: str = "") -> JobStatus:
     if is_cancelled(job) and (failure or suspension):  # a suspended Job fails as soon as it is resumed
         return JobStatus("finished", reason="the Job was cancelled")
     if failure:
-        return JobStatus("finished", reason=f"the Pod was deleted ({_describe(failure)})", error_type=JOB_FAILED)
+        is_lost = failure.get("reason") == "BackoffLimitExceeded" and not job["metadata"].get("deletionTimestamp")
+        reason = f"the Pod was deleted ({_describe(failure)})"
+        return JobStatus("finished", reason=reason, error_type=PREEMPTED if is_lost else JOB_FAILED)
     if suspension:
         return JobStatus("pending", reason="the Job is suspended")
     if any(job["status"].get(count) for count in ("active", "terminating", "failed", "succeeded")):
@@ -64,7 +103,7 @@ def status_from_job(job: Object, create_failure: str = "") -> JobStatus:
     return JobStatus("pending", reason="waiting for the Job controller to create a Pod")
 
 
-def _pod_status(pod: Object, now: datetime) -> JobStatus:
+def _pod_status(pod: Object, warnings: Mapping[str, Object], now: datetime) -> JobStatus:
     phase, deadline = pod["status"].get("phase"), pod["metadata"].get("deletionTimestamp")
     has_sidecars = len(pod["spec"]["containers"]) > 1  # they keep the Pod running until its Job is deleted
     command_exited = CONTAINER in _containers(pod, "terminated")
@@ -74,10 +113,10 @@ def _pod_status(pod: Object, now: datetime) -> JobStatus:
         return JobStatus("unknown", reason="the Pod's node has not confirmed that it stopped")
     if phase == "Running" or CONTAINER in _containers(pod, "running"):
         return JobStatus("running", reason="the Pod is terminating" if deadline else "")
-    return _pending_status(pod)
+    return _pending_status(pod, warnings)
 
 
-def _pending_status(pod: Object) -> JobStatus:
+def _pending_status(pod: Object, warnings: Mapping[str, Object]) -> JobStatus:
     if scheduling := _condition(pod, "PodScheduled", "False"):
         error_type = UNSCHEDULABLE if _fits_no_node(scheduling) else ""
         return JobStatus("pending", reason=_describe(scheduling), error_type=error_type)
@@ -85,6 +124,8 @@ def _pending_status(pod: Object) -> JobStatus:
         if waiting.get("reason", "") not in STARTING_REASONS:
             error_type = IMAGE_PULL if waiting["reason"] in IMAGE_ERRORS else JOB_FAILED
             return JobStatus("pending", reason=_describe(waiting), error_type=error_type)
+    if is_starting(pod) and (warning := warnings.get(pod["metadata"]["uid"])):  # such as a failed mount
+        return JobStatus("pending", reason=_describe(warning), error_type=JOB_FAILED)
     node = pod["spec"].get("nodeName")
     return JobStatus("pending", reason=f"the Pod is starting on {node}" if node else "waiting for the scheduler")
 

@@ -154,7 +154,7 @@ async def test_a_deleted_pod_is_not_replaced_or_assumed_to_have_stopped(executor
     await until(lambda: namespace.items("jobs")[0]["status"].get("terminating"))
     await wait_status(executor, "g-a", "unknown")
     await report(namespace, "g-a", exited(143))
-    assert (await wait_status(executor, "g-a", "finished", "was deleted")).error_type == "executor.failed"
+    assert (await wait_status(executor, "g-a", "finished", "was deleted")).error_type == "executor.preempted"
     await until(lambda: pods_created(namespace) == 1)
 
 
@@ -199,6 +199,16 @@ async def test_kubelet_reports_have_distinct_error_types(executor, namespace):
         await report(namespace, key, reported)
         status = await wait_status(executor, key, "pending" if reported["phase"] == "Pending" else "finished", reason)
         assert status.error_type.removeprefix("executor.") == error_type
+
+
+async def test_a_volume_that_cannot_be_mounted_is_explained(executor, namespace):
+    await executor.submit(job("g-a", options=MANUALLY))
+    await report(namespace, "g-a", pod_status("Pending", waiting={"reason": "ContainerCreating"}))
+    [pod] = namespace.items("pods")
+    subject = {"kind": "Pod", **{key: pod["metadata"][key] for key in ("name", "namespace", "uid")}}
+    event = {"type": "Warning", "reason": "FailedMount", "message": 'secret "typo" not found'}
+    namespace.request("POST", "events", {"metadata": {"name": "mount"}, "involvedObject": subject, **event})
+    assert (await wait_status(executor, "g-a", "pending", '"typo" not found')).error_type == "executor.failed"
 
 
 async def test_queueing_preemption_and_eviction_by_the_real_scheduler(executor, connect, namespace, plane):

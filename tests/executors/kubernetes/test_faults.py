@@ -1,5 +1,7 @@
 """Bad configuration, and API server faults that a real one does not produce on demand."""
 
+import json
+
 import httpx2
 import pytest
 import trio
@@ -15,8 +17,10 @@ from graft.executors.layout import request_name
 from graft.executors.tracking.driver import open_tracker
 from graft.executors.tracking.records import TrackerConfig
 from tests.executors.kubernetes.control_plane import write_kubeconfig
+from tests.executors.kubernetes.kubelet import exited, pod_status
 
 CLUSTER = {"server": "https://api.invalid"}
+VERSION = {"resourceVersion": "1"}
 JOB = Job("g-0", "g", "", ("true",))
 
 
@@ -96,6 +100,86 @@ async def test_an_outage_is_neither_a_failure_nor_a_deletion(executor, server, c
             await method(*arguments)
     server.fault = lambda request: None
     assert await executor.watch("g", [JOB.key], 0) == before
+
+
+def serve(server, **lists):
+    """Make the server respond with these items, by resource."""
+
+    def respond(request):
+        resource = request.url.path.rpartition("/")[2]
+        return resource in lists and httpx2.Response(200, json={"metadata": VERSION, "items": lists[resource]})
+
+    server.fault = respond
+
+
+def pod(status, **metadata):
+    metadata |= {"uid": "p", "labels": {"graft/job": JOB.key}}
+    return {"metadata": metadata, "spec": {"containers": [{}], "nodeName": "n1"}, "status": status}
+
+
+@pytest.mark.parametrize("resource", ["jobs", "pods", "events"])
+@pytest.mark.parametrize("items", [None, {}, "", [{}], [3]])
+async def test_a_malformed_list_is_not_an_empty_one(executor, server, resource, items):
+    await executor.watch("g", [JOB.key], 0)
+    serve(server, **{resource: items})
+    with pytest.raises(Unavailable, match="cannot parse"):
+        await executor.watch("g", [JOB.key], 0)
+
+
+@pytest.mark.parametrize(
+    ("history", "blocker"),
+    [
+        (["Scheduled", "!FailedMount"], "FailedMount"),
+        (["!FailedAttachVolume", "Scheduled"], "FailedAttachVolume"),
+        (["!FailedMount", "!FailedCreatePodSandBox"], "FailedCreatePodSandBox"),
+        (["!FailedMount", "Pulling"], None),
+        (["Pulling", "!FailedToRetrieveImagePullSecret"], None),
+        (["!FailedScheduling"], None),
+    ],
+)
+async def test_a_starting_pod_is_blocked_while_its_latest_event_is_a_warning(executor, server, history, blocker):
+    events = [
+        {
+            "involvedObject": {"uid": "p"},
+            "type": "Warning" if name.startswith("!") else "Normal",
+            "reason": name.lstrip("!"),
+            "message": "details",
+            "lastTimestamp": f"2030-01-01T00:00:0{second}Z",
+        }
+        for second, name in enumerate(history)
+    ]
+    container = {"name": "step", "state": {"waiting": {"reason": "ContainerCreating"}}}
+    serve(server, pods=[pod({"phase": "Pending", "containerStatuses": [container]})], events=events[::-1])
+    status = (await executor.watch("g", [JOB.key], 0))[JOB.key]
+    expected = ("executor.failed", f"{blocker}: details") if blocker else ("", "the Pod is starting on n1")
+    assert (status.state, status.error_type, status.reason) == ("pending", *expected)
+
+
+@pytest.mark.parametrize(
+    ("keys", "status", "expected"),
+    [
+        ([JOB.key], exited(143), ("finished", "executor.preempted")),
+        ([JOB.key], pod_status("Running", running={}), ("unknown", "executor.preempted")),
+        ([JOB.key], exited(137, "OOMKilled"), ("finished", "executor.out_of_memory")),
+        ([], exited(143), ("finished", "executor.failed")),
+        ([], pod_status("Running", running={}), ("unknown", "")),
+    ],
+)
+async def test_a_deleted_pod_was_preempted_unless_its_job_is_deleted_too(executor, server, keys, status, expected):
+    server.keys = keys
+    serve(server, pods=[pod(status, deletionTimestamp="2020-01-01T00:00:00Z")])
+    status = (await executor.watch("g", [JOB.key], 0))[JOB.key]
+    assert (status.state, status.error_type) == expected
+
+
+async def test_pods_are_protected_from_autoscalers_unless_the_template_decides(server, context):
+    (context.base / "pod.yaml").write_text("metadata: {annotations: {karpenter.sh/do-not-disrupt: 'false'}}")
+    for template, karpenter in (("", "true"), ("pod.yaml", "false")):
+        async with open_executor(Settings(image="graft", pod_template=template), context) as executor:
+            await executor.submit(JOB)
+        annotations = json.loads(server.requests[-1].content)["spec"]["template"]["metadata"]["annotations"]
+        assert annotations["cluster-autoscaler.kubernetes.io/safe-to-evict"] == "false"
+        assert annotations["karpenter.sh/do-not-disrupt"] == karpenter
 
 
 @pytest.mark.slow
