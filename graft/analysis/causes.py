@@ -16,6 +16,7 @@ from graft.analysis.failures import error_title
 from graft.analysis.run_tree import RunTree, is_item
 from graft.analysis.time_spent import KEY_WAIT_PREFIX
 from graft.engine.jobs import UNCONFIRMED
+from graft.plan.error_types import PREEMPTED
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import (
     APPROVAL,
@@ -399,6 +400,8 @@ def _queued_again(event: EventView, member: str) -> Iterator[Cause]:
     if event.reason == LOST_MEMBER:
         where = f"its member {member}" if member else "the process that ran it"
         yield Cause("lost", f"an attempt was lost with {where}", at=event.at)
+    elif event.reason.startswith(f"{PREEMPTED}: "):
+        yield Cause("lost", f"an attempt was restarted after {event.reason}", at=event.at)
     elif event.reason.startswith(("retried by ", "resolved by ")):
         yield Cause("person", f"it was {event.reason}", at=event.at)
     elif event.reason.startswith("by "):

@@ -29,6 +29,7 @@ from graft.api.runs import EventView, RunView, StepResult, StepView, active_ms
 from graft.plan import ErrorRecord, Plan, encode
 from graft.plan.actions import TASK_KINDS
 from graft.plan.added_nodes import GROUP
+from graft.plan.error_types import PREEMPTED
 from graft.sim.flow.interfaces import KnownOutcome
 from graft.sim.flow.replay import NO_ANSWER, RecordedAttempt, RunRecording
 from graft.sim.flow.steps import failed
@@ -204,7 +205,7 @@ class _StepReader:
             return Outcome("skipped" if event.what == "skipped" else "cancelled", error=ErrorRecord("skipped", reason))
         if event.reason.startswith(NOT_READY):
             return Outcome("deferred", error=ErrorRecord("deferred", event.reason.removeprefix(NOT_READY)))
-        if event.what == "queued":
+        if event.what == "queued" and not event.reason.startswith(PREEMPTED):
             return Outcome("lost")
         if event.what in FINAL and step is not None and step.error is not None:
             return Outcome("timed_out" if event.what == "timed_out" else "failed", error=step.error)

@@ -19,8 +19,10 @@ from graft.engine.commands import ForgetJobs, JobReport
 from graft.engine.effects import CancelAttempt, StartAttempt
 from graft.engine.graph import JOB, Requirements
 from graft.engine.records import MOCK_EXECUTOR, JobRecord, Step, digest
+from graft.engine.retries import find_catch
 from graft.engine.state import State
 from graft.plan import ErrorRecord
+from graft.plan.error_types import PREEMPTED, matches
 from graft.statuses import INTERRUPTED, UNCERTAIN_PREFIX
 
 DETACHED: Final = "detached"  # an outcome: the member cannot track the job, which may still run
@@ -60,6 +62,23 @@ def step_of(s: State, job: JobRecord) -> Step | None:
     """Return the step whose attempt is `job`, or None if the job is only left to be removed."""
     step = s.steps.get((job.run, job.scope, job.ordinal))
     return step if step is not None and step.job == job.name else None
+
+
+def is_unhandled_preemption(s: State, step: Step, error: ErrorRecord) -> bool:
+    """Return whether a job was preempted, and neither the step's `retry` nor a `catch` on the error's way matches."""
+    if error.type != PREEMPTED or s.meta.rules < 9:
+        return False
+    retry = s.node_of(step).retry
+    if retry is not None and any(matches(pattern, PREEMPTED) for pattern in (*retry.on, *retry.never)):
+        return False
+    current: Step | None = step
+    while current is not None:
+        node, scope = s.node_of(current), s.scope_of(current)
+        if find_catch(node.catch, error) is not None:
+            return False
+        is_contained = node.on_failure == "continue" or s.graph_of(scope).role != "body"
+        current = None if is_contained else s.parent_of(scope)
+    return True
 
 
 # Handover

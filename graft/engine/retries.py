@@ -9,7 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from graft.plan import Catch, ErrorRecord, Retry
-from graft.plan.error_types import UNUSABLE_RESULT, is_definite, matches
+from graft.plan.error_types import EXECUTOR_ERRORS, UNUSABLE_RESULT, is_definite, matches
+from graft.statuses import JOB_NEVER_STARTED
 
 DEFERRAL_BACKOFF = Retry(initial_ms=1000, factor=2.0, max_ms=60_000, jitter=False)
 """The backoff of a step that reports that it cannot start yet."""
@@ -32,6 +33,8 @@ def find_catch(catches: tuple[Catch, ...], error: ErrorRecord) -> Catch | None:
 def may_have_happened(status: str, error: ErrorRecord | None, rules: int) -> bool:
     """Return whether an unsuccessful attempt may still have had its effect."""
     if error is not None and (error.type == SHORTAGE or (error.type == UNUSABLE_RESULT and rules < 8)):
+        return False
+    if rules >= 9 and error is not None and error.type in EXECUTOR_ERRORS and error.title.startswith(JOB_NEVER_STARTED):
         return False
     if status == "failed":
         return error is not None and not is_definite(error.type) and (rules >= 6 or error.type not in GATEWAY_ERRORS)

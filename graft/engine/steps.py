@@ -31,6 +31,7 @@ from graft.engine.scheduler import affinity, fairness, locality, pools, queue_ti
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
+from graft.plan.error_types import PREEMPTED
 from graft.statuses import (
     EARLIER_GENERATION,
     FINAL,
@@ -395,6 +396,8 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
         finish(s, step, "cancelled", STOPPED_OUTSIDE, error=command.error)
     elif command.status in ("lost", "cancelled"):  # only a user may abandon an undo
         repeat(s, step, LOST_MEMBER, command.error)
+    elif command.error is not None and jobs.is_unhandled_preemption(s, step, command.error):
+        repeat(s, step, f"{PREEMPTED}: {command.error.title}"[:200], command.error)
     else:
         _fail_or_back_off(s, step, command)
 
@@ -478,6 +481,8 @@ def _park_reason(s: State, step: Step, error: ErrorRecord | None) -> tuple[Error
         return error, f"{step.lost} times too little for it"
     if error is not None and step.status == "uncertain" and s.meta.rules >= 6:
         return error, f"{step.lost} attempts were cut off before it happened"
+    if error is not None and error.type == PREEMPTED and s.meta.rules >= 9:
+        return error, f"its job was preempted {step.lost} times"
     return LOST, f"it lost its member {step.lost} times"
 
 

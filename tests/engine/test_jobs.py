@@ -23,7 +23,7 @@ from graft.engine.records import MOCK_EXECUTOR, NONE
 from graft.engine_driver.environment import MemberEnvironment, Offer
 from graft.engine_driver.orchestrator import Orchestrator
 from graft.engine_driver.orders import DetachJob
-from graft.plan import DeclaredPool, ErrorRecord, Node
+from graft.plan import Catch, DeclaredPool, ErrorRecord, Node, Retry
 from graft.plan.actions import PythonAction
 from graft.raft_driver import Founding
 from graft.raft_driver.overlay import Overlay
@@ -31,7 +31,7 @@ from graft.sim.engine.harness import load, load_and_apply
 from graft.storage import MemoryStore
 from graft.system import SystemClock, SystemEntropy
 from graft.worker import Outcome
-from tests.support.engines import EngineHarness, flow
+from tests.support.engines import EngineHarness, GroupAction, flow, group
 
 KEY = (1, 0, 0)
 HELPER = Node("helper", PythonAction("shop:helper"))
@@ -137,6 +137,66 @@ def test_check_waits_until_the_job_has_ended():
     assert (jobs.started, jobs.step.status) == ([], "uncertain")
     jobs.end("failed", error=ErrorRecord("executor.preempted", "evicted"))
     assert ([start.key for start in jobs.started], jobs.step.status) == ([(1, 1, 0)], "uncertain")
+
+
+PREEMPTED = ErrorRecord("executor.preempted", "evicted")
+
+
+def test_preempted_job_is_restarted_up_to_max_lost():
+    jobs = started(job(effect="idempotent", retry=Retry(on=("exit.1",), max_lost=2)))
+    keys = {jobs.step.job}
+    for _ in range(2):
+        jobs.end("failed", error=PREEMPTED)
+        assert (jobs.step.status, jobs.step.attempt) == ("running", 1)
+        keys.add(jobs.step.job)
+    jobs.end("failed", error=PREEMPTED)
+    assert (len(keys), jobs.step.error) == (3, PREEMPTED)
+    assert jobs.step.reason == "gave up: its job was preempted 3 times"
+
+
+@pytest.mark.parametrize(
+    ("options", "status"),
+    [
+        ({}, "running"),
+        ({"on_failure": "continue"}, "running"),
+        ({"catch": (Catch(("exit.1",), "helper"),)}, "running"),
+        ({"catch": (Catch(("executor",), "helper"),)}, "failed"),
+        ({"retry": Retry()}, "backing_off"),
+        ({"retry": Retry(on=("exit.1",), never=("executor.preempted",))}, "failed"),
+        ({"effect": "once"}, "uncertain"),
+    ],
+)
+def test_preempted_job_is_not_restarted_if_it_is_once_or_handled(options, status):
+    jobs = started(job(**{"effect": "idempotent"} | options), HELPER)
+    jobs.end("failed", error=PREEMPTED)
+    assert jobs.step.status == status
+
+
+@pytest.mark.parametrize(("on", "is_restarted"), [("executor.preempted", False), ("exit.1", True)])
+def test_enclosing_catch_handles_a_preemption(on, is_restarted):
+    jobs, key = Jobs(), (1, 1, 0)
+    jobs.join("a")
+    outer = Node("outer", GroupAction(1), catch=(Catch((on,), "helper"),))
+    jobs.start(flow(outer, HELPER, blocks=(group("outer", job(effect="idempotent")),)))
+    jobs.end("failed", key, error=PREEMPTED)
+    assert [start.key for start in jobs.started] == [key if is_restarted else (1, 0, 1)]
+
+
+@pytest.mark.parametrize(
+    ("rules", "effect", "error_type", "status"),
+    [
+        (9, "once", "executor.failed", "failed"),
+        (9, "once", "executor.preempted", "running"),
+        (8, "once", "executor.failed", "uncertain"),
+        (8, "idempotent", "executor.preempted", "failed"),
+    ],
+)
+def test_job_that_never_started_had_no_effect(rules, effect, error_type, status):
+    jobs = Jobs()
+    jobs.register("a", executors=("hpc",), rules=rules)
+    jobs.start(flow(job(effect=effect, on_failure="continue"), job("other")))
+    jobs.end("failed", error=ErrorRecord(error_type, "the job never started: cancelled"))
+    assert (jobs.step.status, jobs.step.may_have_effect) == (status, status == "uncertain")
 
 
 def test_undo_waits_for_an_unconfirmed_cancellation():

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 import trio
 
-from graft.executors.interface import Job, Unavailable
+from graft.executors.interface import Job, JobStatus, Unavailable
 from graft.executors.layout import outcome_name, request_name
 from graft.executors.tracking.driver import open_tracker
 from graft.executors.tracking.records import TrackerConfig
@@ -153,6 +153,28 @@ async def test_an_unconfirmed_job_is_uncertain_and_is_not_resubmitted(autojump_c
         assert (verdict.kind, verdict.started, rig.engine.requests["submit"]) == ("uncertain", True, 1)
         assert f"{subject} was not confirmed" in verdict.reason
         assert trio.current_time() > 100
+
+
+@pytest.mark.parametrize(
+    ("later", "error_type"),
+    [({}, "executor.preempted"), ({KEY: JobStatus("finished", exit_code=0)}, "")],
+    ids=["forgotten", "finished"],
+)
+async def test_an_unconfirmed_job_names_the_loss_of_its_machine(autojump_clock, rig, later, error_type):
+    async def watch(*_):
+        await pause(1)
+        return (
+            {KEY: JobStatus("unknown", "1", "node failure", "executor.preempted")}
+            if trio.current_time() < 50
+            else later
+        )
+
+    async with rig.open():
+        await rig.start()
+        rig.engine.watch = watch
+        verdict = await rig.run()
+    assert (verdict.kind, verdict.error_type) == ("uncertain", error_type)
+    assert ("node failure" in verdict.reason) == bool(error_type)
 
 
 async def test_a_claim_in_a_store_that_lost_its_data_proves_nothing(autojump_clock, rig):

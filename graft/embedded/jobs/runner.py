@@ -36,9 +36,9 @@ from graft.executors.tracking.records import ENGINE_OUTAGE, STORE_OUTAGE, Verdic
 from graft.formatting import duration
 from graft.ids import StepKey
 from graft.keys.variables import without_master_key
-from graft.plan import ErrorRecord
-from graft.plan.error_types import JOB_FAILED, JOB_REJECTED
-from graft.statuses import JOB_PREFIX, OUTAGE_PREFIX
+from graft.plan import ErrorRecord, Node
+from graft.plan.error_types import JOB_FAILED, JOB_REJECTED, PREEMPTED, is_definite
+from graft.statuses import JOB_NEVER_STARTED, JOB_PREFIX, OUTAGE_PREFIX
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.assignment import JobHandle
 from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, AttemptLost, shorten
@@ -276,6 +276,8 @@ class ExternalRunner:
             if verdict is None and not task.attempt.may_run:  # never submitted, so there is nothing to confirm
                 return _never_started(task)
             verdict = verdict or await self._cancel_job(key, session)
+            if verdict.error_type == PREEMPTED and (not verdict.started or _may_overlap(assignment.node)):
+                verdict = evolve(verdict, kind="failed")  # even if its machine has not confirmed the end
             # A job that provably never ran is reported as uncertain first, so that the outage is noticed.
             may_replace = task.is_cancelled or (is_adopted and assignment.node.effect != "once")
             if verdict.kind == "uncertain" and (verdict.started or not may_replace):
@@ -362,6 +364,11 @@ class ExternalRunner:
                 self._host.submitter.submit(ReportJobs(reports[start : start + MAX_REPORTS], **self._host.stamp()))
 
 
+def _may_overlap(node: Node) -> bool:
+    """Return whether a step can continue while an earlier attempt may still be running on an unreachable machine."""
+    return node.effect != "once" and node.undo is None and node.concurrency is None and not node.uses
+
+
 def _outcome_of(task: _Task, verdict: Verdict, *, is_adopted: bool) -> Outcome:
     """Describe a job that ended without an outcome. A `shortage` tells the engine that the step had no effect."""
     if verdict.kind == "failed":
@@ -371,7 +378,9 @@ def _outcome_of(task: _Task, verdict: Verdict, *, is_adopted: bool) -> Outcome:
             else ""
         )
         detail = f"{JOB_PREFIX}{verdict.job_id or task.handle.key} on {task.handle.executor}\n{hint}".strip()
-        return Outcome("failed", error=task.error(verdict.error_type, verdict.reason, detail))
+        is_implied = verdict.started or is_definite(verdict.error_type)
+        title = verdict.reason if is_implied else f"{JOB_NEVER_STARTED}: {verdict.reason}"
+        return Outcome("failed", error=task.error(verdict.error_type, title, detail))
     if not task.is_cancelled:
         return Outcome("lost", error=task.error(SHORTAGE, verdict.reason))
     may_have_run = verdict.started or is_adopted  # a copy of this store may have run and removed it
@@ -379,7 +388,7 @@ def _outcome_of(task: _Task, verdict: Verdict, *, is_adopted: bool) -> Outcome:
 
 
 def _never_started(task: _Task) -> Outcome:
-    return Outcome("cancelled", error=task.error(SHORTAGE, "the job never started"))
+    return Outcome("cancelled", error=task.error(SHORTAGE, JOB_NEVER_STARTED))
 
 
 def _rejection(task: _Task, error: BaseException) -> Outcome:

@@ -11,7 +11,7 @@ from graft.executors.interface import Job, JobStatus
 from graft.executors.layout import DUPLICATE_EXIT_CODE
 from graft.executors.tracking.records import STORE_OUTAGE, Inspect, TrackerConfig, Verdict
 from graft.formatting import duration
-from graft.plan.error_types import JOB_FAILED
+from graft.plan.error_types import JOB_FAILED, PREEMPTED
 
 _NEW: Final = JobStatus("pending")
 NEVER: Final = math.inf
@@ -45,6 +45,7 @@ class TrackedJob:
     next_inspection: float = -NEVER  # NEVER while one is in flight
     next_stop: float = NEVER
     store_error: str = ""
+    machine_loss: str = ""  # why the engine gave up on its machine; this outlasts the engine's record of the job
 
     @property
     def is_wanted(self) -> bool:
@@ -59,6 +60,10 @@ class TrackedJob:
         """Record a status."""
         if status.state == "finished" and status.exit_code == DUPLICATE_EXIT_CODE:
             self.has_duplicate = True
+        if status.state != "unknown":
+            self.machine_loss = ""
+        elif status.error_type == PREEMPTED:
+            self.machine_loss = status.reason or "its machine was lost"
         is_alive = status.state in ("pending", "running")
         is_blocked = status.state == "pending" and status.error_type
         self.unconfirmed_since = NEVER if is_alive and not self.has_outcome else min(self.unconfirmed_since, now)
@@ -88,14 +93,16 @@ class TrackedJob:
         if self.store_error:
             detail = STORE_OUTAGE + self.store_error
         elif self.status.state != "finished":
-            detail = self.status.reason or f"its state is {self.status.state}"
+            detail = self.machine_loss or self.status.reason or f"its state is {self.status.state}"
         elif self.has_duplicate:
             detail = "it was started twice, and the first process did not report back"
         else:
             detail = "it finished, but its outcome is not in the job store"
         subject = "outcome" if self.cancelled_at == NEVER else "cancellation"
         limit = duration(config.confirm_seconds * 1000)
-        return Verdict("uncertain", reason=f"the job's {subject} was not confirmed within {limit}: {detail}")
+        is_lost = self.machine_loss and self.is_wanted and not (self.store_error or self.has_outcome)
+        reason = f"the job's {subject} was not confirmed within {limit}: {detail}"
+        return Verdict("uncertain", error_type=PREEMPTED if is_lost else "", reason=reason)
 
     def _ending(self, config: TrackerConfig, now: float) -> Verdict | None:
         """Return the verdict that applies if the job neither runs nor has an outcome."""

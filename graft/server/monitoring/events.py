@@ -7,6 +7,7 @@ from typing import Final
 
 from graft.engine.effects import HistoryEvent
 from graft.engine.records import NONE
+from graft.plan.error_types import PREEMPTED
 from graft.statuses import BAD, FINAL, GAVE_UP, LOST_MEMBER, NOT_READY, STATUSES, UNCERTAIN_PREFIX
 
 ENDS_ATTEMPT: Final = frozenset(STATUSES) - {"running", "cancelling"}
@@ -31,7 +32,7 @@ def ends_run(event: HistoryEvent) -> bool:
 def error_type(event: HistoryEvent) -> str:
     """Return the error type of the attempt or step that `event` ends, or "" if it did not fail."""
     if event.kind == "queued":
-        return LOST_MEMBER if event.reason == LOST_MEMBER else ""
+        return kind if (kind := event.reason.partition(": ")[0]) in (LOST_MEMBER, PREEMPTED) else ""
     is_failure = event.kind in BAD or event.kind in ("backing_off", "uncertain", "waiting")
     if not is_failure or event.reason.startswith(NOT_READY):
         return ""
