@@ -21,6 +21,7 @@ from graft.maintenance.backup import Backups
 from graft.maintenance.key_rotation import MemberKeys
 from graft.service.failover import resume_firings
 from graft.service.status import cluster_status
+from graft.statuses import HOSTS_FAIL
 
 JOIN_SECONDS: Final = 30.0
 
@@ -53,7 +54,10 @@ class ClusterOperators:
         host = self._member.host
         has_quorum = host.driver.leader is not None
         status = await cluster_status(host, self._member.space, cluster=self._cluster, has_quorum=has_quorum)
-        return evolve(status, warnings=status.warnings + tuple(region_warnings(host)) + self._warnings())
+        failures = {id: member.host_failure for id, member in host.engine.state.members.items() if member.live}
+        failures[host.member] = host.orchestrator.host_failure
+        unusable = [f"{HOSTS_FAIL}{id}: {cause}; it takes no steps" for id, cause in sorted(failures.items()) if cause]
+        return evolve(status, warnings=(*status.warnings, *unusable, *region_warnings(host), *self._warnings()))
 
     async def regions(self) -> RegionReport:
         return RegionReport() if self._survey is None else await self._survey.report()

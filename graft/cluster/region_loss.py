@@ -104,7 +104,8 @@ class Topology:
 
 
 def _accepts_steps(member: Member) -> bool:
-    return member.live and not (member.draining or member.stopping) and dict(member.slots).get("*") != 0
+    is_closed = member.draining or member.stopping or member.host_failure
+    return member.live and not is_closed and dict(member.slots).get("*") != 0
 
 
 def _note(label: str, names: Iterable[str]) -> tuple[str, ...]:

@@ -9,7 +9,7 @@ from graft.engine.graph import (
     QueueLine,
 )
 from graft.engine.records import Run, Step
-from graft.engine.scheduler import affinity, fairness, machines, pools, ranking
+from graft.engine.scheduler import affinity, fairness, machines, pools, queue_timeout, ranking
 from graft.engine.scheduler.placement import Eligibility, pick
 from graft.engine.state import State
 from graft.ids import StepKey
@@ -126,6 +126,7 @@ def _place(s: State, line: QueueLine, key: StepKey) -> None:
             else:
                 s.move(step, "strand", choice.reason)
                 s.placement.strand(line.requirements, queued)
+                queue_timeout.follow_host_failure(s, step)
         return
     has_priorities, run = s.queue.has_priorities, s.runs[key[0]]
     s.leave_queue(s.steps[key])
@@ -169,6 +170,7 @@ def members_changed(s: State) -> None:
             elif step.reason != choice.reason:
                 s.edit(step)
                 step.reason = choice.reason
+            queue_timeout.follow_host_failure(s, step)
         if choice.is_placeable:
             del s.placement.stranded[requirements]
     machines.revalidate(s)

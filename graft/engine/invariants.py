@@ -315,6 +315,8 @@ def timers_match_statuses(s: State) -> None:
     for step in s.steps.values():
         waits_for_slot = step.status == "queued" or s.is_stranded(step)
         limit = s.node_of(step).queue_timeout_ms if waits_for_slot else None
+        if limit is None and s.is_stranded(step):  # see `queue_timeout.follow_host_failure`
+            limit = s.node_of(step).timeout_ms
         is_due = limit is not None or step.status == "backing_off" or step.reason == BETWEEN_ITERATIONS
         assert bool(step.due) <= is_due, f"{step} is due"
         assert not step.wake or step.status == "waiting", f"{step} has a wake time"

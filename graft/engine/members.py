@@ -45,7 +45,7 @@ def register(s: State, command: RegisterMember) -> str | None:
     member.slots, member.resources, member.live = command.slots, command.resources, True
     member.address, member.zone, member.version = command.address, command.zone, command.version
     member.labels, member.node_types, member.origin = command.labels, command.node_types, command.origin
-    member.executors = command.executors
+    member.executors, member.host_failure = command.executors, command.host_failure
     member.region, member.hourly_cost, member.leader_region = command.region, command.hourly_cost, command.leader_region
     if s.meta.rules < command.rules:
         before, s.meta.rules = s.meta.rules, command.rules

@@ -368,6 +368,7 @@ class Member(Record):
     hourly_cost: int = 0  # in millionths
     leader_region: str = ""  # see `RegisterMember`
     standby: bool = False  # follows its Raft role; see `SetStandbys`
+    host_failure: str = ""  # why it cannot run steps
 
     def key(self) -> bytes:
         return self.id.encode()

@@ -247,9 +247,8 @@ class Host:
         registered = state.members.get(self.member)
         if registered is None or not registered.live or registered.incarnation != self.incarnation:
             return False
-        capacity = attrgetter(
-            "slots", "resources", "labels", "zone", "origin", "executors", "region", "hourly_cost", "leader_region"
-        )
+        placement = ("slots", "resources", "labels", "zone", "executors", "region", "hourly_cost", "host_failure")
+        capacity = attrgetter(*placement, "origin", "leader_region")
         return state.meta.rules < current.rules or bool(capacity(registered) != capacity(current))
 
     async def serve_standalone(self, worker: AttemptRunner, stopped_at: int | None = None) -> None:

@@ -33,6 +33,7 @@ from graft.engine import (
 )
 from graft.engine.commands import (
     CLUSTER_VERSION,
+    HOST_FAILURE_SINCE,
     REGIONS_SINCE,
     RESOURCES_SINCE,
     SINCE,
@@ -82,6 +83,7 @@ class Orchestrator:
         self._origin_prefix = f"{directory}:"
         self.origin = self._origin_prefix + site.process_tag
         self.member, self.offer, self._store = site.member, offer, site.store
+        self.host_failure = ""  # why this member cannot run steps
         self.engine = Engine(strict=strict)
         self.view = StateView(site.store, overlay)
         self.values = Values(self.engine, self.view)
@@ -169,7 +171,7 @@ class Orchestrator:
         return RegisterMember(
             self.member,
             self.attempts.incarnation,
-            offer.slots,
+            (("*", 0),) if self.host_failure and version < HOST_FAILURE_SINCE else offer.slots,
             offer.address,
             tuple(sorted(offer.labels.items())),
             offer.node_types,
@@ -182,6 +184,7 @@ class Orchestrator:
             offer.region if version >= REGIONS_SINCE else "",
             offer.hourly_cost if version >= REGIONS_SINCE else 0,
             offer.leader_region if version >= REGIONS_SINCE else "",
+            self.host_failure if version >= HOST_FAILURE_SINCE else "",
             **self.time.stamp(),
         )
 

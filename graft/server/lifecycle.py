@@ -29,6 +29,7 @@ from graft.server.identity import DirectoryIdentity, data_loss_error, save_ident
 from graft.server.monitoring.monitor import Monitor
 from graft.server.prober import duplicate_error
 from graft.service.audit.trail import AuditTrail
+from graft.statuses import HOSTS_FAIL
 from graft.system import SystemEntropy
 from graft.transport.health import Health
 from graft.transport.lineage import Lineage
@@ -166,6 +167,8 @@ class MemberProcess:
             return [describe_wait(member)]
         if member.host.driver.leader is None:
             return ["no leader is known: there is no quorum"]
+        if failure := member.host.orchestrator.host_failure:
+            return [f"{HOSTS_FAIL}{member.id}: {failure}"]
         return [] if member.lease.may_start() else [f"{member.id} holds no lease and cannot start steps"]
 
     # Shutdown

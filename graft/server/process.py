@@ -68,6 +68,7 @@ from graft.server.configuration import (
     transport_limits,
 )
 from graft.server.executor_check import ExecutorCheck
+from graft.server.host_health import check_worker_user, watch_hosts
 from graft.server.identity import ensure_identity, save_identity
 from graft.server.isolation.diagnosis import access_warnings
 from graft.server.isolation.worker import Confinement
@@ -135,6 +136,7 @@ async def open_member_process(
     store = open_store(directory, quota_bytes=quota_bytes, map_bytes=map_bytes, encryption=settings.encryption)
     try:
         hide_master_key(settings.encryption)
+        await check_worker_user(settings)
         encrypt_files(directory)
         if objects is not None:
             objects.keyring = keyring_of(directory)
@@ -249,6 +251,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
             runner = WorkspaceWorker(claiming, member.host, parts.directory, nursery, files.fetch, confinement.blobs_of)
             await nursery.start(member.run, serving.monitor.traced(runner))
             starting.cancel_scope.cancel()
+        nursery.start_soon(watch_hosts, member, worker, settings, tell)  # noqa: ASYNC113
         nursery.start_soon(files.run)  # noqa: ASYNC113 - no need to wait for start-up
         nursery.start_soon(collector.run)  # noqa: ASYNC113
         nursery.start_soon(serving.standbys.run)  # noqa: ASYNC113

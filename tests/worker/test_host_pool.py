@@ -564,7 +564,8 @@ async def test_host_startup_is_retried_with_backoff(tmp_path: Path, capfd: pytes
         bench = Bench(hosted, tmp_path)
         pending = bench.start(bench.assign(RunAction("true")))
         await until(lambda: "exited with 1" in (hosted.problem or ""))
+        outcome = await pending.wait()
+        assert (outcome.status, hosted.failure) == ("deferred", "it exited with 1")
+        assert outcome.error.title.endswith(hosted.failure)
         await pause(1)
-        pending.cancel()
-        assert (await pending.wait()).status == "cancelled"
     assert 1 <= capfd.readouterr().err.count("PYTHONHOME = '/nowhere'") < 12

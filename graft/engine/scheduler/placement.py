@@ -24,7 +24,7 @@ from graft.engine.scheduler.obstacles import find_obstacle
 from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
 from graft.ids import ScopeKey, StepKey
 from graft.plan.amounts import Amounts, render_amounts
-from graft.statuses import UNPLACEABLE
+from graft.statuses import HOSTS_FAIL, UNPLACEABLE
 
 SLACK: Final = 1  # extra attempts tolerated for locality
 ANY: Final = "*"  # in `runs_on`: matches any label value
@@ -112,7 +112,11 @@ def choose(requirements: Requirements, members: Collection[Member], min_version:
             return Eligibility((), is_placeable=False, reason=reason)
         live = [member for member in live if member.id in lacks]
     able = [member for member in live if not lacks[member.id]]
-    open_ = tuple(member.id for member in able if not (member.draining or member.stopping))
+    accepting = [member for member in able if not (member.draining or member.stopping)]
+    open_ = tuple(member.id for member in accepting if not member.host_failure)
+    if accepting and not open_:
+        failing = _list_members([member.id for member in accepting])
+        return Eligibility((), False, f"{UNPLACEABLE}{HOSTS_FAIL}{failing}: {accepting[0].host_failure}")
     if able or not live:
         return Eligibility(open_, is_placeable=True)
     return Eligibility(

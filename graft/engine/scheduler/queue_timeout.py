@@ -2,6 +2,8 @@
 
 It restarts each time a step is queued, and keeps running while the step is stranded. It shares `Step.due` with the
 backoff, since a step never waits for both.
+
+A step without one still gives up after its `timeout` while the only members for it cannot start worker hosts.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.plan import ErrorRecord
 from graft.plan.quantities import render_duration
+from graft.statuses import HOSTS_FAIL, UNPLACEABLE
 
 
 def begin(s: State, step: Step) -> None:
@@ -22,13 +25,32 @@ def begin(s: State, step: Step) -> None:
         s.set_timer(step.due, step.run, step.scope, step.ordinal)
 
 
+def follow_host_failure(s: State, step: Step) -> None:
+    """Start or stop the timeout of a step that has just been stranded or requeued. Only a user may abandon an undo."""
+    node = s.node_of(step)
+    if s.meta.rules < 9 or node.queue_timeout_ms is not None or node.timeout_ms is None:
+        return
+    s.edit(step)
+    if not _awaits_hosts(step) or s.graph_of(s.scope_of(step)).role != "body":
+        step.due = 0
+    elif not step.due:
+        step.due = s.time_of(step.run) + node.timeout_ms
+        s.set_timer(step.due, step.run, step.scope, step.ordinal)
+
+
+def _awaits_hosts(step: Step) -> bool:
+    return step.reason.startswith(UNPLACEABLE + HOSTS_FAIL)
+
+
 def timeout_error(s: State, step: Step) -> ErrorRecord:
     """Return the error for an expired queue timeout. It is not retried, since the step would only wait again."""
     node = s.node_of(step)
-    assert node.queue_timeout_ms is not None, f"{step} has no queue timeout"
+    limit = node.timeout_ms if node.queue_timeout_ms is None else node.queue_timeout_ms
+    assert limit is not None, f"{step} has no queue timeout"
     subject = f"attempt {step.attempt + 1} of {node.name}" if step.attempt or step.lost else node.name
-    within = render_duration(node.queue_timeout_ms)
-    title = f"{subject} never began: {_describe_cause(s, step)} within {within}"
+    title = f"{subject} never began: {_describe_cause(s, step)} within {render_duration(limit)}"
+    if _awaits_hosts(step):
+        title += f"; {step.reason.removeprefix(UNPLACEABLE)}"
     return errors.step_error(s, step, "timeout", title)
 
 

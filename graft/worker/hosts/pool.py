@@ -6,6 +6,8 @@ descendants `lease_grace_ms` later, or when the member dies.
 
 An unresponsive host gets no new attempts and a temporary replacement. It is killed only if one of its attempts must
 stop: that attempt settles as cancelled or timed out, and the others as lost.
+
+Hosts that fail to start are retried indefinitely, but attempts do not wait for that: see `HostedWorker.failure`.
 """
 
 from __future__ import annotations
@@ -59,7 +61,8 @@ STOP_SLACK_SECONDS = 2.0  # added to the grace period before a hung host is kill
 class HostedWorker:
     """A `Worker` equivalent backed by hosts. Its methods must be called on the Trio thread, and never block.
 
-    With a `caller`, hosts use its environment and interpreter instead of the configured ones.
+    With a `caller`, hosts use its environment and interpreter instead of the configured ones. If hosts keep failing to
+    start, attempts fail. With `defers`, they are deferred instead, for another member to run them.
     """
 
     def __init__(
@@ -68,8 +71,10 @@ class HostedWorker:
         guardians: SupervisorClient,
         user: HostUser | None,
         caller: CallerEnvironment | None = None,
+        *,
+        defers: bool = False,
     ) -> None:
-        self._caller = caller
+        self._caller, self._defers = caller, defers
         self._settings = settings
         self._supervisor = guardians
         self._user = user
@@ -78,7 +83,8 @@ class HostedWorker:
         self._attempts: dict[tuple[StepKey, int], HostedAttempt] = {}
         self._waiting: deque[HostedAttempt] = deque()
         self._hosts: list[HostProcess] = []
-        self._failed_starts = 0
+        self._failed_starts = 0  # since a host last became ready
+        self._start_error = ""
         self._extras = 0  # temporary replacements for hung hosts
         self._lease: float | None = None
         self._slots: int | None = None  # per host; None uses the configured limit
@@ -110,6 +116,17 @@ class HostedWorker:
     def problem(self) -> str | None:
         """The reason why no host is available, or None."""
         return None if self.host_pids else self._last_error or "no worker host has started yet"
+
+    @property
+    def failure(self) -> str:
+        """The reason why hosts keep failing to start, including those of bundled runs, or an empty string."""
+        return next(filter(None, (worker._own_failure() for worker in (self, *self._run_hosts.workers))), "")
+
+    def _own_failure(self) -> str:
+        if self._failed_starts < MAX_FAILED_STARTS:
+            return ""
+        now = trio.current_time()
+        return "" if any(host.is_responsive(now, REPLACE_SECONDS) for host in self._hosts) else self._start_error
 
     def start(self, assignment: Assignment, settle: Settle) -> None:
         """Run an attempt and call `settle(assignment, outcome)` when it finishes. Duplicate starts are ignored."""
@@ -192,7 +209,7 @@ class HostedWorker:
 
     def _make_run_host(self) -> HostedWorker:
         single = attrs.evolve(self._settings, hosts=1, worker=attrs.evolve(self._settings.worker, serves_one_run=True))
-        worker = HostedWorker(single, self._supervisor, self._user, self._caller)
+        worker = HostedWorker(single, self._supervisor, self._user, self._caller, defers=self._defers)
         worker._lease, worker._slots = self._lease, self._slots
         return worker
 
@@ -338,7 +355,7 @@ class HostedWorker:
             host = await self._start_host()
         except (SpawnFailed, SupervisorLost, OSError) as error:
             self._last_error = f"a worker host could not be started: {error}"
-            self._start_failed()
+            self._start_failed(str(error))
             return False  # retried after the backoff
         host.is_replacement = is_extra
         host.on_settled, host.on_response, host.on_returned = self._settle, self._on_response, self._requeue
@@ -352,7 +369,7 @@ class HostedWorker:
         try:
             with trio.move_on_after(START_SECONDS) as starting:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(_when_ready, host, starting)
+                    nursery.start_soon(self._when_ready, host, starting)
                     await host.run()
                     nursery.cancel_scope.cancel()
             host.mark_down("it did not start in time")
@@ -363,8 +380,12 @@ class HostedWorker:
                 await host.terminate()
             self._settle_lost(host)
         if not host.ready.is_set():
-            self._start_failed()
+            self._start_failed(host.down_reason or "", MAX_FAILED_STARTS if starting.cancelled_caught else 1)
         return host.is_retiring
+
+    async def _when_ready(self, host: HostProcess, starting: trio.CancelScope) -> None:
+        await host.ready.wait()
+        starting.deadline, self._failed_starts = float("inf"), 0
 
     async def _start_host(self) -> HostProcess:
         settings, caller, user = self._settings, self._caller, self._user
@@ -381,17 +402,18 @@ class HostedWorker:
         variables = caller.variables | {os.fsencode(name): os.fsencode(value) for name, value in added.items()}
         return await start_host(self._supervisor, variables, caller.host_directory(), greeting, command=command)
 
-    def _start_failed(self) -> None:
-        """Fail the waiting attempts if a caller's interpreter keeps failing: no operator is there to repair it."""
-        self._failed_starts += 1
-        if self._caller is None or self._hosts or self._failed_starts < MAX_FAILED_STARTS:
-            return
-        title = f"no worker host can be started with the interpreter {os.fsdecode(self._caller.interpreter)!r}"
+    def _start_failed(self, reason: str, count: int = 1) -> None:
+        if self._is_leased():  # otherwise the supervisor has killed it
+            self._failed_starts, self._start_error = self._failed_starts + count, reason or "it exited"
+
+    def _reject_waiting(self, cause: str) -> None:
+        interpreter = COMMAND[0] if self._caller is None else os.fsdecode(self._caller.interpreter)
+        user = "" if self._user is None else f" as the user {self._user.variables['USER']}"
+        title = f"no worker host can be started with the interpreter {interpreter!r}{user}: {cause}"
         waiting, self._waiting = self._waiting, deque()
         for attempt in waiting:
-            assignment = attempt.assignment
-            error = ErrorRecord("shortage", title, self._last_error or "", assignment.path, assignment.attempt)
-            self._settle(attempt, Outcome("failed", error=error))
+            error = ErrorRecord("shortage", title, "", attempt.assignment.path, attempt.assignment.attempt)
+            self._settle(attempt, Outcome("deferred" if self._defers else "failed", error=error))
 
     async def _wait_for_lease(self) -> None:
         while not self._is_leased():
@@ -410,6 +432,8 @@ class HostedWorker:
                     if host.mark_missed_heartbeats(now, slack) or _has_overdue(host, now):
                         host.mark_down("it hung, and one of its attempts had to stop")
             self._replace_hung(nursery, now)
+            if self._waiting and (cause := self._own_failure()):
+                self._reject_waiting(cause)
             if self._waiting:
                 self._work.set() if self._is_leased() else self._lose_waiting()
             if self._attempts:
@@ -456,11 +480,6 @@ def _has_overdue(host: HostProcess, now: float) -> bool:
     return any(attempt.give_up_at < now for attempt in host.attempts.values())
 
 
-async def _when_ready(host: HostProcess, starting: trio.CancelScope) -> None:
-    await host.ready.wait()
-    starting.deadline = float("inf")
-
-
 def _outcome_without_host(attempt: HostedAttempt, now: float, reason: str) -> Outcome:
     assignment = attempt.assignment
     if attempt.cancelled:
@@ -497,7 +516,7 @@ async def open_hosted_worker(settings: HostSettings | None = None) -> AsyncItera
 async def _open(settings: HostSettings) -> AsyncIterator[HostedWorker]:
     identity = resolve_user(settings.user, settings.group)
     async with open_supervisor() as supervisor, trio.open_nursery() as nursery:
-        worker = HostedWorker(settings, supervisor, identity)
+        worker = HostedWorker(settings, supervisor, identity, defers=True)
         nursery.start_soon(worker.run)  # noqa: ASYNC113 - it waits for attempts anyway
         try:
             yield worker
