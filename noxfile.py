@@ -28,6 +28,9 @@ SMOKE = ["tests/transport/test_loop.py", "tests/house/test_pythons.py"]
 DIST = Path("dist")
 STATIC = Path("graft/web/static")
 LINT_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "graft-lint"
+# Generated code runs on newer protobuf runtimes only, so this is the oldest one that Graft supports. It is isolated
+# from uv.lock, which it would hold back.
+PROTOC = ("uv", "run", "--isolated", "--no-project", "--with=grpcio-tools==1.76.0", "-m", "grpc_tools.protoc")
 CONSTRAINTS = Path("constraints.txt")
 CONSTRAINTS_HEAD = (
     "# The versions in uv.lock, for `pip install -c constraints.txt`. Written by `nox -s generated -- --write`.\n"
@@ -84,7 +87,7 @@ def types(session: nox.Session) -> None:
 @nox.session
 def generated(session: nox.Session) -> None:
     """Check the generated protobuf files and constraints.txt; `-- --write` updates them."""
-    _sync(session, "--group=proto")
+    _sync(session)
     write = "--write" in session.posargs
     target = Path("." if write else session.create_tmp())
     protos = Path("graft/transport/proto")
@@ -93,7 +96,7 @@ def generated(session: nox.Session) -> None:
         shutil.copy(protos / "records.proto", target / protos)  # fields keep their numbers
     session.run("python", "-m", "graft.api.schema", str(target / protos / "records.proto"))
     kinds = [f"--{kind}_out={target}" for kind in ("python", "pyi")]
-    session.run("python", "-m", "grpc_tools.protoc", "-I.", *kinds, *map(str, sorted(protos.glob("*.proto"))))
+    session.run(*PROTOC, "-I.", *kinds, *map(str, sorted(protos.glob("*.proto"))))
     for file in [protos / "records.proto", *sorted(protos.glob("*_pb2.py*"))]:
         if (target / file).read_bytes() != file.read_bytes():
             session.error(f"{file} is out of date: nox -s generated -- --write")
