@@ -137,16 +137,26 @@ def inspection(base: Path | None = None) -> Inspection:
     """Return the hooks through which the compiler inspects the annotations of a flow in the directory `base`."""
     from graft.sdk.validated_params import validate_key
     from graft.targets.annotations import type_tree
-    from graft.targets.functions import inspect_function
+    from graft.targets.functions import PythonFunction, inspect_function
+    from graft.targets.losses import literal_loss
     from graft.targets.signatures import signature_of
     from graft_dsl.python.documents import Inspection
 
     @functools.cache  # a task may be called thousands of times
+    def inspected(function: Callable[..., Any]) -> PythonFunction:
+        return inspect_function(f"{function.__module__}:{function.__qualname__}", function)
+
     def signature(function: Callable[..., Any]) -> Signature:
-        return signature_of(inspect_function(f"{function.__module__}:{function.__qualname__}", function))
+        return signature_of(inspected(function))
+
+    def loss(function: Callable[..., Any], name: str, value: Any) -> str:
+        param = inspected(function).params.get(name)
+        return literal_loss(name, value, param.annotation) if param else ""
 
     validation = functools.partial(validate_key, base or Path())
-    return Inspection(lambda annotation: type_tree(annotation, argument=True), signature, validation_of=validation)
+    return Inspection(
+        lambda annotation: type_tree(annotation, argument=True), signature, validation_of=validation, loss_of=loss
+    )
 
 
 @frozen

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import typing
 from collections.abc import Iterator
+from contextlib import suppress
 from enum import Enum
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -108,6 +109,16 @@ def find_losses(value: Any, annotation: Any, path: str = "") -> Iterator[Loss]:
         if type(part) not in SCALARS:
             step = f".{key}" if isinstance(key, str) else f"[{key!r}]"
             yield from find_losses(part, part_annotation(member, key), path + step)
+
+
+def literal_loss(name: str, value: Any, annotation: Any) -> str:
+    """Describe what the parameter `name` would lose of a value in a plan, which has no hints, or return ""."""
+    if not is_untyped(annotation):
+        with suppress(RecursionError):  # reported when the plan is written
+            for loss in find_losses(value, annotation):
+                if type(loss.value) is not tuple:  # a common way to write a constant list
+                    return f"`{name}{loss.path}` {loss.describe()}, but a value in a flow is stored in its JSON form"
+    return ""
 
 
 def key_annotation(member: Any) -> Any:

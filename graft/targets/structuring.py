@@ -74,10 +74,9 @@ def _needs_descent(annotation: Any, seen: tuple[Any, ...]) -> bool:
     if cls in UNIONS:
         if not _is_supported(annotation):
             return True
-    elif (
-        class_kind(cls) in ("list", "set", "dict") and parts and (cls is Iterable or not _is_supported(annotation))
-    ) or (class_kind(cls) == "dict" and parts and _is_path(parts[0])):
-        return True
+    elif parts and class_kind(cls) in ("list", "set", "dict"):  # msgspec would leave these items or keys as JSON
+        if cls is Iterable or not _is_supported(annotation) or (class_kind(cls) == "dict" and _is_path(parts[0])):
+            return True
     elif (fields := field_annotations(cls)) is not None:
         if typing.is_typeddict(cls) or has_hooks(cls) or cls.__subclasses__():
             return True

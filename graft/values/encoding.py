@@ -54,21 +54,19 @@ def _has_non_finite(value: Any) -> bool:
             return False
     except OverflowError:  # an integer of more than 64 bits
         pass
-    return _has_part(value, lambda part: type(part) is float and not math.isfinite(part))
+    return has_part(value, lambda part: type(part) is float and not math.isfinite(part))
 
 
 def has_pandas_scalars(value: Any) -> bool:
     """Return whether a value that has a JSON form would lose a `Timestamp` or the like in it."""
-    return "pandas" in sys.modules and _has_part(
-        value, lambda part: type(part).__module__.partition(".")[0] == "pandas"
-    )
+    return "pandas" in sys.modules and has_part(value, lambda part: type(part).__module__.partition(".")[0] == "pandas")
 
 
 def _has_registered(value: Any) -> bool:
-    return bool(registered) and _has_part(value, lambda part: type(part) in registered)
+    return bool(registered) and has_part(value, lambda part: type(part) in registered)
 
 
-def _has_part(value: Any, predicate: Callable[[Any], bool]) -> bool:
+def has_part(value: Any, predicate: Callable[[Any], bool]) -> bool:
     """Search a value that has no cycles."""
     pending = [value]
     while pending:

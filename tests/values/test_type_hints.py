@@ -4,6 +4,7 @@ import abc
 import dataclasses
 import enum
 import json
+import re
 import subprocess
 import sys
 from collections import Counter, OrderedDict, defaultdict
@@ -225,7 +226,7 @@ from datetime import date, datetime, timedelta
 from decimal import Decimal
 from zoneinfo import ZoneInfo
 from dateutil import tz
-from graft import flow, task
+from graft import Next, NodeResult, flow, task
 
 @dataclass
 class Shipping:
@@ -276,6 +277,13 @@ def main():
 @flow
 def unannotated(): return echo(sales())
 @flow
+def literals(): return [fee(Express(7)), fee(Shipping(1)), latest({2026: 1}), latest({"2026": 1})]
+@task(expands=True)
+def visit(shipping: Shipping):
+    return NodeResult(1, next_nodes=[Next("visit", with_={"shipping": Express(0)})] * shipping.kilos)
+@flow
+def added(): return visit(Shipping(1))
+@flow
 def zone(): return next_day(unnamed())
 @flow
 def results(): return {"shipments": choose(), "opening": opening()}
@@ -309,6 +317,12 @@ def test_tasks_receive_what_was_returned(cli):
 def test_unavoidable_losses_are_reported(cli):
     checked = cli("check", "hinted.py:unannotated")
     assert "receives the numeric keys of a dict as strings" in checked.stdout + checked.stderr
+    checked = cli("check", "hinted.py:literals")
+    assert re.findall(r"GR303.*`(.*), but", checked.stdout + checked.stderr) == [
+        " has the type Express",
+        " has keys that are not strings",
+    ]
+    assert "the arguments of `Next` are passed in their JSON form" in cli("run", "hinted.py:added", "-v").stderr
     failed = cli("run", "hinted.py:zone")
     assert failed.returncode == 1
     assert "has no name; use `zoneinfo.ZoneInfo`" in failed.stderr

@@ -100,6 +100,7 @@ class Inspection:
     signature_of: Callable[[Callable[..., Any]], Signature]
     target_of: Callable[[Any], str] | None = None  # names the tasks of a flow object, which need not be importable
     validation_of: Callable[..., dict[str, Any]] = lambda *_: {}  # the `validate` key of a param, if it needs one
+    loss_of: Callable[..., str] = lambda *_: ""  # what a function's parameter would lose of a literal
 
 
 def write_documents(root: Recording, inspection: Inspection, base: Path = _HERE) -> dict[str, WrittenDocument]:
@@ -265,6 +266,9 @@ class _Writer:
             for name, argument in arguments.items():
                 with self.keeping_types(name in operands and self.holds_decimal(argument[0])):
                     self.write_arguments(table, {name: argument}, node.site, at)
+                if lost := self.inspection.loss_of(node.payload.function, name, argument[0]):
+                    hint = "return the value from a task, or declare its exact type in the parameter's annotation"
+                    self.report(Misuse(lost, hint, code="GR303"), (*at, "with", name), "warning")
         elif node.kind == "flow":
             table["flow"] = self.names[id(node.payload)]
             called = node.payload if isinstance(node.payload, FlowFile) else node.payload.flow

@@ -16,7 +16,10 @@ from graft.plan.added_nodes import MAX_ADDED_BYTES, NextNode, encode_next
 from graft.plan.tags import escape_json
 from graft.plan.types import convert
 from graft.targets import Next, NodeResult, signature
+from graft.values.encoding import has_part
+from graft.values.hints import is_easily_lost
 from graft.worker.failures import StepFailure
+from graft.worker.python.typed_values import warn_once
 from graft.worker.results import encode_result
 
 if TYPE_CHECKING:
@@ -24,6 +27,10 @@ if TYPE_CHECKING:
 
 COMPILER: Final = "graft_dsl.dynamic_nodes"
 """The compiler belongs to a higher layer. It is imported dynamically, only when a step returns a graph."""
+LOSSY_ARGUMENTS: Final = (
+    "the arguments of `Next` are passed in their JSON form, which has no time zones, subclasses or non-string keys; "
+    "pass plain data, and build such values in the task"
+)
 
 
 async def encode_added(attempt: RunningAttempt, result: NodeResult[Any]) -> bytes | None:
@@ -41,6 +48,8 @@ async def encode_added(attempt: RunningAttempt, result: NodeResult[Any]) -> byte
             data = encode(compiled)
         else:
             encode_result([item.with_ for item in result.next_nodes], None, MAX_ADDED_BYTES)
+            if has_part([item.with_ for item in result.next_nodes], is_easily_lost):
+                warn_once(attempt, LOSSY_ARGUMENTS)
             data = escape_json(encode_next([_to_next_node(item) for item in result.next_nodes]))
     except InvalidFlow as error:
         first = next((str(getattr(item, "message", "")) for item in error.diagnostics), error.message)
