@@ -136,6 +136,8 @@ def close_terminal(process: subprocess.Popen[bytes]) -> None:
 def check_config(example: Example) -> None:
     """Check that `graft config check` accepts the block without warnings."""
     with TemporaryDirectory() as directory:
+        for name in re.findall(r'"file:([\w.-]+)"', example.parsed):  # created earlier on the page
+            Path(directory, name).symlink_to(example.namespace["directory"] / name)
         (Path(directory) / "graft.toml").write_text(example.parsed, encoding="utf-8")
         result = subprocess.run(
             ["graft", "config", "check", "--no-certs", "graft.toml"],
