@@ -19,6 +19,10 @@ def _slots(host: Host) -> Mapping[str, float]:
     return dict(record.slots) if record is not None else {}
 
 
+def _voters(status: raft.Status) -> list[str]:
+    return [member.id for member in status.configuration.members if member.role == "voter"]
+
+
 RAFT_METRICS: Final[tuple[Reading[raft.Status], ...]] = (
     Reading(Gauge("graft_raft_has_leader", "Whether a leader is known."), lambda raft: raft.leader is not None),
     Reading(Gauge("graft_raft_term", "Current Raft term."), lambda raft: raft.term),
@@ -29,6 +33,8 @@ RAFT_METRICS: Final[tuple[Reading[raft.Status], ...]] = (
     Reading(Gauge("graft_raft_applied_index", "Last index applied on this member."), lambda raft: raft.applied),
     Reading(Gauge("graft_raft_version", "The cluster's version."), lambda raft: raft.version),
     Reading(Gauge("graft_raft_members", "Number of members."), lambda raft: len(raft.configuration.members)),
+    Reading(Gauge("graft_raft_voters", "Number of voters."), lambda raft: len(_voters(raft))),
+    Reading(Gauge("graft_raft_is_voter", "Whether this member is a voter."), lambda raft: raft.id in _voters(raft)),
     Reading(
         Gauge("graft_raft_follower_lag_entries", "Replication lag of a follower; leader only.", ("peer",)),
         lambda raft: {peer.id: max(0, raft.last - peer.match) for peer in raft.followers},

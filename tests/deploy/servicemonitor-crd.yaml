@@ -25,4 +25,13 @@ spec:
                   type: array
                   items:
                     type: object
-                    properties: { port: { type: string }, interval: { type: string } }
+                    properties:
+                      port: { type: string }
+                      interval: { type: string }
+                      relabelings:
+                        type: array
+                        items:
+                          type: object
+                          properties:
+                            sourceLabels: { type: array, items: { type: string } }
+                            targetLabel: { type: string }

@@ -161,6 +161,7 @@ def test_upgrade_to_every_feature(plane, tmp_path):
     assert scraped.items() <= get(plane, "service", "shop-members")["metadata"]["labels"].items()
     assert get(plane, "statefulset", get(plane, "hpa", "shop-worker")["spec"]["scaleTargetRef"]["name"])
     variables = after["spec"]["containers"][0]["env"]
+    variables = [item for item in variables if "RESOURCES" not in item["name"]]  # see `test_helm_values.py`
     environ = {item["name"]: item.get("value", "shop-0").replace("$(GRAFT_NODE_ID)", "shop-0") for item in variables}
     (tmp_path / "voters.yaml").write_text(get(plane, "configmap", "shop")["data"]["voters.yaml"])
     settings = load([tmp_path / "voters.yaml"], environ=environ).settings

@@ -145,6 +145,9 @@ async def test_failover_failed_flow_and_lost_quorum(tmp_path, cluster, collector
     await check_series_exist(query)
 
     await until(lambda: firing("GraftMemberDown") and not firing("GraftQuorumLost"), SECONDS)
+    await until(lambda: firing("GraftVoterMissing"), SECONDS)
     cluster.kill(next(iter(cluster.processes)))
     await until(lambda: firing("GraftQuorumLost"), SECONDS)
     assert firing("GraftFlowFailed")
+    cluster.kill(next(iter(cluster.processes)))
+    await until(lambda: firing("GraftMetricsAbsent") and firing("GraftQuorumLost"), SECONDS)

@@ -18,13 +18,17 @@ encryption:
 settings: {} # member settings, which override the chart's
 env: [] # container variables, such as GRAFT_SECURITY__SECRETS_KEY from a Secret
 serviceAccountAnnotations: {}
+podLabels: {}
+podAnnotations: {}
+extraVolumes: []
+extraVolumeMounts: []
 terminationGracePeriodSeconds: 90 # must exceed `engine.drain_timeout` and the rest of the shutdown
 
 voters:
   replicas: 3
   settings: {}
   storage: { size: 32Gi, className: "", accessMode: ReadWriteOncePod }
-  resources:
+  resources: # steps can reserve up to the limits, or else the requests
     requests: { cpu: "1", memory: 1Gi }
   nodeSelector: {}
   tolerations: []

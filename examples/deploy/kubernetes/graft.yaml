@@ -108,6 +108,14 @@ spec:
               value: /etc/graft/certs/member.crt
             - name: GRAFT_SECURITY__KEY_FILE
               value: /etc/graft/certs/member.key
+            - name: MILLICORES
+              valueFrom: { resourceFieldRef: { resource: requests.cpu, divisor: 1m } }
+            - name: GRAFT_RESOURCES__CPU # steps can reserve what the pod requests
+              value: $(MILLICORES)e-3
+            - name: GRAFT_RESOURCES__MEMORY
+              valueFrom: { resourceFieldRef: { resource: requests.memory } }
+          resources:
+            requests: { cpu: "1", memory: 1Gi }
           ports:
             - { name: graft, containerPort: 7400 }
             - { name: http, containerPort: 7480 }

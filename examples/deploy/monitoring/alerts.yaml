@@ -3,19 +3,37 @@ groups:
   - name: graft-cluster
     rules:
       - alert: GraftQuorumLost
-        expr: max by (job, namespace) (graft_raft_leads) == 0
+        expr: |
+          max by (job, namespace) (max_over_time(graft_raft_leads[1d]))
+            unless max by (job, namespace) (graft_raft_leads) == 1
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "The cluster {{ $labels.job }} has no leader"
           runbook: docs/how-to/alerts.md#graftquorumlost
       - alert: GraftMemberDown
-        expr: up == 0 and on (job, instance) max_over_time(graft_info[1d])
+        expr: up == 0 and on (job, namespace) max_over_time(graft_info[1d])
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
           runbook: docs/how-to/alerts.md#graftmemberdown
+      - alert: GraftVoterMissing
+        expr: |
+          sum by (job, namespace) (graft_raft_is_voter) < max by (job, namespace) (graft_raft_voters)
+            unless on (job, namespace) (graft_raft_leads unless graft_raft_is_voter) # during a rolling upgrade
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A voter of the cluster {{ $labels.job }} reports no metrics"
+          runbook: docs/how-to/alerts.md#graftvotermissing
+      - alert: GraftMetricsAbsent
+        expr: absent(graft_info)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "No Graft member reports metrics"
+          runbook: docs/how-to/alerts.md#graftmetricsabsent
       - alert: GraftMemberNotReady
         expr: graft_ready == 0
         for: 5m

@@ -9,5 +9,8 @@ spec:
     matchLabels: {{- include "graft.labels" . | nindent 6 }}
       app.kubernetes.io/component: members
   endpoints:
-    - { port: metrics, interval: 15s }
+    - port: metrics
+      interval: 15s
+      relabelings: # a recreated pod keeps its name, but not its address
+        - { sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance }
 {{- end }}

@@ -1,6 +1,14 @@
 {{- range $component, $name := include "graft.components" . | fromYaml }}
 {{- $values := get $.Values $component }}
 {{- $labels := printf "%s\napp.kubernetes.io/component: %s" (include "graft.labels" $) $component }}
+{{- $settings := include "graft.settings" (list $ $component) }}
+{{- /* Steps may use what the pod requests, unless a limit, a setting or a variable gives the capacity. */}}
+{{- $capacity := merge (dict) (fromYaml $settings).resources (($values.resources).limits | default dict) }}
+{{- range $.Values.env }}
+{{- if hasPrefix "GRAFT_RESOURCES__" .name }}
+{{- $_ := set $capacity (trimPrefix "GRAFT_RESOURCES__" .name | lower) true }}
+{{- end }}
+{{- end }}
 {{- $secrets := dict "encryption" $.Values.encryption.secretName "web" $.Values.web.tlsSecretName }}
 ---
 apiVersion: apps/v1
@@ -18,9 +26,8 @@ spec:
     matchLabels: {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels: {{- $labels | nindent 8 }}
-      annotations:
-        checksum/settings: {{ include "graft.settings" (list $ $component) | sha256sum | quote }}
+      labels: {{ merge (fromYaml $labels) ($.Values.podLabels | default dict) | toJson }}
+      annotations: {{ merge (dict "checksum/settings" (sha256sum $settings)) ($.Values.podAnnotations | default dict) | toJson }}
     spec:
       serviceAccountName: {{ $.Release.Name }}
       automountServiceAccountToken: false # mounted below, unreadable to steps
@@ -48,6 +55,16 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: GRAFT_TRANSPORT__ADVERTISE_ADDRESS
               value: $(GRAFT_NODE_ID).{{ $.Release.Name }}-members.{{ $.Release.Namespace }}.svc:7400
+            {{- if not (hasKey $capacity "cpu") }}
+            - name: MILLICORES
+              valueFrom: { resourceFieldRef: { resource: requests.cpu, divisor: 1m } }
+            - name: GRAFT_RESOURCES__CPU
+              value: $(MILLICORES)e-3
+            {{- end }}
+            {{- if not (hasKey $capacity "memory") }}
+            - name: GRAFT_RESOURCES__MEMORY
+              valueFrom: { resourceFieldRef: { resource: requests.memory } }
+            {{- end }}
             {{- range $.Values.env }}
             - {{ toJson . }}
             {{- end }}
@@ -84,6 +101,9 @@ spec:
             - { name: {{ $volume }}, mountPath: /etc/graft/certs/{{ $volume }}, readOnly: true }
             {{- end }}
             {{- end }}
+            {{- range $.Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - name: settings
           configMap: { name: {{ $.Release.Name }}, defaultMode: 0400 }
@@ -115,6 +135,9 @@ spec:
         - name: {{ $volume }}
           secret: { secretName: {{ $secret | quote }}, defaultMode: 0400 }
         {{- end }}
+        {{- end }}
+        {{- range $.Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
   volumeClaimTemplates:
     - metadata: { name: data }

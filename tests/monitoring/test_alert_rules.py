@@ -1,0 +1,58 @@
+"""The availability alerts, on synthetic series. conda-forge's Prometheus lacks promtool, which Debian's includes."""
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+pytestmark = [pytest.mark.release, pytest.mark.skipif(not shutil.which("promtool"), reason="there is no promtool")]
+
+RULES = Path(__file__).parents[2] / "examples/deploy/monitoring/alerts.yaml"
+MINUTES = 26 * 60  # longer than any rule's range
+
+
+def member(instance, minutes=MINUTES, *, leads=0, is_voter=1):
+    """Return the series of a member that is scraped from the start, and then disappears."""
+    values = {
+        "up": 1,
+        "graft_info": 1,
+        "graft_raft_leads": leads,
+        "graft_raft_voters": 3,
+        "graft_raft_is_voter": is_voter,
+    }
+    return {
+        f'{name}{{job="graft",instance="{instance}"}}': f"{value}x{minutes} stale" for name, value in values.items()
+    }
+
+
+def down(instance, job="graft"):
+    return {f'up{{job="{job}",instance="{instance}"}}': f"_x11 0x{MINUTES}"}
+
+
+TWO = member("a", leads=1) | member("b")
+NONE = member("a", 10, leads=1) | member("b", 10) | member("c", 10)
+SCENARIOS = {
+    "a worker is scaled away": (TWO | member("c") | member("w", 10, is_voter=0) | down("x", "other"), 30, []),
+    "a voter runs an older release": (TWO | {'graft_raft_leads{job="graft",instance="c"}': "0x60"}, 30, []),
+    "a pod crashes at a new address": (TWO | member("c", 10) | down("new"), 30, ["MemberDown", "VoterMissing"]),
+    "it is still down a day later": (TWO | member("c", 10) | down("new"), MINUTES, ["MemberDown", "VoterMissing"]),
+    "a pod is pending": (TWO | member("c", 10) | member("w", is_voter=0), 30, ["VoterMissing"]),
+    "every pod crashes": (NONE | down("new"), 30, ["MemberDown", "MetricsAbsent", "QuorumLost"]),
+    "no pod is back a day later": (NONE, MINUTES, ["MetricsAbsent"]),
+}
+
+
+@pytest.mark.parametrize(("series", "minute", "alerts"), SCENARIOS.values(), ids=SCENARIOS)
+def test_alerts_fire_while_members_are_gone(tmp_path, series, minute, alerts):
+    check = {
+        "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+        "eval_time": f"{minute}m",
+        "exp_samples": [{"labels": f'{{alertname="Graft{alert}"}}', "value": 1} for alert in alerts],
+    }
+    inputs = [{"series": name, "values": values} for name, values in series.items()]
+    test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}
+    suite = {"rule_files": [str(RULES)], "evaluation_interval": "5m", "tests": [test]}
+    (tmp_path / "suite.json").write_text(json.dumps(suite))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "suite.json"], check=True)
