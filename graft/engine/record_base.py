@@ -52,8 +52,6 @@ def meta_key(record: _NamedRecord) -> bytes:
 def encode_record(record: Record) -> bytes:
     """Encode a record. Trailing added fields are omitted at their defaults, so old logs keep their state hash."""
     values = astuple(record)
-    if record.type_tag:
-        return _pack((VERSION, record.type_tag, *values[:-NOT_STORED]))
     end = len(values) - NOT_STORED
     later = record.added_defaults
     # Usually all added fields but the oldest have their defaults, so these are compared in one go.
@@ -63,4 +61,4 @@ def encode_record(record: Record) -> bytes:
         if values[end - 1] != default:
             break
         end -= 1
-    return _pack((VERSION, *values[:end]))
+    return _pack((VERSION, record.type_tag, *values[:end]) if record.type_tag else (VERSION, *values[:end]))
