@@ -20,6 +20,8 @@ def bundled_import_path(bundle: bytes) -> list[str]:
         return []
 
 
-def prepend_python_path(directories: list[str], inherited: str | None) -> str:
-    """Return a value for PYTHONPATH."""
-    return os.pathsep.join(filter(None, (*directories, inherited)))
+def import_variables(bundle: bytes) -> dict[str, str]:
+    """Return the environment variables with which a child process imports from the bundle."""
+    directories = bundled_import_path(bundle)
+    entries = filter(None, (*directories, *os.environ.get("PYTHONPATH", "").split(os.pathsep)))
+    return {"PYTHONPATH": os.pathsep.join(dict.fromkeys(entries))} if directories else {}

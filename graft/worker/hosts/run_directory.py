@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from graft.targets.import_path import bundled_import_path, prepend_python_path
+from graft.targets.import_path import bundled_import_path, import_variables
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import AttemptLost
 
@@ -63,10 +63,9 @@ class RunDirectory:
         """Make this process and its children import from the bundle, even if the working tree is on their path."""
         from graft.targets.importer import prefer_directories
 
-        directories = bundled_import_path(bundle)
+        os.environ.pop("PYTHONPATH", None)
+        if self._python_path is not None:
+            os.environ["PYTHONPATH"] = self._python_path
         if bundle:
-            prefer_directories(directories)
-        if python_path := prepend_python_path(directories, self._python_path):
-            os.environ["PYTHONPATH"] = python_path
-        else:
-            os.environ.pop("PYTHONPATH", None)
+            prefer_directories(bundled_import_path(bundle))
+            os.environ.update(import_variables(bundle))

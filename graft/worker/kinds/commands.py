@@ -22,7 +22,7 @@ from graft.plan import Tree
 from graft.plan.actions import ExecAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE, is_stored
 from graft.platform.processes import signal_name
-from graft.targets.import_path import bundled_import_path, prepend_python_path
+from graft.targets.import_path import import_variables
 from graft.worker.attempt import EMPTY_TABLE, RunningAttempt
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
 from graft.worker.files.access import LOCALE_HINT, evaluate_path, is_os_safe
@@ -173,8 +173,7 @@ async def prepare(attempt: RunningAttempt, action: RunAction | ExecAction) -> Pr
         added = _validate_env(await _evaluate_env(attempt, action.env) | added)
     if attempt.assignment.traceparent:
         added.setdefault("TRACEPARENT", attempt.assignment.traceparent)
-    if directories := bundled_import_path(attempt.assignment.workspace.bundle):
-        added.setdefault("PYTHONPATH", prepend_python_path(directories, os.environ.get("PYTHONPATH")))
+    added = import_variables(attempt.assignment.workspace.bundle) | added
     stdin = None if action.stdin is None else await _standard_input(attempt, attempt.evaluate(action.stdin))
     cwd = evaluate_path(attempt, action.cwd, "cwd")
     return PreparedCommand(argv, copy_environment(), added, str(attempt.files.locate(cwd)) if cwd else str(base), stdin)
