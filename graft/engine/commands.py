@@ -48,7 +48,7 @@ lost a race competes again after a retry. `cancel_running` names the newer run.
 8: Overdue timers fire before an answer is accepted. Retries and upgrades drop stale early answers. An upgrade renews
 wait timeouts. Reused results are not undone. Only pure steps are cached under a sub-flow's undo. A lost `once` attempt
 must be confirmed stopped. A request confirmed with 303 had its effect and is not retried.
-9: A preempted job is restarted unless the flow handles that. A job that never started had no effect.
+9: A preempted job restarts unless the flow handles that. An unstarted job had no effect. Schedules inherit pauses.
 """
 
 FAIR_RULES: Final = 3

@@ -476,6 +476,7 @@ class Deployment(Record):
 
     table = "meta"
     type_tag = "deployment"
+    first_fields = 6
 
     name: str = ""
     revision: int = 0  # log index of the latest change
@@ -483,6 +484,7 @@ class Deployment(Record):
     activated_at: int = 0  # Unix ms
     note: str = ""  # user and reason of the activation
     versions: tuple[DeployedVersion, ...] = ()  # oldest first
+    pauses: tuple[tuple[str, str], ...] = ()  # name and note of removed schedules, in case a version brings them back
 
     def key(self) -> bytes:
         return meta_key(self)
@@ -650,6 +652,7 @@ def decode_record(table: str, data: bytes) -> Record:
         record.past = tuple(ScheduleFiring(**firing) for firing in past)
     elif isinstance(record, Deployment):
         record.versions = tuple(map(version_from, record.versions))
+        record.pauses = tuple((name, note) for name, note in record.pauses)
     elif isinstance(record, Meta):
         record.config = config_from(record.config)
         record.unconfirmed = tuple((incarnation, member, origin) for incarnation, member, origin in record.unconfirmed)

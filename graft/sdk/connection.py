@@ -10,13 +10,14 @@ from __future__ import annotations
 import atexit
 import fcntl
 import gc
+import math
 import os
 import secrets
 import subprocess
 import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
@@ -32,7 +33,8 @@ from graft.api.starts import Start
 from graft.embedded.engine import open_embedded
 from graft.embedded.socket import SOCKET_NAME, has_socket, open_socket, short_path
 from graft.embedded.socket_calls import SocketCalls
-from graft.errors import GraftError, StorageError, StoreHeld, Unreachable
+from graft.errors import GraftError, StorageError, StoreHeld, UnknownRun, Unreachable
+from graft.ids import HOOK_MARK
 from graft.keys import awaits_encryption
 from graft.platform.processes import signal_name
 from graft.sdk.data_directory import has_owner
@@ -47,6 +49,7 @@ from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.logs.descriptors import private_streams
 
 if TYPE_CHECKING:
+    from graft.api.runs import RunView
     from graft.client import Client
     from graft.embedded.engine import Embedded
 
@@ -55,6 +58,8 @@ RETRY_SECONDS: Final = 0.05
 POLL_SECONDS: Final = 0.1
 HOOK_SECONDS: Final = 30.0  # before leaving unfinished hooks to the next owner
 HOOK_NOTICE_SECONDS: Final = 0.5  # before reporting the wait for hooks
+RECENT_RUNS: Final = 50  # searched for failed hooks
+HOOK_FAILURES: Final = ("failed", "timed_out")
 LINGER_SECONDS: Final = 0.2  # lets other processes fetch the results of their runs
 WATCH_BATCH_SECONDS: Final = 0.05
 HOOK_CONTINUES: Final = "`graft resume` waits for it, and it continues alongside any later run in the same environment"
@@ -133,13 +138,13 @@ async def with_service(
     data = Path(location.data)
     if ephemeral:
         async with open_embedded(data, ephemeral=True, notify=notify) as engine:
-            code = await body(
-                LocalService(
-                    engine, user=user_name(), namespace=location.namespace, watch_batch_seconds=WATCH_BATCH_SECONDS
-                )
+            service = LocalService(
+                engine, user=user_name(), namespace=location.namespace, watch_batch_seconds=WATCH_BATCH_SECONDS
             )
+            code = await body(service)
             if code != exit_codes.INTERRUPTED:
                 await _wait_for_hooks(engine, interrupts, notify, "it is lost because the run is ephemeral")
+                await _report_recent_hooks(service, 0, notify)
             return code
     caller = CallerEnvironment.capture()
     waiting_since: float | None = None
@@ -150,9 +155,12 @@ async def with_service(
             async with open_as_owner(data, caller, notify) as (engine, calls):
                 # A default, because a run's first step may block the event loop before `body` sets its own.
                 interrupts.exit_text = f"stopped; run `graft resume{location.flags}` to continue\n"
-                code = await body(_OwnerService(engine, location, caller, notify))
+                opened_at = engine.host.engine.state.meta.clock
+                service = _OwnerService(engine, location, caller, notify)
+                code = await body(service)
                 if code != exit_codes.INTERRUPTED:
                     await _wait_until_idle(engine, calls, interrupts, notify)
+                    await _report_recent_hooks(service, opened_at, notify)
                 return code
         except StoreHeld as error:
             held = error
@@ -255,6 +263,43 @@ async def _wait_for_hooks(engine: Embedded, interrupts: Interrupts, notify: Noti
             await trio.sleep(POLL_SECONDS)
     for hook in engine.active_hooks():
         notify(f"the hook {hook} has not finished: {consequence}")
+
+
+async def _report_recent_hooks(service: Service, since: int, notify: Notify) -> None:
+    """Report the hooks that failed after the Unix time `since`, in ms."""
+    for run in reversed(await service.list(RECENT_RUNS, hooks=True)):
+        if HOOK_MARK in run.run_id and run.status in HOOK_FAILURES and (run.ended_at or 0) > since:
+            with suppress(UnknownRun):  # removed in the meantime
+                notify(_describe_failed_hook(await service.get(run.run_id)))
+
+
+def _describe_failed_hook(hook: RunView) -> str:
+    return f"warning: the hook {hook.run_id} failed: {hook.error.title if hook.error else hook.reason}"
+
+
+async def wait_for_remote_hooks(
+    service: Service, run_id: str, since: int, interrupts: Interrupts, notify: Notify
+) -> None:
+    """Wait a limited time for a run's hooks in another process, and report those that failed after `since`."""
+    hooks: list[RunView] = []
+    notice_at = trio.current_time() + HOOK_NOTICE_SECONDS
+    with suppress(GraftError), trio.move_on_after(HOOK_SECONDS) as scope:  # the run's outcome is already known
+        _cancel_on_interrupt(scope, interrupts)
+        ids = [hook.run_id for hook in (await service.get(run_id)).hooks if (hook.ended_at or math.inf) > since]
+        while True:
+            hooks = [await service.get(hook_id) for hook_id in ids]
+            busy = [hook.run_id for hook in hooks if hook.condition == "running" and "backing_off" not in hook.counts]
+            if not busy:
+                break
+            if trio.current_time() > notice_at:
+                notice_at = math.inf
+                notify(f"waiting for the hook {', '.join(busy[:3])} (Ctrl-C to skip)")
+            await trio.sleep(POLL_SECONDS)
+    for hook in hooks:
+        if hook.status in HOOK_FAILURES:
+            notify(_describe_failed_hook(hook))
+        elif hook.ended_at is None:
+            notify(f"the hook {hook.run_id} has not finished: `graft show {hook.run_id}` has its status")
 
 
 # Daemons

@@ -54,7 +54,20 @@ class Api(httpx2.AsyncClient):
         self.service = LocalService(engine)
         self.backend = EngineBackend(self.service)
         self.app = create_app(self.backend, authenticate, nursery, audit=self.audit.append, **options)
-        super().__init__(transport=httpx2.ASGITransport(self.app), base_url="http://localhost/api/v1", trust_env=False)
+        super().__init__(
+            transport=httpx2.ASGITransport(self._serve), base_url="http://localhost/api/v1", trust_env=False
+        )
+
+    async def _serve(self, scope, receive, send):
+        """Read the whole request first, as the server does. Otherwise an early response abandons a generator."""
+        messages = [await receive()]
+        while messages[-1].get("more_body"):
+            messages.append(await receive())
+
+        async def replay():
+            return messages.pop(0) if messages else await receive()
+
+        await self.app(scope, replay, send)
 
     def compile(self, text, name="f"):
         return compile_text(f"graft = 1\nname = '{name}'\n{text}", filename=f"{name}.toml", base=self.base)

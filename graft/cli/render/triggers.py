@@ -26,8 +26,12 @@ def trigger_lines(deployment: DeploymentView) -> list[str]:
     return [line.replace("\n", "\\n") for trigger in deployment.triggers for line in _status_lines(trigger)]
 
 
+def describe_trigger(trigger: TriggerView) -> str:
+    return f"{trigger.name}: {trigger.description}" + (f"  POST {trigger.url_path}" if trigger.url_path else "")
+
+
 def _status_lines(trigger: TriggerView) -> Iterator[str]:
-    yield f"{trigger.name}: {trigger.description}" + (f"  POST {trigger.url_path}" if trigger.url_path else "")
+    yield describe_trigger(trigger)
     if trigger.problem:
         yield f"  problem: {trigger.problem}"
     if trigger.pending:

@@ -21,6 +21,7 @@ from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE
 from graft.plan.caching import CODE, FILES, INPUTS
 from graft.plan.codec import encode_action
+from graft.targets.import_path import import_variables
 from graft.worker.cache.command_files import CommandFiles
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.file_references import FileReference
@@ -179,6 +180,7 @@ class CacheKey:
         if not isinstance(action, (RunAction, ExecAction)):
             return []
         environment = dict(os.environ) | ({SCRATCH_VARIABLE: self._scratch} if self._scratch else {})
+        environment |= import_variables(self._attempt.assignment.workspace.bundle)
         command = CommandFiles(action, self._fields, self._base, environment)
         if command.reads_step_path:
             self._inputs["step"] = self._attempt.assignment.path
