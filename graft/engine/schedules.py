@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from attrs import evolve
+
 from graft.engine.commands import FireSchedule, PauseSchedule, RemoveSchedules, SetSchedules, StartRun
 from graft.engine.records import Schedule, ScheduleFiring, schedule_key
 from graft.engine.scheduler import concurrency
@@ -19,10 +21,11 @@ from graft.engine.state import State
 from graft.errors import PlanError
 from graft.namespaces import qualify
 from graft.plan import Concurrency
-from graft.plan.schedules import check_names, decode_schedule
+from graft.plan.schedules import DeclaredSchedule, check_names, decode_schedule
 
 MAX_WAITING: Final = 100  # queued runs per schedule
 MAX_PAST: Final = 20  # firings remembered per schedule
+MAX_PAUSES: Final = 100  # of removed schedules, remembered per deployment
 UNKNOWN_SCHEDULE: Final = "there is no such schedule"
 CHANGED: Final = "the schedule was changed in the meantime"
 ALREADY_FIRED: Final = "this moment is over"
@@ -48,12 +51,15 @@ def declare(s: State, command: SetSchedules) -> str | None:
     except PlanError as error:
         return str(error)
     names = [qualify(plan.namespace, declared.name) for declared in declarations]
-    for name in sorted(name for name, stored in s.schedules.items() if stored.flow == flow and name not in names):
-        s.delete(s.schedules[name])
+    removed = [stored for name, stored in sorted(s.schedules.items()) if stored.flow == flow and name not in names]
+    added = {name: declared for name, declared in zip(names, declarations, strict=True) if name not in s.schedules}
+    pauses = _transfer_pauses(s, flow, removed, added) if s.meta.rules >= 9 else {}
+    for stored in removed:
+        s.delete(stored)
     for name, declared, rule in zip(names, declarations, command.schedules, strict=True):
         schedule = s.schedules.get(name)
         if schedule is None:
-            schedule = Schedule(name=name, flow=flow)
+            schedule = Schedule(name=name, flow=flow, paused=pauses.get(name, ""))
             s.add(schedule)
         s.edit(schedule)
         if schedule.rule != rule:
@@ -63,6 +69,32 @@ def declare(s: State, command: SetSchedules) -> str | None:
         if declared.paused:
             schedule.paused = schedule.paused or BY_FILE
     return None
+
+
+def _transfer_pauses(
+    s: State, flow: str, removed: list[Schedule], added: dict[str, DeclaredSchedule]
+) -> dict[str, str]:
+    """Return the pauses with which new schedules start, by name.
+
+    One that differs from a removed schedule only in its name keeps that one's state. Any other paused schedule may have
+    been both renamed and edited, so it pauses the remaining new ones. Its deployment also remembers it for a rollback.
+    """
+    deployment = s.deployments.get(flow)
+    remembered = dict(deployment.pauses if deployment else ())
+    pauses = {name: remembered.pop(name) for name in added if name in remembered}
+    unmatched, orphaned = dict(added), dict[str, str]()
+    for schedule in removed:
+        old = decode_schedule(schedule.rule)
+        twins = [name for name, new in unmatched.items() if evolve(new, name=old.name, paused=old.paused) == old]
+        if twins:
+            del unmatched[twins[0]]
+            pauses.setdefault(twins[0], schedule.paused)
+        elif schedule.paused:
+            orphaned[schedule.name] = schedule.paused
+    if deployment is not None:
+        s.edit(deployment)
+        deployment.pauses = tuple((remembered | orphaned).items())[-MAX_PAUSES:]
+    return dict.fromkeys(unmatched, next(iter(orphaned.values()), "")) | pauses
 
 
 def remove(s: State, command: RemoveSchedules) -> None:

@@ -7,6 +7,7 @@ from graft.engine.commands import (
     BY_TAG,
     COMMANDS,
     DropPlans,
+    PauseSchedule,
     RegisterPlan,
     decode_command,
     encode_command,
@@ -115,3 +116,44 @@ def test_a_deployment_owns_its_schedules_but_not_its_runs(harness):
     harness.apply(RemoveDeployment("flow", revision(harness)))
     assert (harness.engine.state.deployments, harness.engine.state.schedules) == ({}, {})
     assert harness.engine.state.runs[1].status == "running"
+
+
+def pauses(harness):
+    harness.reload()
+    return {name.removeprefix("flow:"): schedule.paused for name, schedule in harness.engine.state.schedules.items()}
+
+
+def named(**crons):
+    return tuple(encode_schedule(DeclaredSchedule(f"flow:{name}", cron)) for name, cron in crons.items())
+
+
+@pytest.mark.parametrize(
+    ("schedules", "expected"),
+    [
+        (named(b="@hourly", a="@daily"), {"a": "charges twice", "b": ""}),
+        (named(night="0 3 * * *", hourly="@hourly"), {"night": "charges twice", "hourly": ""}),
+        (named(daily="@daily", night="0 3 * * *"), {"daily": "charges twice", "night": ""}),
+        ((), {}),
+    ],
+    ids=["renamed", "replaced", "added", "removed"],
+)
+def test_a_pause_survives_a_new_version_and_its_rollback(harness, schedules, expected):
+    harness.register()
+    deploy(harness, schedules=(DAILY, HOURLY))
+    harness.apply(PauseSchedule("flow:daily", paused=True, why="charges twice", **harness.stamp()))
+    deploy(harness, schedules=schedules)
+    assert pauses(harness) == expected
+    activate(harness, 1)
+    assert pauses(harness) == {"daily": "charges twice", "hourly": ""}
+    harness.apply(PauseSchedule("flow:daily", paused=False, **harness.stamp()))
+    deploy(harness)
+    activate(harness, 1)
+    assert pauses(harness) == {"daily": "", "hourly": ""}
+
+
+def test_earlier_rules_forget_the_pause_of_a_renamed_schedule(harness):
+    harness.register(rules=8)
+    deploy(harness, schedules=(DAILY,))
+    harness.apply(PauseSchedule("flow:daily", paused=True, **harness.stamp()))
+    deploy(harness, schedules=named(night="@daily"))
+    assert harness.engine.state.schedules["flow:night"].paused == ""
