@@ -582,6 +582,12 @@ class WebSettings:
         "are always accepted.",
         check=every(is_host),
     )
+    max_webhook_size: Size = setting(
+        Size(MIB),
+        "The largest body of a delivery to a webhook trigger, before and after decompression. Any connection can make "
+        "the member buffer this much.",
+        check=between(1024, 32 * MIB, BYTES),
+    )
     session_lifetime: Seconds = setting(
         Seconds(43_200), "How long a browser stays signed in.", check=between(60, 604_800, "s")
     )

@@ -25,7 +25,7 @@ from graft.web.backend import ANONYMOUS, Backend, Caller
 from graft.web.decoding import decode_body, decode_namespace, decode_parameters, read_body
 from graft.web.problems import HttpError, not_found, problem_response
 from graft.web.responses import json_response
-from graft.web.routing import PREFIX, PUBLIC, Call, Route, all_routes
+from graft.web.routing import PREFIX, PUBLIC, Call, Route, WebhookLimit, all_routes
 
 log = logging.getLogger("graft.web")
 
@@ -146,7 +146,7 @@ async def _invoke(route: Route, call: Call, services: AsyncExitStack) -> Respons
     if has_key and not route.accepts_idempotency_key:
         raise UsageError(f"this route does not support an {idempotency.HEADER}")
     if "body" in hints:
-        data = await read_body(request, route.max_body_bytes)
+        data = await read_body(request, route.max_body_bytes or call.shared(WebhookLimit).body_bytes)
         arguments["body"] = decode_body(data, request.headers.get("content-type", ""), hints["body"])
     if "call" in hints:
         arguments["call"] = call

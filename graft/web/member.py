@@ -22,6 +22,13 @@ async def open_member_web(host: WebHost) -> AsyncIterator[str]:
     async with peer_client(host) as peers:
         backend, access = MemberBackend(host, peers), MemberAccess(host.service, settings)
         async with open_web(
-            backend, access, settings.listen, "web.listen", audit=host.audit, https=https, limiters=limiters
+            backend,
+            access,
+            settings.listen,
+            "web.listen",
+            audit=host.audit,
+            https=https,
+            limiters=limiters,
+            webhook_bytes=settings.max_webhook_size,
         ) as url:
             yield url

@@ -47,6 +47,13 @@ INJECTED: Final = frozenset({"call", "reader", "service", "body", "request_id"})
 
 
 @frozen
+class WebhookLimit:
+    """The component with the value of `web.max_webhook_size`."""
+
+    body_bytes: int = MAX_BODY_BYTES
+
+
+@frozen
 class Call:
     """A request in progress.
 
@@ -104,6 +111,7 @@ class Route:
         status: The status of a successful response, unless the handler returns None.
         media_type: The content type, if the handler returns a `Response`.
         schema: The record that such a response contains, for the OpenAPI document.
+        max_body_bytes: None for the configured `WebhookLimit`.
         replayable: False if the response must not be stored for an `Idempotency-Key`, because it contains a secret.
     """
 
@@ -114,7 +122,7 @@ class Route:
     status: int = 200
     media_type: str = JSON
     schema: Any = None
-    max_body_bytes: int = MAX_BODY_BYTES
+    max_body_bytes: int | None = MAX_BODY_BYTES
     replayable: bool = True
 
     @property

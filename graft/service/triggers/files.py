@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 
 import trio
 
-from graft.engine.triggers import receipt_key, receipt_prefix
+from graft.engine.triggers import IGNORED, receipt_key, receipt_prefix
 from graft.errors import UsageError
 from graft.queries.history import BUNDLES, FILES, LOGS
-from graft.service.triggers.firing import ActiveTrigger, Event
+from graft.service.triggers.firing import ActiveTrigger, Event, Firing
 from graft.service.triggers.receipts import EXPIRY_INTERVAL_SECONDS, expire_receipts
 from graft.worker.workspace import SCRATCH
 
@@ -49,6 +49,7 @@ class FileSource:
         self._first_seen: dict[FileVersion, float] = {}
         self._handled: set[str] = set()  # event ids
         self._next_expiry = -math.inf
+        self._former_names = trigger.former_names()
 
     def acknowledge(self, event: Event) -> None:
         self._handled.add(event.id)
@@ -62,11 +63,19 @@ class FileSource:
             await trio.lowlevel.checkpoint()
             if trigger.duplicate_of(file.id):
                 self._handled.add(file.id)
+            elif name := self._handled_by(file):  # this records it under the new name, as the old receipt will expire
+                yield Event(file.id, file.path, {}, Firing(IGNORED, reason=f"handled by the trigger `{name}`"))
             # Behind a backlog, the scan may be out of date.
             elif file == await trio.to_thread.run_sync(_version_of, file.path, marker, abandon_on_cancel=True):
                 yield _event(file, trigger.host.engine.state.meta.failover_at)
         if misnamed:
             raise UsageError(f"the name of {min(misnamed)!a} is not UTF-8; rename the file")
+
+    def _handled_by(self, file: FileVersion) -> str:
+        """Return the former name under which this trigger handled a file, if any."""
+        view, flow = self._trigger.host.view, self._trigger.flow
+        names = (name for name in self._former_names if view.get("keys", receipt_key(f"{flow}:{name}", file.id)))
+        return next(names, "")
 
     def _scan(self) -> tuple[list[FileVersion], set[str]]:
         """Return the unhandled files that have settled, and the paths that cannot be passed to a run."""

@@ -91,6 +91,16 @@ class ActiveTrigger:
         _, has_run = read_receipt(receipt)
         return Firing(DUPLICATE, run_id if has_run else "")
 
+    def former_names(self) -> list[str]:
+        """Return the triggers that this one replaces: those of its kind in stored versions, but never next to it."""
+        deployment = self.host.engine.state.deployments.get(self.flow)
+        versions = [
+            {declared.name for declared in map(decode_trigger, version.triggers) if declared.kind == self.declared.kind}
+            for version in (deployment.versions if deployment else ())
+        ]
+        siblings = {name for names in versions if self.declared.name in names for name in names}
+        return sorted({name for names in versions for name in names} - siblings)
+
     async def fire(self, event: Event) -> Firing:
         """Handle an event, and return once the outcome is durable.
 
@@ -125,7 +135,9 @@ class ActiveTrigger:
         command = partial(FireTrigger, self.name, self.version.number, self.version.plan, event.id, event.label)
         try:
             if event.data and not await self._is_wanted(event):
-                return command(IGNORED, "`when` is false")
+                ignored = command(IGNORED, "`when` is false")
+                # A later delivery may have the same id. A file needs its receipt, or every scan would report it.
+                return replace(ignored, event="") if self.declared.kind == "webhook" else ignored
             if event.verdict is not None:
                 return command(event.verdict.outcome, event.verdict.reason[:MAX_TEXT_LENGTH])
             run_id = self._run_id(event.id)

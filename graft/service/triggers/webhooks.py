@@ -1,4 +1,4 @@
-"""Authentication and decoding of webhook deliveries, on the member that receives them."""
+"""Authentication and identification of webhook deliveries, on the member that receives them."""
 
 from __future__ import annotations
 
@@ -8,24 +8,22 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import parse_qsl
 
 import trio
 from attrs import Factory, frozen
 
-from graft.api.validation import read_json
 from graft.engine.triggers import FAILED
 from graft.engine_driver.host import Host
 from graft.errors import Denied, ExpressionError, Rejected, RunConflict, UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
 from graft.plan.tags import escape_input
+from graft.service.triggers.bodies import decode_body
 from graft.service.triggers.firing import ActiveTrigger, Event, Firing, evaluate
 from graft.worker.failures import StepFailure
 from graft.worker.secrets import SecretResolver
 
 MIN_SECRET_LENGTH: Final = 16
 MAX_ID_LENGTH: Final = 256
-MAX_FORM_FIELDS: Final = 1000
 DEFAULT_HEADERS: Final = {"token": "authorization", "hmac": "x-hub-signature-256"}
 ID_HEADERS: Final = ("idempotency-key", "x-github-delivery", "x-gitlab-event-uuid", "webhook-id")
 CREDENTIAL_HEADERS: Final = frozenset({"authorization", "proxy-authorization", "cookie"})
@@ -33,13 +31,14 @@ CREDENTIAL_HEADERS: Final = frozenset({"authorization", "proxy-authorization", "
 
 @frozen
 class Delivery:
-    """An HTTP request to a webhook. Header names are in lower case."""
+    """An HTTP request to a webhook. Header names are in lower case, and `max_bytes` limits the decompressed body."""
 
     flow: str
     trigger: str
     body: bytes
     headers: Mapping[str, str]
     query: Mapping[str, str] = Factory(dict)
+    max_bytes: int = 1 << 20
 
 
 async def deliver(host: Host, delivery: Delivery) -> Firing:
@@ -65,11 +64,9 @@ async def deliver(host: Host, delivery: Delivery) -> Firing:
 
 
 async def _fire(trigger: ActiveTrigger, delivery: Delivery) -> Firing:
-    hidden = CREDENTIAL_HEADERS | {_credential_header(trigger)}
-    headers = {name: value for name, value in delivery.headers.items() if name not in hidden}
     data: dict[str, Any] = {}
     try:
-        data = escape_input({"body": _decode_body(delivery), "headers": headers, "query": dict(delivery.query)})
+        data = await trio.to_thread.run_sync(_event_data, trigger, delivery)
         delivery_id = _delivery_id(trigger, delivery, data)
     except (UsageError, ExpressionError) as error:
         return await trigger.fire(Event("", "(unidentified delivery)", data, Firing(FAILED, reason=error.message)))
@@ -134,23 +131,12 @@ async def _read_secret(trigger: ActiveTrigger) -> bytes:
 # Content
 
 
-def _decode_body(delivery: Delivery) -> Any:
-    """Decode JSON, a form or text. JSON is also recognized in a form's place, since `curl -d` labels it as one."""
-    media_type = delivery.headers.get("content-type", "").partition(";")[0].strip().lower()
-    is_form = media_type == "application/x-www-form-urlencoded"
-    try:
-        text = delivery.body.decode("utf-8-sig")
-        if not text.strip():
-            return None
-        if media_type.endswith("json") or ((is_form or not media_type) and text.lstrip().startswith(("{", "["))):
-            return read_json(text.encode(), "the body")
-        if is_form:
-            return dict(parse_qsl(text, keep_blank_values=True, errors="strict", max_num_fields=MAX_FORM_FIELDS))
-    except UnicodeDecodeError:
-        raise UsageError("the body is not UTF-8 text") from None
-    except ValueError:
-        raise UsageError(f"the form has more than {MAX_FORM_FIELDS} fields") from None
-    return text
+def _event_data(trigger: ActiveTrigger, delivery: Delivery) -> dict[str, Any]:
+    hidden = CREDENTIAL_HEADERS | {_credential_header(trigger)}
+    headers = {name: value for name, value in delivery.headers.items() if name not in hidden}
+    body = decode_body(delivery.body, delivery.headers, delivery.max_bytes)
+    data: dict[str, Any] = escape_input({"body": body, "headers": headers, "query": dict(delivery.query)})
+    return data
 
 
 def _delivery_id(trigger: ActiveTrigger, delivery: Delivery, data: dict[str, Any]) -> str:

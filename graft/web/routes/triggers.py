@@ -11,7 +11,7 @@ from graft.service.triggers.firing import Firing
 from graft.service.triggers.webhooks import Delivery
 from graft.web.backend import ANONYMOUS
 from graft.web.problems import HttpError, not_found
-from graft.web.routing import PUBLIC, Call, Route
+from graft.web.routing import PUBLIC, Call, Route, WebhookLimit
 
 
 async def deliver_webhook(call: Call, name: str, trigger: str, body: bytes) -> Firing:
@@ -19,7 +19,8 @@ async def deliver_webhook(call: Call, name: str, trigger: str, body: bytes) -> F
 
     The response is sent once the outcome is durable. Repeating a delivery id starts no second run.
     """
-    delivery = Delivery(name, trigger, body, dict(call.request.headers), dict(call.request.query_params))
+    request, max_bytes = call.request, call.shared(WebhookLimit).body_bytes
+    delivery = Delivery(name, trigger, body, dict(request.headers), dict(request.query_params), max_bytes)
     async with call.backend.reading(ANONYMOUS) as service:
         deliver = getattr(service, "deliver_webhook", None)  # only a member's own service has it
         if deliver is None:
@@ -32,4 +33,4 @@ async def deliver_webhook(call: Call, name: str, trigger: str, body: bytes) -> F
             raise HttpError(401, "invalid_webhook", error.message) from None
 
 
-ROUTES = (Route("POST", "/flows/{name}/triggers/{trigger}", deliver_webhook, PUBLIC),)
+ROUTES = (Route("POST", "/flows/{name}/triggers/{trigger}", deliver_webhook, PUBLIC, max_body_bytes=None),)

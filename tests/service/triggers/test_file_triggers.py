@@ -123,3 +123,28 @@ def test_scan_skips_partial_hidden_and_special_files(tmp_path, pattern, expected
     os.mkfifo(root / "pipe")
     found = find_files(f"{glob.escape(str(root))}/{pattern}", "")
     assert sorted(os.path.basename(file.path) for file in found) == expected.split()
+
+
+async def test_renamed_trigger_repeats_no_file(triggers):
+    write(triggers.api.base / "jan.csv")
+    await triggers.deploy(AT_ONCE)
+    await triggers.poll()
+    await triggers.deploy(AT_ONCE.replace("*.csv", "*.c?v") + "name = 'monthly'")
+    write(triggers.api.base / "feb.csv")
+    await triggers.poll()
+    assert await triggers.texts() == ["jan.csv 1", "feb.csv 1"]
+    assert "handled by the trigger `file`" in {firing.reason for firing in (await triggers.status()).firings}
+    await triggers.deploy(AT_ONCE)
+    write(triggers.api.base / "jan.csv", "new")
+    await triggers.poll()
+    assert await triggers.texts() == ["jan.csv 1", "feb.csv 1", "jan.csv 3"]
+
+
+async def test_trigger_does_not_take_over_from_one_that_it_was_deployed_with(triggers):
+    write(triggers.api.base / "jan.csv")
+    await triggers.deploy(AT_ONCE)
+    await triggers.poll()
+    await triggers.deploy(f"{AT_ONCE}[[triggers]]\nname = 'audit'\n{AT_ONCE}")
+    await triggers.deploy(AT_ONCE + "name = 'audit'")
+    await triggers.poll()
+    assert await triggers.texts() == ["jan.csv 1"] * 2

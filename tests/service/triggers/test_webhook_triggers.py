@@ -1,14 +1,18 @@
 """Webhook triggers, through the HTTP API."""
 
 import base64
+import gzip
 import hmac
+import zlib
+from urllib.parse import urlencode
 
 import pytest
 import trio
 
 from graft.service.triggers.watcher import TriggerWatcher
-from tests.support.triggers import ECHO, ONE_AT_A_TIME, open_triggers
-from tests.support.web_api import as_user
+from graft.web.routing import WebhookLimit
+from tests.support.triggers import ECHO, ONE_AT_A_TIME, Triggers, open_triggers
+from tests.support.web_api import as_user, open_api
 
 SECRET = "It's a Secret to Everybody"
 SECRETS = "secrets.HOOK = { env = 'TEST_HOOK' }\n"
@@ -125,6 +129,46 @@ async def test_body_formats(triggers):
     assert await triggers.texts() == ["é +"] * 3
 
 
+async def test_compressed_body_and_declared_charset(triggers):
+    await triggers.deploy(TOKEN, FLOW)
+    form, document = "application/x-www-form-urlencoded", '{"text": "Köln"}'
+    deliveries = [
+        (gzip.compress(document.encode()), {"content-encoding": "gzip"}),
+        (zlib.compress(document.encode()), {"content-encoding": "Deflate"}),
+        (b"text=K%F6ln", {"content-type": f"{form}; charset=ISO-8859-1"}),
+        (b"text=K%C3%B6ln", {"content-type": f"{form}; charset=ISO-8859-1"}),
+        (document.encode("utf-16-le"), {"content-type": 'application/json; charset="UTF-16LE"'}),
+        (document.encode(), {"content-type": "application/json; charset=utf8mb4", "content-encoding": "UTF-8"}),
+    ]
+    for number, (body, headers) in enumerate(deliveries):
+        await outcome(triggers, str(number), body, headers)
+    assert await triggers.texts() == ["Köln"] * len(deliveries)
+    for body, headers, message in [
+        (b"\x8b\x01", {"content-encoding": "br"}, "Content-Encoding: br"),
+        (gzip.compress(b"{}")[:-4], {"content-encoding": "gzip"}, "Content-Encoding: gzip"),
+        (gzip.compress(b" " * (2 << 20)), {"content-encoding": "gzip"}, "exceeds 1.0 MiB"),
+        (b"\xff", {"content-type": "text/plain; charset=klingon"}, "KLINGON"),
+    ]:
+        response = await post(triggers, "x", body, headers)
+        assert (response.status_code, message in response.json()["detail"]) == (400, True), response.text
+
+
+async def test_github_form_has_the_fields_of_its_payload(triggers):
+    await triggers.deploy(TOKEN.replace("text }", "ref } ${ trigger.body.payload }"), FLOW)
+    body, form = urlencode({"payload": '{"ref": "main"}'}), {"content-type": "application/x-www-form-urlencoded"}
+    await outcome(triggers, "1", body, form | {"x-github-event": "push"})
+    assert await triggers.texts() == ['main {"ref": "main"}']
+    assert (await post(triggers, "2", body, form)).status_code == 400
+
+
+async def test_body_limit_can_be_raised(tmp_path):
+    async with open_api(tmp_path, components=[WebhookLimit(2 << 20)]) as api:
+        triggers = Triggers(api)
+        await triggers.deploy(TOKEN, FLOW)
+        assert await outcome(triggers, body=b'{"text": "hi"}'.ljust(2 << 20)) == "started"
+        assert (await post(triggers, "2", b" " * (3 << 20))).status_code == 413
+
+
 async def test_invalid_delivery_is_recorded_and_can_be_sent_again(triggers):
     await triggers.deploy(TOKEN, FLOW)
     for id, body, message in [
@@ -143,11 +187,12 @@ async def test_invalid_delivery_is_recorded_and_can_be_sent_again(triggers):
     assert await outcome(triggers) == "started"
 
 
-async def test_condition_and_custom_id(triggers):
+async def test_ignored_delivery_does_not_use_up_its_id(triggers):
     await triggers.deploy(TOKEN + "when = 'trigger.body.go'\ndelivery_id = '${ trigger.body.id }'", FLOW)
     assert await outcome(triggers, body=b'{"id": 1, "go": false}') == "ignored"
     assert (await post(triggers, body=b'{"id": 1, "go": false}')).json()["run_id"] == ""
-    assert await outcome(triggers, body=b'{"id": 2, "go": true, "text": "a"}') == "started"
+    assert await outcome(triggers, body=b'{"id": 1, "go": true, "text": "a"}') == "started"
+    assert await outcome(triggers, body=b'{"id": 1, "go": true, "text": "a"}') == "duplicate"
     for body in (b'{"id": null, "go": true, "text": "b"}', b'{"id": 3, "go": "false", "text": "c"}'):
         assert (await post(triggers, body=body)).status_code == 400
     assert await triggers.texts() == ["a"]
