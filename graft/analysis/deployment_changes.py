@@ -10,7 +10,7 @@ from attrs import frozen
 from graft.analysis.deployed_files import read_manifest
 from graft.analysis.plan_diff import diff_plans, diff_records
 from graft.api.bundles import BundledFile, split_base
-from graft.api.deployments import Deploy
+from graft.api.deployments import Deploy, DeploymentView
 from graft.api.protocol import RunReader
 from graft.environments.declarations import BUNDLED
 from graft.environments.flow_base import base_directory
@@ -91,3 +91,23 @@ def _fields(facts: Mapping[str, tuple[str | None, str | None]], secrets: set[str
         ChangedField(key, old and HIDDEN, new and HIDDEN) if key in hidden else ChangedField(key, old, new)
         for key, (old, new) in facts.items()
     )
+
+
+def trigger_warnings(current: DeploymentView, new: Deploy) -> Iterator[str]:
+    """Describe the events that replacing the current version would lose or repeat."""
+    before, after = ({trigger.name: trigger for trigger in version.triggers} for version in (current.content, new))
+    added = [trigger for name, trigger in after.items() if name not in before]
+    for view in current.triggers:
+        old, kept = before[view.name], after.get(view.name)
+        if kept is not None and (kept.kind, kept.source) == (old.kind, old.source):
+            continue
+        if view.pending:
+            yield f"the trigger `{old.name}` is removed or changed, which discards its pending events ({view.pending})"
+        for name in (trigger.name for trigger in added if (trigger.kind, trigger.source) == (old.kind, old.source)):
+            if old.kind == "webhook":
+                yield f"the webhook `{name}` does not know the delivery ids of `{old.name}`, and has another path"
+            elif old.kind == "file" and kept is not None:
+                yield (
+                    f"the trigger `{name}` will start runs for the files that `{old.name}` has already handled; "
+                    f"to avoid that, give the trigger that is now called `{old.name}` a new name too"
+                )

@@ -20,7 +20,7 @@ from graft.cli.render.summary import fetch_log_tails, print_summary
 from graft.cli.render.terminal import flush, note, out_json, silence_broken_pipes
 from graft.errors import GraftError, NoQuorum, Unreachable
 from graft.plan.executors import external_executors
-from graft.sdk.connection import Body, run_in_loop, with_detached, with_service
+from graft.sdk.connection import Body, run_in_loop, wait_for_remote_hooks, with_detached, with_service
 from graft.sdk.data_directory import require_data_directory
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
@@ -121,6 +121,8 @@ async def attach_to_run(
             flush()
         except BrokenPipeError:  # still return the run's exit code
             silence_broken_pipes()
+        if engine.is_remote and final.plan.hooks and code != exit_codes.INTERRUPTED:  # an owner waits before it exits
+            await wait_for_remote_hooks(engine, run_id, opened_at or 0, interrupts, note)
         return code
 
 

@@ -285,3 +285,21 @@ def test_a_detached_deploy_runs_its_schedule_and_survives_a_crash(ok, deploy, mo
             os.kill(daemon.pid, signal.SIGKILL)
     until_sync(lambda: not has_owner(".graft"))
     assert output(ok("run", "etl")) == "three"
+
+
+def test_deploy_and_rollback_report_triggers_and_pauses(anywhere, graft, ok, deploy, write, tmp_path):
+    secret = "[secrets]\nHOOK.env = 'HOOK'\n"
+    triggers = f"[[triggers]]\nwebhook = 'token'\nsecret = 'HOOK'\n[[triggers]]\nfile = '{tmp_path}/%s'\n"
+    write("src/flow.toml", VALUE + secret + triggers % "*.csv" + DAILY)
+    first = graft("deploy", "src").err
+    assert "POST /api/v1/flows/etl/triggers/webhook" in first
+    assert ("webhooks need" in first) == ("GRAFT_SERVER" not in os.environ)
+    ok("schedule", "pause", "etl", "--reason", "charges twice")
+    renamed = triggers.replace("webhook", "name = 'push'\nwebhook") % "*.txt"
+    monthly = f"[[triggers]]\nname = 'monthly'\nfile = '{tmp_path}/*.csv'\n"
+    write("src/flow.toml", VALUE + secret + renamed + monthly + DAILY + "name = 'night'\n")
+    warnings = graft("deploy", "src", "--dry-run").err
+    assert "`push` does not know the delivery ids of `webhook`" in warnings
+    assert "`monthly` will start runs for the files that `file` has already handled" in warnings
+    assert "etl:night: 0 6 * * * UTC, paused" in graft("deploy", "src").err
+    assert "etl: 0 6 * * * UTC, paused" in graft("flows", "rollback", "etl").err

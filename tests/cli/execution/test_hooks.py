@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import signal
 from collections.abc import Iterator
+from contextlib import nullcontext
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
@@ -12,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.background import background_server
 from tests.support.commands import Graft
 from tests.support.terminals import Program
 from tests.support.waiting import until_sync
@@ -96,6 +98,18 @@ def test_runs_omits_hooks_by_default(graft: Graft, write: Any) -> None:
     assert graft("show").out.startswith("✗ night failed")  # `last` is the run
     assert graft("rm", "one").code == 0
     assert graft("runs", "--hooks", "--json").out == ""
+
+
+@pytest.mark.parametrize("place", ["local", "ephemeral", "server"])
+def test_failed_hook_is_reported(graft: Graft, write: Any, tmp_path: Path, place: str) -> None:
+    secret = "[secrets]\nALERTS.env = 'UNSET_ALERTS'\n[on.success]\nrun = 'true'\nenv.URL = '${ secrets.ALERTS }'\n"
+    write("src/flow.toml", f"name = 'night'\nnodes.a.value = 1\n{secret}")
+    with background_server(tmp_path) if place == "server" else nullcontext() as address:
+        options = {"local": [], "ephemeral": ["--ephemeral"], "server": ["--server", address]}[place]
+        ended = graft("run", "src", "--id", "one", *options)
+    assert ended.code == 0
+    [line] = [line for line in ended.err.splitlines() if "the hook one~1 failed" in line]
+    assert "ALERTS" in line
 
 
 def test_hook_resumes_after_crash(graft: Graft, write: Any, tmp_path: Path) -> None:

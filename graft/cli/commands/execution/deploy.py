@@ -12,7 +12,7 @@ import click
 from attrs import asdict, define, evolve
 
 from graft import exit_codes
-from graft.analysis.deployment_changes import VersionChange, version_changes
+from graft.analysis.deployment_changes import VersionChange, trigger_warnings, version_changes
 from graft.api.bundle_contents import BundleContents
 from graft.api.deployed_bundles import package_flow, with_bundle
 from graft.api.deployments import Deploy
@@ -24,8 +24,10 @@ from graft.cli.read_session import read
 from graft.cli.render.deployments import version_change_lines
 from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
+from graft.cli.render.triggers import describe_trigger
 from graft.errors import UnknownFlow
 from graft.sdk.bundles import check_project_executors, describe_skipped
+from graft.sdk.data_directory import is_served
 from graft.sdk.deployments import deploy_warnings
 from graft.sdk.executors import choose_executor
 from graft.sdk.flows import compile_flow
@@ -81,9 +83,12 @@ def command(
                 warn(text.strip())
         version = await service.deploy(with_bundle(request, sent), reason)
         schedules = [schedule for schedule in await service.schedules() if schedule.flow == request.plan.name]
+        triggers = (await service.deployment(request.plan.name)).triggers if request.triggers else ()
         _report(request, comparison, version, as_json)
         for schedule in schedules:
             note(f"schedule {describe_schedule(schedule)}")
+        for trigger in triggers:
+            note(f"trigger {describe_trigger(trigger)}")
         return exit_codes.SUCCEEDED
 
     with Interrupts() as interrupts:
@@ -118,6 +123,8 @@ async def _compare(request: Deploy, contents: BundleContents, reader: RunReader)
         active = {schedule.name for schedule in await reader.schedules() if schedule.flow == request.plan.name}
         removed = sorted(active - {schedule.name for schedule in request.schedules})
         return _Comparison(None, True, [VersionChange("schedule", name, "removed") for name in removed])
+    for text in trigger_warnings(current, request):
+        warn(text)
     changes = await version_changes(reader, current.content, request, {file.path: file for file in contents.files})
     return _Comparison(current.number, current.content != request, changes)
 
@@ -138,10 +145,11 @@ def _report(request: Deploy, comparison: _Comparison, version: int | None, as_js
 
 
 def _print_next_steps(flow: str, request: Deploy, location: Location, detach: bool) -> None:
-    for trigger in request.triggers:
-        note(f"trigger {trigger.name}: {trigger.describe()}")
     if any(trigger.kind == "webhook" for trigger in request.triggers):
-        note(f"webhooks need `graft serve` with `web.listen`; `graft flows show {request.plan.name}` has their paths")
+        if location.is_remote or is_served(location.data):
+            note("send webhooks to a member's `web.listen` address")
+        else:
+            note("webhooks need `graft serve` with `web.listen`")
     if request.schedules or any(trigger.kind != "webhook" for trigger in request.triggers):
         note(environment_text(location, detach, "scheduled and triggered runs"))
         hint = f"start one with `graft deploy {quote(flow)} --detach{location.flags}` or `graft serve`"
