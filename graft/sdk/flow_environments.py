@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 import msgspec
 
@@ -58,12 +58,21 @@ def check_subflow_headers(files: Iterable[Path], root: Path, environment: Python
 
 def restart_in_environment(base: Path, file: Path | None) -> None:
     """Repeat this command with the flow's interpreter, if it has one. For commands that call tasks in-process."""
-    is_command_line = os.path.basename(sys.argv[0]) == "graft"  # never replace a program that calls `cli.main`
-    if is_command_line and (environment := flow_environment(base, file)):
+    if is_command_line() and (environment := flow_environment(base, file)):
         from graft.environments.selection import ACTIVE
 
         variables = environment.activate(os.environb) | {ACTIVE.encode(): msgspec.json.encode(environment)}
-        os.execve(environment.interpreter, [environment.interpreter, "-P", "-m", "graft", *sys.argv[1:]], variables)
+        restart_command(environment.interpreter, variables)
+
+
+def is_command_line() -> bool:
+    """Return whether this process is the `graft` command, rather than a program that calls `cli.main`."""
+    return os.path.basename(sys.argv[0]) == "graft"
+
+
+def restart_command(interpreter: str, variables: Mapping[bytes, bytes]) -> NoReturn:
+    """Replace the `graft` command by the same command in a new interpreter."""
+    os.execve(interpreter, [interpreter, "-P", "-m", "graft", *sys.argv[1:]], variables)
 
 
 def _checked_header(file: Path) -> Header | None:

@@ -7,7 +7,9 @@ rerun in the full tier. A flow with real tasks uses the full tier throughout.
 from __future__ import annotations
 
 import math
+import os
 import re
+import sys
 import time
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import closing
@@ -22,6 +24,7 @@ from graft import exit_codes
 from graft.errors import UsageError
 from graft.safe_text import one_line
 from graft.sdk.files import read_text, replace_file
+from graft.sdk.flow_environments import is_command_line, restart_command
 from graft.sdk.flows import ALLOW_OUTSIDE, compile_flow
 from graft.sdk.python_flows import python_target
 from graft.sdk.recorded_mocks import RecordedMocks, apply_mocks
@@ -33,6 +36,7 @@ from graft.sim.flow.exploration import explore, named_trial
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import BLOCK, FlowSimulator, FlowSweep, run_seeds
 from graft.sim.flow.world import FlowResult, FlowTrial
+from graft.sim.full.protection import Protection, denied_by_kernel, run_unconfined, scratch_root
 from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
 from graft.targets.importer import source_of
 
@@ -43,6 +47,7 @@ SEEDS = range(500)
 MAX_SHRUNK = 5  # counterexamples to shrink
 CORE_BUDGET_SHARE: Final = 0.75  # the core tier's share of the time budget
 _REAL: Final = re.compile(rb"""(?m)^[^#\n]*\breal["']?\s*[=:]\s*[Tt]rue""")
+_HAS_REAL_TASKS: Final = b"_GRAFT_SIM_HAS_REAL_TASKS"  # set for a restart, if only compiling revealed them
 
 
 @frozen
@@ -131,6 +136,15 @@ class TierRuns:
             mock.real for mock in self.simulator.scenario.simulation.mocks.values()
         )
 
+    @property
+    def protection(self) -> Protection | None:
+        """The protection that applies to the real tasks, if there are any."""
+        if not self.has_real_tasks:
+            return None
+        from graft.sim.full.scratch import shared_view
+
+        return Protection(denied_by_kernel(), [] if shared_view.view is None else shared_view.view.not_copied())
+
 
 @frozen
 class SweepSummary:
@@ -185,12 +199,15 @@ class Reporter(Protocol):
 
 
 def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
-    """Simulate a flow and return the exit code. Raises UsageError."""
-    if options.tier == CORE or not _declares_real_tasks(flow):
+    """Simulate a flow and return the exit code. Raises UsageError.
+
+    With real tasks, the `graft` command is confined from here on, so the reporter must write with `run_unconfined`.
+    """
+    if options.tier == CORE or not (_HAS_REAL_TASKS in os.environb or _declares_real_tasks(flow)):
         return _simulate(flow, options, reporter)
     from graft.sim.full.imports import confined_imports
 
-    with confined_imports():
+    with confined_imports(owns_process=is_command_line()):
         return _simulate(flow, options, reporter)
 
 
@@ -208,6 +225,8 @@ def _declares_real_tasks(flow: str) -> bool:
 
 def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
     compiled = compile_flow(flow, allow_outside=options.allow_outside)
+    if compiled.simulation.real_steps and options.tier != CORE and scratch_root() is None and is_command_line():
+        restart_command(sys.executable, {**os.environb, _HAS_REAL_TASKS: b"1"})  # its modules may hold real files
     with explain_errors(compiled.declared):
         return _simulate_compiled(flow, compiled, options, reporter)
 
@@ -272,7 +291,8 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
     reporter.finished(first, SweepSummary(first.sweep, missing, len(reported), reruns, coverage, advice))
     if options.save_seeds is not None:
         failures = [failure for tier in tiers for failure in tier.sweep.found.values()]
-        save_seeds(options.save_seeds, {failure.first.seed: failure.finding.text for failure in failures})
+        findings = {failure.first.seed: failure.finding.text for failure in failures}
+        run_unconfined(save_seeds, options.save_seeds, findings)
     if is_interrupted:
         return exit_codes.INTERRUPTED
     fails_strict = options.strict and (coverage.gaps or any(entry.is_warning for entry in advice))

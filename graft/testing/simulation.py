@@ -24,6 +24,7 @@ from graft.sim.flow.exploration import explore
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep, run_seeds
 from graft.sim.flow.world import FlowResult
+from graft.sim.full.scratch import shared_view
 from graft.sim.tiers import CORE, choose_tier, make_tier
 
 if TYPE_CHECKING:
@@ -105,8 +106,9 @@ class simulate:
 
     The flow's invariants are checked too. A failure is shrunk, and reported with its trace and a replay command.
 
-    In the full tier, tasks with `real = true` run in a scratch directory. Writing outside it, opening a socket or
-    starting a subprocess raises `UsageError`. Native code is not confined.
+    In the full tier, tasks with `real = true` run in a copy of the working directory. Writing outside it, opening a
+    socket or starting a subprocess raises `UsageError`. Native code that uses absolute paths or the network is not
+    confined, but a change to the project's real files raises `UsageError` too.
 
     Args:
         flow: The flow to simulate.
@@ -160,6 +162,12 @@ class simulate:
             UsageError: If the flow cannot be simulated.
         """
         self._is_used = True
+        try:
+            return self._play(claim)
+        finally:
+            shared_view.discard()
+
+    def _play(self, claim: Callable[[FlowResult], object]) -> FlowSweep:
         tested = TestedFlow.of(
             self.flow, self.members, self.faults, self.tier, unattended=self.unattended, mocks=self.mocks
         )

@@ -20,6 +20,21 @@ def append(name, line):
     with open(name, 'a') as file:
         print(line, file=file)
 """
+NATIVE = """\
+import ctypes, os, struct
+LIBC = ctypes.CDLL(None)
+
+def native_append(path, text='native'):
+    descriptor = LIBC.open(os.fsencode(path), os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+    return descriptor >= 0 and LIBC.write(descriptor, text.encode(), len(text)) >= 0 and not LIBC.close(descriptor)
+
+def native_connect(port):
+    descriptor, address = LIBC.socket(2, 1, 0), struct.pack('=H', 2) + struct.pack('!H4B8x', port, 127, 0, 0, 1)
+    is_connected = LIBC.connect(descriptor, address, len(address)) == 0
+    LIBC.close(descriptor)
+    return is_connected
+"""
+"""Functions that raise no audit events, like those of a C library."""
 
 
 def real_flow(body, *, module="", node="", sim="", tier=None):

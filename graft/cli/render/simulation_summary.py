@@ -14,6 +14,7 @@ from graft.sdk.simulation import SweepSummary
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.coverage import CoverageReport, Gap
 from graft.sim.flow.sweep import Coverage, FlowSweep
+from graft.sim.full.protection import Protection
 
 
 @frozen
@@ -25,6 +26,7 @@ class Assessment:
     summary: SweepSummary | None = None
     is_strict: bool = False
     run_warnings: Sequence[Advice] = ()
+    protection: Protection | None = None
 
     @property
     def advice(self) -> Sequence[Advice]:
@@ -74,6 +76,10 @@ def summary_lines(assessment: Assessment, paint: Paint, columns: int | None = No
     if summary is not None:
         yield from statistics_lines(summary, paint)
     yield from _coverage_lines(assessment.coverage, "this run" if summary is None else "coverage")
+    if assessment.protection is not None:
+        denied = ", ".join(assessment.protection.denied)
+        native = f"Landlock blocked outside access ({denied})" if denied else "native code was not confined"
+        yield f"protection: real tasks used a copy of the working directory; {native}"
     for gap in assessment.gaps:
         is_failure = assessment.is_strict or gap.text in assessment.missing
         yield f"{paint('not tested:', 'red' if is_failure else 'yellow')} {gap.text}"
@@ -87,6 +93,18 @@ def summary_lines(assessment: Assessment, paint: Paint, columns: int | None = No
         yield f"tried: {explored_faults(summary.sweep)}"
     if not assessment.found and (summary is not None or assessment.color == "red"):
         yield paint(assessment.verdict, assessment.color)
+
+
+def protection_notes(protection: Protection | None) -> Iterator[str]:
+    """Yield the limits of the protection that a user should know before the sweep starts."""
+    if protection is None:
+        return
+    if "TCP" not in protection.denied:
+        targets = "the network" if protection.denied else "the network, and files by their absolute paths"
+        yield f"native code (such as a database driver) can still reach {targets}"
+    if protection.not_copied:
+        access = "can only read" if protection.denied else "cannot open"
+        yield f"too much to copy, so native code {access}: {join_names(protection.not_copied)}"
 
 
 def labelled_lines(label: str, text: str, color: str, paint: Paint, columns: int | None) -> Iterator[str]:

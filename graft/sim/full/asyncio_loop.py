@@ -34,7 +34,7 @@ class VirtualLoop(StepLoop):
     def __init__(self) -> None:
         super().__init__(selectors.SelectSelector())
         self._idle = trio.lowlevel.ParkingLot()
-        self._sandbox = Sandbox()
+        self._sandbox: Sandbox | None = None
 
     def enter(self, sandbox: Sandbox) -> VirtualLoop:
         """Prepare for a step of the run that owns `sandbox`, dropping the callbacks of earlier runs."""
@@ -75,6 +75,7 @@ class VirtualLoop(StepLoop):
                     await self._idle.park()
 
     def _run_iteration(self) -> None:
+        assert self._sandbox is not None
         sandbox, count = self._sandbox, len(self._sandbox.threads)
         self.stop()
         with _outside_trio(), suppress(SystemExit):

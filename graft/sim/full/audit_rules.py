@@ -31,9 +31,12 @@ def _change(verb: str, view: ScratchView, path: Any, dir_fd: int | None = None, 
 
 
 def _open(view: ScratchView, path: Any, mode: str | None, flags: int) -> str | None:
-    if isinstance(path, int) or not flags & WRITE_FLAGS or os.fsdecode(path) in STREAMS:
+    if isinstance(path, int) or os.fsdecode(path) in STREAMS:
         return None
-    return _change("writes", view, path)
+    if flags & WRITE_FLAGS:
+        return _change("writes", view, path)
+    view.prepare_read(_absolute(path))
+    return None
 
 
 def _mkdir(view: ScratchView, path: Any, mode: int, dir_fd: int) -> str | None:
@@ -41,6 +44,7 @@ def _mkdir(view: ScratchView, path: Any, mode: int, dir_fd: int) -> str | None:
 
 
 def _rename(view: ScratchView, source: Any, target: Any, source_fd: int, target_fd: int) -> str | None:
+    view.prepare_read(_absolute(source, source_fd))
     blocked = _change("moves", view, source, source_fd, follow=False)
     return blocked or _change("writes", view, target, target_fd, follow=False)
 
@@ -57,6 +61,7 @@ def _connect_sqlite(view: ScratchView, database: Any) -> str | None:
     name = os.fsdecode(database)
     if name.startswith("file:"):
         uri = urlsplit(name)
+        view.prepare_read(_absolute(unquote(uri.path)))
         name = "" if parse_qs(uri.query).get("mode") in (["ro"], ["memory"]) else unquote(uri.path)
     if name in ("", ":memory:"):
         return None

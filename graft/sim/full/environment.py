@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import errno
+import os
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from fnmatch import fnmatchcase
 from functools import partial
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -17,16 +19,26 @@ from graft.sim.flow.runs import display_path
 from graft.sim.flow.steps import known_name
 from graft.sim.flow.world import FlowWorld
 from graft.sim.full.calls import TaskCall
+from graft.sim.full.guards import not_simulated
 from graft.sim.full.http.clients import client_replacements
 from graft.sim.full.http.router import HttpRouter
 from graft.sim.full.imports import import_callable
+from graft.sim.full.protection import SWITCH, denied_by_kernel
+from graft.sim.full.real_files import find_open_database, is_ignored
 from graft.sim.full.sandbox import OperationBlocked, Sandbox, unconfined
-from graft.sim.full.scratch import ScratchView
+from graft.sim.full.scratch import MAX_COPY_BYTES, MAX_ENTRIES, ScratchView, Stamp
 from graft.sim.full.snapshots import Contents, Snapshot, snapshot_files, snapshot_value
 from graft.sim.patches import patched
 from graft.targets.skip import Skip
 from graft.worker.assignment import Assignment
 from graft.worker.python.exceptions import unwrap_group
+
+DENIED_HINT: Final = (
+    "the kernel lets a real task write only to `tempfile` and to the copy of the working directory (by relative paths, "
+    f"up to {MAX_COPY_BYTES >> 20} MiB and {MAX_ENTRIES:,} entries), and denies it the network\n"
+    f"if native code must reach a test server, set {SWITCH}=0"
+)
+OPEN_HINT: Final = "open it inside the task, which then gets a copy; if no task writes to it, list it in [sim] ignore"
 
 
 class RunEnvironment:
@@ -39,8 +51,8 @@ class RunEnvironment:
         final: The state after the run, if it is needed for a comparison.
     """
 
-    def __init__(self, world: FlowWorld, sandbox: Sandbox) -> None:
-        self.world, self.sandbox = world, sandbox
+    def __init__(self, world: FlowWorld, sandbox: Sandbox, real_files: dict[str, Stamp]) -> None:
+        self.world, self.sandbox, self._real_files = world, sandbox, real_files
         self._simulation = world.scenario.simulation
         self._settings = self._simulation.environment
         self._setup, self._snapshot = self._import(self._settings.setup), self._import(self._settings.snapshot)
@@ -52,6 +64,7 @@ class RunEnvironment:
         self.timeline: list[tuple[str, str]] = []
         self.final: Snapshot = {}
         self._running = 0
+        self._modules = 0  # how many were loaded when the effects of imports were last examined
 
     def _import(self, target: str) -> Callable[[], Any] | None:
         function = import_callable(target, Path(self._simulation.base)) if target else None
@@ -65,8 +78,13 @@ class RunEnvironment:
         path, is_first = display_path(assignment.run_id, assignment.path), self.sandbox.view is None
         call = TaskCall(assignment, path, known_name(path, self._simulation.results), member)
         with self.sandbox.confine(assignment.path, assignment.base, partial(self._router.send, call)) as view:
-            if imported is not None:
-                view.inherit(imported)
+            if self._modules != len(sys.modules):
+                self._modules = len(sys.modules)
+                with unconfined():
+                    if imported is not None:
+                        view.inherit(imported)
+                    if database := find_open_database(self._real_files):
+                        self.sandbox.block(assignment.path, f"could change the open file {database}", OPEN_HINT)
             if is_first:
                 self._set_up()
             yield call
@@ -113,6 +131,7 @@ class RunEnvironment:
         except Exception as error:
             if not isinstance(raised := unwrap_group(error), Skip):
                 call.error = f"{type(raised).__name__}: {raised}"
+                self._report_denial(call, raised)
             raise
         finally:
             self._running -= 1
@@ -120,6 +139,13 @@ class RunEnvironment:
             self.timeline.append(call.key)
             if previous is not None:
                 call.after = self.capture()
+
+    def _report_denial(self, call: TaskCall, error: BaseException) -> None:
+        """Abort if the kernel stopped native code, which is no failure of the task. Not all libraries keep `errno`."""
+        reason = f"{'' if isinstance(error, OSError) else ': '}{os.strerror(errno.EACCES)}"
+        if denied_by_kernel() and reason in str(error) and self.sandbox.view is not None:
+            problem = not_simulated(call.assignment.path, self.sandbox.view.hide_location(call.error), DENIED_HINT)
+            self.sandbox.violation = self.sandbox.violation or problem
 
     def _count_activity(self) -> int:
         steps = self.world.steps
@@ -144,4 +170,4 @@ class RunEnvironment:
         return {name: contents.relocate(view) for name, contents in snapshot.items() if not self._is_ignored(name)}
 
     def _is_ignored(self, name: str) -> bool:
-        return any(name == pattern or fnmatchcase(name, pattern) for pattern in self._settings.ignore)
+        return is_ignored(name, self._settings.ignore)

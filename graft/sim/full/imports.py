@@ -9,44 +9,39 @@ from __future__ import annotations
 
 import os
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from graft.errors import UsageError
+from graft.sim.full.protection import protected_process, scratch_root
+from graft.sim.full.real_files import watch_real_files
 from graft.sim.full.sandbox import Sandbox
-from graft.sim.full.scratch import ScratchView
+from graft.sim.full.scratch import ScratchView, create_view
 from graft.sim.patches import patched
 from graft.targets import importer
 from graft.targets.importer import TargetProblem, import_module, import_target
 
-_ROOT: Final = "_GRAFT_SIM_IMPORTS"  # tells spawned processes the directory
-
 
 @contextmanager
-def confined_imports() -> Iterator[None]:
-    """Confine the imports of flows and tasks in this process and in its children."""
-    with tempfile.TemporaryDirectory(prefix="graft-sim-", ignore_cleanup_errors=True) as root:
-        os.environ[_ROOT] = root
-        try:
-            with patched([(importer, "import_module", _import_to_compile)]):
-                yield
-        finally:
-            del os.environ[_ROOT]
+def confined_imports(*, owns_process: bool) -> Iterator[None]:
+    """Confine the imports of flows and tasks in this process and its children. See also `protected_process`."""
+    with protected_process(may_confine=owns_process), patched([(importer, "import_module", _import_to_compile)]):
+        yield
 
 
 @contextmanager
 def importing(target: str) -> Iterator[ScratchView | None]:
     """Confine the block, if imports are confined. Raises UsageError for a blocked operation."""
-    if _ROOT not in os.environ:
+    if (root := scratch_root()) is None:
         yield None
         return
     # A relative entry would load modules from the view.
     sys.path[:] = [os.path.abspath(entry) if os.path.isdir(entry or ".") else entry for entry in sys.path]
-    with Sandbox(_view(os.environ[_ROOT], os.getpid())) as sandbox, sandbox.confine(target, None) as view:
+    sandbox = Sandbox(partial(_view, root, os.getpid()), is_for_imports=True)
+    with sandbox, sandbox.confine(target, None) as view:
         yield view
 
 
@@ -68,7 +63,7 @@ def import_callable(target: str, base: Path) -> Callable[..., Any]:
 def _import_to_compile(target: str, name: str, base: Path) -> Any:
     base = base.resolve()
     try:
-        with importing(name):
+        with watch_real_files(base), importing(name):
             return import_module(target, name, base)
     except UsageError as error:
         raise TargetProblem(error.message, type="python.ImportError", hint=error.hint or "") from None
@@ -76,4 +71,5 @@ def _import_to_compile(target: str, name: str, base: Path) -> Any:
 
 @cache
 def _view(root: str, pid: int) -> ScratchView:
-    return ScratchView(Path(root, str(pid)), Path.cwd())
+    """Return the view for the imports of one command in one process."""
+    return create_view()

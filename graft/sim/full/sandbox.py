@@ -1,8 +1,9 @@
 """Keeps real tasks (`real = true`) away from the user's data and services.
 
-Each simulated run gets a scratch working directory (`scratch`), and an audit hook blocks operations that reach beyond
-it (`audit_rules`). A violation is recorded as well as raised, because the task may catch the exception. This prevents
-accidents and is no security boundary: native code raises no audit events.
+Each simulated run works in a copy of the working directory (`scratch`), and an audit hook blocks and names operations
+that reach beyond it (`audit_rules`). A violation is recorded as well as raised, because the task may catch the
+exception. Native code raises no audit events: the kernel stops it (`protection`), or else its changes are detected
+afterwards (`real_files`). All this prevents accidents, and is no security boundary.
 
 An audit hook cannot be removed, and sees the whole process, which may be a test runner. So it acts only in the context
 of a task, in threads that a task started, and in work that a task submitted to a thread pool.
@@ -32,13 +33,13 @@ from graft.errors import UsageError
 from graft.sim.full.audit_rules import RULES
 from graft.sim.full.guards import LIBRARIES, not_simulated
 from graft.sim.full.http.messages import Sender
-from graft.sim.full.scratch import ScratchView
+from graft.sim.full.scratch import MAX_COPY_BYTES, ScratchView
 from graft.sim.patches import Replacement, patched
 
 JOIN_SECONDS: Final = 1.0  # background work that takes longer is still blocked, but not reported
 HINT: Final = (
-    "the operation was blocked: a real task may write only to relative paths and `tempfile`, "
-    "and may use neither the network nor subprocesses; route HTTP requests with [sim.http]"
+    f"the operation was blocked: a real task may write only to relative paths (up to {MAX_COPY_BYTES >> 20} MiB) and "
+    "`tempfile`, and may use neither the network nor subprocesses; route HTTP requests with [sim.http]"
 )
 
 
@@ -49,12 +50,12 @@ class OperationBlocked(RuntimeError):
 class Sandbox(ExitStack):
     """The confinement of one simulated run, set up when its first real task starts.
 
-    `violation` describes the first blocked operation, and is raised on exit. A sandbox for imports is given its view.
+    `violation` describes the first blocked operation, and is raised on exit.
     """
 
-    def __init__(self, import_view: ScratchView | None = None) -> None:
+    def __init__(self, open_view: Callable[[], ScratchView], *, is_for_imports: bool = False) -> None:
         super().__init__()
-        self.import_view = import_view
+        self._open_view, self.is_for_imports = open_view, is_for_imports
         self.view: ScratchView | None = None
         self.violation: UsageError | None = None
         self.threads: list[threading.Thread] = []
@@ -87,9 +88,11 @@ class Sandbox(ExitStack):
     def _set_up(self) -> ScratchView:
         _install_hook()
         self.callback(self._raise_violation)
-        if (view := self.import_view) is None:
-            root = self.enter_context(tempfile.TemporaryDirectory(prefix="graft-sim-", ignore_cleanup_errors=True))
-            view = ScratchView(Path(root), Path.cwd())
+        try:
+            view = self._open_view()
+        except UsageError as error:
+            self.violation = error
+            raise OperationBlocked(error.message) from error
         self.enter_context(chdir(view.cwd))
         self.enter_context(patched(_replacements(view)))
         self.callback(self._join)
@@ -116,7 +119,7 @@ class _Confinement:
     def check(self, event: str, args: tuple[Any, ...]) -> None:
         with self.sandbox.lock, _confined(None):  # the rules use files themselves
             operation = RULES[event](self.view, *args)
-        if operation is not None and not (self.sandbox.import_view and _is_library_import()):
+        if operation is not None and not (self.sandbox.is_for_imports and _is_library_import()):
             self.sandbox.block(self.step, operation, HINT)
 
 

@@ -1,4 +1,4 @@
-"""Snapshots of the state that real tasks leave in files, SQLite databases and Python values.
+"""Snapshots of the state that real tasks leave in files, SQLite and DuckDB databases, and Python values.
 
 A snapshot omits what a correct retry may change: the order of rows and lines, SQLite's row ids, and current timestamps.
 """
@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import gzip
 import hashlib
-import os
 import re
 import shutil
 import sqlite3
+import sys
 import tempfile
 import zipfile
 import zlib
@@ -32,6 +32,7 @@ SQLITE_SIDECARS: Final = ("-wal", "-shm", "-journal")
 SHADOW_TABLES: Final = ("data", "idx", "content", "docsize", "config", "segments", "segdir", "stat", "node", "parent")
 MAX_TEXT_BYTES: Final = 16 << 20  # a larger file is compared by its checksum
 DAY_SECONDS: Final = 86_400
+_SIDECAR: Final = re.compile(f"({'|'.join(SQLITE_SIDECARS)})$")
 _TIMESTAMP: Final = re.compile(r"(\d{4}-\d\d-\d\d)[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?|\b(\d{10})(?:\d{3}|\.\d+)?\b")
 
 
@@ -78,17 +79,16 @@ def snapshot_value(name: str, value: Any, depth: int) -> Snapshot:
 def snapshot_files(view: ScratchView, is_ignored: Callable[[str], bool]) -> Snapshot:
     """Capture the files that were written, added or deleted in the working directory."""
 
-    def names(paths: Iterable[Path]) -> list[str]:
-        relative = (str(path.relative_to(view.cwd)) for path in paths if path.is_relative_to(view.cwd))
-        return sorted(name for name in relative if not name.endswith(SQLITE_SIDECARS) and not is_ignored(name))
+    def compared(names: Iterable[str]) -> list[str]:
+        return [name for name in names if not name.endswith(SQLITE_SIDECARS) and not is_ignored(name)]
 
-    files = [Path(directory, name) for directory, _, entries in os.walk(view.cwd) for name in entries]
+    written, added, deleted = view.changes()
     snapshot: Snapshot = {}
-    for name in names(file for file in files if not file.is_symlink()):
+    for name in compared(dict.fromkeys(_SIDECAR.sub("", name) for name in written)):  # a commit may be only in the log
         snapshot |= snapshot_file(view.cwd, name)
     return snapshot | {
-        NEW_FILES: Contents.of("file", names(file for file in files if file not in view.linked)),
-        DELETED_FILES: Contents.of("file", names(path for path in view.linked if not os.path.lexists(path))),
+        NEW_FILES: Contents.of("file", compared(added)),
+        DELETED_FILES: Contents.of("file", compared(deleted)),
     }
 
 
@@ -102,6 +102,8 @@ def snapshot_file(directory: Path, name: str) -> Snapshot:
     with suppress(sqlite3.Error, zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, EOFError, UnicodeDecodeError):
         if header == SQLITE_HEADER:
             return _snapshot_database(file, name)
+        if header[8:12] == b"DUCK" and (tables := _snapshot_duckdb(file, name)) is not None:
+            return tables
         if header.startswith(b"PK\3\4"):  # archives embed the time
             with zipfile.ZipFile(file) as archive:
                 members = [f"{member.filename} (CRC {member.CRC:08x})" for member in archive.infolist()]
@@ -126,6 +128,24 @@ def _snapshot_database(file: Path, name: str) -> Snapshot:
             shadows = {f"{table}_{suffix}" for table, page in pages.items() if not page for suffix in SHADOW_TABLES}
             tables = sorted(pages.keys() - shadows)
             return {f"{name}:{table}": Contents.of("row", _rows(db, table), name) for table in tables}
+
+
+def _snapshot_duckdb(file: Path, name: str) -> Snapshot | None:
+    """Read the rows from a copy, or return None if that fails. Equal rows do not give equal bytes."""
+    if (duckdb := sys.modules.get("duckdb")) is None:  # the tasks treat it as a plain file
+        return None
+    with tempfile.TemporaryDirectory() as directory, suppress(duckdb.Error):
+        for suffix in ("", ".wal"):
+            with suppress(FileNotFoundError):
+                shutil.copyfile(f"{file}{suffix}", f"{directory}/copy{suffix}")
+        with duckdb.connect(f"{directory}/copy", config={"threads": 1, "autoinstall_known_extensions": False}) as db:
+            snapshot: Snapshot = {}
+            for schema, table in db.execute("select schema_name, table_name from duckdb_tables()").fetchall():
+                rows = db.execute(f"select columns(*)::varchar from {_quote(schema)}.{_quote(table)}").fetchall()
+                label = table if schema == "main" else f"{schema}.{table}"
+                snapshot[f"{name}:{label}"] = Contents.of("row", map(repr, rows), name)
+            return snapshot
+    return None
 
 
 def _rows(db: sqlite3.Connection, table: str) -> Iterable[str]:

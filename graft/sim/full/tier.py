@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import trio
 
+from graft.plan.sim_settings import Simulation
 from graft.sim.disk import DiskImage
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import FlowMember
@@ -23,7 +25,9 @@ from graft.sim.full.injectors import INJECTORS
 from graft.sim.full.loop import HeapEvents, Stalled, TaskShuffler, VirtualClock, deterministic_trio
 from graft.sim.full.process import ClusterSettings, SharedContext, TrioProcess
 from graft.sim.full.raft_monitor import initial_ledger
+from graft.sim.full.real_files import watch_real_files
 from graft.sim.full.sandbox import Sandbox
+from graft.sim.full.scratch import shared_view
 from graft.sim.full.threads import SimulatedThreads
 from graft.sim.heap import Heap
 from graft.sim.patches import patched
@@ -52,7 +56,8 @@ class TrioTier:
         self._ledger: SharedLedger | None = None  # created with the first member
         self._settings = ClusterSettings()
         self._referenced = set[str]()
-        self._sandbox = Sandbox()
+        self._simulation: Simulation | None = None
+        self._sandbox = Sandbox(lambda: shared_view.pristine(self._simulation))
         self._environment: RunEnvironment | None = None
         self._is_reference = False  # the run only supplies state to compare with
         self._is_watched = False  # until the client has seen the run finish
@@ -81,10 +86,14 @@ class TrioTier:
     @contextmanager
     def supervise(self, world: FlowWorld) -> Iterator[None]:
         """Provide the environment of real tasks, and check their idempotency after the run."""
-        if world.scenario.simulation.real_steps:
-            self._environment = RunEnvironment(world, self._sandbox)
-        yield
-        if self._environment is not None and not self._is_reference:
+        simulation = self._simulation = world.scenario.simulation
+        if not simulation.real_steps:
+            yield
+            return
+        with watch_real_files(Path(simulation.base), simulation.environment.ignore) as watched:
+            self._environment = RunEnvironment(world, self._sandbox, watched)
+            yield
+        if not self._is_reference:
             world.note_retried(call.name for call in self._environment.calls if call.follows_success)
             for finding in IdempotencyCheck(self._environment, partial(self._run_reference, world.scenario)).findings():
                 world.checker.add(finding)

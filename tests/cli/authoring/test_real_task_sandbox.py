@@ -1,8 +1,11 @@
 """Real tasks read the project, and change nothing outside their scratch directory."""
 
+import json
+import os
 import re
 import socket
 import sqlite3
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from textwrap import indent
@@ -10,7 +13,9 @@ from textwrap import indent
 import pytest
 
 from graft.errors import UsageError
+from graft.platform.landlock import restrict_thread
 from graft.testing import simulate
+from tests.sim.real_flows import NATIVE
 from tests.support.terminals import graft_process
 from tests.support.waiting import PATIENCE_SECONDS
 
@@ -22,6 +27,10 @@ from contextlib import closing
 from pathlib import Path
 HERE = Path(__file__).parent
 """
+
+with ThreadPoolExecutor(1) as _thread:
+    KERNEL = _thread.submit(restrict_thread, []).result()
+needs_landlock = pytest.mark.skipif(not KERNEL, reason="the kernel has no Landlock")
 
 
 def snapshot(root):
@@ -128,13 +137,49 @@ def test_no_request_reaches_a_server(call):
             server.accept()
 
 
-def test_worker_processes_are_confined_and_the_output_names_the_limits(project):
-    write_task(
-        "Path('exported.txt').write_text('x'); sqlite3.connect('new.db').execute('create table if not exists t(a)')"
+@needs_landlock
+def test_the_kernel_confines_worker_processes_but_not_the_reports(project, tmp_path_factory):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        write_task(
+            "Path('exported.txt').write_text('x')\n"
+            "assert native_append('sales.db', '') and native_append(Path(tempfile.gettempdir(), 'x'))\n"
+            "assert not any(map(native_append, [HERE / 'sales.db', HERE / 'new', '../shared.txt']))\n"
+            f"assert native_connect({server.getsockname()[1]}) != {'TCP' in KERNEL}",
+            f"{NATIVE}assert not native_append(HERE / 'sales.db')",
+        )
+        reports = tmp_path_factory.mktemp("reports")
+        options = ["--junit", reports / "a.xml", "--html", reports / "a.html", "--save-seeds", reports / "seeds"]
+        code, output, errors = graft_process(
+            "sim", "flow.toml", "--seeds", "2", "--jobs", "2", "--json", *map(str, options), cwd=project
+        )
+    assert code == 0, output + errors
+    protection = {"files": "copy", "kernel": "landlock", "denied": KERNEL, "not_copied": []}
+    assert json.loads(output.splitlines()[-1])["protection"] == protection
+    assert sorted(os.listdir(reports)) == ["a.html", "a.xml", "seeds"]
+    assert "Landlock blocked outside access (file writes" in (reports / "a.xml").read_text()
+
+
+@needs_landlock
+@pytest.mark.parametrize("real", ["True", pytest.param("bool(1)", marks=pytest.mark.release)])
+def test_a_write_that_the_kernel_denies_is_named(project, real):
+    write_task("duckdb.connect(HERE / 'new.duckdb')", "import duckdb")
+    Path("etl.py").write_text(
+        f"import graft, sandboxed\n@graft.flow(sim={{'mock': {{'load': {{'real': {real}}}}}}})\n"
+        "def etl(): graft.task(sandboxed.load)()"
     )
-    code, _, errors = graft_process("sim", "flow.toml", "--tier", "full", "--seeds", "2", "--jobs", "2", cwd=project)
-    assert code == 0, errors
-    assert "native code" in errors
+    code, _, errors = graft_process("sim", "etl.py", cwd=project)
+    assert code == 2
+    assert re.search(f"`load` cannot be simulated: .*{project}/new.duckdb.*Permission denied", errors)
+
+
+def test_without_the_kernel_the_report_says_so(graft, monkeypatch):
+    monkeypatch.setattr("graft.sim.full.scratch.MAX_COPY_BYTES", 1000)
+    write_task("pass")
+    ended = graft("sim", "flow.toml", "--seed", "0", "--only", "none")
+    assert "protection: real tasks used a copy of the working directory; native code was not confined" in ended.out
+    assert "native code cannot open: sales.db" in ended.err
+    record = json.loads(graft("sim", "flow.toml", "--seed", "0", "--only", "none", "--json").out)
+    assert record["protection"] == {"files": "copy", "kernel": None, "denied": [], "not_copied": ["sales.db"]}
 
 
 def test_the_initializer_of_a_thread_pool_is_confined():

@@ -15,7 +15,7 @@ from graft.cli.options.recorded_mocks import recording_options, resolve_recordin
 from graft.cli.render.counterexample_page import write_page
 from graft.cli.render.counterexamples import ReportedRun, TracePrinter, describe_frequency, finding_record, run_record
 from graft.cli.render.junit import write_junit
-from graft.cli.render.simulation_summary import Assessment, summary_lines
+from graft.cli.render.simulation_summary import Assessment, protection_notes, summary_lines
 from graft.cli.render.terminal import is_terminal, note, out, out_json, width
 from graft.errors import UsageError
 from graft.plan.quantities import duration_ms
@@ -29,15 +29,12 @@ from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSweep
 from graft.sim.flow.traffic import record_traffic
 from graft.sim.flow.world import FlowResult
+from graft.sim.full.protection import run_unconfined
 from graft.sim.tiers import TIERS
 
 _SEEDS: Final = re.compile(r"(?:([0-9]{1,18}):)?([0-9]{1,18})")
 SHOW_SECONDS = 0.5
 WIDTH: Final = 78  # of the progress line
-SANDBOX_NOTICE: Final = (
-    "note: real tasks run in a scratch directory; outside writes, sockets and subprocesses are blocked.\n"
-    "      This cannot stop native code (such as a database driver)."
-)
 
 
 def _names(ctx: click.Context, param: click.Parameter, text: str | None) -> tuple[str, ...] | None:
@@ -128,8 +125,8 @@ def command(
     Steps are mocked according to the flow's `[sim.mock]`. Each run is checked against the invariants in `[sim]` and
     several built-in ones. Exits with 1 if any is violated.
 
-    Only tasks with `real = true` execute. They run in a scratch directory, with outside writes, sockets and
-    subprocesses blocked. Native code can escape this sandbox.
+    Only tasks with `real = true` execute. They run in a copy of the working directory, with outside writes, sockets
+    and subprocesses blocked. Where Linux has Landlock, that includes native code; the report says whether it did.
 
     With --workload, no faults are injected. Recorded runs are replayed with their original arrival times and step
     durations on the given --members and --slots, to estimate queue times, slot utilization and cost.
@@ -189,14 +186,14 @@ class SimulationReport:
         self._shown_at = 0.0
 
     def tier_ready(self, tier: TierRuns) -> None:
-        if tier.has_real_tasks:
-            note(SANDBOX_NOTICE)
+        for text in protection_notes(tier.protection):
+            note(f"note: {text}")
         if (recorded := self._unreported_mocks) is not None:
             self._unreported_mocks = None
             for text in recording_notes(tier.compiled.plan, tier.compiled.simulation, recorded):
                 note(f"note: {text}")
             if self._mocks_file is not None:  # only now are they known to fit the flow
-                save_mocks(self._mocks_file, recorded)
+                run_unconfined(save_mocks, self._mocks_file, recorded)
                 note(f"saved {self._mocks_file}; check it for sensitive data before you commit it")
 
     def progress(self, tier: TierRuns, total: int) -> None:
@@ -229,18 +226,17 @@ class SimulationReport:
         self._clear_progress()
         options, scene, runs = self._options, tier.simulator.scenario, [run for _, run in self._runs]
         coverage = tier.simulator.coverage_report(tier.sweep) if summary is None else summary.coverage
-        assessment = Assessment(
-            coverage, sum(run.finding is not None for run in runs), summary, options.strict, tier.run_warnings
-        )
+        found = sum(run.finding is not None for run in runs)
+        assessment = Assessment(coverage, found, summary, options.strict, tier.run_warnings, tier.protection)
         if not options.as_json:
             out("\n".join(summary_lines(assessment, self._printer.paint, width(sys.stdout))))
         elif summary is not None:
-            out_json(summary.record())
+            out_json(summary.record() | _protection_record(tier))
         if options.junit is not None:
-            write_junit(options.junit, self._flow, scene.simulation, runs, assessment)
+            run_unconfined(write_junit, options.junit, self._flow, scene.simulation, runs, assessment)
         if options.html is not None:
             traces = [(run, record_traffic(origin.simulator.scenario, run.result.trial)) for origin, run in self._runs]
-            write_page(options.html, self._flow, scene.cluster.members, traces, assessment)
+            run_unconfined(write_page, options.html, self._flow, scene.cluster.members, traces, assessment)
 
     def _clear_progress(self) -> None:
         if self._shown_at:
@@ -253,4 +249,8 @@ def _run_coverage(tier: TierRuns, result: FlowResult) -> dict[str, Any]:
     sweep = FlowSweep()
     sweep.add(result)
     advice = {"advice": [warning.record() for warning in tier.run_warnings]} if tier.run_warnings else {}
-    return {"coverage": tier.simulator.coverage_report(sweep).record(), **advice}
+    return {"coverage": tier.simulator.coverage_report(sweep).record(), **advice, **_protection_record(tier)}
+
+
+def _protection_record(tier: TierRuns) -> dict[str, Any]:
+    return {} if (protection := tier.protection) is None else {"protection": protection.record()}
