@@ -7,6 +7,8 @@ import httpx2
 import pytest
 import trio
 
+from graft.api.tokens import TokenView
+from graft.cli.commands.setup.token import _select
 from graft.sdk.data_directory import has_owner
 from graft.sdk.location import Location
 from graft.web.local import open_backend, open_local_web
@@ -15,6 +17,11 @@ from tests.support.waiting import until_sync
 
 def create(graft, *arguments):
     return json.loads(graft("token", "create", *arguments, "--json").out)
+
+
+def test_a_session_is_also_selected_by_its_users_alias():
+    session = TokenView("a", "ann@x.test", ("viewer",), 0, 1, created_by="u1", is_session=True)
+    assert _select([session, TokenView("b", "token:ci", ("viewer",), 0, 1, created_by="u1")], "u1", "x") == [session]
 
 
 def test_a_token_is_revoked_by_id_secret_or_name(graft):
