@@ -247,6 +247,7 @@ class Scope(Record):
     plan: int = 0  # index for `Run.plan_at`
     plain: int = 0  # count of `Step.is_plain` items; too low if the map predates rules 7
     spread_counts: tuple[tuple[str, str, str, int], ...] = ()  # steps by `Spread.name`, `Spread.over` and domain
+    added_keys: bytes = b""  # digests of the idempotency keys of the nodes added within it; see `additions.claim_keys`
 
     def key(self) -> bytes:
         return scope_key(self.run, self.no)

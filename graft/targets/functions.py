@@ -68,7 +68,7 @@ class PythonFunction:
     _positional: tuple[str, ...] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        required = frozenset(param.name for param in self.params.values() if param.required)
+        required = frozenset(param.name for param in self.params.values() if param.required and not self.is_wrapped)
         role_params = [param for param in (self.config, self.state) if param is not None]
         individual = () if self.config is not None else self.params.values()
         converters = {param.name: converter(param.annotation) for param in (*individual, *role_params)}
@@ -78,6 +78,14 @@ class PythonFunction:
         object.__setattr__(self, "_converters", converters)
         object.__setattr__(
             self, "_positional", tuple(param.name for param in self.params.values() if param.positional_only)
+        )
+
+    @property
+    def is_wrapped(self) -> bool:
+        """True if `params` are those inside a decorator, which may supply some of them itself."""
+        function = self.function
+        return (
+            inspect.isfunction(function) and "__wrapped__" in vars(function) and "__signature__" not in vars(function)
         )
 
     def bind(
