@@ -7,7 +7,7 @@ deletes, so that they can be subtracted from the state hash.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 from typing import Final
 
@@ -33,7 +33,10 @@ _unpack = msgspec.msgpack.Decoder().decode
 
 @frozen
 class CachedResult:
-    """The metadata of a result that step `path` of `run` produced. It is valid before the wall time `until`."""
+    """The metadata of a result that step `path` of `run` produced. It is valid before the wall time `until`.
+
+    Its `dependencies` are compared on lookup. Unlike `parts` they do not select the entry, so a new result replaces it.
+    """
 
     node: str
     parts: KeyParts
@@ -44,6 +47,8 @@ class CachedResult:
     size: int
     digest: int  # of the value
     is_renewal: bool = False  # it replaced an expired entry
+    dependencies: KeyParts = ()
+    replaces: tuple[str, ...] = ()  # a dependency that had changed, and the run and path of the entry that it replaced
 
 
 def is_result(table: str, key: bytes) -> bool:
@@ -66,12 +71,24 @@ def value_key_of(key: bytes) -> bytes:
 
 
 def encode_result(result: CachedResult) -> bytes:
-    return _pack((VERSION, "result", *attrs.astuple(result, recurse=False)))
+    """Encode an entry. Unused later fields are omitted, so that old logs keep their state hash."""
+    fields = attrs.astuple(result, recurse=False)
+    return _pack((VERSION, "result", *(fields if result.dependencies else fields[:-2])))
 
 
 def decode_result(data: bytes) -> CachedResult:
     _, _, node, parts, *rest = _unpack(data)
-    return CachedResult(node, tuple((name, part_digest) for name, part_digest in parts), *rest)
+    result = CachedResult(node, _pairs(parts), *rest)
+    return attrs.evolve(result, dependencies=_pairs(result.dependencies), replaces=tuple(result.replaces))
+
+
+def _pairs(parts: Iterable[tuple[str, bytes]]) -> KeyParts:
+    return tuple((name, part_digest) for name, part_digest in parts)
+
+
+def key_digest(parts: KeyParts, dependencies: KeyParts) -> int:
+    """Return the digest that stands for a cached result in the steps that need it without reading it."""
+    return digest(_pack((parts, dependencies)))
 
 
 def key_to_replace(s: State, command: AttemptSettled) -> bytes | None:
@@ -88,6 +105,10 @@ def store_result(s: State, step: Step, command: AttemptSettled, before: Sequence
     if cache is None or value is None or (s.meta.rules >= 8 and is_under_undo(s, step)):
         return
     node, now = s.name_of(step), s.meta.wall
+    replaced, digests = [decode_result(data) for _, _, data in before], dict(command.dependencies)
+    changes = (
+        (name, old.run, old.path) for old in replaced for name, was in old.dependencies if digests.get(name, was) != was
+    )
     result = CachedResult(
         node,
         command.cache_key,
@@ -97,7 +118,9 @@ def store_result(s: State, step: Step, command: AttemptSettled, before: Sequence
         until=now + cache.ttl_ms,
         size=len(value),
         digest=digest(value),
-        is_renewal=any(decode_result(data).until <= now for _, _, data in before),
+        is_renewal=any(old.until <= now for old in replaced),
+        dependencies=command.dependencies,
+        replaces=next(changes, ()),
     )
     _delete(s, before)
     key = result_key(node, command.cache_key)

@@ -16,6 +16,7 @@ from graft.engine_driver.state.cached_results import cache_lookup
 from graft.engine_driver.state.evaluation import Decider
 from graft.engine_driver.state.hooks import lookup_of
 from graft.engine_driver.state.idempotency_keys import IdempotencyKeys
+from graft.engine_driver.state.needed_keys import NeededKeys
 from graft.engine_driver.state.paths import Paths
 from graft.engine_driver.state.undo_inputs import UndoInputs
 from graft.engine_driver.state.values import Lookup, Values
@@ -47,6 +48,7 @@ class Assigner:
         self._engine, self._view, self._values, self._paths, self._decider = engine, view, values, paths, decider
         self._limits = limits
         self._keys = IdempotencyKeys(view, values, paths)
+        self.needed_keys = NeededKeys(engine, values)
         self._undo_inputs = UndoInputs(view, values)
         self._last: tuple[int, Assignment | None] = (0, None)  # with the log index it was built at
 
@@ -73,7 +75,7 @@ class Assigner:
             path=path,
             lookup=Lookup(self._values, run_no, scope_no, ordinal, key),
             idempotency_key=key,
-            recall=cache_lookup(self._view, state, last.node, effect.key, path),
+            recall=cache_lookup(self._view, state, self.needed_keys, last.node, effect.key, path),
         )
 
     def _build(self, effect: StartAttempt, run: Run, scope: Scope, path: str) -> Assignment:
@@ -113,7 +115,7 @@ class Assigner:
             limits_payloads=bool(self._limits.configured),
             hidden=lookup.secrets(),
             state=flow.state if is_regular else (),
-            recall=cache_lookup(self._view, state, node, effect.key, path),
+            recall=cache_lookup(self._view, state, self.needed_keys, node, effect.key, path),
         )
 
     def _flow_block(self, scope: Scope, block: Block) -> Block:

@@ -22,7 +22,16 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.engine import CancelAttempt, Engine, StartAttempt
-from graft.engine.commands import OUTCOMES_SINCE, AttemptSettled, Command, SucceedAttempts, Success, as_settled
+from graft.engine.cache import key_digest
+from graft.engine.commands import (
+    CACHE_DEPENDENCIES_SINCE,
+    OUTCOMES_SINCE,
+    AttemptSettled,
+    Command,
+    SucceedAttempts,
+    Success,
+    as_settled,
+)
 from graft.engine.jobs import DETACHED
 from graft.engine.records import JobRecord
 from graft.engine_driver.assignments import Assigner
@@ -219,6 +228,8 @@ class Attempts:
             return
         if version < OUTCOMES_SINCE.get(outcome.status, 1):
             outcome = _downgrade_to_failure(outcome, version)
+        if outcome.cache_key or outcome.key_digest:
+            outcome = self._with_needed_keys(assignment, outcome, version)
         if outcome.adds is not None:
             outcome = self._assigner.with_plan(assignment, outcome)
         if assignment.is_check and outcome.value == b"null" and getattr(assignment.node.action, "output", "") == "none":
@@ -230,6 +241,7 @@ class Attempts:
         elif assignment.undoes_replaced and outcome.error is not None:
             outcome = replace(outcome, error=evolve(outcome.error, title=f"{outcome.error.title} ({REPLACED_ITEM})"))
         size = len(outcome.value or b"") + len(outcome.state or b"") + len(outcome.adds or b"")
+        size += sum(len(name) + len(digest) for name, digest in outcome.dependencies)
         self._settling[(assignment.key, assignment.token)] = size
         self.unrecorded_bytes += size
         is_plain = status == "succeeded" and outcome.is_only_a_value and not cost
@@ -240,6 +252,17 @@ class Attempts:
         )
         self._waiting.append(_PendingOutcome(size, result))
         self._waiting_bytes += size
+
+    def _with_needed_keys(self, assignment: Assignment, outcome: Outcome, version: int) -> Outcome:
+        """Complete the dependencies of a result to cache. An older cluster cannot store those, so it is not cached."""
+        if version < CACHE_DEPENDENCIES_SINCE:
+            return replace(
+                outcome, cache_key=() if outcome.dependencies else outcome.cache_key, dependencies=(), key_digest=0
+            )
+        if not outcome.cache_key or assignment.key not in self._engine.state.steps:
+            return outcome
+        dependencies = (*self._assigner.needed_keys.of(assignment.key, assignment.node), *outcome.dependencies)
+        return replace(outcome, dependencies=dependencies, key_digest=key_digest(outcome.cache_key, dependencies))
 
     def _settle_command(self, assignment: Assignment, outcome: Outcome, status: str, cost: float) -> AttemptSettled:
         return AttemptSettled(
@@ -257,6 +280,8 @@ class Attempts:
             artifacts=outcome.artifacts,
             adds=outcome.adds,
             cost=cost or None,
+            dependencies=outcome.dependencies if outcome.cache_key else (),
+            key_digest=outcome.key_digest,
             **self._time.stamp(),
         )
 

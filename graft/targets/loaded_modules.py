@@ -7,6 +7,7 @@ Functions that are already running keep the old one.
 from __future__ import annotations
 
 import sys
+from collections.abc import Container
 from pathlib import Path
 
 from graft.targets.by_value.run_copies import forget_copies
@@ -20,12 +21,18 @@ def unload_if_changed(base: Path) -> bool:
     sources = loaded_sources.get(directory, {})
     if not any(source.has_changed() for source in list(sources.values())):
         return False
-    sources.clear()
-    for name in modules_in(directory):
+    unload_modules(directory)
+    return True
+
+
+def unload_modules(directory: str, files: Container[str] = ()) -> None:
+    """Unload all modules of a flow's directory, and those elsewhere that were loaded from `files`."""
+    loaded_sources.get(directory, {}).clear()
+    others = (name for name, file in modules_in("").items() if file in files)
+    for name in {*modules_in(directory), *(others if files else ())}:
         del sys.modules[name]
     resolve.cache_clear()
     forget_copies()
-    return True
 
 
 def unload_directory(directory: str) -> None:

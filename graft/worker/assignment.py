@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -20,6 +20,8 @@ from graft.worker.workspace import NO_WORKSPACE, Workspace
 if TYPE_CHECKING:
     from graft.expressions import ProgramCache
 
+MAX_DEPENDENCY_BYTES: Final = 512 << 10  # of a cached result, encoded
+
 
 class CacheHit(msgspec.Struct, frozen=True):
     """A cached result. `source` describes, for display, which step produced it and when."""
@@ -27,6 +29,9 @@ class CacheHit(msgspec.Struct, frozen=True):
     value: bytes  # JSON
     source: str
     created_at: int = 0  # wall ms
+    dependencies: KeyParts = ()  # see `graft.worker.cache.dependencies`
+    has_dependents: bool = False  # a later step may rely on the files that this one writes
+    key_digest: int = 0  # to report in the outcome
 
 
 CacheLookup = Callable[[KeyParts, Callable[[CacheHit | None], None]], None]
@@ -101,6 +106,8 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     artifacts: bytes | None = None  # JSON, see `graft.plan.artifacts`
     adds: bytes | None = None  # nodes to add to the run as JSON, see `graft.plan.added_nodes`
     lacks: str = ""  # the SHA-256 of the missing input file that caused the attempt to be lost
+    dependencies: KeyParts = ()  # of the result to cache
+    key_digest: int = 0  # of a reused result
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""

@@ -131,7 +131,7 @@ class Worker:
                 if self._resources.settings.serves_one_run and self._resources.run_directory.enter(assignment):
                     self._resources.process_state.forget_imports()
                 attempt.begin_timeout()
-                may_reuse = assignment.node.cache is not None and is_real and not self._resources.settings.is_isolated
+                may_reuse = assignment.node.cache is not None and is_real
                 outcome = await (run_cached(attempt, self._execute) if may_reuse else self._execute(attempt))
                 if outcome.cache_key and assignment.workspace.appears_in(outcome.value or b""):
                     attempt.log.note("the result is not cached: it contains a path that is private to this run")
@@ -151,6 +151,7 @@ class Worker:
                 await attempt.claim.release()  # noqa: ASYNC102 - it is shielded
             if attempt.python_step is not None:
                 self._resources.output_capture.detach(attempt.python_step)
+                attempt.python_step.stop_observing()
             attempt.close()
             self._resources.attempts.remove(attempt)
             del self._attempts[(assignment.key, assignment.token)]

@@ -6,12 +6,14 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
 from typing import Final
+from urllib.parse import unquote
 
 from graft.api.results import CachedView
-from graft.engine.cache import CachedResult, node_prefix, result_key, value_key_of
+from graft.engine.cache import CachedResult, key_digest, node_prefix, result_key, value_key_of
 from graft.engine.records import Run
 from graft.engine.state import State
 from graft.engine.undo import is_under_undo
+from graft.engine_driver.state.needed_keys import NEEDS, NeededKeys
 from graft.engine_driver.state.view import StateView
 from graft.ids import KeyParts, StepKey
 from graft.namespaces import belongs_to, unqualified
@@ -25,14 +27,17 @@ MAX_COMPARED: Final = 1000  # cached results examined to explain a miss
 LARGEST_FIRST: Final = ("d", "h", "m", "s")
 
 
-def cache_lookup(view: StateView, state: State, node: Node, key: StepKey, path: str) -> CacheLookup | None:
+def cache_lookup(
+    view: StateView, state: State, needed: NeededKeys, node: Node, key: StepKey, path: str
+) -> CacheLookup | None:
     """Return the cache lookup for an attempt, or None if its node is not cached."""
     if node.cache is None:
         return None
     step = state.steps[key]
     if is_under_undo(state, step):
         return lambda _parts, take: take(None)
-    return partial(_look_up, view, state, state.run_of(step), state.name_of(step), path)
+    run, name = state.run_of(step), state.name_of(step)
+    return partial(_look_up, view, state, run, name, path, needed.of(key, node), needed.has_dependents(key))
 
 
 def _look_up(
@@ -41,6 +46,8 @@ def _look_up(
     run: Run,
     node: str,
     path: str,
+    needs: KeyParts,
+    has_dependents: bool,
     parts: KeyParts,
     take: Callable[[CacheHit | None], None],
 ) -> None:
@@ -50,10 +57,12 @@ def _look_up(
     if cached is None or cached.until <= state.meta.wall or (cached.run, cached.path) == (run.id, path):
         take(None)
         return
-    value = view.get("values", value_key_of(key))
+    files = tuple(entry for entry in cached.dependencies if not entry[0].startswith(NEEDS))
+    value = view.get("values", value_key_of(key)) if cached.dependencies == (*needs, *files) else None
     age = _format_age(state.meta.wall - cached.created_at)
     source = f"{CACHED}{unqualified(cached.run)}/{cached.path}, {age} old"
-    take(None if value is None else CacheHit(value, source, cached.created_at + state.meta.clock_offset))
+    created_at, digest = cached.created_at + state.meta.clock_offset, key_digest(parts, cached.dependencies)
+    take(None if value is None else CacheHit(value, source, created_at, files, has_dependents, digest))
 
 
 def _format_age(milliseconds: int) -> str:
@@ -99,6 +108,11 @@ def explain_cache_miss(view: StateView, node: str, run: Run, path: str) -> str:
     current = next((result for result in results if (result.run, result.path) == (run.id, path)), None)
     if current is not None and current.is_renewal:
         return "it ran because its cached result had expired"
+    if current is not None and current.replaces:
+        dependency, earlier_run, earlier_path = current.replaces
+        name = unquote(dependency.partition(":")[2])
+        subject = f"`{name}`" if name else "the working directory"
+        return f"it ran because {subject} changed since {unqualified(earlier_run)}/{earlier_path}"
     earlier = [
         result
         for result in results

@@ -129,6 +129,8 @@ def _members(name: str, value: Any) -> list[tuple[str, Any]]:
         return [(field.name, getattr(value, field.name, None)) for field in dataclasses.fields(value)]
     if attrs.has(type(value)):
         return [(field.name, getattr(value, field.name, None)) for field in attrs.fields(type(value))]
+    if hasattr(type(value), "__pydantic_validator__"):
+        return [*vars(value).items(), *(getattr(value, "model_extra", None) or {}).items()]
     return []
 
 

@@ -49,6 +49,10 @@ Contents = dict[FileReference, dict[str, str]]
 """The digests of the files that each reference matches."""
 
 
+class Uncacheable(Exception):
+    """A result cannot be cached. The message says why."""
+
+
 async def key_of(attempt: RunningAttempt) -> KeyParts:
     """Return the current key of an attempt, without importing its function. Raises as `CacheKey.read` does."""
     key = CacheKey(attempt)
@@ -123,6 +127,16 @@ class CacheKey:
     def empty_patterns(self) -> list[str]:
         """The `file:` parts that match no file."""
         return [part for part in self._references if part.startswith(FILES) and not self._files([part])]
+
+    @property
+    def files(self) -> set[str]:
+        """The files that it covers, by their real paths. This blocks."""
+        return set(map(os.path.realpath, self._files(self._references)))
+
+    @property
+    def modules(self) -> list[Path]:
+        """The modules of a Python step that `code` covers."""
+        return [reference.path for reference in self._references[CODE]]
 
     @property
     def parts(self) -> KeyParts:

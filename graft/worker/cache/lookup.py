@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from graft.ids import KeyParts
 from graft.plan.actions import PythonAction
 from graft.plan.artifacts import files_in, is_stored
+from graft.plan.caching import CODE
 from graft.plan.types import problems
 from graft.worker.assignment import CacheHit, Outcome
 from graft.worker.failures import StepFailure
@@ -22,17 +23,19 @@ from graft.worker.files.access import AbandonFlag, in_thread
 if TYPE_CHECKING:
     from graft.targets import PythonFunction
     from graft.worker.attempt import RunningAttempt
+    from graft.worker.cache.dependencies import Dependencies
 
 
 async def run_cached(attempt: RunningAttempt, run: Callable[[RunningAttempt], Awaitable[Outcome]]) -> Outcome:
     """Return the cached result for the attempt's key, or run the attempt and have its result cached."""
     from graft.targets.path_prediction import may_return_paths
-    from graft.worker.cache.keys import CacheKey  # flows without a cache start faster
+    from graft.worker.cache.keys import CacheKey, Uncacheable  # flows without a cache start faster
 
     function = _function(attempt)
     key = CacheKey(attempt, function)
     try:
         await key.read()
+        dependencies = None if function is None else _dependencies(attempt)
     except OSError as error:
         attempt.log.note(f"cache bypassed: {_describe(error)}")
         return await run(attempt)
@@ -48,23 +51,35 @@ async def run_cached(attempt: RunningAttempt, run: Callable[[RunningAttempt], Aw
         cached is not None
         and await _is_still_valid(attempt, cached.value)
         and await _paths_are_intact(function, cached)
+        and (dependencies is None or await dependencies.are_current(cached))
     ):
         if attempt.assignment.may_read_shared_results():  # the key may be that of another run's file
             await attempt.files.claim_inputs()
         attempt.files.returns_paths = function is not None and may_return_paths(function)
         await attempt.record_result(cached.value)
-        return Outcome("succeeded", cached.value, source=cached.source)
+        return Outcome("succeeded", cached.value, source=cached.source, key_digest=cached.key_digest)
     outcome = await run(attempt)
     if outcome.status != "succeeded" or outcome.state is not None:  # state updates are not cached
         return outcome
+    if attempt.python_step is not None and not attempt.python_step.is_called:
+        return outcome  # it ran in a dedicated process, which computed the key from what it observed
     attempt.suspend_timeout()  # the step has finished, however long its outputs take to hash
     try:
-        changed = await key.refresh()
-    except OSError as error:
-        return _not_cached(attempt, outcome, _describe(error))
-    if changed is not None:
-        return _not_cached(attempt, outcome, f"{changed} changed while the step ran")
+        if (changed := await key.refresh()) is not None:
+            raise Uncacheable(f"{changed} changed while the step ran")
+        if dependencies is not None and function is not None:
+            outcome = replace(outcome, dependencies=await dependencies.record(function, key))
+    except (OSError, Uncacheable) as error:
+        return _not_cached(attempt, outcome, _describe(error) if isinstance(error, OSError) else str(error))
     return replace(outcome, cache_key=(*key.parts, *checks) if needs_checks(outcome.value or b"null") else key.parts)
+
+
+def _dependencies(attempt: RunningAttempt) -> Dependencies | None:
+    """Return the observed dependencies of a Python step. A key without `code` covers only what it lists."""
+    from graft.worker.cache.dependencies import Dependencies
+
+    cache, step = attempt.assignment.node.cache, attempt.python_step
+    return Dependencies(step, attempt.assignment.workspace) if cache and step and CODE in cache.key else None
 
 
 def _type_checks(attempt: RunningAttempt, function: PythonFunction | None) -> tuple[KeyParts, Callable[[bytes], bool]]:
@@ -125,7 +140,7 @@ async def _paths_are_intact(function: PythonFunction | None, cached: CacheHit) -
 async def _look_up(attempt: RunningAttempt, key: KeyParts) -> CacheHit | None:
     """Look up a key on the member, which may be another process."""
     lookup = attempt.assignment.recall
-    if lookup is None:
+    if lookup is None or attempt.resources.settings.is_isolated:  # its parent process has looked
         return None
     results: list[CacheHit | None] = []
     done = trio.Event()

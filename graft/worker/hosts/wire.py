@@ -33,7 +33,7 @@ from graft.plan.codec import frozen as frozen_value
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.spilled import decode_stored
 from graft.plan.state import MAX_STATE_BYTES, validate_update
-from graft.worker.assignment import Assignment, CacheHit, CacheLookup, Outcome
+from graft.worker.assignment import MAX_DEPENDENCY_BYTES, Assignment, CacheHit, CacheLookup, Outcome
 from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
 from graft.worker.heartbeat import MAX_TEXT
 from graft.worker.processes.supervisor import take_frames, to_frame
@@ -292,6 +292,8 @@ def _check_success(outcome: Outcome, assignment: Assignment) -> None:
         raise ProtocolError("a success with an error or without a result")
     _parse_json(outcome.value, assignment.max_inline_bytes)
     check_cache_key(outcome.cache_key)
+    if len(_encode(outcome.dependencies)) > MAX_DEPENDENCY_BYTES or not 0 <= outcome.key_digest < 1 << 64:
+        raise ProtocolError("malformed dependencies")
     if outcome.state is not None and validate_update(assignment.state, _parse_json(outcome.state, MAX_STATE_BYTES)):
         raise ProtocolError("an invalid state update")
     if len(outcome.source) > MAX_SOURCE_CHARS:

@@ -19,6 +19,7 @@ from graft.targets.by_value.files import is_by_value
 from graft.targets.by_value.run_copies import copy_for_run
 from graft.targets.loaded_modules import unload_if_changed
 from graft.targets.path_prediction import PathPrediction, may_return_paths, predict_returned_paths, predict_stored_paths
+from graft.worker.cache.retained_reads import forget_modules, start_observing, unload_if_outdated, watch_variables
 from graft.worker.cache.source_history import record_step
 from graft.worker.debugging.breakpoints import post_mortem
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
@@ -55,10 +56,14 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
     if attempt.python_step is None:
         attempt.python_step = PythonStep(attempt, resources.supervisor)
         resources.output_capture.attach(attempt.python_step)  # a module may print while it is imported
-    if (_is_first_in_run(attempt) or attempt.assignment.recall) and unload_if_changed(attempt.assignment.base):
+        start_observing(attempt.python_step, attempt.assignment)
+    is_edited = (_is_first_in_run(attempt) or attempt.assignment.recall) and unload_if_changed(attempt.assignment.base)
+    if (attempt.assignment.node.cache is not None and unload_if_outdated(attempt.python_step)) or is_edited:
+        forget_modules(attempt.python_step)
         process_state.forget_imports()
     with process_state.importing(action.target, attempt.assignment.base):
         function = resolve_target(attempt, action.target)
+    watch_variables(attempt.python_step, function)
     if attempt.assignment.workspace.is_shared:
         record_step(function, attempt.assignment.base, attempt.assignment.run_id, attempt.assignment.path)
     return function

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import trio
 
+from graft.worker.cache.accesses import observe_job, running
 from graft.worker.logs.store import StepLog
 from graft.worker.pools import jobs
 from graft.worker.processes.hooks import processes_of
@@ -92,6 +93,8 @@ class StepPools:
 
     def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a picklable equivalent of `function` that stops with the step."""
+        if (observer := running.get(self._step)) is not None and observer.journal:
+            function = partial(observe_job, observer.roots, observer.journal, function)
         return partial(jobs.run_job, self.token, os.getpid(), function)
 
     async def release(self, grace_seconds: float) -> None:

@@ -41,6 +41,7 @@ class PythonStep:
         self.is_in_thread = False  # the function is currently running in a thread
         self.slot: ThreadSlot | None = None
         self.variables: list[bytes] = []  # `NAME=value`, added to the environment of its subprocesses
+        self.stop_observing: Callable[[], None] = lambda: None  # see `graft.worker.cache.retained_reads`
 
     @property
     def log(self) -> StepLog:

@@ -1,0 +1,142 @@
+"""The files that a Python step turned out to depend on. They are stored with its result and checked on lookup.
+
+They cannot be part of the key, because they are known only after the step has run. Each is named `KIND:PATH`, with a
+path that is relative to the flow's directory where possible, since that differs between bundled runs and jobs.
+
+=========  ==========================================================================================
+kind       the result is valid while
+=========  ==========================================================================================
+`file`     the file has the same content, or is still missing
+`list`     the directory has the same names, apart from the step's own files
+`exists`   the path still exists, or still does not
+`cwd`      the working directory is the same, so relative names lead to these files
+`output`   the file that the step wrote is intact, if a later step may rely on it
+`own`      always: it only marks one of the step's own files
+=========  ==========================================================================================
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator, Set
+from functools import partial
+from typing import TYPE_CHECKING
+from urllib.parse import quote, unquote_to_bytes
+
+import msgspec
+
+from graft.ids import KeyParts
+from graft.worker.assignment import MAX_DEPENDENCY_BYTES, CacheHit
+from graft.worker.cache.accesses import Accesses, State, running, state_of
+from graft.worker.cache.digests import DIGESTS
+from graft.worker.cache.keys import CacheKey, Uncacheable
+from graft.worker.cache.retained_reads import inherited_accesses
+from graft.worker.cache.values import digest_of
+from graft.worker.files.access import AbandonFlag, in_thread
+
+if TYPE_CHECKING:
+    from graft.targets import PythonFunction
+    from graft.worker.python.current_step import PythonStep
+    from graft.worker.workspace import Workspace
+
+
+class Dependencies:
+    """The dependencies of one attempt. Construction raises OSError."""
+
+    def __init__(self, step: PythonStep, workspace: Workspace) -> None:
+        self._step, self._workspace, self._observer = step, workspace, running[step]
+        self._base = self._observer.roots[0]
+        self._directory = digest_of(ascii(os.curdir if workspace.bundle else os.path.relpath(os.curdir, self._base)))
+        self._started_ns = time.time_ns()
+        self._abandoned = AbandonFlag()
+
+    async def are_current(self, cached: CacheHit) -> bool:
+        """Return whether the dependencies of a cached result are unchanged."""
+        try:
+            return not cached.dependencies or await in_thread(partial(self._are_current, cached), self._abandoned)
+        except (OSError, ValueError):
+            return False
+
+    async def record(self, function: PythonFunction, key: CacheKey) -> KeyParts:
+        """Return those of the step that has just run, except the files in its key. Raises Uncacheable or OSError."""
+        return await in_thread(partial(self._record, function, key), self._abandoned)
+
+    # These methods run in a thread
+
+    def _are_current(self, cached: CacheHit) -> bool:
+        entries = [(*self._parse(name), digest) for name, digest in cached.dependencies]
+        own = {path for kind, path, _ in entries if kind in ("output", "own")}
+        return all(
+            self._digest(kind, path, state_of("list" if kind == "list" else "read", path), own) == digest
+            for kind, path, digest in entries
+            if kind != "output" or cached.has_dependents
+        )
+
+    def _record(self, function: PythonFunction, key: CacheKey) -> KeyParts:
+        self._observer.read_journal()
+        inherited, in_key = inherited_accesses(self._step, function, key.modules), key.files
+        if self._observer.is_outdated:
+            raise Uncacheable("its modules were reloaded while the step ran")
+        entries = {
+            (kind, path): state
+            for kind, path, state in (*self._inherited(inherited), *self._observed())
+            if not self._workspace.in_scratch(f"{path}/")
+        }
+        own = {path for kind, path in entries if kind in ("output", "own")}
+        listed = {path for kind, path in entries if kind == "list"}
+        parts = {}
+        for (kind, path), state in entries.items():
+            is_covered = kind != "list" and os.path.realpath(path) in in_key
+            if kind == "own" or (kind == "output" and (is_covered or not state)):
+                if os.path.dirname(path) in listed and state is not None:
+                    parts[self._name("own", path)] = b""
+            elif not is_covered:
+                parts[self._name(kind, path)] = self._digest(kind, path, state, own)
+                if kind == "file" and state_of("read", path) != state:
+                    raise Uncacheable(f"{os.path.relpath(path, self._base)} changed while the step ran")
+        if any(not name.endswith(".py") for name in parts):
+            parts["cwd:"] = self._directory
+        if len(msgspec.msgpack.encode(list(parts.items()))) > MAX_DEPENDENCY_BYTES:
+            raise Uncacheable(f"it used {len(parts)} files; add their directory to the key as `file:DIRECTORY`")
+        return tuple(sorted(parts.items()))
+
+    def _inherited(self, accesses: Accesses) -> Iterator[tuple[str, str, State]]:
+        for (kind, path), state in accesses.items():
+            if (kind, path) not in self._observer.accesses:
+                current = state_of(kind, path) if kind == "use" else state  # an open database is read on demand
+                yield {"list": "list", "probe": "exists"}.get(kind, "file"), path, current
+
+    def _observed(self) -> Iterator[tuple[str, str, State]]:
+        """Yield the step's own dependencies. Its reads come last, to override other entries for the same files."""
+        accesses = self._observer.accesses.copy()
+        for (kind, path), state in sorted(accesses.items(), key=lambda entry: entry[0][0] == "read"):
+            now = state_of("read", path)
+            if kind == "list":
+                if now is not None or accesses.get(("mkdir", path), ()) is not None:  # not a temporary directory
+                    yield "list", path, state
+            elif kind == "read":
+                is_temporary = now is None and isinstance(state, tuple) and state and state[-1] >= self._started_ns
+                is_own = is_temporary or (state is None and ("write", path) in accesses)
+                yield ("output", path, now) if is_own else ("file", path, state)
+            elif kind in ("append", "mkdir"):
+                yield "own", path, now
+            else:
+                yield "output" if kind == "write" or now != state else "file", path, now
+
+    def _digest(self, kind: str, path: str, state: State, own: Set[str]) -> bytes:
+        if kind in ("cwd", "own"):
+            return self._directory if kind == "cwd" else b""
+        if isinstance(state, frozenset):
+            return digest_of(sorted(ascii(name) for name in state if os.path.join(path, name) not in own))
+        if kind == "exists" or not state or not os.path.isfile(path):
+            return digest_of(state is not None)
+        return digest_of(DIGESTS.digest(path, self._abandoned))
+
+    def _name(self, kind: str, path: str) -> str:
+        name = os.path.relpath(path, self._base) if f"{path}/".startswith(self._observer.roots) else path
+        return f"{kind}:{quote(os.fsencode(name))}"
+
+    def _parse(self, entry: str) -> tuple[str, str]:
+        kind, _, name = entry.partition(":")
+        return kind, os.path.normpath(os.path.join(self._base, os.fsdecode(unquote_to_bytes(name))))

@@ -1,0 +1,209 @@
+"""What the modules of a process retain of the files that were read on import, or by earlier steps.
+
+A step that uses a constant or a memo reads nothing itself, yet its result depends on the files behind them. So accesses
+on import belong to the module. Those of a step belong to every module whose variables changed meanwhile. A cached step
+inherits the accesses of its modules, which are imported again first if any of those files has changed.
+
+Letting every step inherit all accesses would be simpler, but then one edited file would invalidate every item of a map.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import lru_cache, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary
+
+from graft.targets.by_value.files import is_by_value
+from graft.targets.loaded_modules import unload_modules
+from graft.targets.source_tracking import loaded_sources
+from graft.worker.cache.accesses import Accesses, Observer, install_hooks, modules, running, state_of
+from graft.worker.cache.object_state import Holder, fingerprint
+
+if TYPE_CHECKING:
+    from graft.targets import PythonFunction
+    from graft.worker.assignment import Assignment
+    from graft.worker.python.current_step import PythonStep
+
+MAX_UNEXAMINED: Final = 100_000  # accesses
+
+_tasks: Final[WeakKeyDictionary[Any, Holder]] = WeakKeyDictionary()  # those sent by value
+_unexamined: Final[Accesses] = {}  # of the steps that finished since the modules were last examined
+_lock: Final = threading.Lock()
+_bundle = ""  # the latest
+
+
+def start_observing(step: PythonStep, assignment: Assignment) -> None:
+    """Observe a step until `step.stop_observing`. Call this before its module is imported."""
+    global _bundle
+    install_hooks()
+    if (bundle := os.fsdecode(assignment.workspace.bundle)) != _bundle:
+        if _bundle:
+            _forget(f"{_bundle}/")
+        _bundle = bundle
+    directory = "/"
+    with suppress(OSError):
+        directory = bundle or os.getcwd()
+    journal = ""
+    if assignment.node.cache is not None:
+        import tempfile
+
+        journal = f"{tempfile.gettempdir()}/graft-files-{os.urandom(16).hex()}"
+    observer = running[step] = Observer(_roots(assignment.base, directory, bool(bundle)), journal, os.getpid())
+    observer.before_access = _take_first_fingerprints
+    step.stop_observing = partial(_stop_observing, step)
+
+
+def watch_variables(step: PythonStep, function: PythonFunction) -> None:
+    """Watch the variables of newly imported modules, and those of a task that was sent by value."""
+    _find_variables()
+    if is_by_value(function.target):
+        with suppress(TypeError):  # it cannot be referenced weakly
+            _tasks.setdefault(function.function, Holder(running[step].roots[0], None, {}))
+
+
+def _stop_observing(step: PythonStep) -> None:
+    step.stop_observing = lambda: None  # break the reference cycle
+    if (observer := running.get(step)) is not None:
+        if observer.journal:
+            observer.read_journal()
+        if observer.accesses:
+            with _lock:
+                _merge(_unexamined, observer.accesses)
+        del running[step]
+        if len(_unexamined) > MAX_UNEXAMINED:
+            _examine()
+
+
+@lru_cache(maxsize=256)
+def _roots(base: Path, directory: str, is_bundled: bool) -> tuple[str, ...]:
+    """Return the flow's directory, the working directory, and the repository or Python project around the former."""
+    real = base.resolve()
+    projects = (top for top in (real, *real.parents) if (top / ".git").exists() or (top / "pyproject.toml").exists())
+    others = {os.path.abspath(base), directory, *([] if is_bundled else [str(next(projects, real))])} - {"/"}
+    return tuple(os.path.join(root, "") for root in (str(real), *sorted(others)))
+
+
+def _find_variables() -> None:
+    if new := {file: holder for file, holder in list(modules.items()) if holder.variables is None}:
+        loaded = (getattr(module, "__dict__", {}) for module in list(sys.modules.values()))
+        by_file = {str(variables.get("__file__")): variables for variables in loaded}
+        for file, holder in new.items():
+            holder.variables = by_file.get(file, {})
+
+
+def _holders() -> Iterator[tuple[Holder, dict[str, Any]]]:
+    """Yield each holder with its variables."""
+    _find_variables()
+    yield from ((holder, holder.variables or {}) for holder in list(modules.values()))
+    for reference in _tasks.keyrefs():
+        if (function := reference()) is not None and (holder := _tasks.get(function)) is not None:
+            yield holder, {"function": function}
+
+
+def _take_first_fingerprints() -> None:
+    for holder, variables in _holders():
+        if holder.fingerprint is None:
+            holder.fingerprint = fingerprint(variables)
+
+
+def _examine() -> None:
+    """Give the recent accesses to the holders that have changed. Running steps may store what they read later."""
+    with _lock:
+        observers = list(running.values())
+        if not (_unexamined or any(observer.accesses for observer in observers)):
+            return
+        for holder, variables in _holders():
+            if holder.fingerprint is not None and holder.fingerprint != (now := fingerprint(variables)):
+                holder.fingerprint = now
+                for accesses in (_unexamined, *(observer.accesses for observer in observers)):
+                    _merge(holder.accesses, accesses)
+        _unexamined.clear()
+
+
+def _merge(target: Accesses, accesses: Accesses) -> None:
+    """Add the inputs among `accesses`. The earliest state of each is kept, so that a change since then shows."""
+    for (kind, path), state in accesses.copy().items():
+        if kind in ("read", "list", "probe", "use"):
+            target.setdefault((kind, path), state)
+
+
+def _is_outdated(holder: Holder) -> bool:
+    for (kind, path), state in holder.accesses.copy().items():
+        if kind in ("read", "list") and state_of(kind, path) != state:
+            return True
+        if kind == "probe" and (state_of(kind, path) is None) != (state is None):
+            return True
+    return False
+
+
+def _related_modules(base: str) -> dict[str, Holder]:
+    """Return the modules that a flow can reach: all but those in the directories of unrelated flows."""
+    return {
+        file: holder
+        for file, holder in list(modules.items())
+        if file.startswith(base) or base.startswith(holder.base) or not file.startswith(holder.base)
+    }
+
+
+def unload_if_outdated(step: PythonStep) -> bool:
+    """Unload the flow's modules if they may reflect files that have changed, or were not observed. Return if so."""
+    _examine()
+    base = running[step].roots[0]
+    related = _related_modules(base)
+    outdated = [file for file, holder in related.items() if _is_outdated(holder)]
+    unobserved = (file for file in loaded_sources.get(base[:-1], ()) if file.endswith(".py") and file not in modules)
+    if not (outdated or any(unobserved) or any(_is_outdated(task) for task in list(_tasks.values()))):
+        return False
+    is_local = all(file.startswith(base) for file in outdated)
+    files = [file for file in related if file.startswith(base) or not is_local]
+    unload_modules(base[:-1], files)
+    for file in files:
+        del modules[file]
+    return True
+
+
+def forget_modules(step: PythonStep) -> None:
+    """Forget the modules in a step's flow directory, after they were unloaded."""
+    _forget(base := running[step].roots[0])
+    _tasks.clear()
+    for other, observer in list(running.items()):
+        observer.is_outdated |= other is not step and observer.roots[0] == base
+
+
+def _forget(directory: str) -> None:
+    for file in list(modules):
+        if file.startswith(directory):
+            del modules[file]
+
+
+def inherited_accesses(step: PythonStep, function: PythonFunction, known: Sequence[Path]) -> Accesses:
+    """Return the accesses of a step's modules: the `known` ones, and any whose users cannot be told. It blocks."""
+    _examine()
+    base, files = running[step].roots[0], set(map(os.path.realpath, known))
+    accesses: Accesses = {}
+    for file, holder in _related_modules(base).items():
+        if holder.is_hidden is None:
+            holder.is_hidden = _is_hidden(file, holder)
+        if holder.is_hidden or os.path.realpath(file) in files:
+            _merge(accesses, holder.accesses)
+    with suppress(TypeError, KeyError):
+        _merge(accesses, _tasks[function.function].accesses)
+    return accesses
+
+
+def _is_hidden(file: str, holder: Holder) -> bool:
+    """Return whether reading the source misses the import of a module. Only its first import is observable."""
+    from graft.worker.cache.imported_modules import import_roots, module_files, with_imports
+
+    roots = import_roots([Path(holder.base)])
+    if holder.importer is None:
+        found = list(module_files(str((holder.variables or {}).get("__name__", "")), roots))
+    else:
+        found = with_imports([Path(holder.importer)], roots) if holder.importer in modules else []
+    return os.path.realpath(file) not in map(os.path.realpath, found)

@@ -1,0 +1,332 @@
+"""A cached step runs again when a file that it used, or a cached step that it needs, has changed."""
+
+import json
+import re
+import sqlite3
+import sys
+from contextlib import closing
+from importlib.util import spec_from_file_location
+from pathlib import Path
+
+import pytest
+
+from tests.support.background import background_server
+
+
+def run(graft, flow, *args):
+    """Return the outputs, and the steps that were cache hits."""
+    ended = graft("run", flow, *args)
+    assert ended.code == 0, ended.err
+    server = args[args.index("--server") :] if "--server" in args else ()
+    events = graft("events", "last", *server).out
+    return json.loads(ended.out), set(re.findall(r"taken from [^/]+/(\S+),", events))
+
+
+def write_flow(module, functions, options=""):
+    nodes = "".join(f"[nodes.{name}]\npython = '{module}:{name}'\ncache = '1d'\n{options}\n" for name in functions)
+    outputs = "".join(f"{name} = '${{ {name}.out }}'\n" for name in functions)
+    Path("flow.toml").write_text(f"graft = 1\nname = 'f'\n{nodes}[outputs]\n{outputs}")
+
+
+READERS = """
+    import asyncio, glob, os, pkgutil, sqlite3, subprocess, threading
+    from concurrent.futures import ThreadPoolExecutor
+    from contextlib import closing
+    from pathlib import Path
+    import trio
+
+    def plain(): return Path("plain").read_text()
+    def listed(): return str(len(glob.glob("parts/*")))
+    def probed(): return "2" if os.path.exists("probed") else "1"
+    def sized(): return str(Path("sized").stat().st_size)
+    def resource(): return pkgutil.get_data("reader_data", "resource").decode()
+    def command(): return subprocess.check_output("cat command", shell=True, text=True)
+    async def in_trio(): return await trio.Path("in_trio").read_text()
+    async def in_asyncio(): return await asyncio.to_thread(Path("in_asyncio").read_text)
+
+    def optional():
+        try:
+            return Path("optional").read_text()
+        except FileNotFoundError:
+            return "1"
+
+    def pooled():
+        with ThreadPoolExecutor() as pool:
+            return pool.submit(Path("pooled").read_text).result()
+
+    def threaded():
+        found = []
+        thread = threading.Thread(target=lambda: found.append(Path("threaded").read_text()))
+        thread.start()
+        thread.join()
+        return found[0]
+
+    def queried():
+        with closing(sqlite3.connect("queried")) as database:
+            return str(database.execute("pragma user_version").fetchone()[0])
+"""
+
+
+def test_each_task_depends_on_the_files_that_it_used(graft, write):
+    def query(version):
+        with closing(sqlite3.connect("queried")) as database:
+            database.execute(f"pragma user_version = {version}")
+
+    files = ("plain", "command", "in_trio", "in_asyncio", "pooled", "threaded")
+    edits = {name: lambda version, name=name: write(name, version) for name in files} | {
+        "listed": lambda version: write(f"parts/{version}", ""),
+        "sized": lambda version: write("sized", "x" * int(version)),
+        "resource": lambda version: write("reader_data/resource", version),
+        "queried": query,
+    }
+    created = {name: lambda version, name=name: write(name, version) for name in ("probed", "optional")}
+    names = {*edits, *created}
+    write("readers.py", READERS)
+    write("reader_data/__init__.py", "")
+    write_flow("readers", names)
+    for edit in edits.values():
+        edit("1")
+    assert run(graft, "flow.toml") == (dict.fromkeys(names, "1"), set())
+    write("unrelated", "")
+    edits.pop("plain")("2")
+    assert run(graft, "flow.toml") == (dict.fromkeys(names, "1") | {"plain": "2"}, names - {"plain"})
+    assert "it ran because `plain` changed since" in graft("explain", "last", "plain").out
+    for edit in (edits | created).values():
+        edit("2")
+    assert run(graft, "flow.toml") == (dict.fromkeys(names, "2"), {"plain"})
+
+
+CONSTANTS = """
+    from pathlib import Path
+
+    QUERY = Path("query.sql").read_text()
+
+    def fetch(): return QUERY
+    def other(): return 1
+"""
+
+
+def test_files_read_on_import_count_and_other_tasks_do_not(graft, write):
+    write("constant_steps.py", CONSTANTS)
+    write_flow("constant_steps", ["fetch", "other"])
+    for query, hits in [("a", set()), ("b", set()), ("b", {"fetch", "other"})]:
+        write("query.sql", query)
+        assert run(graft, "flow.toml") == ({"fetch": query, "other": 1}, hits)
+    write("constant_steps.py", CONSTANTS.replace("return 1", "return 2"))
+    assert run(graft, "flow.toml") == ({"fetch": "b", "other": 2}, {"fetch"})
+
+
+MEMOS = {
+    "decorator": "import functools\n@functools.cache\ndef load(): return open_it()",
+    "variable": "value = None\ndef load():\n    global value\n    value = value or open_it()\n    return value",
+    "attribute": "class C:\n    d = {}\ndef load(): return C.d.get(0) or C.d.setdefault(0, open_it())",
+}
+
+
+@pytest.mark.parametrize("memo", MEMOS)
+def test_a_file_that_an_earlier_task_memoized_counts(graft, write, memo):
+    write("memo.py", f"import pathlib\ndef open_it(): return pathlib.Path('settings').read_text()\n{MEMOS[memo]}")
+    write("memo_steps.py", "from memo import load\ndef get(): return load()")
+    nodes = "nodes.first.python = 'memo_steps:get'\nnodes.second = { python = 'memo_steps:get', cache = '1d', needs = ['first'] }"
+    write("flow.toml", f"graft = 1\nname = 'f'\n{nodes}\noutputs.second = '${{ second.out }}'")
+    for version, hits in [("1", set()), ("2", set()), ("2", {"second"})]:
+        write("settings", version)
+        assert run(graft, "flow.toml") == ({"second": version}, hits)
+
+
+ITEMS = """
+    import logging
+    from pathlib import Path
+    from graft import flow, task
+
+    DATA, OPTIONS, log = Path("data"), {"encoding": "utf-8"}, logging.getLogger("items")
+
+    @task(cache="1d")
+    def read(number: int) -> str:
+        log.info("reading in %s", DATA)
+        with open("ran", "a") as ran:
+            ran.write("x")
+        Path(f"copy{number}").write_text((DATA / str(number)).read_text(**OPTIONS))
+        return Path(f"copy{number}").read_text()
+
+    @flow
+    def items():
+        return read.map([0, 1, 2])
+"""
+
+
+def test_items_depend_neither_on_each_other_nor_on_their_outputs(graft, write):
+    write("item_flow.py", ITEMS)
+    for name in "012":
+        write(f"data/{name}", "old")
+    run(graft, "item_flow.py")
+    write("data/1", "new")
+    Path("copy0").unlink()
+    assert run(graft, "item_flow.py") == ({"result": ["old", "new", "old"]}, {"read[0]", "read[2]"})
+
+
+def test_a_task_that_updates_a_file_it_read_is_not_cached(graft, write):
+    write("count", "")
+    write(
+        "counting.py",
+        "from pathlib import Path\ndef add(): return Path('count').write_text(Path('count').read_text() + 'x')",
+    )
+    write_flow("counting", ["add"])
+    assert [run(graft, "flow.toml")[0]["add"] for _ in range(2)] == [1, 2]
+    assert "not cached: count changed while the step ran" in graft("logs", "last").out
+
+
+def test_modules_from_import_hooks_and_computed_names_count(graft, write, monkeypatch, tmp_path_factory):
+    source = tmp_path_factory.mktemp("editable") / "rates.py"
+
+    class Finder:
+        @staticmethod
+        def find_spec(name, path=None, target=None):
+            return spec_from_file_location(name, source) if name == "hooked_rates" else None
+
+    monkeypatch.setattr(sys, "meta_path", [*sys.meta_path, Finder])
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    steps = """
+        import hooked_rates, pydoc
+        def hooked(): return hooked_rates.RATE
+        def first(): return pydoc.locate("rate_plugins.flat.RATE")
+        def second(): return pydoc.locate("rate_plugins.flat.RATE")
+    """
+    write("hooked_steps.py", steps)
+    write_flow("hooked_steps", names := {"hooked", "first", "second"})
+    for hooked, plugin in [(1, 1), (2, 1), (2, 2)]:
+        source.write_text(f"RATE = {hooked}")
+        write("rate_plugins/flat.py", f"RATE = {plugin}")
+        assert run(graft, "flow.toml")[0] == {"hooked": hooked, "first": plugin, "second": plugin}
+    assert run(graft, "flow.toml")[1] == names
+
+
+NESTED_PATHS = """
+    from pathlib import Path
+    import pandas, pydantic
+    from graft import flow, task
+
+    class Job(pydantic.BaseModel):
+        source: Path
+
+    @task
+    def manifest() -> pandas.DataFrame:
+        return pandas.DataFrame({"file": [Path("input")]})
+
+    @task(cache="1h")
+    def from_model(job: Job) -> str:
+        return job.source.read_text()
+
+    @task(cache="1h")
+    def from_frame(files: pandas.DataFrame) -> str:
+        return files["file"][0].read_text()
+
+    @flow
+    def read(job: Job):
+        return [from_model(job), from_frame(manifest())]
+"""
+
+
+@pytest.mark.slow
+def test_paths_in_models_and_frames_count(graft, write):
+    write("nested_paths.py", NESTED_PATHS)
+    for text in ("old", "newer"):
+        write("input", text)
+        assert run(graft, "nested_paths.py", "--job", '{"source": "input"}')[0] == {"result": [text, text]}
+
+
+CHILDREN = """
+    import multiprocessing
+    from concurrent.futures import ProcessPoolExecutor
+    from pathlib import Path
+
+    QUERY = Path("constant").read_text()
+
+    def constant(): return QUERY
+    def plain(): return Path("plain").read_text()
+
+    def spawned():
+        with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+            return pool.submit(Path("spawned").read_text).result()
+
+    def forked():
+        queue = multiprocessing.get_context("fork").SimpleQueue()
+        multiprocessing.get_context("fork").Process(target=lambda: queue.put(Path("forked").read_text())).start()
+        return queue.get()
+"""
+
+
+@pytest.mark.parametrize(
+    "where", [pytest.param("bundle", marks=pytest.mark.slow), pytest.param("process", marks=pytest.mark.release)]
+)
+def test_files_count_in_other_processes_and_directories(graft, write, tmp_path_factory, where):
+    write("child_steps.py", CHILDREN)
+    write_flow(
+        "child_steps",
+        names := {"constant", "plain", "spawned", "forked"},
+        "executor = 'process'" * (where == "process"),
+    )
+    with background_server(tmp_path_factory.mktemp("server")) as address:
+        for name in names:
+            write(name, "1")
+        options = ("--server", address) * (where == "bundle")
+        assert run(graft, "flow.toml", *options) == (dict.fromkeys(names, "1"), set())
+        for name in names - {"constant"}:
+            write(name, "2")
+        assert run(graft, "flow.toml", *options) == (dict.fromkeys(names, "2") | {"constant": "1"}, {"constant"})
+        write("constant", "2")
+        assert run(graft, "flow.toml", *options) == (dict.fromkeys(names, "2"), set())
+
+
+CONVERT = "run = 'cat a.in > a.out'\ncache = '1d'"
+MERGE = """run = 'for part in $PARTS; do cat $part.out; done'\nenv.PARTS = 'a b'\ncache = '1d'"""
+SHAPES = {
+    "direct": f"[nodes.convert]\n{CONVERT}\n[nodes.merge]\nneeds = ['convert']\n{MERGE}",
+    "indirect": f"[nodes.convert]\n{CONVERT}\n[nodes.pause]\nneeds = ['convert']\nsleep = '1ms'\n"
+    f"[nodes.merge]\nneeds = ['pause']\n{MERGE}",
+    "map": f"[nodes.convert]\nfor_each = [1]\n{CONVERT}\n[nodes.merge]\nneeds = ['convert']\n{MERGE}",
+    "groups": f"[nodes.one.nodes.convert]\n{CONVERT}\n[nodes.two]\nneeds = ['one']\n[nodes.two.nodes.merge]\n{MERGE}",
+}
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_a_step_depends_on_the_keys_of_cached_steps_that_it_needs(graft, write, shape):
+    result = "two.out.merge" if shape == "groups" else "merge.out"
+    write("flow.toml", f"graft = 1\nname = 'f'\n{SHAPES[shape]}\n[outputs]\nmerged = '${{ {result} }}'")
+    write("b.out", "5\n")
+    for version, hit_count in [("1", 0), ("1", 2), ("2", 0)]:
+        write("a.in", f"{version}\n")
+        outputs, hits = run(graft, "flow.toml")
+        assert (outputs, len(hits)) == ({"merged": f"{version}\n5"}, hit_count)
+
+
+def test_a_step_that_reads_a_result_depends_only_on_that(graft, write):
+    nodes = f"[nodes.convert]\n{CONVERT}\n[nodes.show]\nexec = ['echo', '${{ convert.out }}']\ncache = '1d'"
+    write("flow.toml", f"graft = 1\nname = 'f'\n{nodes}\n[outputs]\nshown = '${{ show.out }}'")
+    for version, hits in [("1", set()), ("2", {"show"})]:
+        write("a.in", version)
+        assert run(graft, "flow.toml")[1] == hits
+
+
+HANDOVER = """
+    from pathlib import Path
+    from graft import flow, task
+
+    @task(cache="1d")
+    def convert(number: int) -> None:
+        Path("part").write_text(str(number))
+
+    @task(cache="1d")
+    def merge() -> int:
+        return int(Path("part").read_text())
+
+    @flow
+    def handover(number: int):
+        return merge().after(convert(number))
+"""
+
+
+def test_a_task_is_reused_only_while_the_files_that_it_hands_over_are_intact(graft, write):
+    write("handover.py", HANDOVER)
+    for number, hits in [(1, set()), (2, set()), (1, set()), (1, {"convert", "merge"})]:
+        assert run(graft, "handover.py", "--number", str(number)) == ({"result": number}, hits)
