@@ -2,6 +2,7 @@
 
 The file marks a run as local, so that the next owner of the directory does not continue it in its own environment. It
 holds the names of the variables with a salted 24-bit digest of each value, which reveals which of them have changed.
+It also holds the run's working directory.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ class Fingerprint(msgspec.Struct, frozen=True):
     digests: dict[str, bytes]
     owner_pid: int = 0  # of the process that has the environment in memory
     env_files: bytes = b""  # the paths from `--env-file`, which are read again when the run continues
+    directory: bytes = b""  # empty if an earlier release started the run
 
     @classmethod
     def of(cls, environment: CallerEnvironment, salt: bytes | None = None) -> Fingerprint:
@@ -49,7 +51,14 @@ class Fingerprint(msgspec.Struct, frozen=True):
         values = {name_of(name): value for name, value in environment.variables.items()}
         values[INTERPRETER] = os.path.dirname(environment.interpreter)  # `python` and `python3` are the same
         digests = {name: blake2b(salt + value, digest_size=DIGEST_BYTES).digest() for name, value in values.items()}
-        return cls(salt, digests, os.getpid(), values.get(ENV_FILE_VARIABLE, b""))
+        return cls(salt, digests, os.getpid(), values.get(ENV_FILE_VARIABLE, b""), environment.directory)
+
+    def with_directory(self, environment: CallerEnvironment) -> CallerEnvironment:
+        """Return `environment` with the run's working directory, unless that no longer exists."""
+        if self.directory == environment.directory or not os.path.isdir(self.directory):
+            return environment
+        variables = environment.variables | {b"PWD": self.directory}
+        return msgspec.structs.replace(environment, directory=self.directory, variables=variables)
 
     def differences(self, environment: CallerEnvironment) -> list[str]:
         """Return the names of the variables that are changed, added or missing in `environment`."""

@@ -2,6 +2,7 @@
 
 A local command *binds* its environment to the runs that it starts or continues. Bindings exist only in memory, so a
 new owner of the data directory finds the live local runs *orphaned*: they stay interrupted until a command binds them.
+The working directory is not part of what that command supplies: a run keeps the one in which it was started.
 
 ======================================  ==========================================================
 run                                     its attempts execute in
@@ -120,7 +121,7 @@ class RunEnvironments(MemberObserver):
         fingerprint = self._fingerprints.read(run_id)
         for environment in candidates:
             if fingerprint is not None and not fingerprint.differences(environment):
-                self._bindings[run_id] = _Binding(environment)
+                self._bindings[run_id] = _Binding(fingerprint.with_directory(environment))
                 self._orphans.discard(run_id)
                 return
 
@@ -156,6 +157,8 @@ class RunEnvironments(MemberObserver):
         if caller is None:
             self._store(root, None, None)
         else:
+            if fingerprint is not None and operation != "start":
+                caller = fingerprint.with_directory(caller)
             self._store(root, _Binding(caller), Fingerprint.of(caller))
         self._orphans.discard(root)
         self._requests[root] = trio.Event()

@@ -72,6 +72,9 @@ class EnvironmentChecks:
             self.report_if_ignored(run_id)
         elif before is not None and after != before and run_id not in self._warned:
             self._warned.add(run_id)
+            if before.directory and after is not None and after.directory != before.directory:
+                old, new = os.fsdecode(before.directory), os.fsdecode(after.directory)
+                self._notify(f"warning: run {run_id} continues in {new}, because its working directory {old} is gone")
             if withheld:
                 self._notify(f"run {run_id} continues without {join_names(withheld)}, as it was started")
             if names := before.differences(caller):
