@@ -44,6 +44,7 @@ class Fingerprint(msgspec.Struct, frozen=True):
     owner_pid: int = 0  # of the process that has the environment in memory
     env_files: bytes = b""  # the paths from `--env-file`, which are read again when the run continues
     directory: bytes = b""  # empty if an earlier release started the run
+    is_on_server: bool = False  # the run has moved to the server's environment, and only `directory` remains
 
     @classmethod
     def of(cls, environment: CallerEnvironment, salt: bytes | None = None) -> Fingerprint:
@@ -76,7 +77,12 @@ class FingerprintFiles:
         return self._directory / blake2b(root_run_id(run_id).encode(), digest_size=16).hexdigest()
 
     def read(self, run_id: str) -> Fingerprint | None:
-        """Return None unless the run is local. A damaged fingerprint matches no environment."""
+        """Return None unless the run is local."""
+        fingerprint = self.load(run_id)
+        return None if fingerprint is None or fingerprint.is_on_server else fingerprint
+
+    def load(self, run_id: str) -> Fingerprint | None:
+        """Return None unless the run has ever been local. A damaged fingerprint matches no environment."""
         try:
             return msgspec.msgpack.decode(self._path(run_id).read_bytes(), type=Fingerprint)
         except FileNotFoundError:

@@ -72,6 +72,7 @@ class _Route:
     error: UsageError | None = None
     is_ready: bool = True
     for_jobs: CallerEnvironment | None = None  # that of the default worker, once a job needs it
+    directory: bytes = b""  # for Python steps, if it is not that of their environment
 
 
 class PythonEnvironments:
@@ -98,13 +99,19 @@ class PythonEnvironments:
         self._waiting: dict[tuple[StepKey, int], tuple[_Route, Assignment, Settle]] = {}
         self._builds = trio.CapacityLimiter(MAX_BUILDS)
 
-    def start(self, assignment: Assignment, settle: Settle, caller: CallerEnvironment | None = None) -> None:
-        """Start an attempt, in an environment derived from that of `caller` if there is one."""
+    def start(
+        self, assignment: Assignment, settle: Settle, caller: CallerEnvironment | None = None, directory: bytes = b""
+    ) -> None:
+        """Start an attempt, in an environment derived from that of `caller` if there is one.
+
+        `directory` is the working directory of a local run that continues in the server's environment.
+        """
         run = self._host.engine.state.runs.get(assignment.key[0])
         if run is None or not isinstance(assignment.node.action, (PythonAction, RunAction, ExecAction)):
             route = _Route(None, "" if run is None else f"{run.base}/{run.name}", caller, caller, caller)
         else:
             route = self._route(run, assignment, caller)
+        route.directory = directory or route.directory
         if route.is_ready:
             self._dispatch(route, assignment, settle)
         else:
@@ -252,6 +259,9 @@ class PythonEnvironments:
             assignment = replace(assignment, workspace=replace(assignment.workspace, warning=route.warning))
         if route.digest:
             assignment = replace(assignment, workspace=replace(assignment.workspace, packages=route.digest))
+        if route.directory and (route.for_python is None or route.for_python.directory != route.directory):
+            origin = route.for_python or self._default_environment(namespace_of(assignment.run_id))
+            route.for_python = replace(origin, directory=route.directory)
         environment = route.for_python if isinstance(assignment.node.action, PythonAction) else route.for_commands
         if assignment.job is None:
             self._worker_for(route, assignment, environment).start(assignment, settle)

@@ -36,6 +36,7 @@ from graft.engine_driver.observer import MemberObserver
 from graft.errors import GraftError, StorageError
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
+from graft.plan.actions import PythonAction
 from graft.plan.schedules import scheduled_run_id
 from graft.service.anomalies import unassessed_runs
 from graft.statuses import FINAL, INTERRUPTED
@@ -152,10 +153,11 @@ class RunEnvironments(MemberObserver):
         if not self.rebinds(operation, run_id, is_remote=caller is None):
             yield
             return
-        binding, fingerprint = self._bindings.get(root), self._fingerprints.read(root)
+        binding, fingerprint = self._bindings.get(root), self._fingerprints.load(root)
         was_orphan = root in self._orphans
         if caller is None:
-            self._store(root, None, None)
+            directory = b"" if fingerprint is None or operation == "start" else fingerprint.directory
+            self._store(root, None, Fingerprint(b"", {}, directory=directory, is_on_server=True) if directory else None)
         else:
             if fingerprint is not None and operation != "start":
                 caller = fingerprint.with_directory(caller)
@@ -278,7 +280,11 @@ class RunEnvironments(MemberObserver):
                 return
         binding = self._bindings.get(root)
         environment = self._unbound_environment(root) if binding is None else binding.environment
-        self._worker.start(assignment, settle, None if environment is self.own else environment)
+        directory = b""
+        if environment is None and isinstance(assignment.node.action, PythonAction) and assignment.workspace.is_shared:
+            moved = self._fingerprints.load(root)
+            directory = moved.directory if moved is not None and os.path.isdir(moved.directory) else b""
+        self._worker.start(assignment, settle, None if environment is self.own else environment, directory)
 
     def _unbound_environment(self, run_id: str) -> CallerEnvironment | None:
         if self.own is None:

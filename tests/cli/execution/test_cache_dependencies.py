@@ -127,7 +127,8 @@ MEMOS = {
 def test_a_file_that_an_earlier_task_memoized_counts(graft, write, memo):
     write("memo.py", f"import pathlib\ndef open_it(): return pathlib.Path('settings').read_text()\n{MEMOS[memo]}")
     write("memo_steps.py", "from memo import load\ndef get(): return load()")
-    nodes = "nodes.first.python = 'memo_steps:get'\nnodes.second = { python = 'memo_steps:get', cache = '1d', needs = ['first'] }"
+    nodes = "nodes.first.python = 'memo_steps:get'\n"
+    nodes += "nodes.second = { python = 'memo_steps:get', cache = '1d', needs = ['first'] }"
     write("flow.toml", f"graft = 1\nname = 'f'\n{nodes}\noutputs.second = '${{ second.out }}'")
     for version, hits in [("1", set()), ("2", set()), ("2", {"second"})]:
         write("settings", version)
