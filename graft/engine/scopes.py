@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from graft.engine import errors, expansion, failures, items, loops, steps, suspects, triggers, uncertainty, undo
+from graft.engine.additions import DUPLICATE, claim_keys
 from graft.engine.anomaly_commands import unassessed_key
 from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
@@ -113,6 +114,8 @@ def _fill(s: State, scope: Scope) -> None:
         fill_map(s, scope)
         close_if_done(s, scope)
     else:
+        for ordinal in claim_keys(s, scope) if scope.added else ():
+            steps.finish(s, steps.create(s, scope, ordinal), "skipped", DUPLICATE)
         _start_body(s, scope, None)
 
 

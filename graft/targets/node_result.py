@@ -20,7 +20,7 @@ class Next:
         with_: Overrides for the node's `with` table, or for `env` if it is a command.
         delay: The time to wait before starting, as a `timedelta` or a string such as `"30s"`.
         priority: The scheduling priority of the new step.
-        idempotency_key: A replacement for the generated key. Requests with the same key add only one step.
+        idempotency_key: A replacement for the generated key. A key runs once among a step's descendants.
     """
 
     node: str

@@ -10,7 +10,7 @@ from graft.engine.commands import RULES, AttemptSettled, needed_version
 from graft.engine.records import NONE
 from graft.plan import Block, Concurrency, Node, Plan, Retry, StateField, encode
 from graft.plan.actions import PythonAction
-from graft.plan.added_nodes import MAX_LEVELS, MAX_NODES
+from graft.plan.added_nodes import MAX_LEVELS, MAX_NODES, NextNode, plan_of_next
 from tests.support.engines import EngineHarness, flow, task
 
 AGENT = (1, 0, 0)
@@ -170,3 +170,53 @@ def test_expansion_requires_version_4() -> None:
     settled = AttemptSettled(*AGENT, token=1, status="succeeded", value=b"1")
     assert (needed_version(settled), needed_version(replace(settled, adds=added(task("x"))))) == (1, 4)
     assert NONE not in AGENT
+
+
+def visits(*keys: str, delay_ms: int = 0) -> bytes:
+    plan = flow(node := task("visit", expands=True))
+    return encode(plan_of_next(plan.root, [(plan, node, NextNode("visit", {}, delay_ms, key=key)) for key in keys]))
+
+
+def crawl(driven: EngineHarness, links: dict[str, list[str]]) -> list[str]:
+    """Settle every attempt, adding the links of its page, and return the pages in order."""
+    pages = []
+    while driven.attempts:
+        state, step = driven.engine.state, next(iter(driven.attempts))
+        pages.append(page := state.node_of(state.steps[step]).key or "home")
+        driven.settle(step, adds=visits(*links[page]) if links[page] else None)
+        driven.reload()
+    return pages
+
+
+@pytest.mark.parametrize(("rules", "shared"), [(8, 2), (RULES, 1)])
+def test_key_requested_by_two_steps_runs_once(rules: int, shared: int) -> None:
+    driven = EngineHarness()
+    driven.register(rules=rules)
+    driven.start(flow(task("agent", expands=True)))
+    pages = crawl(driven, {"home": ["left", "right"], "left": ["shared"], "right": ["shared"], "shared": []})
+    assert (pages, driven.ended) == (["home", "left", "right", *["shared"] * shared], {"r": "succeeded"})
+
+
+def test_cycle_of_keys_ends_and_duplicates_do_not_count_as_added(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(additions, "MAX_NODES", 4)
+    driven = begun()
+    assert crawl(driven, {"home": ["a", "b"], "a": ["a", "b"], "b": ["a", "b"]}) == ["home", "a", "b"]
+    assert driven.ended == {"r": "succeeded"}
+
+
+def test_duplicate_does_not_wait_for_its_delay() -> None:
+    driven = begun()
+    driven.settle(AGENT, adds=visits("a"))
+    driven.settle((1, 1, 0), adds=visits("a", delay_ms=1000))
+    assert driven.ended == {"r": "succeeded"}
+
+
+def test_retry_runs_the_key_of_a_failed_step_but_no_skipped_duplicate() -> None:
+    driven = begun()
+    driven.settle(AGENT, adds=visits("a"))
+    driven.settle((1, 1, 0), adds=visits("a", "b"))
+    driven.settle((1, 2, 1), "failed")
+    driven.reload()
+    driven.retry()
+    assert crawl(driven, {"b": []}) == ["b"]
+    assert driven.ended == {"r": "succeeded"}

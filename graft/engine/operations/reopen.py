@@ -7,6 +7,7 @@ contain such reruns are reopened. A `once` step never reruns automatically; it b
 from __future__ import annotations
 
 from graft.engine import items, loops, scopes, shared_state, steps, undo
+from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
 from graft.engine.operations import answers
 from graft.engine.operations.pause import MAX_PAUSES
@@ -181,7 +182,7 @@ def _select_reruns(s: State, scope: Scope, children: dict[int, Step], rerun: Rer
     finals = set(graph.finals) if scope.kind == "body" else set[int]()
     if s.meta.rules >= 3:
         forced = forced | finals  # `finally` runs in full in every generation
-    unfinished = {i for i, step in children.items() if step.status != "succeeded"}
+    unfinished = {i for i, step in children.items() if step.status != "succeeded" and step.reason != DUPLICATE}
     partial = {i for i in unfinished | opened if i in children and _can_reopen(s, children[i], rerun)} - forced
     if scope.kind == "map":
         return (unfinished | forced) - partial, partial
