@@ -11,9 +11,9 @@ import trio
 from msgspec.structs import replace
 
 from graft.errors import ExpressionError
-from graft.plan import ErrorRecord, Tree
+from graft.plan import ErrorRecord, Node, Tree
 from graft.plan.artifacts import files_in, is_stored
-from graft.plan.error_types import UNUSABLE_RESULT
+from graft.plan.error_types import UNUSABLE_RESULT, matches
 from graft.plan.state import MAX_STATE_BYTES, validate_update
 from graft.plan.tags import exported
 from graft.statuses import OutcomeStatus
@@ -264,6 +264,10 @@ class RunningAttempt:
         if isinstance(failure, StepSkipped):
             status: OutcomeStatus = "deferred" if isinstance(failure, StepDeferred) else "skipped"
             return Outcome(status, error=self.record(failure))
+        if failure.exception is not None:
+            failure.detail = "\n".join(
+                filter(None, (_missed_base_class(self.assignment.node, failure), failure.detail))
+            )
         return Outcome("failed", error=self.record(failure), retry_after_ms=failure.retry_after_ms)
 
     def with_artifacts(self, outcome: Outcome) -> Outcome:
@@ -317,3 +321,15 @@ class RunningAttempt:
 
 def render_seconds(milliseconds: int) -> str:
     return f"{milliseconds / 1000:g} s"
+
+
+def _missed_base_class(node: Node, failure: StepFailure) -> str:
+    """Return a hint if a rule lists a base class of the exception, which `except` would have matched."""
+    rules = {"catch": [pattern for catch in node.catch for pattern in catch.on]}
+    rules |= {} if node.retry is None else {"retry": [*node.retry.on, *node.retry.never]}
+    cls = type(failure.exception)
+    for key, patterns in rules.items():
+        base = next((base.__name__ for base in cls.__mro__ if f"python.{base.__name__}" in patterns), None)
+        if base is not None and not any(matches(pattern, failure.type) for pattern in patterns):
+            return f'`{key}` lists {base}, which does not match this subclass: add "{failure.type}" to it'
+    return ""
