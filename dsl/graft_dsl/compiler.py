@@ -29,6 +29,7 @@ from graft.plan.sim_settings import Simulation
 from graft.plan.triggers import DeclaredTrigger
 from graft_dsl.checks.caught_failures import report_caught_failures
 from graft_dsl.checks.dependencies import link_flow
+from graft_dsl.checks.gates import report_gates
 from graft_dsl.checks.ineffective_rules import report_ineffective_rules
 from graft_dsl.checks.reachability import report_unreachable
 from graft_dsl.checks.signatures import Signatures
@@ -239,6 +240,7 @@ def analyze_flow(flow: FlowDecl, python: SignatureResolver | None) -> None:
         for block in flow.blocks():
             report_unreachable(flow, block)
             report_caught_failures(flow, block)
+            report_gates(flow, block)
 
 
 def open_python_flow(documents: dict[str, WrittenDocument], name: str) -> tuple[PythonSource, DiagnosticReport]:

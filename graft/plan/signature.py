@@ -28,6 +28,7 @@ class Signature(msgspec.Struct, frozen=True):
     python_returns: PythonType = ANY
     untyped_operands: tuple[TaskOperand, ...] = ()
     unpassable: tuple[tuple[str, str], ...] = ()  # a parameter or "return", and a class in it that has no codec
+    is_wrapped: bool = False  # `params` are those inside a decorator, which may supply some itself
 
 
 class SignatureResolver(Protocol):

@@ -49,6 +49,7 @@ def signature_of(function: PythonFunction) -> Signature:
         python_returns=result_type(function),
         untyped_operands=untyped_operands(function),
         unpassable=tuple((name, cls) for name, hint in annotations.items() if (cls := unpassable_class(hint))),
+        is_wrapped=function.is_wrapped,
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from graft.errors import ExpressionError
 from graft.expressions import evaluate, free_vars
@@ -12,6 +12,8 @@ from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl, ParamDec
 from graft_dsl.grammar.node_kind import CheckContext
 from graft_dsl.suggest import format_names, quoted
 
+_WRAPPED_HINT: Final = "pass the missing argument, or declare the wrapper's parameters in its `__signature__`"
+
 
 def check_arguments(
     checks: CheckContext,
@@ -20,6 +22,8 @@ def check_arguments(
     parameters: dict[str, tuple[Any, bool]],
     accepts_extra: bool,
     callee: str,
+    *,
+    is_wrapped: bool = False,
 ) -> None:
     """Check `with` against `parameters`, which maps each name to its type and whether it is required."""
     report = checks.flow.report
@@ -47,13 +51,15 @@ def check_arguments(
         arguments.tree = ("dict", *((("const", name), argument.tree) for name, argument in items.items()))
     missing = [name for name, (_, required) in parameters.items() if required and name not in items]
     if missing and (arguments is not None or "with" not in node.written) and not node.is_on_demand:
+        hint = f'with = {{ {missing[0]} = "${{ … }}" }}'
         report.error(
             "GR301",
-            f"{callee} requires {format_names(missing, 'and')}",
+            f"{callee} requires {format_names(missing, 'and')}{', unless its decorator supplies that' * is_wrapped}",
             (*node.at, "with") if "with" in node.written else (*node.at, node.kind),
             part="key" if "with" in node.written else "value",
             expected=", ".join(f"{name}: {render_type(parameters[name][0] or 'any')}" for name in missing[:8]),
-            suggestion=f'with = {{ {missing[0]} = "${{ … }}" }}',
+            suggestion=_WRAPPED_HINT if is_wrapped else hint,
+            severity="warning" if is_wrapped else "error",
         )
 
 

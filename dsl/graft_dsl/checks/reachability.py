@@ -126,12 +126,15 @@ def report_unreachable(flow: FlowDecl, block: BlockDecl) -> None:
         stuck = _blocking(needs, join)
         if stuck:
             names = format_names([need.name for need in stuck], "and")
+            hint = 'use `join = "any_failed"` to start after a failure handled by `on_failure` or `catch`'
+            if all(need.skippable for need in stuck):
+                hint = f"to run it unless that failure happens, {join_ignoring_skips(needs)}"
             report.error(
                 "GR204",
                 f"{quoted(node.name)} can never start: it depends on {names}, which can never succeed",
                 at,
                 part="key",
-                suggestion='use `join = "any_failed"` to start after a failure handled by `on_failure` or `catch`',
+                suggestion=hint,
             )
         elif needs and not may_start(join, [_outcomes(need, ok=True, is_open=True) for need in needs]):
             report.error(
@@ -144,6 +147,14 @@ def report_unreachable(flow: FlowDecl, block: BlockDecl) -> None:
             _check_exclusive_needs(flow, node, needs, join)
         if join != DEFAULT_JOIN and not needs and not node.caught and "join" in node.keys:
             report.warning("GR023", f"`join` has no effect: {quoted(node.name)} has no dependencies", (*at, "join"))
+
+
+def join_ignoring_skips(needs: list[NodeDecl]) -> str:
+    """Return how to make a node run after skipped dependencies, but not after failed ones."""
+    if not any(need.contained for need in needs):  # a failure ends the scope
+        return 'set `join = "all_done"`'
+    join = 'set `join = "none_failed"`'
+    return join if not all(need.skippable for need in needs) else f"{join} and also depend on a step that always runs"
 
 
 def _blocking(needs: list[NodeDecl], join: Join) -> list[NodeDecl]:

@@ -381,4 +381,66 @@ CODES: tuple[Code, ...] = (
         """,
         fix=("{ same_as = 'build' }", "{ prefer = { same_as = 'build' } }"),
     ),
+    code(
+        "GR222",
+        "dependency on a step that may be skipped",
+        """
+        By default, a step runs if none of its dependencies failed and at least one succeeded. A skipped step in
+        `.after()` therefore blocks it only if it has no other dependency, such as an argument that a task computes.
+        State the meaning: `join="all_succeeded"` skips the step too, and `join="all_done"` runs it. `all_done` also
+        runs it after a failure that `catch` or `on_failure` handles; `none_failed`, the default, does not.
+        """,
+        """
+        from graft import approval, flow, shell
+
+
+        @flow
+        def refund(cents: int):
+            review = approval("Refund this?").when(cents > 1000)
+            shell("./pay").after(review)
+        """,
+        fix=('shell("./pay")', 'shell("./pay", join="all_done")'),
+        language="python",
+    ),
+    code(
+        "GR223",
+        "approval, timer or guard that no step waits for",
+        """
+        The order of statements does not order steps. An approval, a signal, a timer or a conditional `fail` holds back
+        only the steps that depend on it. If it is meant to run alongside them, declare it last.
+        """,
+        """
+        from graft import approval, flow, shell
+
+
+        @flow
+        def purge():
+            review = approval("Purge the archive?")
+            shell("./purge")
+        """,
+        fix=('shell("./purge")', 'shell("./purge").after(review)'),
+        language="python",
+    ),
+    code(
+        "GR224",
+        "loser of a race is not cancelled",
+        """
+        `join = "any_succeeded"` cancels the losers unless another node waits for them, and reading a node's status
+        or result waits for it. Read them in the node with that join, and pass on its result. To let a loser finish,
+        list it in the reader's `needs`. This is a warning.
+        """,
+        """
+        [nodes.paid]
+        wait = 'signal'
+        [nodes.late]
+        sleep = '1d'
+        [nodes.first]
+        needs = ['paid', 'late']
+        join = 'any_succeeded'
+        value = true
+        [nodes.expired]
+        value = '${ late.status == "succeeded" }'
+        """,
+        fix=("value = true\n        [nodes.expired]\n        ", ""),
+    ),
 )

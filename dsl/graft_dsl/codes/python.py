@@ -226,4 +226,82 @@ CODES: tuple[Code, ...] = (
         """,
         language="python",
     ),
+    code(
+        "GR609",
+        "variable holds the `item` or `index` of no particular scope",
+        """
+        `item` and `index` belong to the scope where they are read. Graft cannot observe that read in a method, in a
+        function called through its module, or in one that assigns a global. There, a variable that holds one of them
+        means the innermost map or loop wherever it is used. `expression("item")` works everywhere.
+        """,
+        """
+        from graft import expression, flow, item, scope, value
+
+
+        class Steps:
+            def pairs(self):
+                with scope("rows", for_each=[1, 2]):
+                    row = item
+                    value([row, item], for_each=[3, 4])
+
+
+        @flow
+        def grid():
+            Steps().pairs()
+        """,
+        fix=("row = item", 'row = expression("item")'),
+        language="python",
+    ),
+    code(
+        "GR610",
+        "decorator has no effect on a task",
+        """
+        A worker runs the function that `@task` decorates. A decorator above `@task` wraps only the declaration of the
+        step, so its error handling or retries never apply. Put `@task` on top.
+        """,
+        """
+        from functools import cache
+
+        from graft import flow, task
+
+
+        @cache
+        @task
+        def answer() -> int:
+            return 42
+
+
+        @flow
+        def ask():
+            return answer()
+        """,
+        fix=("@cache\n        @task", "@task\n        @cache"),
+        language="python",
+    ),
+    code(
+        "GR611",
+        "exception class does not match some of its subclasses",
+        """
+        Errors match by class name. A class in `catch` or `retry` also stands for the subclasses in its own module and
+        those that the flow's file defines or imports by name. Unlike `except`, it misses those of other packages. This
+        warning lists them for the packages that the task uses. List the ones that it can raise.
+        """,
+        """
+        import json
+
+        from graft import flow, shell, task
+
+
+        @task
+        def parse(text: str) -> dict:
+            return json.loads(text)
+
+
+        @flow
+        def read():
+            parse("{").catch(ValueError, to=shell("echo invalid"))
+        """,
+        fix=("ValueError, ", "ValueError, json.JSONDecodeError, "),
+        language="python",
+    ),
 )

@@ -32,7 +32,9 @@ def check(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any:
             checks.typing.type_of(block, node, arguments)
         return "any"
     parameters = {name: (type_, required) for name, type_, required in signature.params}
-    check_arguments(checks, block, node, parameters, signature.accepts_any, f"{quoted(target)}")
+    check_arguments(
+        checks, block, node, parameters, signature.accepts_any, quoted(target), is_wrapped=signature.is_wrapped
+    )
     check_passable(checks, node, signature)
     return "any" if signature.returns is None else signature.returns
 

@@ -6,7 +6,8 @@ TOML file would parse to. From there, both front ends share one compiler.
 
 from graft.expressions import Tree
 from graft_dsl.python import references
-from graft_dsl.python.references import expression, fn, index, item, state, template
+from graft_dsl.python.references import fn, state, template
+from graft_dsl.python.scope_variables import expression, index, item
 from graft_dsl.python.steps import Planned, error_of, errors_of, flow, repeat, status_of, task
 from graft_dsl.python.verbs import (
     Param,

@@ -15,16 +15,16 @@ from types import ModuleType
 from typing import Any, Final
 
 from graft.errors import import_hint
-from graft_dsl.python.documents import Inspection, iter_nodes, write_documents
+from graft_dsl.python.documents import Inspection, write_documents
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenPlace, WrittenProblem
-from graft_dsl.python.recording import CallSite, Recording
+from graft_dsl.python.recording import CallSite, Recording, iter_nodes
 from graft_dsl.python.references import RUNTIME_VALUE, Misuse, Reference
-from graft_dsl.python.steps import FlowFunction, Planned, PlannedScope
+from graft_dsl.python.steps import FlowFunction, PlannedScope
 from graft_dsl.python.time_limits import BuildTimeout, time_limits
 from graft_dsl.suggest import closest, format_names, quoted
 
 MAX_CALLERS: Final = 3
-REFERENCES: Final = tuple(cls.__name__ for cls in (Reference, Planned, PlannedScope))
+REFERENCES: Final = tuple(cls.__name__ for cls in (Reference, PlannedScope, *Reference.__subclasses__()))
 _INSTALLED: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib"))
 
 
@@ -123,14 +123,12 @@ def _describe_error(error: BaseException) -> tuple[str, str, str | None]:
         return "GR601", f"invalid Python syntax: {error.msg}", None
     if isinstance(error, RecursionError):
         return "GR603", "maximum recursion depth exceeded while building the flow", None
-    if isinstance(error, TypeError) and re.search(
-        rf"type ({'|'.join(REFERENCES)}|_FieldOfStep) is not JSON", str(error)
-    ):
+    if isinstance(error, TypeError) and re.search(rf"type ({'|'.join(REFERENCES)}) is not JSON", str(error)):
         return "GR602", f"{RUNTIME_VALUE} cannot be serialized with `json`", "use `fn.json(…)`"
-    if isinstance(error, ValueError) and re.search(rf"input_type=({'|'.join(REFERENCES)}|_FieldOfStep)\]", str(error)):
+    if isinstance(error, ValueError) and re.search(rf"input_type=({'|'.join(REFERENCES)})\]", str(error)):
         advice = "create the model in a `@task`, or pass a dict of its fields to a parameter annotated with the model"
         return "GR602", f"{RUNTIME_VALUE} cannot be validated by pydantic", advice
-    text = str(error).replace("_FieldOfStep", Reference.__name__)
+    text = re.sub("_FieldOfStep|_CallableField|ScopeVariable", Reference.__name__, str(error))
     text = re.sub(rf"\b({'|'.join(REFERENCES)})\.(?=\w+\()", "", text)
     hint: str | None = None
     if isinstance(error, (TypeError, AttributeError)) and any(name in text for name in REFERENCES):

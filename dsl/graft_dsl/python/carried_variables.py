@@ -200,7 +200,7 @@ def _parts(value: Any) -> Iterator[tuple[Any, Any]]:
 
 def _is_same(old: Any, new: Any) -> bool:
     if isinstance(old, Reference) and isinstance(new, Reference):
-        return old._tree is new._tree
+        return old is new or old._tree is new._tree
     return old is new or (type(old) is type(new) and type(old) in (int, float, str) and old == new)
 
 

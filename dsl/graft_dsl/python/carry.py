@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from graft_dsl.python.recording import NodeField, RecordedNode, current_recording, field_of
+from graft_dsl.python.recording import NodeField, RecordedNode, call_site, current_recording, field_of
 from graft_dsl.python.references import Misuse, Reference, fn, mentions, tree_of
 from graft_dsl.python.snapshots import snapshot
 
@@ -57,6 +57,7 @@ class CarriedValues:
             text = f"`{name}` can be assigned only directly in the `with` block of `{scope.name}`"
             raise Misuse(text, "assign the result of a nested block after that block", code="GR608")
         self.current[name] = Reference(tree_of(value))
+        self._results[name].site = call_site()
 
     def step_name(self, name: str) -> str:
         """Return the step that holds a carried value. It is numbered if another step took the name first."""

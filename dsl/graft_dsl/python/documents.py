@@ -54,7 +54,7 @@ from graft_dsl.grammar.shapes import (
 from graft_dsl.kinds import KINDS
 from graft_dsl.python.casts import cast_tree, narrow_cast, without_cast
 from graft_dsl.python.declared_types import declared_result, declared_types, resolved_hints
-from graft_dsl.python.exceptions import error_pattern, with_subclasses
+from graft_dsl.python.exceptions import error_pattern, find_missed_subclasses, with_subclasses
 from graft_dsl.python.lint import find_nondeterministic_calls, lint_flow_function
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenPlace, WrittenProblem
 from graft_dsl.python.recording import (
@@ -64,8 +64,12 @@ from graft_dsl.python.recording import (
     RecordedBlock,
     RecordedNode,
     Recording,
+    iter_nodes,
+    lift_to_siblings,
+    visible_blocks,
 )
 from graft_dsl.python.references import Misuse, Reference, fields_of, needs_cast, simplified, tree_of, with_string_keys
+from graft_dsl.python.scope_variables import find_hidden_variables, resolve_variable
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task, is_table, result_shape
 from graft_dsl.python.unpacking import step_of
 from graft_dsl.python.verbs import ParamKeys
@@ -107,7 +111,12 @@ def write_documents(root: Recording, inspection: Inspection, base: Path = _HERE)
     """Return the documents of a flow and its Python sub-flows by file name, root first."""
     flows = [root, *(flow for flow in root.flows.values() if flow is not None and flow is not root)]
     names = _file_names(flows, base)
-    return {names[id(flow)]: _Writer(flow, inspection, names).document() for flow in flows}
+    documents = {}
+    for flow in flows:
+        documents[names[id(flow)]] = _Writer(flow, inspection, names).document()
+        if any(node.item_alias for node in iter_nodes(flow.root)):  # an item was renamed after its first use
+            documents[names[id(flow)]] = _Writer(flow, inspection, names).document()
+    return documents
 
 
 def _file_names(flows: list[Recording], base: Path) -> dict[int, str]:
@@ -137,6 +146,7 @@ class _Writer:
     block: RecordedBlock = field(init=False)  # the current scope
     declared: dict[str, PythonType] = field(factory=dict, init=False)  # the types of `params` and `state`
     current: RecordedNode | None = field(default=None, init=False)  # the step being written
+    option: str = field(default="", init=False)  # the option of `current` being written
     signatures: dict[str, Signature] = field(factory=dict, init=False)
     keeps_types: bool = field(default=False, init=False)  # whether other expressions read the value being written
     _positions: Positions = field(factory=Positions, init=False)
@@ -237,7 +247,7 @@ class _Writer:
                 hint = "use `.after(*steps)` to pass a list" if isinstance(argument.value, (list, tuple)) else None
                 self.report(Misuse("`.after()` takes steps of this flow", hint, code="GR604"), at)
                 continue
-            dependent, other = _siblings(node, step)
+            dependent, other = lift_to_siblings(node, step)
             self.needs.setdefault(id(dependent), {})[other.name] = argument
 
     def nodes(self, nodes: list[RecordedNode], at: KeyPath) -> dict[str, Any]:
@@ -289,6 +299,12 @@ class _Writer:
                 self.modifier(table, key, option, at)
         for key, option in node.overrides.items():
             self.modifier(table, key, option, at)
+        table |= {"as": node.item_alias} if node.item_alias else {}
+        for warning in (
+            *find_hidden_variables(node),
+            *find_missed_subclasses(node, self.flow.flow.function.__globals__),
+        ):
+            self.report(warning, at, "warning")
         if node.must_repeat and "repeat" not in table:
             hint = "call `.repeat(until=…, max=…)` on it after the `with` block"
             self.report(Misuse(f"the scope `{node.name}` has `carry`, but does not repeat", hint, code="GR608"), at)
@@ -333,8 +349,10 @@ class _Writer:
     def modifier(self, table: dict[str, Any], key: str, argument: Argument, at: KeyPath) -> None:
         # The constants of a matrix also name its items, so they stay constants where that is safe.
         is_typed_matrix = key == "matrix" and bool(value_type(argument.value).rich_names & {"Decimal", "bytes", "set"})
+        self.option = key
         with self.keeping_types(key == "for_each" or is_typed_matrix):
             self.key(table, key, argument, _SHAPES.get(key, _RAW), at)
+        self.option = ""
 
     def key(self, table: dict[str, Any], key: str, argument: Argument, shape: Shape, at: KeyPath) -> None:
         table[key] = self.convert_argument(shape, argument, (*at, key))
@@ -358,6 +376,9 @@ class _Writer:
         name: str = function.__qualname__
         own = name.rpartition(".")[2]
         is_method = "." in name and next(iter(getattr(function, "_params", ())), "") == "self"
+        if isinstance(function, Task) and function._loses_decorator(is_imported=self.inspection.target_of is None):
+            text, hint = f"a decorator of `{own}` does not apply when the step runs", "put `@task` above all others"
+            self.report(Misuse(text, hint, code="GR610"), at, "warning")
         if self.inspection.target_of is not None and not is_method:
             return self.inspection.target_of(function)
         if "<" in name or is_method:
@@ -380,6 +401,9 @@ class _Writer:
         if len(call.args) > len(free) and not call.args_optional:
             text = f"too many positional arguments: expected {len(free)}, got {len(call.args)}"
             self.report(Misuse(text, code="GR302"), at)
+        if signature.is_wrapped:  # as in `function(connection, *args)`; if that is wrong, the call fails
+            required = sum(is_required and name in free for name, _, is_required in signature.params)
+            free = free[max(0, required - len(call.args)) :]
         shift = call.shift if isinstance(call, RecordedNode) else 1
         bound: dict[str, tuple[Any, int | str]] = {
             name: (value, index + shift) for index, (name, value) in enumerate(zip(free, call.args, strict=False))
@@ -435,7 +459,7 @@ class _Writer:
 
     def _value(self, shape: Shape, value: Any, at: KeyPath) -> Any:
         if isinstance(value, Planned) and isinstance(_scalar_shape(shape), Name):
-            visible = (node for block in _blocks(self.block) for node in (*block.nodes, *block.finals))
+            visible = (node for block in visible_blocks(self.block) for node in (*block.nodes, *block.finals))
             namesakes = (node for node in visible if node.name == value._node.name)
             if "affinity" in at[-4:] and next(namesakes, value._node) is not value._node:
                 raise Misuse(f"`{value._node.name}` names another step here", "rename one of them", code="GR221")
@@ -532,14 +556,17 @@ class _Writer:
             return tree
         if tree[:1] == ("var",) and isinstance(tree[1], NodeField):
             node, name = tree[1].node, tree[1].field
-            is_own = node is self.current or any(block.owner is node for block in _blocks(self.block))
+            is_own = node is self.current or any(block.owner is node for block in visible_blocks(self.block))
             return cast_tree(self.variable(node, name), declared_result(node, is_item=is_own) if name == "out" else ANY)
         if tree[:1] == ("var",) and tree[1] in self.declared:
             return cast_tree(tree, self.declared[tree[1]])
+        if tree[:1] == ("var",):
+            tree = resolve_variable(self.flow, tree[1], self.current, self.option)
+            return self.resolve(tree) if isinstance(tree[1], NodeField) else tree
         return narrow_cast(tuple(self.resolve(item) for item in tree))
 
     def variable(self, node: RecordedNode, name: str) -> Tree:
-        visible = set(map(id, _blocks(self.block)))
+        visible = set(map(id, visible_blocks(self.block)))
         chain = [node]
         while id(chain[-1].block) not in visible:
             owner = chain[-1].block.owner
@@ -660,38 +687,6 @@ def _unserializable_hint(value: Any) -> str:
     if isinstance(value, Task):
         name = value.function.__name__
         return f"call `{name}(…)` to use its result, or pass it to `.catch(…, to={name})` as a handler"
-    if isinstance(getattr(value, "__self__", None), Reference):
-        return f'use `step["{value.__name__}"]` to read the field of that name'
     if type(value).__module__.partition(".")[0] in ("numpy", "pandas", "polars", "pyarrow"):
         return "pass it to the flow as a param, or create it inside a task"
     return "pass numbers, strings, lists, dicts or dataclasses; create other objects inside a task"
-
-
-def iter_nodes(block: RecordedBlock) -> Iterator[RecordedNode]:
-    for node in (*block.nodes, *block.finals):
-        yield node
-        if node.inner is not None:
-            yield from iter_nodes(node.inner)
-
-
-def _blocks(block: RecordedBlock) -> Iterator[RecordedBlock]:
-    """Yield a block and its ancestors."""
-    yield block
-    while block.owner is not None:
-        block = block.owner.block
-        yield block
-
-
-def _siblings(one: RecordedNode, other: RecordedNode) -> tuple[RecordedNode, RecordedNode]:
-    """Lift two nodes to their ancestors in the nearest common block."""
-    chains = []
-    for node in (one, other):
-        chain = {id(node.block): node}
-        while node.block.owner is not None:
-            node = node.block.owner
-            chain[id(node.block)] = node
-        chains.append(chain)
-    for block, node in chains[0].items():
-        if block in chains[1]:
-            return node, chains[1][block]
-    return one, other

@@ -30,6 +30,7 @@ HINTS_BY_HINT: Final[dict[str, tuple[str, str]]] = {
         'add `.after(…)` with the failing step to skip it too, or set `join="all_done"` if this is intended',
     ),
     "GR301": ("with =", "pass it in the call"),
+    "GR307": ("use `x or []`", "use `fn.default(x, [])` to replace None with an empty list"),
     "GR504": ("declare ", "declare it: `@flow(resources={…})`"),
 }
 """Code -> (prefix of the TOML hint, Python hint)."""
@@ -60,6 +61,7 @@ HINT_REWRITES: Final = (
     (re.compile(r"f'\{a\}(/?)\{b\}'"), r"`template('{}\1{}', a, b)`"),
     (re.compile(r"^did you mean `[\w-]+\.out[\w.]*(\.\w+)`"), r"did you mean `\1`"),
     (re.compile(r'"\$\{ (?:params\.)?([\w…]+) \}"'), r"\1"),
+    (re.compile(r""""\$\{ .* or '' \}" replaces null"""), "`default(…, '')` replaces None"),
     (re.compile(r'"\$\{ (.*?) \}"'), r"`\1`"),
     (re.compile(rf"(?<![\w.])({_FUNCTIONS})\([^(),]+"), r"fn.\1(…"),
     (re.compile(r"(?<=[{,] )([a-z_]+) = "), r'"\1": '),

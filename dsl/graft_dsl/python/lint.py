@@ -27,6 +27,7 @@ from graft_dsl.python import references
 from graft_dsl.python.declared_types import resolved_hints
 from graft_dsl.python.locations import WHOLE, WrittenPlace
 from graft_dsl.python.references import PACKAGE, Misuse, Reference, is_internal
+from graft_dsl.python.scope_variables import expression
 from graft_dsl.python.sources import Position, definition_of, nodes_of, span_of
 from graft_dsl.python.steps import Task
 
@@ -218,7 +219,7 @@ class _Reader:
                 if isinstance(target, Task) and inspect.isfunction(target.function):
                     return annotated_type(resolved_hints(target.function).get("return", Any))
                 is_fn = isinstance(called, ast.Attribute) and self.constant(called.value) is references.fn
-                return ANY if is_fn or target is references.expression or self.declares_step(node) else None
+                return ANY if is_fn or target is expression or self.declares_step(node) else None
         return None
 
     def declares_step(self, call: ast.Call) -> bool:

@@ -7,8 +7,10 @@ without loading the compiler.
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
 from contextvars import ContextVar
-from types import CodeType
+from itertools import islice
+from types import CodeType, FrameType
 from typing import Any, Final
 
 from attrs import define, field, frozen
@@ -28,6 +30,17 @@ class CallSite:
     code: CodeType
     offset: int
 
+    def contains(self, other: CallSite) -> bool:
+        """Return whether `other` is part of the expression at this position."""
+        if other.code is not self.code:
+            return False
+        (start, end), (other_start, other_end) = self._span(), other._span()
+        return start <= other_start and other_end <= end
+
+    def _span(self) -> tuple[tuple[int, int], tuple[int, int]]:
+        line, end_line, column, end_column = next(islice(self.code.co_positions(), self.offset // 2, None))
+        return (line or 0, column or 0), (end_line or 0, end_column or 0)
+
 
 def call_site() -> CallSite:
     """Return the innermost call site outside this package."""
@@ -35,6 +48,15 @@ def call_site() -> CallSite:
     while frame.f_back is not None and is_internal(frame.f_globals):
         frame = frame.f_back
     return CallSite(frame.f_code, frame.f_lasti)
+
+
+def _user_frames() -> Iterator[FrameType]:
+    """Yield the frames of the flow function and of the helpers that it is calling."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and not (is_internal(frame.f_globals) and frame.f_code.co_name == "_record"):
+        if not is_internal(frame.f_globals):
+            yield frame
+        frame = frame.f_back
 
 
 @frozen(eq=False)
@@ -71,6 +93,27 @@ class RecordedNode:
     inner: RecordedBlock | None = field(default=None, init=False)
     must_repeat: bool = field(default=False, init=False)  # a scope with `carry`
     carried: tuple[str, Any] | None = field(default=None, init=False)  # see `ScopeWatch.carried`
+    item_alias: str | None = field(default=None, init=False)  # replaces `as` if an inner map hides the item
+    untagged: dict[str, str] = field(factory=dict, init=False)  # Python variable -> the `ScopeVariable` that it holds
+
+    def options(self) -> dict[str, Any]:
+        """Return the step's options, without the keyword arguments that its function receives."""
+        params: Any = self.payload._params if self.kind == "python" else ()
+        if self.kind == "flow":
+            params = getattr(self.payload, "flow", self.payload).params or ()
+        called = {key.rstrip("_"): value for key, value in self.kwargs.items() if key not in params}
+        keys, overrides = ({key: option.value for key, option in part.items()} for part in (self.keys, self.overrides))
+        return keys | called | overrides
+
+    def binds(self, name: str, key: str = "") -> bool:
+        """Return whether the step is a map or a loop that defines the variable `name` for its option `key`."""
+        options = self.options()
+        if key in ("for_each", "matrix", "when"):
+            return False
+        is_mapped = "for_each" in options or "matrix" in options
+        if name == "index":
+            return is_mapped or ("repeat" in options and key != "each_key")
+        return is_mapped and str(options.get("as", "item")) == name
 
 
 @define(eq=False)
@@ -133,7 +176,15 @@ class Recording:
         self._names.setdefault(name, 1)
         node = RecordedNode(name, kind, payload, call_site(), self.block, **more)
         (self.block.finals if self.is_final else self.block.nodes).append(node)
+        for frame in _user_frames() if self.block.owner is not None else ():
+            held = {key: value._name for key, value in frame.f_locals.items() if type(value) is ScopeVariable}
+            node.untagged |= {key: variable for key, variable in held.items() if key != variable}
         return node
+
+    def reserve_name(self, name: str) -> str:
+        """Return a name like `name` that no step has."""
+        self._names.setdefault(name := self._unique_name(name), 1)
+        return name
 
     def _unique_name(self, name: str) -> str:
         candidate = name
@@ -156,3 +207,72 @@ def current_recording(caller: str) -> Recording:
 
 def field_of(node: RecordedNode, name: str) -> Reference:
     return Reference(("var", NodeField(node, name)))
+
+
+class ScopedName(str):
+    """The name of a variable such as `item`, with the block and the call stack in which the flow function read it."""
+
+    __slots__ = ("block", "stack")
+    block: RecordedBlock
+    stack: list[CallSite]
+
+    def is_argument_of(self, block: RecordedBlock, site: CallSite) -> bool:
+        """Return whether it was read for the call at `site` in `block`."""
+        return self.block is block and any(map(site.contains, self.stack))
+
+
+def scoped_name(name: str) -> str:
+    """Tag a read of the variable `name`, if it may belong to an enclosing scope. `repeat` is declared afterwards."""
+    flow = recording.get()
+    if flow is None or not any(name == "index" or scope.binds(name) for scope in enclosing_scopes(flow.block)):
+        return name
+    scoped = ScopedName(name)
+    scoped.block, scoped.stack = flow.block, [CallSite(frame.f_code, frame.f_lasti) for frame in _user_frames()]
+    return scoped
+
+
+class ScopeVariable(Reference):
+    """`item` or `index`. See `graft_dsl.python.scope_variables`."""
+
+    __slots__ = ("_name",)
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, name: str) -> Any:
+        return ("var", scoped_name(self._name)) if name == "_tree" else super().__getattr__(name)
+
+
+def enclosing_scopes(block: RecordedBlock) -> list[RecordedNode]:
+    """Return the scopes around `block`, innermost first."""
+    return [outer.owner for outer in visible_blocks(block) if outer.owner is not None]
+
+
+def iter_nodes(block: RecordedBlock) -> Iterator[RecordedNode]:
+    for node in (*block.nodes, *block.finals):
+        yield node
+        if node.inner is not None:
+            yield from iter_nodes(node.inner)
+
+
+def visible_blocks(block: RecordedBlock) -> Iterator[RecordedBlock]:
+    """Yield a block and its ancestors."""
+    yield block
+    while block.owner is not None:
+        block = block.owner.block
+        yield block
+
+
+def lift_to_siblings(one: RecordedNode, other: RecordedNode) -> tuple[RecordedNode, RecordedNode]:
+    """Lift two nodes to their ancestors in the nearest common block."""
+    chains = []
+    for node in (one, other):
+        chain = {id(node.block): node}
+        while node.block.owner is not None:
+            node = node.block.owner
+            chain[id(node.block)] = node
+        chains.append(chain)
+    for block, node in chains[0].items():
+        if block in chains[1]:
+            return node, chains[1][block]
+    return one, other

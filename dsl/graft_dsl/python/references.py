@@ -16,8 +16,9 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import date, time, timedelta, timezone
+from functools import partial
 from pathlib import PurePath
-from typing import Any, ClassVar, Final, NoReturn
+from typing import Any, ClassVar, Final, NoReturn, TypeVar, cast
 
 import attrs
 import msgspec
@@ -31,6 +32,7 @@ from graft_dsl.python.casts import cast_tree, list_tree, without_cast
 from graft_dsl.suggest import closest, with_article
 
 PACKAGE: Final = __name__.rpartition(".")[0]
+_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
 class Misuse(Exception):
@@ -53,6 +55,7 @@ _TEMPLATE: Final = "use `template('… {name} …', name=…)`"
 AS_VARIABLE: Final = """pass it as a variable: `shell('echo "$NAME"', env={"NAME": name})`"""
 _IN_HINT: Final = "use `expression('x in y', x=…, y=…)`"
 _IN_TASK: Final = "move this computation into a `@task`"
+_PRINT: Final = "a flow function cannot print a result; print it in a `@task`"
 _STATEMENTS: Final[dict[str, str]] = {
     "if": "pass `when=…` to the conditional steps",
     "elif": "pass `when=…` to the conditional steps",
@@ -128,6 +131,19 @@ def _is_boolean(tree: Tree) -> bool:
     return tree[0] == "compare" or tree[:2] == ("unary", "not")
 
 
+def field_or_method(method: _Function) -> _Function:
+    """Let a method's name also read the field of that name, so that `meeting.when == "today"` is not just False."""
+    return cast("_Function", _FieldOrMethod(method))
+
+
+class _FieldOrMethod:
+    def __init__(self, method: Callable[..., Any]) -> None:
+        self._method = method
+
+    def __get__(self, value: Reference | None, owner: object) -> Any:
+        return self._method if value is None else _CallableField(value, self._method)
+
+
 class Reference:
     """A placeholder for a run-time value: a param, a step's result, or an expression over them.
 
@@ -156,6 +172,7 @@ class Reference:
         bounds = (None if end is None else tree_of(end) for end in (key.start, key.stop))
         return Reference(("slice", self._tree, *bounds))
 
+    @field_or_method
     def column(self, name: str) -> Any:
         """Select the field `name` from every item of a list, like `[row[name] for row in rows]`."""
         return Reference(("call", "column", (self._tree, tree_of(name)), ()))
@@ -229,8 +246,8 @@ class Reference:
     __float__ = _unsupported("cannot be converted to a float", _IN_TASK, float="use `fn.float(…)`")
     __round__ = _unsupported("cannot be passed to `round`", "use `fn.round(…)`")
     __abs__ = _unsupported("cannot be passed to `abs`", "use `fn.abs(…)`")
-    __str__ = _unsupported("cannot be passed to `str`", f"{_TEMPLATE} or `fn.str(…)`")
-    __format__ = _unsupported("cannot be used in an f-string or `format`", _TEMPLATE, shell=AS_VARIABLE)
+    __str__ = _unsupported("cannot be passed to `str`", f"{_TEMPLATE} or `fn.str(…)`", print=_PRINT)
+    __format__ = _unsupported("cannot be used in an f-string or `format`", _TEMPLATE, shell=AS_VARIABLE, print=_PRINT)
     __hash__ = _unsupported(
         "cannot be a dict key or set member",
         "use `expression('x in y', …)`, `expression('y[x]', …)` or `expression('{x: y}', …)`",
@@ -260,6 +277,17 @@ class Reference:
 
     def __neg__(self) -> Any:
         return Reference(("unary", "-", self._tree))
+
+
+class _CallableField(Reference):
+    __slots__ = ("_method",)
+
+    def __init__(self, value: Reference, method: Callable[..., Any]) -> None:
+        super().__init__(value[method.__name__]._tree)
+        self._method = partial(method, value)
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        return self._method(*args, **kwargs)
 
 
 def _call_date_method(value: Reference, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -385,12 +413,6 @@ def _reads(tree: Any, name: str) -> bool:
     return isinstance(tree, tuple) and (tree == ("var", name) or any(_reads(part, name) for part in tree))
 
 
-item: Any = Reference(("var", "item"))
-"""The current item of a mapped step or scope: `resize.map(images, path=item.path)`."""
-
-index: Any = Reference(("var", "index"))
-"""The position or key of the current map item, or the loop iteration counted from 0."""
-
 state: Any = Reference(("var", "state"))
 """The shared state declared with `@flow(state=...)`: `state.total`."""
 
@@ -410,35 +432,6 @@ class _Functions:
 
 fn: Final = _Functions()
 """The functions of the expression language, for use on run-time values: `fn.len(order.lines) > 3`."""
-
-
-def expression(text: str, /, **values: Any) -> Any:
-    """Build a run-time value from source in the expression language.
-
-    Use this for syntax that Python cannot overload, such as `in` and `x if c else y`, and for variables such as `run`.
-
-    Args:
-        text: The expression, without `${…}`.
-        **values: Constants or run-time values to bind to names in the expression.
-
-    Example::
-
-        expression("'large' if n > 100 else 'small'", n=order.total)
-    """
-    from graft_dsl.expressions import parse_expression  # lazy: workers do not need the parser
-
-    parsed = parse_expression(text, values)
-    for problem in parsed.problems:
-        raise Misuse(problem.message, problem.suggestion, code=problem.code)
-    return Reference(_substitute(parsed.tree, {name: tree_of(value) for name, value in values.items()}))
-
-
-def _substitute(tree: Any, values: Mapping[str, Tree]) -> Any:
-    if not isinstance(tree, tuple):
-        return tree
-    if tree[:1] == ("var",) and tree[1] in values:
-        return values[tree[1]]
-    return tuple(_substitute(part, values) for part in tree)
 
 
 def template(text: str, /, *values: Any, **named: Any) -> Any:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import functools
 import importlib
 import inspect
+import sys
 import typing
 from collections.abc import Callable, Coroutine, Iterable
 from importlib import import_module
@@ -32,13 +33,15 @@ from graft_dsl.python.recording import (
     field_of,
     recording,
 )
-from graft_dsl.python.references import Misuse, Reference, mentions, raised_errors
+from graft_dsl.python.references import Misuse, Reference, field_or_method, raised_errors
+from graft_dsl.python.scope_variables import observe, reads_own_item
 from graft_dsl.python.snapshots import snapshot
 from graft_dsl.suggest import closest, with_article
 
 P = ParamSpec("P")
 R = TypeVar("R")
 Caught = str | type[BaseException]
+_NO_ITEMS: Any = object()
 
 
 class Planned(Reference, Generic[R]):
@@ -50,7 +53,7 @@ class Planned(Reference, Generic[R]):
         payment = charge(order).after(reserved).undo(refund)
         send_receipt(payment.id)
 
-    If a result field has the same name as a method, use `step["after"]` or `step.outputs.after`.
+    A field of the result may have the name of a method. To read one called `outputs`, use `step["outputs"]`.
     """
 
     __slots__ = ("_node",)
@@ -68,8 +71,12 @@ class Planned(Reference, Generic[R]):
         """The step's result, without the configuration methods."""
         return Reference(self._tree)
 
+    @field_or_method
     def after(self, *steps: Planned[Any]) -> Self:
         """Run this step after others whose results it does not use.
+
+        If one of them may be skipped, state what that means: `join="all_succeeded"` skips this step too, and
+        `join="all_done"` runs it.
 
         Args:
             *steps: Steps of the same flow to depend on.
@@ -78,6 +85,7 @@ class Planned(Reference, Generic[R]):
         self._node.after += [Argument(step, site, index) for index, step in enumerate(steps)]
         return self
 
+    @field_or_method
     def when(self, condition: Any) -> Self:
         """Skip this step unless a condition is true at run time.
 
@@ -87,6 +95,7 @@ class Planned(Reference, Generic[R]):
         self._reject_duplicate("when", "combine the conditions: `.when((a) & (b))`")
         return self._set("when", condition, 0)
 
+    @field_or_method
     def repeat(self, until: Any, *, max: int, every: Any = None) -> Self:
         """Run this step repeatedly until a condition is true.
 
@@ -109,6 +118,7 @@ class Planned(Reference, Generic[R]):
             reject_self_feeding(self._node, condition)
         return self._set("repeat", table, 0)
 
+    @field_or_method
     def undo(self, function: Callable[..., Any] | dict[str, Any], /, *args: Any, **kwargs: Any) -> Self:
         """Register a compensation that reverts this step if its scope fails.
 
@@ -125,9 +135,11 @@ class Planned(Reference, Generic[R]):
             raise Misuse(
                 "`.undo()` requires a function or a dict", 'use `.undo(cancel)` or `.undo({"run": "…"})`', code="GR604"
             )
+        _function_name(function)
         arguments = args or (self.outputs,)
         return self._set("undo", AttachedCall(function, arguments, kwargs, args_optional=not args), 0)
 
+    @field_or_method
     def catch(self, *errors: Caught | tuple[Caught, ...], to: Planned[Any] | Callable[..., Any]) -> Self:
         """Handle a failure of this step with another step, instead of failing the scope.
 
@@ -147,6 +159,7 @@ class Planned(Reference, Generic[R]):
         self._node.catches.append(Argument({"on": on if errors else ["*"], "to": to}, call_site(), "to"))
         return self
 
+    @field_or_method
     def on_failure(self, what: str = "continue") -> Self:
         """Set whether a failure of this step fails its scope.
 
@@ -208,6 +221,7 @@ class PlannedScope(Planned[Any]):
         else:
             self[name] = value
 
+    @field_or_method
     def column(self, name: str) -> Any:
         """Select a step's result, or a carried value, from every item of a mapped scope."""
         return super().column(self._carry.step_name(name))
@@ -275,11 +289,22 @@ def _record_options(keys: dict[str, Any]) -> dict[str, Argument]:
 
 def _map_arguments(items: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
     """Prepend the item to a mapped call's arguments, unless they already reference it."""
+    if items is _NO_ITEMS:
+        hint = "pass the list first, without a keyword: `.map(items)`; for a later parameter, add `parameter=item`"
+        raise Misuse("`.map()` requires the items as its first argument", hint, code="GR604")
     name = kwargs.get("as_", "item")
-    is_read = mentions((args, kwargs), name)
+    is_read = reads_own_item((args, kwargs), name, current_recording("`.map()`").block, call_site())
     first = () if is_read else (Reference(("var", name)),)
     keys = {"for_each": Argument(snapshot(list(items) if is_array(items) else items), call_site(), 0)}
     return {"args": (*first, *args), "kwargs": kwargs, "keys": keys, "shift": int(is_read)}
+
+
+def _function_name(function: Any) -> str:
+    """Return the name of a task's function, or raise Misuse if workers could not import it."""
+    if not hasattr(function, "__qualname__"):
+        hint = "pass the bound arguments in the call, or call it from a function defined with `def`"
+        raise Misuse(f"{with_article(type(function).__name__)} object cannot be a task", hint, code="GR604")
+    return str(function.__name__)
 
 
 def _pop_step_name(kwargs: dict[str, Any], params: Any) -> str | None:
@@ -319,7 +344,7 @@ class Task(Generic[P, R]):
             return self.function(*args, **kwargs)  # type: ignore[no-any-return]
         return self.plan(args, kwargs)
 
-    def map(self, items: Any, /, *args: Any, **kwargs: Any) -> Planned[list[R]]:
+    def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[R]]:
         """Fan out: run the task once per item, concurrently.
 
         Args:
@@ -334,9 +359,18 @@ class Task(Generic[P, R]):
         keys = call.pop("keys")
         return self.plan(call.pop("args"), call.pop("kwargs"), keys=keys, **call)  # type: ignore[return-value]
 
+    def _loses_decorator(self, *, is_imported: bool) -> bool:
+        """Return whether a decorator wraps the task, or wraps its function only here and not under its name."""
+        named: Any = getattr(sys.modules.get(self.function.__module__), self.function.__qualname__, None)
+        if named is None or inspect.unwrap(named) is not inspect.unwrap(self.function):
+            return False
+        if getattr(named, "__graft_function__", named) is not self.function:
+            return is_imported
+        return named is not self.function and not isinstance(named, Task)
+
     def plan(self, args: tuple[Any, ...], kwargs: dict[str, Any], **more: Any) -> Planned[R]:
         """Declare a step from explicit arguments. This is the low-level form of calling the task in a flow."""
-        flow = current_recording(f"`{self.function.__name__}`")
+        flow = current_recording(f"`{_function_name(self.function)}`")
         name = _pop_step_name(kwargs, self._params)
         more["keys"] = self._keys | more.get("keys", {})
         return Planned(flow.add("python", self, name, self.function.__name__, args=args, kwargs=kwargs, **more))
@@ -405,7 +439,7 @@ class FlowFunction:
             return _run(self, args, kwargs)
         return self._plan(args, kwargs)
 
-    def map(self, items: Any, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
+    def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""
         call = _map_arguments(items, args, kwargs)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
@@ -452,7 +486,7 @@ class FlowFunction:
         params = {name: Reference(("attr", ("var", "params"), name)) for name in self.params}
         token, errors_token = recording.set(recorded), raised_errors.set([])
         try:
-            recorded.result = self.function(**params)
+            recorded.result = observe(self.function)(**params)
             for error in raised_errors.get() or ():
                 raise error
         finally:
@@ -482,7 +516,7 @@ class FlowFile:
             return _run(self, args, kwargs)
         return self._plan(args, kwargs)
 
-    def map(self, items: Any, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
+    def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""
         call = _map_arguments(items, args, kwargs)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)

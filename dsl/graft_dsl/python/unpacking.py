@@ -11,7 +11,15 @@ from graft.plan.python_types import ANY, PythonType, generic, part_type, record
 from graft_dsl.declarations import MAPPING
 from graft_dsl.python.casts import without_cast
 from graft_dsl.python.declared_types import declared_result, declared_types, resolved_hints
-from graft_dsl.python.recording import NodeField, RecordedBlock, RecordedNode, Recording, field_of, recording
+from graft_dsl.python.recording import (
+    NodeField,
+    RecordedBlock,
+    RecordedNode,
+    Recording,
+    ScopedName,
+    field_of,
+    recording,
+)
 from graft_dsl.python.references import Reference, fn, mentions, tree_of
 from graft_dsl.python.steps import Planned, is_table
 
@@ -65,6 +73,7 @@ def _type_of(tree: Tree, flow: Recording, block: RecordedBlock) -> PythonType:
 
 def _item_type(name: str, flow: Recording, block: RecordedBlock) -> PythonType:
     """Return the item type of the innermost mapped scope that binds `name`."""
+    block = name.block if isinstance(name, ScopedName) else block
     while (scope := block.owner) is not None:
         keys, block = {key.rstrip("_"): value for key, value in scope.kwargs.items()}, scope.block
         if not MAPPING.isdisjoint(keys) and keys.get("as", "item") == name:

@@ -203,14 +203,14 @@ def secret(name: str, /, **source: str) -> Any:
     return Reference(("var", f"secrets.{name}"))
 
 
-def Retry(attempts: int | None = None, /, **keys: Any) -> dict[str, Any]:
+def Retry(attempts: int | None = None, **keys: Any) -> dict[str, Any]:
     """Build a retry policy with exponential backoff: `retry=Retry(8, initial="500ms")`.
 
     Args:
         attempts: The maximum number of attempts, including the first. Defaults to 3.
         **keys: `initial`, `factor`, `max`, `jitter`, `on`, `never`, `then` and `max_lost`, as in a flow file.
     """
-    return keys if attempts is None else {"attempts": attempts, **keys}
+    return {key: value for key, value in {"attempts": attempts, **keys}.items() if value is not None}
 
 
 class ParamKeys(dict[str, Any]):

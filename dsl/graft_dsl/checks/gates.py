@@ -1,0 +1,112 @@
+"""Warnings about steps that look as if they control others, but do not.
+
+* GR222: whether `.after()` on a skipped step blocks depends on the other dependencies, unless `join` is stated.
+* GR223: an approval, timer or guard reads like a statement that blocks the next ones, but nothing waits for it.
+* GR224: reading a step that is in a race waits for it, so it is not cancelled when it loses.
+
+The first two concern only Python flows, whose statements suggest an order that a flow file does not.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from graft.plan.joins import DEFAULT_JOIN, RULES
+from graft_dsl.checks.reachability import join_ignoring_skips
+from graft_dsl.declarations import BlockDecl, FlowDecl, NodeDecl
+from graft_dsl.suggest import quoted
+from graft_dsl.toml.locations import TomlSource
+
+_WAITING_KINDS: Final = frozenset({"wait", "sleep", "until"})
+
+
+def report_gates(flow: FlowDecl, block: BlockDecl) -> None:
+    """Report the warnings of one block, which must be sorted and marked."""
+    _report_awaited_losers(flow, block)
+    if not isinstance(flow.source, TomlSource):
+        _report_unstated_joins(flow, block)
+        _report_idle_gates(flow, block)
+
+
+def _report_unstated_joins(flow: FlowDecl, block: BlockDecl) -> None:
+    conditional = set[NodeDecl]()
+    for node in block.order:
+        inherited = [need for need in node.needed if need in conditional]
+        if _is_conditional(node) or (inherited and node.skippable):
+            conditional.add(node)
+        ambiguous = None if "join" in node.keys else next((n for n in inherited if _is_ambiguous(node, n)), None)
+        if ambiguous is None:
+            continue
+        name, is_alone = quoted(ambiguous.name), all(need.fate is ambiguous.fate for need in node.needed)
+        effect = "is skipped too" if is_alone else "still runs if another dependency succeeds"
+        flow.report.warning(
+            "GR222",
+            f"when {name} is skipped, {quoted(node.name)} {effect}",
+            (*node.at, "needs", list(node.keys["needs"]).index(ambiguous.name)),
+            suggestion=f'to skip {quoted(node.name)} in that case, set `join = "all_succeeded"` on it; '
+            f"to run it, {join_ignoring_skips(node.needed)}",
+        )
+
+
+def _is_conditional(node: NodeDecl) -> bool:
+    return "when" in node.written or (node.skips_itself and not node.is_mapped)
+
+
+def _is_ambiguous(node: NodeDecl, need: NodeDecl) -> bool:
+    """Return whether nothing in the flow shows what a skip of `need` should mean for `node`."""
+    ordered, refs = node.keys.get("needs", ()), {ref for leaf in node.leaves for ref in leaf.parsed.refs}
+    if need.name not in ordered or need.never_succeeds or f"{need.name}.status" in refs:
+        return False
+    inputs = (other for other in node.needed if other.name not in ordered or f"{other.name}.out" in refs)
+    if any(other.fate is need.fate for other in inputs):
+        return False
+    if _is_conditional(need):
+        return "when" not in node.written or node.written["when"] != need.written.get("when")
+    return "needs" not in need.keys or any(other.fate is not need.fate for other in node.needed)  # not a plain chain
+
+
+def _report_idle_gates(flow: FlowDecl, block: BlockDecl) -> None:
+    awaited = {name for node in block.nodes.values() if not node.caught for name in (*node.needs, *node.after)}
+    follower = None
+    for node in reversed(block.nodes.values()):
+        if node.caught or node.is_on_demand:
+            continue
+        if not _is_gate(node):
+            follower = follower if node.kind in ("value", "fail") else node
+        elif follower is not None and node.name not in awaited:
+            join = f", and {join_ignoring_skips([*follower.needed, node])}" if _is_conditional(node) else ""
+            flow.report.warning(
+                "GR223",
+                f"no step waits for {quoted(node.name)}, so {quoted(follower.name)} runs regardless of it",
+                node.at,
+                part="key",
+                suggestion=f"pass it to `.after()` of each step that must wait{join}; if none must, declare it last",
+            )
+
+
+def _is_gate(node: NodeDecl) -> bool:
+    """Return whether a node only waits or guards, or is a group or sub-flow that does nothing else."""
+    inner = node.block if node.flow is None else node.flow.root
+    if inner is None:
+        return node.kind in _WAITING_KINDS or (node.never_succeeds and "when" in node.written)
+    steps = [child for child in inner.nodes.values() if child.kind != "value"]
+    return bool(steps) and all(map(_is_gate, steps))
+
+
+def _report_awaited_losers(flow: FlowDecl, block: BlockDecl) -> None:
+    races = (node for node in block.order if RULES[node.keys.get("join", DEFAULT_JOIN)].is_race)
+    racers = {name: race for race in races if len(race.needs) > 1 for name in race.needs}
+    for node in block.order if racers else ():
+        optional = (*node.after, *(node.needs if node.keys.get("join") == "all_done" else ()))
+        for name in () if node.caught else optional:
+            race = racers.get(name, node)
+            if race is not node and name not in node.keys.get("needs", ()):
+                flow.report.warning(
+                    "GR224",
+                    f"{quoted(name)} is not cancelled when it loses the race of {quoted(race.name)}, because "
+                    f"{quoted(node.name)} waits for it",
+                    node.at,
+                    part="key",
+                    suggestion=f"read {quoted(name)} only in {quoted(race.name)}, and read the result of that here; "
+                    "to wait for it on purpose, make it an explicit dependency",
+                )
