@@ -44,6 +44,6 @@ def support(question: str = "Order A17 arrived broken. Can I have my money back?
         reply, calls, refunds = ask(model, turn.messages)
         review = approval("review", template("Refund {}?", refunds), timeout="2d").when(refunds != [])
         turn.messages += [reply]
-        turn.messages += run_tool.map(calls).after(review)
+        turn.messages += run_tool.map(calls, join="all_done").after(review)
     turn.repeat(until=calls == [], max=10)
     return {"answer": reply["content"]}
