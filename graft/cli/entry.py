@@ -11,6 +11,7 @@ import gc
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 
 from graft import exit_codes
 from graft.cli.overview import COMPLETE_VAR
@@ -32,14 +33,16 @@ def run(argv: Sequence[str] | None = None) -> int:
         atexit.register(gc.freeze)  # skip the final collection
         _tolerate_odd_encodings()
         sys.setswitchinterval(SWITCH_SECONDS)
-        code = _dispatch(args)
-        from graft.cli.render.terminal import flush
+        from graft.cli.render.terminal import flush, tolerate_closed_pipes
 
-        flush()  # here, not at exit, where a broken pipe could no longer be handled
+        with tolerate_closed_pipes():
+            code = _dispatch(args)
+            flush()  # here, not at exit, where a failure could no longer be reported
         return code
     except KeyboardInterrupt as error:  # may have interrupted an import, so report it without importing
         if sys.stderr is not None:
-            print(": ".join(["interrupted", *map(str, error.args)]), file=sys.stderr, flush=True)
+            with suppress(OSError):
+                print(": ".join(["interrupted", *map(str, error.args)]), file=sys.stderr, flush=True)
         return exit_codes.INTERRUPTED
     except BaseException as error:  # noqa: ASYNC103 - no event loop is running
         from graft.cli.render.errors import report

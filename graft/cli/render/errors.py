@@ -8,7 +8,7 @@
     OSError on standard output    the system error                  1
     ExceptionGroup of the above   each error                        the highest
     KeyboardInterrupt             one line                          130
-    BrokenPipeError               nothing                           0
+    OutputClosed                  nothing                           0
     other OSError, MemoryError    the system error, a crash file    1
     anything else                 one line, a crash file            1
 
@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from graft import exit_codes
-from graft.cli.render.terminal import OUTPUT, Paint, has_color, redirect_to_devnull, sanitize, silence_broken_pipes
+from graft.cli.render.terminal import OUTPUT, OutputClosed, Paint, note, redirect_to_devnull
 from graft.errors import GraftError, InvalidFlow, RunConflict, UsageError
 from graft.safe_text import plain_text
 
@@ -41,8 +41,6 @@ def report(error: BaseException) -> int:
     """Print `error` and return the process exit code."""
     try:
         return _report(error)
-    except BrokenPipeError:
-        return _quiet_pipe()
     except KeyboardInterrupt:
         return exit_codes.INTERRUPTED
 
@@ -52,11 +50,11 @@ def _report(error: BaseException) -> int:
         return error.code if isinstance(error.code, int) else exit_codes.FAILED
     if isinstance(error, click.exceptions.Exit):
         return error.exit_code
-    if isinstance(error, BrokenPipeError):
-        return _quiet_pipe()
-    leaves = [_as_user_error(leaf) or leaf for leaf in leaves_of(error)]
+    leaves = [_as_user_error(leaf) or leaf for leaf in leaves_of(error) if not isinstance(leaf, OutputClosed)]
+    if not leaves:
+        return exit_codes.SUCCEEDED
     if any(isinstance(leaf, (KeyboardInterrupt, click.Abort)) for leaf in leaves):
-        _print("interrupted")
+        note("interrupted")
         return exit_codes.INTERRUPTED
     unexpected = [leaf for leaf in leaves if not isinstance(leaf, (GraftError, click.ClickException))]
     if unexpected:
@@ -89,24 +87,24 @@ def leaves_of(error: BaseException) -> list[BaseException]:
 def _explain(error: BaseException) -> int:
     paint = Paint.of(sys.stderr)
     if isinstance(error, InvalidFlow):
-        _print(_diagnostics(error, paint))
+        note(_diagnostics(error, paint))
         return error.exit_code
     if isinstance(error, GraftError):
-        _print(f"{paint('error:', 'red', 'bold')} {plain_text(_message(error))}")
+        note(f"{paint('error:', 'red', 'bold')} {plain_text(_message(error))}")
         if error.hint:
-            _print("  " + plain_text(error.hint).replace("\n", "\n  "))
+            note("  " + plain_text(error.hint).replace("\n", "\n  "))
         return error.exit_code
     assert isinstance(error, click.ClickException)
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
-        _print(error.format_message())
+        note(error.format_message())
         return error.exit_code
-    _print(f"{paint('error:', 'red', 'bold')} {plain_text(error.format_message())}")
+    note(f"{paint('error:', 'red', 'bold')} {plain_text(error.format_message())}")
     context = getattr(error, "ctx", None)
     hint = _usage_hint(error, context)
     if hint:
-        _print(f"  {hint}")
+        note(f"  {hint}")
     if context is not None:
-        _print(f"  see `{context.command_path} --help`")
+        note(f"  see `{context.command_path} --help`")
     return error.exit_code
 
 
@@ -148,17 +146,17 @@ def _crash(error: BaseException, unexpected_error: BaseException) -> int:
 
     text = "".join(traceback.format_exception(error))
     if os.environ.get("GRAFT_TRACEBACK", "") not in ("", "0"):
-        _print(text.rstrip())
+        note(text.rstrip())
         return exit_codes.FAILED
     path = _crash_file(text)
     if isinstance(unexpected_error, (OSError, MemoryError)):
-        _print(f"{Paint.of(sys.stderr)('error:', 'red', 'bold')} {_system_error(unexpected_error)}")
-        _print(f"  the system call failed{f'; the details are in {path}' if path else ''}")
+        note(f"{Paint.of(sys.stderr)('error:', 'red', 'bold')} {_system_error(unexpected_error)}")
+        note(f"  the system call failed{f'; the details are in {path}' if path else ''}")
         return exit_codes.FAILED
     what = " ".join(plain_text(f"{type(unexpected_error).__name__}: {unexpected_error}").split())
-    _print(f"graft: internal error: {what}")
+    note(f"graft: internal error: {what}")
     where = f"please report it with the file {path}" if path else "please report it"
-    _print(f"  this is a bug in Graft, not in your flow; {where} (GRAFT_TRACEBACK=1 shows the traceback here)")
+    note(f"  this is a bug in Graft, not in your flow; {where} (GRAFT_TRACEBACK=1 shows the traceback here)")
     return exit_codes.FAILED
 
 
@@ -186,14 +184,3 @@ def _crash_file(text: str) -> str | None:
     except OSError:
         return None
     return path
-
-
-def _quiet_pipe() -> int:
-    silence_broken_pipes()
-    return exit_codes.SUCCEEDED
-
-
-def _print(text: str) -> None:
-    if sys.stderr is not None:
-        sys.stderr.write(sanitize(text, color=has_color(sys.stderr, os.environ)) + "\n")
-        sys.stderr.flush()

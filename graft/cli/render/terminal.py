@@ -10,12 +10,14 @@ Colour follows `NO_COLOR` (https://no-color.org), then `FORCE_COLOR`, then wheth
 from __future__ import annotations
 
 import codecs
+import io
 import os
 import re
 import sys
 import textwrap
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import IO, Any, Final
 
 from graft.safe_text import UNSAFE, json_text, plain_text
@@ -139,6 +141,53 @@ def wrap_text(text: str, columns: int | None) -> list[str]:
     return textwrap.wrap(text, max(20, columns), drop_whitespace=False, replace_whitespace=False) or [text]
 
 
+class OutputClosed(BrokenPipeError):
+    """Ends a command that only prints, once its output has no reader. See `stop_when_output_closes`."""
+
+
+_stops_with_output = False
+
+
+def stop_when_output_closes() -> None:
+    """Let a command end successfully when its reader does. Only for long listings, whose exit code is no verdict."""
+    global _stops_with_output
+    _stops_with_output = True
+
+
+@contextmanager
+def tolerate_closed_pipes() -> Iterator[None]:
+    """Discard output that has lost its reader, so that a command still does its work and returns its own exit code.
+
+    This acts beneath the streams' buffers, and so includes Click and the `print` calls of simulated tasks.
+    """
+    global _stops_with_output
+    buffers = (getattr(stream, "buffer", None) for stream in (sys.stdout, sys.stderr))
+    files = {file for buffer in buffers if isinstance(file := getattr(buffer, "raw", buffer), io.FileIO)}
+    for file in files:
+        vars(file)["write"] = partial(_write_or_discard, file)
+    try:
+        yield
+    finally:
+        _stops_with_output = False
+        silence_broken_pipes()
+        for file in files:
+            vars(file).pop("write", None)
+
+
+def _write_or_discard(file: io.FileIO, data: bytes) -> int:
+    try:
+        return io.FileIO.write(file, data)
+    except BrokenPipeError:
+        _discard_output(file)
+        return len(data)
+
+
+def _discard_output(stream: IO[Any]) -> None:
+    redirect_to_devnull(stream)
+    if _stops_with_output and stream.fileno() != 2:
+        raise OutputClosed from None
+
+
 def silence_broken_pipes() -> None:
     """Redirect streams without a reader to /dev/null, so that the last flush at exit does not fail either."""
     for stream in (sys.stdout, sys.stderr):
@@ -170,16 +219,21 @@ def flush() -> None:
         try:
             sys.stdout.flush()
         except OSError as error:
-            error.filename = OUTPUT
-            raise
+            _handle_output_error(error)
 
 
 def _write(text: str) -> None:
     try:
         sys.stdout.write(text)
     except OSError as error:
+        _handle_output_error(error)
+
+
+def _handle_output_error(error: OSError) -> None:
+    if not isinstance(error, BrokenPipeError):
         error.filename = OUTPUT
-        raise
+        raise error
+    _discard_output(sys.stdout)  # while steps run, this is a duplicate that `tolerate_closed_pipes` has not seen
 
 
 def _sanitize_for(stream: IO[Any], text: str) -> str:

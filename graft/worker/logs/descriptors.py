@@ -211,14 +211,15 @@ def duplicate_stream(stream: TextIO | None) -> TextIO | None:
 
 
 def _close(stream: IO[Any]) -> None:
-    """Flush and close a stream. If the flush raises OSError, the stream is still closed."""
+    """Flush and close a stream, even if that raises OSError. Output without a reader is discarded."""
     try:
         stream.flush()
-    except OSError:
+    except OSError as error:
         null = os.open(os.devnull, os.O_WRONLY)
         os.dup2(null, stream.fileno())
         os.close(null)
-        raise
+        if not isinstance(error, BrokenPipeError):
+            raise
     finally:
         stream.close()
 

@@ -22,7 +22,7 @@ from graft.cli.options.stale import stale_option
 from graft.cli.read_session import collect, read_or_stale
 from graft.cli.render import styles
 from graft.cli.render.run_details import event_line
-from graft.cli.render.terminal import Paint, note, out, out_chunk, out_json
+from graft.cli.render.terminal import Paint, note, out, out_chunk, out_json, stop_when_output_closes
 from graft.errors import UsageError
 from graft.plan.types import convert
 from graft.safe_text import plain_text
@@ -70,7 +70,7 @@ def command(
 
     In a cluster, logs from all members are merged by time. With --follow, lines are printed as they arrive.
     """
-
+    stop_when_output_closes()
     start_time = "" if since is None else parse_since(since, time.time())
 
     async def body(source: RunReader) -> None:
@@ -205,6 +205,7 @@ def print_events(run: str | None, follow: bool, after: int, stale: bool, as_json
 
     RUN is an id, an id prefix or `last`.
     """
+    stop_when_output_closes()
     paint = Paint.of(sys.stdout)
     numbers = count(1)
 
