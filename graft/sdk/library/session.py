@@ -36,6 +36,7 @@ from graft.sdk.library.exceptions import RunBlocked, failure_of
 from graft.sdk.library.messages import Outputs, Program, ReplyKind
 from graft.sdk.location import Location
 from graft.sdk.values import download_payloads
+from graft.sdk.working_directory import directory_warnings
 from graft.statuses import APPROVAL, FINAL
 from graft_dsl import Compiled
 
@@ -79,6 +80,7 @@ class Session:
     def __init__(self, service: Service, location: Location, runs: dict[str, None]) -> None:
         self._service, self._location, self._runs = service, location, runs
         self._starting: list[str] = []
+        self._warned: set[str] = set()
 
     async def resume_runs(self, notify: Callable[[str], None]) -> None:
         for run_id in list(self._runs):
@@ -132,6 +134,8 @@ class Session:
                 if program.is_deployed:
                     for text in await check_path_params(self._service, program.plan, str(base), params):
                         await reply("notice", f"warning: {text}")
+                elif not self._location.is_remote:
+                    await self._warn_about_directories(reply, program)
                 await self._service.start_run(Start(program.plan, params, base, run_id, retention=program.retention))
                 self._track(run_id)
                 return
@@ -139,6 +143,15 @@ class Session:
             await self._resume(run_id)
         finally:
             self._starting.remove(run_id)
+
+    async def _warn_about_directories(self, reply: Reply, program: Program) -> None:
+        def fix(directory: Path) -> str:
+            return f"call `os.chdir({str(directory)!r})` before starting the run"
+
+        for text in directory_warnings(program.plan, program.base, Path.cwd(), fix):
+            if text not in self._warned:
+                self._warned.add(text)
+                await reply("notice", f"warning: {text}")
 
     async def _prepare_base(self, reply: Reply, program: Program) -> Path:
         if program.is_deployed:

@@ -281,9 +281,8 @@ class MockWorker:
             assignment.recall(attempt.cache_key, hits.append)
         if not hits or hits[0] is None:
             return False
-        self.cluster.after(
-            CACHE_HIT_US, self.finish, attempt, Outcome("succeeded", hits[0].value, source=hits[0].source)
-        )
+        outcome = Outcome("succeeded", hits[0].value, source=hits[0].source, key_digest=hits[0].key_digest)
+        self.cluster.after(CACHE_HIT_US, self.finish, attempt, outcome)
         return True
 
     def _note_undone(self, attempt: MockAttempt) -> None:

@@ -32,6 +32,7 @@ from graft.sdk.flows import short_secret_warnings
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
 from graft.sdk.runs import find_finished_run
+from graft.sdk.working_directory import directory_warnings
 from graft.worker.debugging.terminal import POST_MORTEM, terminal_variables
 
 if TYPE_CHECKING:
@@ -136,6 +137,8 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         note(paint.adopt(render((unschedulable_warning,), color=paint.on)))
     for text in short_secret_warnings(compiled.plan, compiled.base, params):
         warn(text)
+    if options["no_bundle"] or not (location.is_remote or options["deployed"]):
+        _warn_about_directories(compiled, ctx.params["flow"], is_remote=location.is_remote)
     selection = _select(compiled, params, options)
     for text in selection.warnings if selection else ():
         note(f"warning: {text}")
@@ -143,6 +146,15 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         print_dry_run(compiled, params, selection, as_json=options["as_json"])
         return exit_codes.SUCCEEDED
     return _start(compiled, params, selection, options, ctx.meta[INTERRUPTS])
+
+
+def _warn_about_directories(compiled: Compiled, flow: str, *, is_remote: bool) -> None:
+    def fix(directory: Path) -> str:
+        command = f"cd {quote(os.path.relpath(directory))} && graft run {quote(os.path.basename(flow))}"
+        return "omit --no-bundle" if is_remote else f"use `{command}`"
+
+    for text in directory_warnings(compiled.plan, compiled.base, None if is_remote else Path.cwd(), fix):
+        warn(text)
 
 
 def _enable_post_mortem(*, is_attached: bool) -> None:
