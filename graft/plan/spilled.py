@@ -66,11 +66,11 @@ def is_spilled(value: Any) -> bool:
 # Spilling
 
 
-def spill(data: bytes, write: Write) -> bytes:
-    """Store JSON, and return a reference to it."""
+def spill(data: bytes, write: Write, summary: str = "") -> bytes:
+    """Store JSON, and return a reference to it. `summary` replaces the description of its type and size."""
     held = dict.fromkeys(match[0] for match in _HELD.finditer(data)) if b'"kept"' in data else {}
     blob = _encode(blob_reference(write(data), len(data)))
-    return rb'%b%b,"holds":[%b],"\u0024json":%b}' % (MARK, _encode(_describe(data)), b",".join(held), blob)
+    return rb'%b%b,"holds":[%b],"\u0024json":%b}' % (MARK, _encode(summary or _describe(data)), b",".join(held), blob)
 
 
 def _describe(data: bytes) -> str:

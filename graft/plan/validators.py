@@ -18,6 +18,7 @@ from graft.plan.actions import PythonAction
 from graft.plan.records import Block, Node, Plan
 from graft.plan.trees import Tree, Type
 
+VALIDATORS_SINCE: Final = 12  # the cluster version
 _PREFIX: Final = "params@"  # not valid in a user's node name
 
 
@@ -87,6 +88,10 @@ def retain_validators(block: Block, params: Collection[str]) -> Block:
 
 def _original_condition(when: Tree | None) -> Tree | None:
     return None if when is None or when[2] == ("const", True) else when[2]
+
+
+def has_validators(plan: Plan) -> bool:
+    return any(block.validated for block in plan.blocks)
 
 
 def without_validators(plan: Plan) -> Plan:

@@ -8,20 +8,26 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from graft.errors import InvalidParams
 from graft.plan.tags import escape_input
 from graft.plan.type_text import render_type
-from graft.plan.validators import validators_in
+from graft.plan.validators import VALIDATORS_SINCE, has_validators, validators_in, without_validators
 from graft.targets.by_value.origins import is_importable
 from graft.targets.param_validators import ParamValidator, input_type, needs_validator
 from graft_dsl.python.declared_types import resolved_hints
 
 if TYPE_CHECKING:
+    from graft.api.protocol import Service
     from graft.plan import Plan
     from graft_dsl import Compiled
     from graft_dsl.python.steps import FlowFunction
+
+OLD_CLUSTER: Final = (
+    "each task validates this flow's params again, and may get another value: upgrade the cluster to version "
+    f"{VALIDATORS_SINCE} to validate them once"
+)
 
 
 def validators_of(flow: FlowFunction) -> SimpleNamespace:
@@ -53,6 +59,24 @@ def validate_key(base: Path, flow: FlowFunction, name: str, target_of: Callable[
     return {"validate": {"python": target, "type": render_type(input_type(validator.annotation))}}
 
 
+async def predates_validators(service: Service) -> bool:
+    """Return whether a cluster supports neither validators nor type hints, so that it needs plans without them."""
+    if not service.is_remote:
+        return False
+    from graft.client import Client
+
+    assert isinstance(service, Client)
+    return (await service.status()).cluster_version < VALIDATORS_SINCE
+
+
+async def plan_for_cluster(service: Service, plan: Plan, warn: Callable[[str], object]) -> Plan:
+    """Return `plan`, without its validators and with a warning if the cluster does not support them."""
+    if not (has_validators(plan) and await predates_validators(service)):
+        return plan
+    warn(OLD_CLUSTER)
+    return without_validators(plan)
+
+
 def find_invalid_params(compiled: Compiled, params: Mapping[str, Any]) -> InvalidParams | None:
     """Run the validators of a flow file in a subprocess, and return the error to raise."""
     from graft.sdk.flow_environments import flow_environment
@@ -74,14 +98,14 @@ def _check(values: list[tuple[str, Any]], base: Path) -> list[str]:
     problems = []
     for target, value in values:
         if isinstance(validator := import_target(target, base), ParamValidator):
-            problems += check_param(validator, value)
+            problems += check_param(validator, escape_input(value))
     return problems
 
 
-def check_param(validator: ParamValidator, value: Any) -> list[str]:
-    """Return the problems of a param that was submitted as JSON."""
+def check_param(validator: ParamValidator, stored: Any) -> list[str]:
+    """Return the problems of a param in stored form."""
     try:
-        validator.validate(escape_input(value))
+        validator.validate(stored)
     except ValueError as error:
         return [f"`{validator.__name__}`: {error}"]
     return []

@@ -15,7 +15,7 @@ import msgspec
 
 from graft.blobs import BlobDirectory
 from graft.blobs.payloads import BlobPayloads
-from graft.plan.spilled import spill
+from graft.plan.spilled import load, spill
 from graft.plan.tags import has_tags, tags_in
 
 if TYPE_CHECKING:
@@ -39,6 +39,13 @@ def encode_param(value: Any, directory: Path, mapped: Iterable[ValuePath] = ()) 
     store = payload_store(directory)
     encoder = Encoder(store)
     return msgspec.Raw(spill(msgspec.json.encode(encoder.list_items(encoder.exact(value), mapped)), store.write))
+
+
+def load_params(params: dict[str, Any], directory: Path) -> dict[str, Any]:
+    """Replace the references that `encode_param` has returned with their values in stored form."""
+    blobs = BlobDirectory(directory)
+    data = load(msgspec.json.encode(params), lambda sha256, _: b"".join(blobs.read(sha256)))
+    return msgspec.json.decode(data, type=dict[str, Any])
 
 
 async def download_payloads(source: RunReader, stored: Any, directory: Path) -> None:

@@ -59,7 +59,7 @@ from graft.plan import Plan, plan_hash
 from graft.plan.migration import names_of
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.undo_blocks import undone_path
-from graft.plan.validators import without_validators
+from graft.plan.validators import has_validators, without_validators
 from graft.queries.brief_events import brief_events
 from graft.queries.history import RunReader
 from graft.queries.run_views import index_before
@@ -219,7 +219,7 @@ class Runs(RunReader):
     def _check_is_duplicate(self, command: StartRun, start: Start) -> None:
         """Raise RunConflict if the existing run differs. It may predate validators, or encrypted params."""
         forms = [command, replace(command, params=msgspec.json.encode(dict(start.params)))]
-        if any(block.validated for block in start.plan.blocks):
+        if has_validators(start.plan):
             forms += [replace(form, plan=plan_hash(without_validators(start.plan))) for form in forms]
         if self._run(command.run_id).request not in map(request_digest, forms):
             raise RunConflict(

@@ -191,9 +191,14 @@ class _Validating(TypedStructurer):
 
             with suppress(PydanticSchemaGenerationError):  # such as a data frame with a description
                 is_typed = has_tags(value)
-                decoded = self._decoder.decode(value) if is_typed else value
+                decoded = self._restored(bare, value) if is_typed else value
                 return validate_pydantic(annotation, decoded, is_json=not is_typed, location=location)
         return super().convert(annotation, value, location)
+
+    def _restored(self, annotation: Any, value: Any) -> Any:
+        with suppress(ValueError, TypeError):  # a `BeforeValidator` may accept another type
+            return TypedStructurer(self._decoder, self._is_instance).convert(annotation, value, "$")
+        return self._decoder.decode(value)
 
     def needs_descent(self, annotation: Any) -> bool:
         bare = unwrap_annotation(annotation)

@@ -30,7 +30,8 @@ from graft.targets.losses import (
 from graft.targets.structuring import UNIONS, IsInstance, Structurer, at_location, is_pydantic_type, validate_pydantic
 from graft.values import CodecError, Decoder
 
-_CONTAINER_CODECS = ("tuple", "set", "frozenset", "dict")
+_COLLECTIONS = {"tuple": tuple, "set": set, "frozenset": frozenset}
+_CONTAINER_CODECS = (*_COLLECTIONS, "dict")
 
 
 def convert_typed(annotation: Any, value: Any, decoder: Decoder, is_instance: IsInstance | None) -> Any:
@@ -95,6 +96,10 @@ class TypedStructurer(Structurer):
                 raise TypeError(at_location(f"cannot find the class of the value: {error}", location)) from None
             return self.convert(annotation, form, location)
         if (member := accepting_member(annotation, cls)) is None:
+            for member in members_of(annotation) if "type" not in body else ():
+                if is_pydantic_type(member) and not is_model(member):  # such as `AwareDatetime`
+                    with suppress(ValueError):
+                        return validate_pydantic(member, state, is_json=False)
             return self.convert(annotation, form, location)
         if "type" not in body:
             return state
@@ -138,7 +143,11 @@ class TypedStructurer(Structurer):
         opened = view(value, lambda _: msgspec.NODEFAULT)
         if opened is msgspec.NODEFAULT:
             raise _mismatch(bare, describe(body), location)
-        return (self._container if has_tags(opened) else super().convert)(annotation, opened, location)
+        converted = (self._container if has_tags(opened) else super().convert)(annotation, opened, location)
+        original = _COLLECTIONS.get(body["codec"])
+        if original is not None and has_item_types and issubclass(original, cls):  # such as a `Sequence`
+            return original(converted)
+        return converted
 
     def _container(self, annotation: Any, value: Any, location: str) -> Any:
         """Convert a list or table that has tags inside."""

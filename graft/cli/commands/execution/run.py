@@ -25,6 +25,7 @@ from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.clock import now_ms
 from graft.errors import InvalidParams, UnknownRun, UsageError
 from graft.plan.affinity import anchor_names
+from graft.plan.validators import has_validators
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import check_id
 from graft.sdk.executors import EXECUTOR_VARIABLE, choose_executor, with_run_executor
@@ -253,6 +254,10 @@ def _start(
         """Start the run. Return False if a run with this id has already finished."""
         nonlocal plan
         await _check_anchors(engine, selection)
+        if has_validators(plan) and selection is None and not options["deployed"]:
+            from graft.sdk.validated_params import plan_for_cluster
+
+            plan = await plan_for_cluster(engine, plan, warn)
         if options["run_id"] is None:
             await _mention_interrupted(engine, plan.name, run_id, location)
         else:

@@ -1,0 +1,242 @@
+"""A param whose type needs user code is validated once, and every step sees that value."""
+
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from graft.plan.codec import decode, encode, needed_version
+from graft.plan.validators import without_validators
+from graft.sdk.flows import compile_flow
+
+HEADER = """
+from dataclasses import dataclass, field
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated
+from uuid import UUID, uuid4
+from pydantic import AwareDatetime, BaseModel, Field, HttpUrl, SecretStr, field_validator
+from graft import Param, finally_, flow, scope, secret, shell, task, value
+
+class Batch(BaseModel):
+    id: UUID = Field(default_factory=uuid4)
+    region: str = Field(max_length=2)
+
+    @field_validator("region")
+    @classmethod
+    def lower(cls, region):
+        if Path("closed").exists():
+            raise ValueError("closed")
+        return region.lower()
+
+@dataclass
+class Price:
+    cents: int
+    def __post_init__(self):
+        self.cents *= 100
+
+@task
+def write(batch: Batch) -> str:
+    with open("ids", "a") as ids:
+        print(batch.id, file=ids)
+    return batch.region
+
+@task
+def announce(batch: Batch, after: str) -> str:
+    write.function(batch)
+    return Path("ready").read_text()
+
+@task
+def cents(price: Price) -> int:
+    return price.cents
+"""
+LOAD = """
+@flow
+def load(batch: Batch):
+    with finally_():
+        shell("touch cleaned")
+    return {"flow": batch.region, "task": (written := write(batch)), "ready": announce(batch, written)}
+"""
+EU = ("--batch", '{"region": "EU"}')
+
+
+@pytest.fixture
+def define(write):
+    Path("ready").write_text("yes")
+
+    def define_flow(source):
+        sys.modules.pop("batches", None)
+        write("batches.py", HEADER + source)
+
+    yield define_flow
+    sys.modules.pop("batches", None)
+
+
+def outputs(ended):
+    assert ended.code == 0, ended.err
+    return json.loads(ended.out)
+
+
+def ids():
+    return Path("ids").read_text().split()
+
+
+def test_a_param_keeps_its_value_through_retry_upgrade_and_partial_runs(graft, define):
+    define(LOAD)
+    Path("ready").unlink()
+    assert graft("run", "batches.py", *EU, "--id", "a").code == 1
+    assert graft("retry", "a").code == 1
+    define(
+        LOAD.replace("batch: Batch", "batch: Batch, price: Price = Price(1)").replace("{", '{"cents": cents(price), ')
+    )
+    Path("ready").write_text("yes")
+    assert outputs(graft("upgrade", "a", "--to", "batches.py")) == {
+        "cents": 100,
+        "flow": "eu",
+        "task": "eu",
+        "ready": "yes",
+    }
+    assert ids() == ids()[:1] * 4
+    define(LOAD)
+    Path("ids").unlink()
+    outputs(graft("run", "batches.py", *EU, "--only", "write"))
+    outputs(graft("run", "batches.py", *EU, "--from", "announce"))
+    assert ids() == ids()[:1] * 2
+
+
+def test_a_run_from_before_validators_is_repeated_and_upgraded_without_repeating_steps(graft, define, monkeypatch):
+    define(LOAD)
+    with monkeypatch.context() as patch:
+        patch.setattr("graft.sdk.validated_params.needs_validator", lambda _: False)
+        first = outputs(graft("run", "batches.py", *EU, "--id", "a"))
+    assert outputs(graft("run", "batches.py", *EU, "--id", "a")) == first
+    define(LOAD.replace("{", '{"new": value(1), '))
+    assert outputs(graft("upgrade", "a", "--to", "batches.py")) == first | {"new": 1}
+    assert len(ids()) == 2
+
+
+def test_invalid_params_are_refused_before_the_run_unless_it_exists(graft, define):
+    define(LOAD)
+    ended = graft("run", "batches.py", "--batch", '{"region": "EUROPE"}', "--id", "a")
+    assert (ended.code, "`batch`: Batch.region: String should have at most 2" in ended.err) == (2, True)
+    first = outputs(graft("run", "batches.py", *EU, "--id", "a"))
+    Path("closed").touch()
+    assert outputs(graft("run", "batches.py", *EU, "--id", "a")) == first
+    assert graft("run", "batches.py", *EU, "--id", "b").code == 2
+
+
+def test_without_the_code_invalid_params_fail_the_run_before_any_effect(graft, define, write):
+    define(LOAD.replace("    with", '    shell("touch started")\n    with'))
+    write("parent.toml", 'graft = 1\nnodes.load = { flow = "batches.py", with.batch.region = "EUROPE" }')
+    ended = graft("run", "parent.toml")
+    assert (ended.code, "invalid param `batch`: Batch.region" in ended.err) == (1, True)
+    assert not [name for name in ("started", "cleaned", "ids") if Path(name).exists()]
+
+
+def test_sub_flows_validate_input_but_not_instances(graft, define):
+    define("""
+def make():
+    @flow
+    def child(batch: Batch, price: Price = Price(2)):
+        return [write(batch), write(batch), batch.region, price.cents, cents(price)]
+    return child
+
+@flow
+def parent(price: Price):
+    child = make()
+    return {"given": child({"region": "US"}, price), "default": child.map([{"region": "EU"}])}
+""")
+    assert outputs(graft("run", "batches.py", "--price", '{"cents": 5}')) == {
+        "given": ["us", "us", "us", 500, 500],
+        "default": [["eu", "eu", "eu", 200, 200]],
+    }
+    assert len(set(ids())) == 2
+
+
+def test_the_flow_sees_the_defaults_of_a_dataclass_and_a_misspelt_field_is_refused(graft, define, write):
+    define("""
+@dataclass
+class Options:
+    days: int = 30
+    dry_run: bool = False
+
+@flow
+def purge(options: Options):
+    return {"days": value(options.days)}
+""")
+    assert outputs(graft("run", "batches.py", "--options", "{}")) == {"days": 30}
+    write("params.yaml", "options: {days: 7, dryrun: true}")
+    ended = graft("run", "batches.py", "--params-file", "params.yaml")
+    assert (ended.code, "unknown field `dryrun`; did you mean `dry_run`?" in ended.err) == (2, True)
+
+
+def test_pydantic_field_types_and_yaml_text_in_models(graft, define, write):
+    define("""
+class Release(BaseModel):
+    version: str = Field(alias="Version")
+    size: float
+
+@task
+def show(url: HttpUrl, at: AwareDatetime, releases: list[Release]) -> list:
+    return [url.host, at.hour, releases[0].version, releases[0].size]
+
+@flow
+def ship(url: HttpUrl, at: str, releases: list[Release]):
+    return show(url, at, releases)
+""")
+    write("params.yaml", "url: http://localhost/a\nat: 2026-01-01T09:00:00Z\nreleases: [{Version: 1.10, size: 1.10}]")
+    assert outputs(graft("run", "batches.py", "--params-file", "params.yaml")) == {
+        "result": ["localhost", 9, "1.10", 1.1]
+    }
+
+
+def test_secrets_are_neither_stored_nor_replaced_with_masks(graft, define, monkeypatch):
+    monkeypatch.setenv("TOKEN", "from-the-environment")
+    define("""
+import os
+
+class Login(BaseModel):
+    password: str = Field(max_length=20)
+
+class Service(BaseModel):
+    token: str = Field(default_factory=lambda: os.environ["TOKEN"])
+
+class Wrapped(BaseModel):
+    key: SecretStr
+
+@task
+def lengths(login: Login, service: Service, wrapped: Wrapped) -> list:
+    return [len(login.password), len(service.token), len(wrapped.key.get_secret_value())]
+
+@flow(secrets={"TOKEN": {"env": "TOKEN"}})
+def connect(login: Annotated[Login, Param(secret=True)], service: Service, wrapped: Wrapped):
+    return lengths(login, service, wrapped)
+""")
+    command = ("run", "batches.py", "--service", "{}", "--wrapped", '{"key": "abcd"}', "--login")
+    assert outputs(graft(*command, '{"password": "hunter2-hunter2"}')) == {"result": [15, 20, 4]}
+    stored = b"".join(file.read_bytes() for file in Path(".graft").rglob("*") if file.is_file())
+    assert b"hunter2" not in stored
+    assert b"from-the-environment" not in stored
+    ended = graft(*command, json.dumps({"password": "hunter2" * 3}))
+    assert (ended.code, "hunter2" in ended.err) == (2, False)
+
+
+def test_only_flows_that_need_a_validator_get_one(graft, define):
+    define(
+        LOAD
+        + "@dataclass\nclass Claim:\n    amount: Decimal\n@flow\ndef plain(claim: Claim, n: int = 1):\n    value(n)"
+    )
+    plan, plain = (compile_flow(f"batches.py:{name}").plan for name in ("load", "plain"))
+    assert (needed_version(plan), decode(encode(plan))) == (12, plan)
+    assert without_validators(plain) == plain
+    assert b"params@" not in encode(without_validators(plan))
+    assert graft("export", "batches.py:load", "--output", "load.toml").code == 0
+    assert compile_flow("load.toml").plan == plan
+
+
+def test_a_simulation_passes_the_param_through(graft, define):
+    from graft.testing import play
+
+    define(LOAD)
+    assert play("batches.py", params={"batch": {"region": "eu"}}).outputs["flow"] == "eu"
