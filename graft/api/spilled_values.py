@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from attrs import evolve
 
-from graft.errors import StoreCorrupt, UsageError
+from graft.errors import ExpressionError, StoreCorrupt, UsageError
 from graft.plan.spilled import (
     INLINE_BYTES,
     MARK,
@@ -22,7 +22,7 @@ from graft.plan.spilled import (
     spilled_hashes,
     summarize,
 )
-from graft.plan.tags import escape_input
+from graft.plan.tags import escape_input, exported
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepResult
@@ -72,7 +72,18 @@ async def load_value(value: Any, open_blob: OpenBlob | None) -> Any:
 async def load_run(run: RunView, open_blob: OpenBlob | None) -> RunView:
     """Apply `load_json` to the params and outputs of a run."""
     params, outputs, hinted = await load_value((run.params, run.outputs, run.hinted_outputs), open_blob)
-    return run if params is run.params else evolve(run, params=params, outputs=outputs, hinted_outputs=hinted)
+    if params is run.params:
+        return run
+    return evolve(run, params=reported_params(run.params, params), outputs=outputs, hinted_outputs=hinted)
+
+
+def reported_params(stored: dict[str, Any], loaded: dict[str, Any]) -> dict[str, Any]:
+    """Give the instances among the `loaded` params their JSON form, if they have one. Only spilled ones have tags."""
+    params = dict(loaded)
+    for name in (name for name, value in stored.items() if is_spilled(value)):
+        with suppress(ExpressionError):
+            params[name] = exported(params[name])
+    return params
 
 
 async def load_step(step: StepResult, open_blob: OpenBlob | None) -> StepResult:

@@ -9,7 +9,6 @@ import sys
 import traceback
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from pathlib import Path
 from typing import Any
 
 import attrs
@@ -17,15 +16,9 @@ import msgspec
 
 from graft.current_namespace import current_namespace
 from graft.errors import InvalidParams, UsageError
-from graft.expressions.dataflow import PlanDataflow
 from graft.namespaces import validate_namespace
-from graft.plan.python_classes import field_values, is_array, value_type
-from graft.plan.python_types import STORED_AS
-from graft.sdk.library.messages import Program
+from graft.plan.python_classes import field_values
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
-from graft.sdk.values import encode_param
-from graft.values import CodecError
-from graft.values.encoding import has_pandas_scalars
 from graft_dsl.python.recording import recording
 
 Data = str | os.PathLike[str] | None
@@ -64,49 +57,6 @@ def resolve_location(data: Data, server: Server, namespace: str | None) -> Locat
     }
     no_tls = os.environ.get("GRAFT_NO_TLS") == "1"
     return Location(servers=servers, no_tls=no_tls, namespace=namespace, inherited=frozenset(files), **files)
-
-
-def stored_params(program: Program, params: Mapping[str, Any] | None, uploads: Path) -> dict[str, Any]:
-    """Return params as stored, with defaults. Those without a JSON form go to `uploads`. Raises InvalidParams."""
-    from graft_dsl import coerce_params
-
-    if params is not None and not isinstance(params, Mapping):
-        raise InvalidParams(f"`params` must be a dict, not {type(params).__name__}")
-    plan, plain, encoded = program.plan, {}, {}
-    types = {param.name: param.type for param in plan.root.params if not param.secret}
-    for name, given in (params or {}).items():
-        value = list(given) if is_array(given) and types.get(name, ())[:1] == ("list",) else given
-        try:
-            stored = to_json(value, f"the param `{name}`")
-            loses_types = program.is_object and types.get(name) == "any" and _needs_annotation(value)
-            if not (loses_types or (_has_any(types.get(name)) and has_pandas_scalars(value))):
-                plain[str(name)] = stored
-                continue
-        except InvalidParams:
-            if not _has_any(types.get(name)):
-                raise
-        try:
-            encoded[name] = encode_param(value, uploads, PlanDataflow(plan).mapped_in_param(name))
-        except CodecError as error:
-            raise InvalidParams(f"the param `{name}`{error.path} {error.message}", hint=error.hint) from None
-        except RecursionError:
-            raise InvalidParams(f"the param `{name}` contains itself or is nested too deeply") from None
-    declared = [param for param in plan.root.params if param.name not in encoded]
-    return coerce_params(declared if encoded else plan, plain, from_text=False) | encoded
-
-
-def _needs_annotation(value: Any) -> bool:
-    """Return whether a task would get strings for the dates or decimals in a value that has no custom classes."""
-    names = value_type(value).rich_names
-    return bool(names) and names <= {*STORED_AS, "key"} - {"Flag", "Path"}
-
-
-def _has_any(type_: Any) -> bool:
-    return (
-        any(map(_has_any, type_[1:] if isinstance(type_[0], str) else type_))
-        if type_ and isinstance(type_, tuple)
-        else type_ in ("any", "record")
-    )
 
 
 def to_json(value: Any, subject: str) -> Any:

@@ -12,14 +12,15 @@ from attrs import evolve
 from graft.api.run_ids import new_run_id
 from graft.api.validation import validate_run_id
 from graft.clock import now_ms
-from graft.errors import RunConflict, UsageError
+from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.sdk.data_directory import LAST
 from graft.sdk.executors import EXECUTOR_VARIABLE, choose_executor
-from graft.sdk.library.arguments import Data, Server, check_caller, resolve_location, stored_params
+from graft.sdk.library.arguments import Data, Server, check_caller, resolve_location
 from graft.sdk.library.calls import call, post, transfer_directory
 from graft.sdk.library.handles import AsyncRun, Run
 from graft.sdk.library.loading import Flow, LoadedFlow, load_flow
 from graft.sdk.library.messages import Program
+from graft.sdk.library.params import prepare_params
 from graft.sdk.library.processes import engines
 from graft.sdk.library.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.sdk.location import Location
@@ -164,15 +165,26 @@ async def _prepare(
     program, loaded = await _load(waiter, flow, location, run_id)
     plan = choose_executor(program.plan, os.environ.get(EXECUTOR_VARIABLE) if executor is None else executor)
     program = evolve(program, plan=plan) if plan.executor else program
+    is_new = run_id is None
     # A repeated id would return another run's result, and a service can start hundreds of runs in one second.
     run_id = run_id or new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
 
     async def submit() -> None:
         with transfer_directory() as uploads:
-            stored = await waiter.compute(lambda: stored_params(program, params, uploads))
-            await call(waiter, location, "start", program, stored, run_id, uploads)
+            sent = await waiter.compute(lambda: prepare_params(program, flow, params, uploads))
+            if sent.error is not None and (is_new or not await _exists(waiter, location, run_id)):
+                raise sent.error
+            await call(waiter, location, "start", program, sent.params, run_id, uploads, sent.json_forms)
 
     return AsyncRun(run_id, location, loaded, waiter), submit
+
+
+async def _exists(waiter: Waiter, location: Location, run_id: str) -> bool:
+    try:
+        await call(waiter, location, "summary", run_id)
+    except UnknownRun:
+        return False
+    return True
 
 
 async def _start(

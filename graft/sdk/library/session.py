@@ -20,13 +20,15 @@ from graft.api.operations import Approve, Cancel, Operation, Reject, Resume, Ret
 from graft.api.protocol import Service
 from graft.api.run_query import RunQuery
 from graft.api.runs import END_CURSOR, EventView, RunSummary, RunView
+from graft.api.spilled_values import reported_params
 from graft.api.starts import Start
 from graft.errors import GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.expressions.dataflow import uses_pickle
 from graft.formatting import join_names
 from graft.plan.executors import with_executor
-from graft.plan.migration import align_plan, compare_plans
+from graft.plan.migration import align_plan, align_validators, compare_plans
 from graft.plan.spilled import is_spilled
+from graft.plan.validators import has_validators, without_validators
 from graft.queries.history import FILES
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import find_step
@@ -35,7 +37,8 @@ from graft.sdk.executors import check_same_executor
 from graft.sdk.library.exceptions import RunBlocked, failure_of
 from graft.sdk.library.messages import Outputs, Program, ReplyKind
 from graft.sdk.location import Location
-from graft.sdk.values import download_payloads
+from graft.sdk.validated_params import OLD_CLUSTER, predates_validators
+from graft.sdk.values import download_payloads, load_params
 from graft.sdk.working_directory import directory_warnings
 from graft.statuses import APPROVAL, FINAL
 from graft_dsl import Compiled
@@ -64,7 +67,7 @@ def _changed_tasks(run: RunView, program: Program) -> list[str] | None:
     from graft.sdk.flow_objects import changed_tasks
 
     plan = with_executor(program.plan, run.plan.executor)
-    return changed_tasks(run.plan, align_plan(run.plan, plan) if run.upgrades else plan)
+    return changed_tasks(run.plan, align_plan(run.plan, plan) if run.upgrades else align_validators(run.plan, plan))
 
 
 class Session:
@@ -121,10 +124,15 @@ class Session:
             raise UnknownFlow(f"there is no file or deployed flow {name}", hint=error.hint) from None
         return Program(start.plan, Path(start.base), path=None, retention=None, is_object=False, is_deployed=True)
 
-    async def start(self, reply: Reply, program: Program, params: dict[str, Any], run_id: str, uploads: Path) -> None:
-        """Start or resume a run. `uploads` has the payloads of its params."""
+    async def start(
+        self, reply: Reply, program: Program, params: dict[str, Any], run_id: str, uploads: Path, forms: dict[str, Any]
+    ) -> None:
+        """Start or resume a run. `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`."""
         self._starting.append(run_id)
         try:
+            if (forms or has_validators(program.plan)) and await predates_validators(self._service):
+                await reply("notice", f"warning: {OLD_CLUSTER}")
+                program, params = evolve(program, plan=without_validators(program.plan)), params | forms
             if any(map(is_spilled, params.values())):
                 await self._service.send_values(uploads)
             try:
@@ -139,7 +147,7 @@ class Session:
                 await self._service.start_run(Start(program.plan, params, base, run_id, retention=program.retention))
                 self._track(run_id)
                 return
-            await self._check_is_same(reply, existing, program, params)
+            await self._check_is_same(reply, existing, program, params, forms, uploads)
             await self._resume(run_id)
         finally:
             self._starting.remove(run_id)
@@ -164,11 +172,16 @@ class Session:
             await reply("notice", text)
         return base
 
-    async def _check_is_same(self, reply: Reply, run: RunView, program: Program, params: dict[str, Any]) -> None:
+    async def _check_is_same(
+        self, reply: Reply, run: RunView, program: Program, params: dict[str, Any], forms: dict[str, Any], uploads: Path
+    ) -> None:
         """Raise RunConflict if the run has another graph or other params, and warn if only its tasks were redefined."""
         check_same_executor(run, program.plan)
         changed = _changed_tasks(run, program)
-        if changed is None or not await self._has_params(run, params):
+        is_same = changed is not None and await self._has_params(run, params, uploads)
+        if changed is not None and not is_same and forms and not run.plan.root.validated:
+            is_same = await self._has_params(run, params | forms, uploads)  # an earlier release may have started it
+        if not is_same:
             raise RunConflict(
                 f"run {run.run_id} already exists with {'a different flow' if changed is None else 'different params'}",
                 hint=f"choose another `id`, or use `graft.get_run({run.run_id!r})` for the existing run",
@@ -176,8 +189,9 @@ class Session:
         if changed:
             await reply("notice", f"warning: run {run.run_id} keeps its earlier version of {join_names(changed)}")
 
-    async def _has_params(self, run: RunView, params: dict[str, Any]) -> bool:
+    async def _has_params(self, run: RunView, params: dict[str, Any], uploads: Path) -> bool:
         if run.upgrades:  # the service would compare them together with the original plan
+            params = reported_params(params, await trio.to_thread.run_sync(load_params, params, uploads))
             return all(param.secret or run.params[param.name] == params[param.name] for param in run.plan.root.params)
         try:
             await self._service.start_run(Start(run.plan, params, run_id=run.run_id))  # this covers secret ones too

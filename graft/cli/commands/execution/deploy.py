@@ -65,6 +65,7 @@ def command(
     Deploying an unchanged flow adds no version.
     """
     from graft.cli.session import run_detached, run_with_service
+    from graft.sdk.validated_params import plan_for_cluster
 
     request, contents = _package(flow, location, **options)
     compare = partial(_compare, request, contents)
@@ -75,8 +76,11 @@ def command(
     comparison: _Comparison | None = None
 
     async def body(service: Service) -> int:
-        nonlocal comparison
-        comparison = comparison or await compare(service)  # a repeated call may find this version deployed
+        nonlocal comparison, request
+        request = evolve(request, plan=await plan_for_cluster(service, request.plan, warn))
+        comparison = comparison or await _compare(
+            request, contents, service
+        )  # a repeated call may find this version deployed
         sent = await service.send_files(contents)
         for text in describe_skipped(sent):
             if text not in describe_skipped(contents):
