@@ -2,6 +2,7 @@
 
 import json
 
+import psutil
 import pytest
 
 from graft.exit_codes import FAILED, UNCERTAIN
@@ -65,6 +66,17 @@ class TestExistingCluster(Acceptance):
             project.finish(run, UNCERTAIN)
         until_sync(lambda: not any(map(is_alive, project.calls())))
         assert len(project.calls()) == 2
+
+    def test_a_step_that_loses_its_worker_is_restarted(self, project, cluster):
+        flow = '[nodes.work]\nexecutor = "remote"\nrun = "echo $$ >> @HERE/calls; @HOLD"'
+        with project.running(flow) as run:
+            ancestors = {process.pid for process in psutil.Process(int(project.calls()[0])).parents()}
+            kill(next(process for process in cluster.processes if process.pid in ancestors))
+            cluster.start_worker()
+            project.wait(run, lambda: len(project.calls()) == 2)
+            project.release()
+            project.finish(run)
+        assert "restarted after executor.preempted" in project.graft("explain", "r", "work")
 
 
 class TestLocalCluster(WithProject):
