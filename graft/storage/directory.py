@@ -77,6 +77,11 @@ BOOTSTRAP_FILES = frozenset(
 )
 """Files that an interrupted first start may leave in a directory that still counts as new."""
 
+VOLUME_ENTRIES = frozenset(
+    {"lost+found", ".snapshot", ".zfs", ".fseventsd", ".Spotlight-V100", ".Trashes", ".DS_Store"}
+)
+"""Entries that a file system, a storage appliance or macOS puts into a directory that still counts as empty."""
+
 
 def prepare_layout(root: Path) -> Layout:
     """Return the layout of `root` for a writer, creating the directory if necessary.
@@ -86,7 +91,7 @@ def prepare_layout(root: Path) -> Layout:
     layout = Layout(root)
     try:
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
-        names = set(os.listdir(root))
+        names = set(os.listdir(root)) - VOLUME_ENTRIES
     except (FileExistsError, NotADirectoryError) as error:
         file = next(path for path in (root, *root.parents) if os.path.lexists(path))
         raise StorageError(f"{file} is a file, not a directory", hint=OTHER_DIRECTORY_HINT) from error

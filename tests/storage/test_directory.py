@@ -62,6 +62,13 @@ def test_unrelated_directory_is_rejected(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["thesis.tex"]
 
 
+@pytest.mark.parametrize("name", ["lost+found", ".snapshot"])
+def test_a_new_volume_counts_as_empty(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).mkdir(0)
+    open_store(tmp_path).close()
+    open_reader(tmp_path).close()
+
+
 def test_reader_rejects_missing_store(tmp_path: Path) -> None:
     for path in (tmp_path, tmp_path / "none"):
         with pytest.raises(StorageError, match=f"there is no Graft data in {path}"):
