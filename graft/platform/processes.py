@@ -30,7 +30,9 @@ def process_status(pid: int) -> tuple[bool, int] | None:
         return (fields[0] in b"ZX", int(fields[19])) if fields else None
     try:
         process = psutil.Process(pid)
-        return process.status() in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD), int(process.create_time() * TICKS)
+        # On macOS, `create_time` shifts when the clock is set. psutil keeps the kernel's value to identify a process.
+        started = (psutil.MACOS and getattr(process, "_ident", (pid, None))[1]) or process.create_time()
+        return process.status() in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD), int(started * TICKS)
     except psutil.ZombieProcess:
         return True, 0
     except psutil.Error:

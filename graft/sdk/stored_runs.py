@@ -15,8 +15,10 @@ from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.clock import now_ms
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
+from graft.platform import LINUX
 from graft.sdk.data_directory import has_owner, stopped_at
 from graft.service.reader import StateReader
+from graft.storage.lock import LOCK, read_holder
 from graft.worker.processes.open_files import raise_file_limit
 
 if TYPE_CHECKING:
@@ -42,6 +44,8 @@ class StoredRuns(StateReader):
     ) -> None:
         super().__init__(history, now_ms, namespace)
         self._data, self._on_idle = data, on_idle
+        # Outside Linux, a reader that outlives a killed owner blocks the next one: see `wait_for_write_lock`.
+        self._owner = None if LINUX else read_holder(Path(data, LOCK))
 
     def _stopped_at(self) -> int | None:
         stopped = stopped_at(self._data)
@@ -123,7 +127,8 @@ class StoredRuns(StateReader):
         return read()
 
     def _is_active(self, run_id: str) -> bool:
-        return not self.is_finished(run_id) and has_owner(self._data)
+        has_same_owner = self._owner is None or self._owner.is_alive()
+        return not self.is_finished(run_id) and has_same_owner and has_owner(self._data)
 
     async def _sleep(self) -> None:
         self._on_idle()

@@ -9,13 +9,16 @@ from __future__ import annotations
 import logging
 import os
 import shutil
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
 
 import lmdb
 
+from graft.errors import StorageError
 from graft.files import sync_directory
+from graft.platform import LINUX
 from graft.platform.disks import preallocate
 from graft.platform.mounts import network_storage_warning
 from graft.storage.address_space import reader_map_bytes
@@ -31,6 +34,8 @@ LOCK_FILE = "lock.mdb"
 LOCK_BYTES = 20 * 1024  # a header plus one cache line per reader; LMDB adopts the file's size
 META_READ_ATTEMPTS = 3
 SPARE_READS = 1  # py-lmdb keeps at most one finished read transaction to reuse
+PROBE_SECONDS = (1.0, 2.0, 4.0, 8.0)  # for each attempt to take the write lock after a crash
+_PROBE = "import lmdb, sys; lmdb.open(sys.argv[1], create=False, lib_version=0).begin(write=True).abort()"
 
 
 def create_store(layout: Layout, map_bytes: int, version: int = FORMAT) -> bool:
@@ -66,6 +71,27 @@ def _create(directory: Path, map_bytes: int) -> None:
             transaction.put(HEAD_KEY, add_checksum(HEAD, HEAD_KEY, head), db=tables[HEAD])
     finally:
         environment.close()
+
+
+def wait_for_write_lock(layout: Layout) -> None:
+    """Wait until a killed owner's write lock is gone. Raises StorageError if it stays.
+
+    On Linux the kernel releases it. Elsewhere it is a semaphore, which LMDB resets only when a process opens a store
+    that no other has open. Waiting for it cannot be interrupted and would keep the store open, so a child tries it.
+    """
+    if LINUX:
+        return
+    import subprocess
+
+    for seconds in PROBE_SECONDS:
+        with suppress(subprocess.TimeoutExpired):  # any other failure recurs when the store is opened
+            command = [sys.executable, "-P", "-c", _PROBE, os.fspath(layout.store)]
+            subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=seconds, check=False)
+            return
+    raise StorageError(
+        f"{layout.root} cannot be written: its previous owner was killed, and another process still has it open",
+        hint="close the commands that read it, such as `graft ui` or a pager on `graft logs`, and try again",
+    )
 
 
 def open_environment(layout: Layout, map_bytes: int | None = None) -> tuple[lmdb.Environment, TableReader, Head]:

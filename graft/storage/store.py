@@ -48,7 +48,7 @@ from graft.storage.directory import (
     write_format,
 )
 from graft.storage.encryption import StoreCipher, copy_store, store_cipher
-from graft.storage.environment import create_store, open_environment, read_meta
+from graft.storage.environment import create_store, open_environment, read_meta, wait_for_write_lock
 from graft.storage.failures import corruption_error, free_bytes, translate, translate_commit
 from graft.storage.files import DiskFiles
 from graft.storage.generations import count_rows, sweep, write_rows
@@ -177,6 +177,8 @@ def _open_locked(
     inline_check_bytes: int,
 ) -> DiskStore:
     is_new = create_store(layout, map_bytes, FORMAT if cipher is None else ENCRYPTED_FORMAT)
+    if not is_new and (lock.previous is None or lock.previous.closed_at is None):
+        wait_for_write_lock(layout)
     run_migrations(layout, MIGRATIONS)  # an older release may have died while it created the directory
     meta = read_meta(layout.data)
     check: BackgroundCheck | None = None
