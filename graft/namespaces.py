@@ -14,6 +14,7 @@ from graft.errors import UsageError
 DEFAULT_NAMESPACE: Final = "default"
 NAMESPACE: Final = re.compile(r"[a-z][a-z0-9-]{0,31}")
 SEPARATOR: Final = "^"  # valid in file names, but not in the ids and names that users choose
+SELECT_HINT: Final = "use --namespace {}, or set GRAFT_NAMESPACE"
 
 
 def qualify(namespace: str, name: str) -> str:
@@ -43,8 +44,7 @@ def stored_name(namespace: str, name: str) -> str:
     if other == DEFAULT_NAMESPACE:
         return name and qualify(namespace, name)
     if other != namespace:
-        hint = f"use --namespace {other}, or set GRAFT_NAMESPACE"
-        raise UsageError(f"{name[:80]} is outside the namespace {namespace}", hint=hint)
+        raise UsageError(f"{name[:80]} is outside the namespace {namespace}", hint=SELECT_HINT.format(other))
     return name
 
 

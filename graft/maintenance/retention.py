@@ -68,6 +68,7 @@ class Pruner:
         numbers = set[int]()
         for batch in removal_batches(self._host.view, runs):
             numbers.update((await self._host.propose(removal_command(batch, **self._host.stamp()))).result)
-        removed = [run.id for run in runs if run.no in numbers]
+        removed = [head for head in expired if head.no in numbers]
+        counts = ", ".join(f"{count} of {flow}" for flow, count in Counter(head.name for head in removed).most_common())
         for observer in self._host.observers if removed else ():
-            observer.runs_removed(f"removed by retention ({', '.join(removed)})", "")
+            observer.runs_removed(f"removed by retention: {counts} ({', '.join(head.id for head in removed)})", "")

@@ -19,7 +19,7 @@ log = logging.getLogger("graft.audit")
 AUDIT_FILE: Final = "audit.log"  # the default file, in the data directory
 SIGNED_IN: Final = "signed_in"  # a browser session was opened
 TOKENS_CHANGED: Final = "tokens_changed"  # a token was created, or a token or session was revoked
-REMOVED: Final = "removed"  # runs were deleted with their history
+REMOVED: Final = "removed"  # runs were deleted with their history; the text ends with their ids in parentheses
 ANSWERED: Final = "answered"  # a webhook delivered a signal
 TRIGGERED: Final = "triggered"  # a webhook started a run
 EVENTS: Final = (TOKENS_CHANGED, SIGNED_IN, REMOVED, ANSWERED, TRIGGERED)
@@ -101,7 +101,8 @@ def file_audit_sink(path: Path, max_bytes: int = 0) -> Audit:
     """
 
     def write(record: AuditRecord) -> None:
-        log_audit_record(record)
+        is_long = record.reason == REMOVED and not record.identity  # retention removes hundreds; the file has the ids
+        log_audit_record(attrs.evolve(record, text=record.text.rpartition(" (")[0]) if is_long else record)
         line = json.dumps(json_fields(record))
         try:
             descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)

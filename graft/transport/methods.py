@@ -13,7 +13,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.security.grants import grant_in, granted_namespaces, role_of, roles_in
-from graft.security.roles import CALLERS, ROLES
+from graft.security.roles import CALLERS, ROLES, USER_ROLES
 from graft.transport.proto import graft_pb2
 
 PACKAGE: Final = "graft.v1"
@@ -92,12 +92,13 @@ def may_call(method: str, grants: frozenset[str], namespace: str = DEFAULT_NAMES
 
 
 def describe_requirement(method: str, grants: frozenset[str], namespace: str) -> str:
-    """Describe what a denied caller lacks. Namespaces are mentioned only to those who use them."""
-    roles = "the role " + " or ".join(sorted(allowed_roles(method)))
+    """Describe the least role that a denied caller needs. Namespaces are mentioned only to those who use them."""
+    role = next((role for role in reversed(USER_ROLES) if role in allowed_roles(method)), "member")
     if namespace == DEFAULT_NAMESPACE and grants <= ROLES:
-        return roles
+        return f"the role {role}"
     if not is_namespaced(method):
-        return f"{roles} for the whole cluster"
+        return f"the role {role} for the whole cluster"
     usable = [other for other in granted_namespaces(grants) if may_call(method, grants, other)]
     hint = f"; did you mean to select the namespace {' or '.join(usable)}?" if usable else ""
-    return f"{roles} in the namespace {namespace}{hint}"
+    grant = grant_in(namespace, role)
+    return f"the role {grant}{f' in the namespace {namespace}' if grant == role else ''}{hint}"

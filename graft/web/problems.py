@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final
@@ -12,10 +13,12 @@ from starlette.responses import Response
 
 from graft import errors
 from graft.errors import GraftError
+from graft.namespaces import SELECT_HINT
 from graft.transport.rate_limits import RATE_LIMITED
 
 PROBLEM_JSON: Final = "application/problem+json"
 MAX_DETAIL_CHARS: Final = 4096
+_SELECT_HINT: Final = re.compile(SELECT_HINT.format(r"(\S+)"))  # only its text survives a call to another member
 
 # (class, status, code). The first matching class wins.
 STATUSES: Final[tuple[tuple[type[GraftError], int, str], ...]] = (
@@ -74,7 +77,8 @@ def to_problem(error: GraftError) -> Problem:
         status, code = REJECTIONS.get(error.reason, 503), error.reason
     else:
         status, code = next((status, code) for cls, status, code in STATUSES if isinstance(error, cls))
-    return Problem(HTTPStatus(status).phrase, status, code, error.message[:MAX_DETAIL_CHARS], error.hint)
+    hint = error.hint and _SELECT_HINT.sub(r"add namespace=\1 to the query string", error.hint)
+    return Problem(HTTPStatus(status).phrase, status, code, error.message[:MAX_DETAIL_CHARS], hint)
 
 
 def problem_response(error: GraftError, headers: Mapping[str, str] | None = None) -> Response:

@@ -11,6 +11,7 @@ from graft.api.starts import Start
 from graft.embedded.engine import Embedded, open_embedded
 from graft.engine.commands import CLUSTER_VERSION
 from graft.maintenance.retention import Pruner
+from graft.observability.audit import AUDIT_FILE
 from graft.plan import Plan
 from graft.plan.retention import RunRetention
 from graft.worker.logs.store import LogStore
@@ -49,6 +50,18 @@ async def test_newest_runs_are_kept_and_failures_counted_separately(tmp_path: Pa
             await pruner.prune()
             assert engine.run_ids() == ["live", "good3", "good2", "bad"]
             await engine.cancel("live")
+
+
+async def test_the_log_counts_removed_runs_and_the_audit_file_names_them(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with open_embedded(tmp_path / "data") as engine:
+        for run_id in ("f1", "f2", "f3", "g1", "g2"):
+            await end(engine, plan(tmp_path, run_id[0]), run_id, RunRetention(keep=1))
+        with caplog.at_level("INFO", "graft.audit"):
+            await Pruner(engine.host).prune()
+    assert caplog.messages == ["removed by retention: 2 of f, 1 of g"]
+    assert "(g1, f2, f1)" in (tmp_path / "data" / AUDIT_FILE).read_text()
 
 
 async def test_run_expires_by_age(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,9 +17,11 @@ from graft.embedded.engine import open_embedded
 from graft.errors import PlanError, StoreCorrupt, UnknownRun, UsageError
 from graft.maintenance.blob_claims import release_claims
 from graft.maintenance.retention import Pruner
+from graft.namespaces import stored_name
 from graft.plan import encode
 from graft.plan.spilled import INLINE_BYTES, spill
 from graft.service.local import LocalService
+from graft.web.problems import to_problem
 from graft_dsl import compile_text
 from tests.support.waiting import until
 
@@ -64,6 +66,13 @@ async def test_retention_spares_a_flow_of_the_same_name(tmp_path):
             await team.get("a")
         with pytest.raises(UsageError, match="outside the namespace default"):
             await default.remove(["team^c"])
+
+
+def test_the_hint_for_another_namespace_fits_the_client():
+    with pytest.raises(UsageError) as raised:
+        stored_name("blue", "red^run")
+    assert raised.value.hint == "use --namespace red, or set GRAFT_NAMESPACE"
+    assert to_problem(raised.value).hint == "add namespace=red to the query string"
 
 
 async def test_caches_pools_and_hooks_are_separate(tmp_path):

@@ -369,7 +369,8 @@ def test_tls(graft: Graft, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         ended = graft("run", "shop.toml", "--order", "4", *at, *viewer)
         assert (ended.code, ended.out) == (1, "")
         assert "viewer" in ended.err
-        assert "may not call Workflows/SendBundle, which requires the role author or operator" in ended.err
+        assert "may not call Workflows/SendBundle, which requires the role author" in ended.err
+        assert "operator" not in ended.err
         # A missing certificate, an untrusted client certificate, and an untrusted server.
         monkeypatch.setattr("graft.sdk.location.RETRY_SECONDS", 0.2)
         for wrong in (

@@ -48,6 +48,21 @@ def test_a_denial_suggests_only_namespaces_that_allow_the_call():
     assert "?" not in describe_requirement("Workflows/Start", frozenset({"viewer@blue"}), "blue")
 
 
+@pytest.mark.parametrize(
+    ("method", "grant", "namespace", "expected"),
+    [
+        ("Workflows/Get", "author@blue", "red", "the role viewer@red; did you mean to select the namespace blue?"),
+        ("Workflows/Start", "viewer@red", "red", "the role author@red"),
+        ("Workflows/CreateToken", "author@red", "red", "the role operator@red"),
+        ("Workflows/Start", "viewer@red", "default", "the role author in the namespace default"),
+        ("Workflows/Start", "viewer", "default", "the role author"),
+        ("Workflows/Audit", "operator@red", "red", "the role operator for the whole cluster"),
+    ],
+)
+def test_a_denial_names_the_least_role(method, grant, namespace, expected):
+    assert describe_requirement(method, frozenset({grant}), namespace) == expected
+
+
 def test_schedules_name_the_environment_of_their_namespace():
     location = Location(servers=("127.0.0.1:7400",), namespace="red")
     assert "`namespaces.red.environment`" in environment_text(location, detach=False)
