@@ -27,9 +27,13 @@ def parse_filter(text: str) -> Any:
 
 
 def blocked_runs_filter(also: Iterable[str]) -> Any:
-    """Return a filter that matches blocked runs and the given run ids."""
+    """Return a filter that matches blocked and paused runs, and the given run ids."""
     is_named = ("compare", ("var", "id"), (("in", ("list", *(("const", run_id) for run_id in also))),))
-    return ("or", ("compare", ("var", "status"), (("==", ("const", "waiting")),)), is_named)
+    return (
+        "or",
+        ("compare", ("var", "status"), (("in", ("list", ("const", "waiting"), ("const", "paused"))),)),
+        is_named,
+    )
 
 
 def combine_filters(one: Any, other: Any) -> Any:
@@ -48,10 +52,12 @@ def _format_problem(text: str, problem: Any) -> str:
 
 
 def waiting_reasons(inbox: Iterable[InboxItem]) -> dict[str, str]:
-    """Describe what each run's steps are waiting for. A summary includes this only if the whole run is blocked."""
+    """Describe what each run waits for, its pause first. A summary names steps only if the whole run is blocked."""
     by_run: dict[str, list[str]] = {}
     for item in inbox:
-        if item.kind != "signal":
+        if not item.path:
+            by_run.setdefault(item.run_id, []).insert(0, item.ask)
+        elif item.run_id and item.kind != "signal":
             what = (APPROVAL if item.kind == "approval" else "") + item.ask.partition("\n")[0]
             by_run.setdefault(item.run_id, []).append(f"{item.path}: {what}")
     return {run: "; ".join(reasons[:MAX_REASONS]) for run, reasons in by_run.items()}

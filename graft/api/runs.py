@@ -194,11 +194,15 @@ class ArtifactView:
 
 @frozen
 class InboxItem:
-    """A step that is waiting for user input.
+    """A step, run, schedule or trigger that is waiting for a user.
 
     Attributes:
+        run_id: The id of the run, or "" for a schedule or a trigger.
         name: The name of the flow.
-        kind: `approval`, `doubt` (uncertain), `parked` (out of retries) or, with webhooks enabled, `signal`.
+        path: The path of the step, the name of the schedule or trigger, or "" for a whole run.
+        kind: For a step, `approval`, `doubt` (uncertain), `parked` (out of retries) or, with webhooks enabled,
+            `signal`. For a run, `paused`, or `quarantined` after an internal error. `schedule` and `trigger` were
+            paused by a restore or a forced failover.
         ask: The prompt, or the reason for waiting.
         fields: The type of each field of an approval form, by name.
         by: The users and roles that may respond.

@@ -5,17 +5,18 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from typing import Any, NoReturn
 
-from graft.api.membership import ClusterStatus, KeyStatus, MemberView
+from graft.api.membership import ClusterStatus, FailoverProgress, KeyStatus, MemberView
 from graft.api.regions import RegionReport
 from graft.embedded.engine import Embedded
 from graft.errors import RunConflict
 from graft.maintenance.backup import Backups
 from graft.maintenance.key_rotation import MemberKeys
+from graft.service.failover import resume_firings
 from graft.service.status import cluster_status
 
 
 class SingleMember:
-    """A `Membership` that supports status and backups, and rejects every change."""
+    """A `Membership` that supports status, backups and recovery, and rejects every change to the cluster."""
 
     def __init__(self, engine: Embedded) -> None:
         self._host, self._space = engine.host, engine.space
@@ -58,6 +59,9 @@ class SingleMember:
     def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
         return self._backups.stream(with_files=with_files)
 
+    async def resume_firings(self) -> FailoverProgress:
+        return await resume_firings(self._host)
+
     async def _reject(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise RunConflict(
             "this is a `graft run` process, which does not support cluster changes",
@@ -65,4 +69,4 @@ class SingleMember:
         )
 
     add_member = remove_member = set_role = transfer = drain = raise_version = take_snapshot = _reject
-    advance_failover = resume_firings = _reject
+    advance_failover = _reject

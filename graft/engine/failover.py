@@ -1,5 +1,8 @@
 """Forced failover: continuing from a log whose tail was lost. `graft.engine.suspects` has the rule for `once` steps.
 
+A restore applies the same command, since a backup lacks everything after it. The stored reasons name a forced failover
+in both cases, and `graft.engine_driver.state.reasons` rewords them for display.
+
 The operator has confirmed that the old members are stopped, so their attempts leave no orphans. No member is live
 afterwards, and nothing can start until one registers.
 """

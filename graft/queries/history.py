@@ -9,7 +9,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from functools import cached_property, partial
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -39,7 +39,7 @@ from graft.plan import Node
 from graft.queries.artifacts import list_artifacts
 from graft.queries.brief_events import brief_events
 from graft.queries.candidates import FULL_SCAN, CandidateSource, StoredIndex
-from graft.queries.inbox import WebhookUrl, inbox_items
+from graft.queries.inbox import WebhookUrl, paused_firings, paused_runs, waiting_steps
 from graft.queries.inputs import evaluate_inputs
 from graft.queries.run_index import CandidatePage
 from graft.queries.run_views import (
@@ -162,7 +162,7 @@ class RunReader:
         if run.status == "queued" and not run.paused and self._waits is not None:
             return evolve(summary(run, self._waits.blocking_run(run)), reason=self._waits.run_reason(run))
         wall = self.expired_by and self.expired_by - self._view.meta().clock_offset
-        return summary(run, blocking_reason(run, self._steps_of(run), self._paths, wall))
+        return summary(run, blocking_reason(self._view, run, self._steps_of(run), self._paths, wall))
 
     def _steps_of(self, run: Run) -> Iterable[Step]:
         return self._view.live_steps(run.no)
@@ -231,13 +231,19 @@ class RunReader:
         """List pools, concurrency keys and machine resources."""
         return [] if self._waits is None else list(self._waits.resources(namespace))
 
-    def inbox(self, now: int = 0, namespace: str | None = None) -> list[InboxItem]:
-        """List the steps that await user action, oldest first, omitting those that expired by `now` (wall ms)."""
-        waits = inbox_items(self._view, self._values, self._paths, self._inbox_candidates(), self.address_of)
+    def inbox(self, now: int = 0, namespace: str | None = None, limit: int | None = MAX_INBOX) -> list[InboxItem]:
+        """List what awaits user action, oldest first, omitting the waits that expired by `now` (wall ms)."""
+        waits = chain(
+            waiting_steps(self._view, self._values, self._paths, self._inbox_candidates(), self.address_of),
+            paused_runs(map(self._values.run, self._view.live_runs())),
+            paused_firings(self._view),
+        )
         items = [
-            item for item in waits if (item.until is None or item.until > now) and belongs_to(namespace, item.run_id)
+            item
+            for item in waits
+            if (item.until is None or item.until > now) and belongs_to(namespace, item.run_id or item.name)
         ]
-        return sorted(items, key=lambda item: (item.since, item.run_id, item.path))[:MAX_INBOX]
+        return sorted(items, key=lambda item: (item.since, item.run_id, item.path))[:limit]
 
     def audit_page(self, chain: str, start: int = 0) -> AuditPage:
         from graft.queries.audit import audit_page

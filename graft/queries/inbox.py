@@ -1,25 +1,63 @@
-"""The steps that await user action."""
+"""The steps, runs, schedules and triggers that await user action."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from typing import Final
 
 import msgspec
 
 from graft.api.runs import InboxItem
-from graft.engine.records import NONE, Step
+from graft.engine.records import NONE, Run, Step
 from graft.engine.state import BLOCKED, State
+from graft.engine.suspects import MAY_BE_UNDONE, PAUSED
 from graft.engine_driver.state.paths import Paths
-from graft.engine_driver.state.reasons import plain_reason
+from graft.engine_driver.state.reasons import display_reason
 from graft.engine_driver.state.values import Values
 from graft.engine_driver.state.view import StateView
+from graft.namespaces import unqualified
 from graft.plan.actions import WaitAction
 from graft.plan.types import render_type
+from graft.queries.run_views import step_reason
+from graft.statuses import FINAL, INTERNAL, PAUSES, PERSON
 
 WebhookUrl = Callable[[str, str], str]  # (run id, step path) -> webhook URL
 
+REVIEW: Final = (
+    f"{display_reason(f'paused {MAY_BE_UNDONE}')}; use `graft unpause` if none was, or else `graft cancel` and start a "
+    "run with a new id"
+)
 
-def inbox_items(
+
+def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
+    """Yield an item for each of `runs` whose pause only a user can end."""
+    for run in runs:
+        if run.status in FINAL or run.paused not in (PERSON, INTERNAL):
+            continue
+        since = run.pauses[-1][0] if run.pauses else run.started_wall
+        if run.paused == INTERNAL:
+            reason = f"paused by {PAUSES[INTERNAL]}; use `graft resume` or `graft cancel`"
+            yield InboxItem(run.id, run.name, "", "quarantined", reason, since)
+        else:
+            manual = f"paused {run.pause_note or 'by a user'}; use `graft unpause` or `graft cancel`"
+            yield InboxItem(
+                run.id, run.name, "", "paused", REVIEW if run.pause_note == MAY_BE_UNDONE else manual, since
+            )
+
+
+def paused_firings(view: StateView) -> Iterator[InboxItem]:
+    """Yield an item for each schedule and trigger that a restore or a forced failover has paused."""
+    if not (since := view.meta().failover_at):
+        return
+    for schedule in view.schedules():
+        if schedule.paused == PAUSED:
+            yield InboxItem("", schedule.flow, unqualified(schedule.name), "schedule", display_reason(PAUSED), since)
+    for trigger in view.triggers():
+        if trigger.problem == PAUSED:
+            yield InboxItem("", trigger.flow, unqualified(trigger.name), "trigger", display_reason(PAUSED), since)
+
+
+def waiting_steps(
     view: StateView, values: Values, paths: Paths, steps: Iterable[Step], address_of: WebhookUrl | None
 ) -> Iterator[InboxItem]:
     """Yield the inbox items among `steps`, which must include all waiting and uncertain steps.
@@ -53,5 +91,4 @@ def inbox_items(
             continue  # its check is still running
         elif step.status == "uncertain" or State.is_parked(step):
             kind = "doubt" if step.status == "uncertain" else "parked"
-            reason = plain_reason(step.reason)
-            yield InboxItem(run.id, run.name, paths.path(*key), kind, reason, step.started_wall)
+            yield InboxItem(run.id, run.name, paths.path(*key), kind, step_reason(view, step), step.started_wall)

@@ -36,7 +36,7 @@ from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
 from graft.plan.tags import may_hold_tags, without_hints
 from graft.queries.placement import describe_placement
-from graft.statuses import FINAL, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
+from graft.statuses import FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
 
 MAX_HOOKS: Final = 20  # most recent hook runs shown with their parent
 MAX_NAME: Final = 40  # characters
@@ -157,7 +157,7 @@ def run_view(
         reader.read_all()
     else:
         reader.read_around(*around)
-    waiting = blocking_reason(run, reader.live, paths, wall)
+    waiting = blocking_reason(view, run, reader.live, paths, wall)
     return reader.run_view(summary(run, waiting))
 
 
@@ -361,7 +361,7 @@ class TreeBuilder:
             return step.job_status
         if step.job_status:
             return f"{plain_reason(step.reason)} ({step.job_status.partition(': ')[0]})"
-        return plain_reason(step.reason)
+        return step_reason(self._view, step)
 
     def _count(self, status: str, number: int = 1) -> None:
         self.counts[status] = self.counts.get(status, 0) + number
@@ -371,7 +371,30 @@ def _is_expired(step: Step, wall: int) -> bool:
     return 0 < step.wake <= wall and step.awaits_answer
 
 
-def blocking_reason(run: Run, steps: Iterable[Step], paths: Paths, wall: int = 0) -> str | None:
+def step_reason(view: StateView, step: Step) -> str:
+    """Return a step's reason, corrected if it waits for a confirmation that can no longer arrive.
+
+    Only the data directory in which an attempt was lost can confirm that it has stopped (`graft.engine.orphans`).
+    """
+    reason = plain_reason(step.reason)
+    if not step.orphan or MAY_STILL_RUN not in reason:
+        return reason
+    lost = next((entry for entry in view.meta().unconfirmed if entry[0] == step.orphan), None)
+    if lost is None:
+        return reason
+    _, name, origin = lost
+    directories = {member.id: member.origin.partition(":")[0] for member in view.members()}
+    if origin.partition(":")[0] in directories.values() or directories.get(name) == "":
+        return reason
+    fate = "was replaced and no longer has its old data directory" if name in directories else "was removed"
+    command = "resolve" if step.status == "uncertain" else "retry"
+    return (
+        f"{reason.partition(MAY_STILL_RUN)[0]}{MAY_STILL_RUN}{name}, which {fate}, so nothing will confirm that the "
+        f"attempt has stopped: make sure that the old machine is off, then use `graft {command}`"
+    )
+
+
+def blocking_reason(view: StateView, run: Run, steps: Iterable[Step], paths: Paths, wall: int = 0) -> str | None:
     """Describe the user action that blocks a run, or return None if it has finished or can make progress.
 
     `steps` must include all live steps. Waits that expired by the engine's wall time `wall` do not block.
@@ -392,5 +415,5 @@ def blocking_reason(run: Run, steps: Iterable[Step], paths: Paths, wall: int = 0
         elif step.child == NONE:  # a parent step's progress depends on its children
             return None
     parked.sort(key=lambda step: (step.scope, step.ordinal))
-    reasons = (f"{paths.path(step.run, step.scope, step.ordinal)}: {plain_reason(step.reason)}" for step in parked[:3])
+    reasons = (f"{paths.path(step.run, step.scope, step.ordinal)}: {step_reason(view, step)}" for step in parked[:3])
     return "; ".join(reasons) or None

@@ -49,6 +49,7 @@ from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.logs.descriptors import private_streams
 
 if TYPE_CHECKING:
+    from graft.api.membership import FailoverProgress
     from graft.api.runs import RunView
     from graft.client import Client
     from graft.embedded.engine import Embedded
@@ -84,7 +85,7 @@ class _OwnerService(LocalService):
             engine, user=user_name(), namespace=location.namespace, watch_batch_seconds=WATCH_BATCH_SECONDS
         )
         assert engine.environments is not None, "the engine was opened with the caller's environment"
-        self._environments, self._caller = engine.environments, caller
+        self._host, self._environments, self._caller = engine.host, engine.environments, caller
         self._checks = EnvironmentChecks(self, location, caller, notify)
 
     async def start_run(self, start: Start, plan_hash: str | None = None) -> str:
@@ -107,6 +108,11 @@ class _OwnerService(LocalService):
         run_id = run_id or new_run_id(name.partition(":")[0], self._now(), secrets.randbits(20))
         async with self._environments.request("start", self._stored(run_id), self._caller):
             return await super().trigger_schedule(name, run_id)
+
+    async def resume_firings(self) -> FailoverProgress:
+        from graft.service.failover import resume_firings
+
+        return await resume_firings(self._host)
 
 
 def run_in_loop(main: Callable[[], Awaitable[int]], interrupts: Interrupts) -> int:

@@ -1,8 +1,12 @@
 """Restoration of a backup into a data directory that starts a new cluster.
 
 The rows are installed like a snapshot, which leaves the state at the backup's log index and an empty log. Membership is
-not restored: the member that opens the directory is the only voter. The cluster version is preserved because the state
-may depend on it.
+not restored: the member that opens the directory is the only voter. The cluster version is never lowered, because the
+state may depend on it.
+
+A backup is a log whose tail was lost, so it gets the protection of a forced failover (`graft.engine.failover`). That
+command is applied to the staged state as one more entry: no process can open the directory without it, and the other
+members receive its result in their first snapshot.
 
 The state is restored atomically. Artifacts are restored individually, since most of them are better than none.
 """
@@ -19,22 +23,41 @@ import msgspec
 from attrs import evolve, frozen
 
 from graft.blobs import BlobDirectory
-from graft.errors import StoreCorrupt, UsageError
+from graft.engine import Engine
+from graft.engine.commands import SINCE
+from graft.engine.failover import paused_names
+from graft.engine.failover_commands import ForceFailover
+from graft.engine.suspects import MAY_BE_UNDONE
+from graft.engine_driver.engine_time import EngineTime
+from graft.engine_driver.state.loader import Loader
+from graft.engine_driver.state.view import StateView
+from graft.errors import GraftError, StoreCorrupt, UsageError
 from graft.files import check_regular, sync_directory
 from graft.ids import LOCAL_MEMBER
-from graft.interfaces import Change, Switch, Turn
+from graft.interfaces import Change, Store, Switch, Turn
 from graft.keys.keyring import import_keyring
 from graft.maintenance.backup_encryption import open_backup
 from graft.maintenance.backup_format import MAGIC, read_files
 from graft.maintenance.file_check import check_files, missing_files
 from graft.queries.history import FILES
 from graft.raft_driver.bootstrap import Founding, initialize_store
+from graft.raft_driver.overlay import Overlay
 from graft.storage import open_store
 from graft.storage.failures import translate
 from graft.storage.snapshot_format import decode
-from graft.system import SystemEntropy
+from graft.system import SystemClock, SystemEntropy
 
 MAX_HEADER_SIZE: Final = 4096  # bytes
+
+
+@frozen
+class Protection:
+    """The numbers of unfinished runs, and of the runs, schedules and triggers that a restore has paused."""
+
+    live_runs: int
+    paused_runs: int
+    paused_schedules: int
+    paused_triggers: int
 
 
 @frozen
@@ -45,6 +68,7 @@ class RestoreResult:
         applied: The last log index in the backup.
         made_by: The release that wrote the backup.
         has_files: Whether the backup includes artifacts.
+        protection: What now needs an operator, or None if the backup was assumed to be current.
         missing: The number of referenced artifacts that were not restored.
         is_damaged: Whether artifacts are missing because the backup is corrupt.
     """
@@ -53,14 +77,16 @@ class RestoreResult:
     runs: int
     made_by: str
     has_files: bool
+    protection: Protection | None
     missing: int = 0
     is_damaged: bool = False
 
 
-def restore(file: Path, directory: Path, keys: Path | None = None) -> RestoreResult:
+def restore(file: Path, directory: Path, keys: Path | None = None, *, is_current: bool = False) -> RestoreResult:
     """Restore the backup `file` into `directory`, which must be empty or absent.
 
     `keys` is the keyring of an encrypted directory whose files or logs will be copied into the new one.
+    `is_current` declares that nothing ran after the backup, so that no step is uncertain and nothing is paused.
 
     Raises:
         UsageError: If `file` is not a backup or `directory` is not empty.
@@ -80,7 +106,7 @@ def restore(file: Path, directory: Path, keys: Path | None = None) -> RestoreRes
             if keys is not None:
                 staging.mkdir(0o700, parents=True)
                 import_keyring(keys, staging)
-            restored = _restore_state(staging, header, decode(backup.read))
+            restored = _restore_state(staging, header, decode(backup.read), is_current)
             restored = _restore_artifacts(staging, restored, backup)
         os.rename(staging, directory)  # also replaces an empty directory
         sync_directory(directory.parent)
@@ -127,20 +153,44 @@ def _read_header(file: Path, backup: BinaryIO) -> dict[str, Any]:
         raise StoreCorrupt(f"invalid header: {error}") from error
 
 
-def _restore_state(staging: Path, header: dict[str, Any], chunks: Iterator[list[Change]]) -> RestoreResult:
+def _restore_state(
+    staging: Path, header: dict[str, Any], chunks: Iterator[list[Change]], is_current: bool
+) -> RestoreResult:
     store = open_store(staging, command="graft restore")
-    runs = 0
+    runs, index, version = 0, header["applied"], header["version"]
+    if not is_current:
+        index, version = index + 1, max(version, SINCE[ForceFailover])
     try:
         for chunk in chunks:
             runs += sum(table == "runs" for table, _, _ in chunk)
             store.commit(Turn(staging=chunk))
-        store.commit(Turn(switch=Switch(header["applied"], 0)))
+        store.commit(Turn(switch=Switch(index, 0)))
         while store.spare_rows():
             store.commit(Turn(sweep=True))
-        initialize_store(store, Founding(LOCAL_MEMBER, version=header["version"]), SystemEntropy())
+        protection = None if is_current else _protect(store, index)
+        initialize_store(store, Founding(LOCAL_MEMBER, version=version), SystemEntropy())
     finally:
         store.close()
-    return RestoreResult(header["applied"], runs, header["made_by"], header["files"])
+    return RestoreResult(header["applied"], runs, header["made_by"], header["files"], protection)
+
+
+def _protect(store: Store, index: int) -> Protection:
+    """Apply `ForceFailover` as the entry at `index`, which the store already counts as applied."""
+    engine = Engine()
+    loader = Loader(engine, StateView(store, Overlay()))
+    loader.load(store)
+    engine.applied = index - 1
+    time = EngineTime(engine, SystemClock())
+    time.begin_term()
+    if loader.apply(index, ForceFailover(**time.stamp())).refused:
+        raise GraftError(
+            "an internal error prevents Graft from protecting the restored runs; please report it",
+            hint="--assume-current restores the backup, but repeats the steps that ran after it",
+        )
+    live = engine.state.live_runs()
+    schedules, triggers = paused_names(engine.state)
+    store.commit(Turn(changes=engine.drain(), applied=index))
+    return Protection(len(live), sum(run.pause_note == MAY_BE_UNDONE for run in live), len(schedules), len(triggers))
 
 
 def _restore_artifacts(staging: Path, restored: RestoreResult, backup: BinaryIO) -> RestoreResult:

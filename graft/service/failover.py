@@ -1,19 +1,38 @@
-"""Resuming schedules and triggers after a forced failover."""
+"""Resuming schedules and triggers after a restore or a forced failover."""
 
 from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from typing import Final
 
 from graft.api.membership import FailoverProgress
 from graft.engine.failover import paused_names
 from graft.engine.failover_commands import ResumeFirings
 from graft.engine_driver.host import Host
+from graft.formatting import counted
+from graft.namespaces import namespace_of
+from graft.queries.history import RunReader
+
+DECISIONS: Final = {"paused": "paused run", "doubt": "uncertain step"}  # by `InboxItem.kind`
 
 
 async def resume_firings(host: Host) -> FailoverProgress:
-    """Resume what a forced failover paused, and report what that can repeat."""
+    """Resume the paused schedules and triggers. Report what that can repeat, and what still needs an operator."""
     schedules, triggers = paused_names(host.engine.state)
     if schedules or triggers:
         await host.submitter.request(ResumeFirings(**host.stamp()))
     text = f"resumed schedules: {len(schedules)}, triggers: {len(triggers)}"
     if triggers:
-        text += "; a webhook that only the old primary handled repeats its run's effects if it is redelivered"
-    return FailoverProgress(True, text)
+        text += "; a webhook whose receipt was lost repeats its run's effects if it is redelivered"
+    return FailoverProgress(True, "\n".join((text, *_remaining(host))))
+
+
+def _remaining(host: Host) -> Iterator[str]:
+    counts = defaultdict[str, Counter[str]](Counter)
+    for item in RunReader(host.view, host.values, host.paths).inbox(limit=None):
+        if item.kind in DECISIONS:
+            counts[namespace_of(item.run_id)][DECISIONS[item.kind]] += 1
+    for namespace, by_noun in sorted(counts.items()):
+        remaining = ", ".join(counted(count, noun) for noun, count in sorted(by_noun.items()))
+        yield f"still waiting in {namespace}: {remaining}; see `graft inbox --namespace {namespace}`"

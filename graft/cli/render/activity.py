@@ -17,7 +17,7 @@ from graft.engine_driver.state.reasons import display_reason
 from graft.plan.amounts import render_amount
 from graft.safe_text import plain_text
 from graft.sdk.members import member_health
-from graft.statuses import FINAL
+from graft.statuses import FINAL, PERSON
 
 if TYPE_CHECKING:
     from graft.api.membership import MemberView
@@ -36,6 +36,10 @@ INBOX_KINDS = {
     "doubt": "outcome uncertain",
     "parked": "gave up",
     "signal": "waiting for a webhook",
+    "paused": "paused",
+    "quarantined": "internal error",
+    "schedule": "schedule paused",
+    "trigger": "trigger paused",
 }
 
 
@@ -83,9 +87,14 @@ def run_section(title: str, runs: Sequence[RunSummary], now: int, *, unicode: bo
     return Section(title, head, rows, shrink_column=5 if waiting else 1)
 
 
+def inbox_subject(item: InboxItem) -> str:
+    """Return `RUN/STEP`, or the name of a run, a schedule or a trigger."""
+    return "/".join(filter(None, (item.run_id, item.path)))
+
+
 def _waiting(item: InboxItem, now: int) -> list[Span]:
     return [
-        (f"{item.run_id}/{item.path}", ""),
+        (inbox_subject(item), ""),
         (INBOX_KINDS.get(item.kind, item.kind), "yellow"),
         (formatting.duration(max(0, now - item.since)), "dim"),
         (" ".join(item.ask.split()), ""),
@@ -127,8 +136,15 @@ def resource_row(resource: ResourceView) -> list[Span]:
     ]
 
 
+def waiting_text(summary: RunSummary, reasons: str) -> str:
+    """Return what a run waits for. `reasons` come from the inbox, which unlike `summary.waiting` includes a pause."""
+    if summary.paused == PERSON:
+        return reasons or summary.waiting or summary.reason
+    return summary.waiting or reasons
+
+
 def run_row(summary: RunSummary, now: int, *, waiting: bool, unicode: bool, reasons: str = "") -> list[Span]:
-    waits_for = summary.waiting or reasons or (summary.reason if summary.status == "queued" else "")
+    waits_for = waiting_text(summary, reasons) or (summary.reason if summary.status == "queued" else "")
     fetch = styles.display_status(summary.condition)
     return [
         (summary.run_id, ""),

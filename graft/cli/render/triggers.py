@@ -11,6 +11,7 @@ from graft import formatting
 from graft.api.deployments import DeploymentView
 from graft.api.timestamps import iso
 from graft.api.triggers import TriggerView
+from graft.engine_driver.state.reasons import display_reason
 
 MAX_LISTED_FIRINGS: Final = 5
 
@@ -33,7 +34,7 @@ def describe_trigger(trigger: TriggerView) -> str:
 def _status_lines(trigger: TriggerView) -> Iterator[str]:
     yield describe_trigger(trigger)
     if trigger.problem:
-        yield f"  problem: {trigger.problem}"
+        yield f"  problem: {display_reason(trigger.problem)}"
     if trigger.pending:
         yield f"  pending events: {trigger.pending}"
     for firing in trigger.firings[:MAX_LISTED_FIRINGS]:

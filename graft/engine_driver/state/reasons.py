@@ -71,6 +71,11 @@ DISPLAY_PHRASES: Final = {
     "the plan was made for a run that had another one": "the run was upgraded concurrently",
     "the run has another generation": "the run was retried or upgraded concurrently",
     "does not wait for an answer any more": "is no longer waiting",
+    "the old primary may have started it": "it may have started before the restore or forced failover",
+    "a job of the old primary": "a job from before the restore or forced failover",
+    ": the old primary may have undone its steps": ": its steps may have been undone",
+    "a forced failover": "a restore or forced failover",
+    "before the forced failover": "before the restore or forced failover",
     "is under way: it may know whether the step happened": "is running, and may resolve it",
 }
 """Display wording for stored phrases, which cannot change because they are hashed and matched by clients."""

@@ -27,6 +27,7 @@ from graft.engine.records import (
     REUSED_ITEMS,
     RUN_TABLES,
     Deployment,
+    Member,
     Meta,
     Run,
     Schedule,
@@ -42,6 +43,7 @@ from graft.engine.records import (
     step_key,
     value_key,
 )
+from graft.engine.trigger_records import Trigger
 from graft.engine_driver.state.bounded_cache import LruCache
 from graft.errors import StoreCorrupt
 from graft.ids import HOOK_MARK, StepKey, hook_id, short_hash
@@ -167,6 +169,9 @@ class StateView:
         meta: Meta | None = self._record("meta", b"engine")
         return Meta() if meta is None else meta
 
+    def members(self) -> list[Member]:
+        return [self._decoded("members", data) for _, data in self.scan("members")]
+
     def tokens(self) -> list[Token]:
         """Return all API tokens and sessions, oldest first."""
         tokens = [self._decoded("meta", data) for _, data in self.scan("meta", b"token:", b"token;")]
@@ -184,6 +189,9 @@ class StateView:
     def schedule(self, name: str) -> Schedule | None:
         schedule: Schedule | None = self._record("meta", Schedule(name=name).key())
         return schedule
+
+    def triggers(self) -> list[Trigger]:
+        return [self._decoded("meta", data) for _, data in self.scan("meta", b"trigger:", b"trigger;")]
 
     def deployments(self) -> list[Deployment]:
         """Return all deployments, sorted by name."""

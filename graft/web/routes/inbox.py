@@ -1,4 +1,4 @@
-"""The route that lists the steps waiting for a user."""
+"""The route that lists what is waiting for a user."""
 
 from __future__ import annotations
 
@@ -20,9 +20,14 @@ class InboxList:
 
 
 async def list_inbox(reader: RunReader, run_id: str = "", limit: Limit = 1000, cursor: Cursor = "") -> InboxList:
-    """List pending approvals, uncertain steps and steps that are out of retries, oldest first."""
+    """List approvals, uncertain and parked steps, paused runs, and what a recovery has paused, oldest first."""
     items = [item for item in await reader.inbox() if run_id in ("", item.run_id)]
-    return InboxList(*paginate(items, lambda item: (f"{item.since:020}", item.run_id, item.path), limit, cursor))
+    return InboxList(*paginate(items, _sort_key, limit, cursor))
+
+
+def _sort_key(item: InboxItem) -> tuple[str, str, str]:
+    """Return a unique key. A schedule and a trigger may have the same name."""
+    return f"{item.since:020}", item.run_id, item.path if item.run_id else f"{item.path} {item.kind}"
 
 
 ROUTES = (Route("GET", "/inbox", list_inbox, "Workflows/Inbox"),)

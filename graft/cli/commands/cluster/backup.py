@@ -7,6 +7,7 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
+import attrs
 import click
 
 from graft import exit_codes
@@ -14,6 +15,7 @@ from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
 from graft.cli.render.terminal import note, out_json
 from graft.errors import Unreachable, UsageError
+from graft.formatting import counted
 from graft.maintenance.backup_encryption import is_encrypted_backup
 from graft.maintenance.backup_format import FileCounts, read_file_counts
 from graft.plan.quantities import render_size
@@ -23,7 +25,7 @@ from graft.sdk.location import Location
 
 if TYPE_CHECKING:
     from graft.client import Client
-    from graft.server.restore import RestoreResult
+    from graft.server.restore import Protection, RestoreResult
 
 DAEMON_SECONDS: Final = 30.0  # for a daemon without a socket to start up or shut down
 RETRY_SECONDS: Final = 0.05
@@ -56,8 +58,7 @@ def command(file: str, no_files: bool, as_json: bool, location: Location) -> Non
     if as_json:
         out_json({"file": str(path), "bytes": size, "files": tally.files, "missing": tally.missing})
         return
-    files = "1 stored file" if tally.files == 1 else f"{tally.files} stored files"
-    note(f"wrote {file}: {render_size(size)}" + (f", with {files}" if tally.files else ""))
+    note(f"wrote {file}: {render_size(size)}" + (f", with {_files(tally.files)}" if tally.files else ""))
     if tally.missing:
         note(f"  {tally.missing} more could not be read: run `graft doctor` on the data directory to list them")
 
@@ -88,13 +89,23 @@ def _back_up(location: Location, path: Path, *, with_files: bool) -> int:
 @click.argument("directory", metavar="DIR")
 @click.option("--files", "only_files", is_flag=True, help="Only restore stored files that DIR is missing.")
 @click.option("--keys", metavar="FILE", help="The keys.json of encrypted files or logs that you will copy into DIR.")
+@click.option(
+    "--assume-current",
+    is_flag=True,
+    envvar="GRAFT_RESTORE_ASSUME_CURRENT",
+    show_envvar=True,
+    help="Nothing ran after the backup: make no step uncertain, and pause nothing.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def restore(file: str, directory: str, only_files: bool, keys: str | None, as_json: bool) -> int:
+def restore(file: str, directory: str, only_files: bool, keys: str | None, assume_current: bool, as_json: bool) -> int:
     """Restore the backup FILE to the data directory DIR, which must be empty or absent.
 
     The directory becomes the first member of a new cluster, with all the old runs. `graft serve` continues unfinished
     runs immediately, whereas `graft run` leaves them for `graft resume`. Shut the old cluster down permanently first,
     or both will run the same steps.
+
+    Runs may have advanced after the backup. As after a forced failover, their remaining `once` steps are therefore
+    uncertain, and runs with an `undo`, schedules and triggers are paused. `graft inbox` lists what needs a decision.
 
     With --files, restore only the stored files that are missing or corrupt in an existing DIR (see `graft doctor`),
     which may be in use. Exits with 1 if any are still missing.
@@ -110,11 +121,12 @@ def restore(file: str, directory: str, only_files: bool, keys: str | None, as_js
         else:
             note(f"restored {_files(count)} to {directory}" + (f"; {file} lacks {missing} more" if missing else ""))
         return exit_codes.FAILED if missing else exit_codes.SUCCEEDED
-    restored = restore(Path(file), Path(directory), Path(keys) if keys else None)
+    restored = restore(Path(file), Path(directory), Path(keys) if keys else None, is_current=assume_current)
     if as_json:
         out_json(
             {"directory": directory, "runs": restored.runs, "log_index": restored.applied, "made_by": restored.made_by}
-            | {"missing_files": restored.missing}
+            | {"missing_files": restored.missing, "protected": restored.protection is not None}
+            | ({} if restored.protection is None else attrs.asdict(restored.protection))
         )
     else:
         _print_restored(restored, directory)
@@ -124,7 +136,7 @@ def restore(file: str, directory: str, only_files: bool, keys: str | None, as_js
 
 
 def _print_restored(restored: RestoreResult, directory: str) -> None:
-    runs = "1 run" if restored.runs == 1 else f"{restored.runs} runs"
+    runs = counted(restored.runs, "run")
     note(f"restored {directory}: {runs}, as of log index {restored.applied} (written by {restored.made_by})")
     if restored.is_damaged:
         note(f"  the backup is damaged: {_files(restored.missing)} could not be restored; everything else was")
@@ -133,12 +145,31 @@ def _print_restored(restored: RestoreResult, directory: str) -> None:
         note(f"  without {_files(restored.missing)}, already missing at backup time: `graft doctor` lists them")
     elif restored.missing:
         note(f"  without {_files(restored.missing)}, which the backup excludes: `cp -a` them to {directory}/files")
-    list_command = f"graft runs --data {quote(directory)}"
-    note(f"  `{list_command}` lists them; `graft serve` on it starts the first member of a new cluster")
+    flags = f" --data {quote(directory)}"
+    note(f"  `graft runs{flags}` lists them; `graft serve` on it starts the first member of a new cluster")
+    if restored.protection is None:
+        note("warning: any step that ran after the backup will run again, even a `once` step")
+    else:
+        _print_protection(restored.protection, flags)
+
+
+def _print_protection(protection: Protection, flags: str) -> None:
+    note("Anything after the backup is lost. Keep the old cluster or directory stopped, along with its steps.")
+    if protection.live_runs:
+        runs = counted(protection.live_runs, "unfinished run")
+        note(f"  {runs}: the remaining `once` steps are uncertain, and need their `check` or `graft resolve`")
+        note(f"  without a server, `graft resume RUN{flags}` continues a run")
+    if protection.paused_runs:
+        note(f"  paused {counted(protection.paused_runs, 'run')} whose steps may have been undone")
+    if protection.paused_schedules or protection.paused_triggers:
+        schedules = counted(protection.paused_schedules, "schedule")
+        triggers = counted(protection.paused_triggers, "trigger")
+        note(f"  paused {schedules} and {triggers} until `graft failover --resume{flags}`")
+    note(f"  `graft inbox{flags}` lists what needs a decision; check every namespace")
 
 
 def _files(count: int) -> str:
-    return "1 stored file" if count == 1 else f"{count} stored files"
+    return counted(count, "stored file")
 
 
 @click.command("snapshot")

@@ -37,7 +37,7 @@ def command(
     If it is interrupted or times out (exit code 1), run it again.
 
     If the primary is lost, stop one standby and run this on its machine with --force, which first shows what may be
-    lost. Then use --rejoin on the other members, and finally --resume.
+    lost. Then use --rejoin on the other members, and finally --resume, which also follows `graft restore`.
     """
     text = call_cluster(
         location, lambda client: fail_over(client, regions, seconds, note, allow_missing_files=allow_missing_files)

@@ -5,19 +5,22 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
+from graft import exit_codes
 from graft.cli.commands.cluster.serve import parse_assignments
-from graft.cli.options.cluster import call_cluster
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.formatting import timestamp
 from graft.safe_text import plain_text
+from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
 
 if TYPE_CHECKING:
+    from graft.api.protocol import Service
+    from graft.client import Client
     from graft.config import Settings
     from graft.server.forced_failover import FailoverReport
 
@@ -28,7 +31,7 @@ def forced_options(planned: Callable[..., None]) -> Callable[..., None]:
     @click.option("--force", is_flag=True, help="Promote the stopped standby on this machine. May lose data.")
     @click.option("--primary-stopped", is_flag=True, help="Confirm that the primary is stopped; --force needs this.")
     @click.option("--rejoin", is_flag=True, help="Prepare the fenced member on this machine to join the new cluster.")
-    @click.option("--resume", is_flag=True, help="Resume the schedules and triggers that --force paused.")
+    @click.option("--resume", is_flag=True, help="Resume the schedules and triggers that --force or a restore paused.")
     @click.option(
         "--config", "files", multiple=True, metavar="FILE", help="The member's settings, as in `graft serve`."
     )
@@ -98,7 +101,7 @@ def _force(settings: Settings, regions: tuple[str, ...], is_confirmed: bool, as_
         note("  delete the object `owner` from `storage.files`, which still names the old cluster")
     note("  start it with `graft serve`, and remove the old primary's addresses from clients")
     note(f"  run `graft failover {' '.join(regions)} --rejoin` on each other member once it is fenced")
-    note("  in each namespace, unpause or cancel the paused `graft runs`, and resolve the steps in `graft inbox`")
+    note("  in each namespace, review the paused runs and resolve the uncertain steps in `graft inbox`")
     note("  run `graft failover --resume`")
 
 
@@ -131,8 +134,15 @@ def _rejoin(settings: Settings, regions: tuple[str, ...], as_json: bool) -> None
 
 
 def _resume(location: Location, as_json: bool) -> None:
-    text = call_cluster(location, lambda client: client.resume_firings()).text
-    if as_json:
-        out_json({"text": text})
-    else:
-        out(plain_text(text))
+    from graft.cli.session import run_with_service
+
+    async def body(service: Service) -> int:
+        text = (await cast("Client", service).resume_firings()).text  # a directory's owner has this method too
+        if as_json:
+            out_json({"text": text})
+        else:
+            out(plain_text(text))
+        return exit_codes.SUCCEEDED
+
+    with Interrupts() as interrupts:
+        run_with_service(location, interrupts, body)

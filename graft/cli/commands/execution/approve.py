@@ -21,7 +21,7 @@ from graft.sdk.data_directory import find_step
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.sdk.runs import find_target, only_pending_approval, resolve_run_id
-from graft.statuses import FINAL
+from graft.statuses import FINAL, PERSON
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
@@ -51,7 +51,11 @@ def submit_response(answer: Responder, location: Location, *, no_wait: bool, as_
             note(message)
             answered.append(run_id)
         run_id = answered[0]
-        if (await engine.summary(run_id)).is_interrupted:
+        run = await engine.summary(run_id)
+        if run.paused == PERSON:
+            note(f"run {run_id} is still paused: see `graft inbox{location.flags}`")
+            return exit_codes.SUCCEEDED
+        if run.is_interrupted:
             note(f"{run_id} was interrupted: resuming it {'in the owning process' if engine.is_remote else 'here'}")
             await engine.submit(Resume(run_id))
         if engine.is_remote:

@@ -178,7 +178,7 @@ def retry(
 @click.option(
     "--remaining",
     is_flag=True,
-    help="With --did-not, after a forced failover: all steps that are not known to have started.",
+    help="With --did-not, after a restore or forced failover: all steps that are not known to have started.",
 )
 @reason_option()
 @continuing_options

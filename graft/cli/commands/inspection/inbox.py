@@ -1,4 +1,4 @@
-"""`graft inbox`: list the steps that need attention."""
+"""`graft inbox`: list what needs attention."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from graft.cli.options.location import location_options
 from graft.cli.options.params import metavar
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
-from graft.cli.render.activity import INBOX_KINDS
+from graft.cli.render.activity import INBOX_KINDS, inbox_subject
 from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.terminal import note, out_json
 from graft.clock import now_ms
+from graft.engine_driver.state.reasons import display_reason
 from graft.plan.types import parse_type
 from graft.sdk.location import Location
 
@@ -30,9 +31,10 @@ if TYPE_CHECKING:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON Lines.")
 @location_options
 def command(stale: bool, as_json: bool, location: Location) -> None:
-    """List pending approvals, uncertain steps and steps that gave up, oldest first.
+    """List pending approvals, uncertain steps, steps that gave up and paused runs, oldest first.
 
-    If the cluster accepts webhooks, steps that are waiting for a signal are listed with their URLs.
+    Schedules and triggers are listed while a restore or a forced failover keeps them paused. If the cluster accepts
+    webhooks, steps that are waiting for a signal are listed with their URLs.
     """
     items = read_or_stale(location, lambda source: source.inbox(), stale=stale, quiet=as_json)
     if as_json:
@@ -44,18 +46,18 @@ def command(stale: bool, as_json: bool, location: Location) -> None:
         return
     now = now_ms()
     for item in items:
-        print_lines(lines(item, now, location.flags))
+        print_lines(lines(item, now, location))
 
 
-def lines(item: InboxItem, now: int, flags: str) -> Iterator[list[Span]]:
+def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]:
+    flags, target = location.flags, quote(inbox_subject(item))
     until = "" if item.until is None else f", until {formatting.timestamp(item.until)}"
     since = f"  {INBOX_KINDS.get(item.kind, item.kind)}, for {formatting.duration(max(0, now - item.since))}{until}"
-    yield [(f"{item.run_id}/{item.path}", "bold"), (since, "dim")]
-    for text in item.ask.splitlines():
+    yield [(inbox_subject(item), "bold"), (since, "dim")]
+    for text in (item.ask if item.kind == "approval" else display_reason(item.ask)).splitlines():
         yield [(f"  {text}", "yellow")]
     if item.by:
         yield [(f"  for {', '.join(item.by)}", "dim")]
-    target = quote(f"{item.run_id}/{item.path}")
     if item.kind == "approval":
         form = "".join(f" --field {name}={_placeholder(type)}" for name, type in item.fields.items())
         yield [(f"  graft approve {target}{form}{flags}", "")]
@@ -63,6 +65,12 @@ def lines(item: InboxItem, now: int, flags: str) -> Iterator[list[Span]]:
         yield [(f"  graft resolve {target} --did{flags}", ""), ("    or --did-not", "dim")]
     elif item.kind == "signal":
         yield [(f"  curl -d '{{}}' {item.address}", "")]
+    elif item.kind in ("schedule", "trigger"):
+        yield [(f"  graft failover --resume{flags}", "")]
+    elif item.kind in ("paused", "quarantined"):
+        verb = "unpause" if item.kind == "paused" and location.is_remote else "resume"  # `unpause` needs a process
+        yield [(f"  graft {verb} {target}{flags}", "")]
+        yield [(f"  graft cancel {target}{flags}", "")]
     else:
         yield [(f"  graft retry {target}{flags}", "")]
 

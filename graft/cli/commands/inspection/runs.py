@@ -18,14 +18,16 @@ from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
 from graft.cli.render import styles
-from graft.cli.render.activity import RUN_COLUMNS, run_row
+from graft.cli.render.activity import RUN_COLUMNS, run_row, waiting_text
 from graft.cli.render.table import table
 from graft.cli.render.terminal import Paint, note, out, out_json, supports_unicode, width
 from graft.cli.watch import watch_screen
 from graft.clock import now_ms
 from graft.errors import UsageError
+from graft.formatting import join_names
 from graft.sdk.flows import flow_name
 from graft.sdk.location import Location
+from graft.statuses import PERSON
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -98,7 +100,7 @@ def command(
 
         watch_screen(location, screen, stale=stale)
         return
-    runs, reasons = read_or_stale(location, fetch, stale=stale, quiet=as_json)
+    runs, reasons = read_or_stale(location, partial(fetch, flags=location.flags), stale=stale, quiet=as_json)
     if as_json:
         return
     if not runs:
@@ -111,17 +113,32 @@ def command(
 
 
 async def find_runs(
-    source: RunReader, query: RunQuery, limit: int | None, *, waiting: bool, as_json: bool, stale: bool
+    source: RunReader,
+    query: RunQuery,
+    limit: int | None,
+    *,
+    waiting: bool,
+    as_json: bool,
+    stale: bool,
+    flags: str | None = None,
 ) -> tuple[list[RunSummary], dict[str, str]]:
-    """Return the matching runs and their waiting reasons. With `as_json`, stream the runs instead."""
-    reasons = waiting_reasons(await source.inbox()) if waiting else {}
+    """Return the matching runs and their waiting reasons. With `as_json`, stream the runs instead.
+
+    With the location's `flags`, also point out the schedules and triggers that wait.
+    """
+    inbox = await source.inbox() if waiting else ()
+    reasons = waiting_reasons(inbox)
+    if flags is not None and (firings := [item for item in inbox if not item.run_id]):
+        names = join_names([f"{item.kind} {item.path}" for item in firings])
+        note(f"{names}: {firings[0].ask}, or `graft inbox{flags}`")
     if waiting:
         query = evolve(query, where=combine_filters(blocked_runs_filter(reasons), query.where))
     collected: list[RunSummary] = []
     async with aclosing(source.find(query, limit)) as runs:
         async for run in runs:
             if as_json:
-                out_json(summary_record(run, stale=stale) | {"waiting": run.waiting or reasons.get(run.run_id)})
+                text = waiting_text(run, reasons.get(run.run_id, "")) if waiting else run.waiting
+                out_json(summary_record(run, stale=stale) | {"waiting": text or None})
             else:
                 collected.append(run)
     return collected, reasons
@@ -136,8 +153,8 @@ async def write_workload(source: RunReader, query: RunQuery, limit: int | None) 
 
 
 def lines(runs: list[RunSummary], reasons: Mapping[str, str], *, waiting: bool) -> Iterator[str]:
-    """Render the table, with a column of reasons if `waiting` is set or any run is queued."""
-    waiting = waiting or any(run.status == "queued" for run in runs)
+    """Render the table, with a column of reasons if `waiting` is set or any run is queued or paused."""
+    waiting = waiting or any(run.status == "queued" or run.paused == PERSON for run in runs)
     paint, unicode, now = Paint.of(sys.stdout), supports_unicode(sys.stdout), now_ms()
     rows = [run_row(run, now, waiting=waiting, unicode=unicode, reasons=reasons.get(run.run_id, "")) for run in runs]
     for line in table(

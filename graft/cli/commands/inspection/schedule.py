@@ -255,7 +255,7 @@ def _next_time(schedule: ScheduleView) -> str:
 
 def _next_text(schedule: ScheduleView) -> str:
     if schedule.paused:
-        return f"paused {schedule.paused}"
+        return display_reason(f"paused {schedule.paused.removeprefix('paused ')}")
     time = _next_time(schedule)
     return f"next at {time}" if time else "no future runs"
 

@@ -1,0 +1,112 @@
+"""A restored directory repeats no `once` effect, and its inbox lists what an operator has to decide."""
+
+import json
+
+import pytest
+
+REVIEW = """
+graft = 1
+name = "pay"
+nodes.review.wait = "approval"
+"""
+ONCE = """
+effect = "once"
+output = "none"
+run = 'echo "$GRAFT_IDEMPOTENCY_KEY" >> ledger'
+"""
+CHECKED = ONCE + """check.run = 'grep -qxF "$GRAFT_IDEMPOTENCY_KEY" ledger'\n"""
+CHARGE = '[nodes.charge]\nneeds = ["review"]'
+SAGA = f"{REVIEW}{CHARGE}{CHECKED}undo.run = 'echo refund >> ledger'\n"
+SCHEDULED = """
+graft = 1
+name = "nightly"
+schedules = [{ cron = "0 0 1 1 *", catch_up = "all" }]
+triggers = [{ flow = "pay" }]
+nodes.a.value = 1
+"""
+
+
+@pytest.fixture
+def back_up(graft, write, tmp_path):
+    """Back up a run that waits for its approval, and then let it finish. Return a reader of the ledger."""
+
+    def back_up(flow, *flags):
+        write("flow.toml", flow)
+        write("ledger", "")
+        assert graft("run", "flow.toml", "--id", "r", *flags).code == 3
+        assert graft("backup", "b").code == graft("approve", "r/review", *flags).code == 0
+        return lambda: (tmp_path / "ledger").read_text().split()
+
+    return back_up
+
+
+def records(graft, *words):
+    return [json.loads(line) for line in graft(*words, "--json", "--data", "new").out.splitlines()]
+
+
+def test_checks_find_the_effects_that_happened_after_the_backup(graft, write, back_up):
+    write("child.toml", f'graft = 1\nname = "child"\n[nodes.ship]{CHECKED}')
+    child = '[nodes.child]\nneeds = ["charge"]\nflow = "child.toml"\n'
+    ledger = back_up(f"{REVIEW}{CHARGE}\nfor_each = [1, 2]{CHECKED}{child}")
+    before = ledger()
+    assert "`once` steps are uncertain" in graft("restore", "b", "new").err
+    assert graft("approve", "r/review", "--data", "new").code == 0
+    assert (len(before), ledger()) == (3, before)
+    assert graft("doctor", "new").code == 0
+
+
+def test_a_step_without_a_check_waits_in_the_inbox(graft, back_up):
+    ledger = back_up(REVIEW + CHARGE + ONCE)
+    graft("restore", "b", "new")
+    assert graft("approve", "r/review", "--data", "new").code == 7
+    assert "before the restore or forced failover\n  graft resolve r/charge" in graft("inbox", "--data", "new").out
+    assert graft("resolve", "r/charge", "--did", "--data", "new").code == 0
+    assert ledger() == ["r:charge"]
+
+
+@pytest.mark.parametrize("flags", [["--assume-current"], []])
+def test_the_protection_can_be_turned_off(graft, back_up, monkeypatch, flags):
+    ledger = back_up(SAGA)
+    monkeypatch.setenv("GRAFT_RESTORE_ASSUME_CURRENT", "0" if flags else "1")
+    assert "will run again" in graft("restore", "b", "new", *flags).err
+    assert graft("approve", "r/review", "--data", "new").code == 0
+    assert ledger() == ["r:charge"] * 2
+
+
+def test_a_saga_waits_for_its_review(graft, back_up):
+    red = ("--namespace", "red")
+    ledger = back_up(SAGA, *red)
+    assert json.loads(graft("restore", "b", "new", "--json").out)["paused_runs"] == 1
+    assert records(graft, "inbox") == []
+    assert [item["kind"] for item in records(graft, "inbox", *red)] == ["approval", "paused"]
+    inbox = graft("inbox", "--data", "new", *red).out
+    assert "graft resume r --data new --namespace red\n  graft cancel r --data new --namespace red\n" in inbox
+    (run,) = records(graft, "runs", "--waiting", *red)
+    assert all(text in run["waiting"] for text in ("undone", "`graft unpause`", "`graft cancel`", "review"))
+    assert "in red: 1 paused run" in graft("failover", "--resume", "--data", "new").out
+    assert "still paused" in graft("approve", "r/review", "--data", "new", *red).err
+    assert graft("resume", "r", "--data", "new", *red).code == 0
+    assert (len(ledger()), records(graft, "inbox", *red)) == (1, [])
+
+
+def test_schedules_and_triggers_are_paused_until_they_are_resumed_without_a_server(graft, write):
+    write("nightly.toml", SCHEDULED)
+    assert graft("deploy", "nightly.toml").code == graft("backup", "b").code == 0
+    assert "1 schedule and 1 trigger" in graft("restore", "b", "new").err
+    items = records(graft, "inbox")
+    assert [(item["kind"], item["name"]) for item in items] == [("schedule", "nightly"), ("trigger", "nightly")]
+    assert records(graft, "inbox", "--namespace", "red") == []
+    assert "graft failover --resume --data new\n" in graft("inbox", "--data", "new").out
+    assert "`graft inbox --data new`" in graft("runs", "--waiting", "--data", "new").err
+    assert graft("failover", "--resume", "--data", "new").out.startswith("resumed schedules: 1, triggers: 1")
+    assert records(graft, "inbox") == []
+
+
+def test_a_restore_that_stops_before_the_protection_leaves_no_directory(graft, back_up, monkeypatch, tmp_path):
+    def fail(*arguments):
+        raise OSError(28, "No space left on device")
+
+    back_up(SAGA)
+    monkeypatch.setattr("graft.engine.Engine.drain", fail)
+    assert graft("restore", "b", "new").code != 0
+    assert not list(tmp_path.glob("new*"))
