@@ -5,11 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import trio
+from msgspec.structs import replace
 
 from graft.api.starts import Start
 from graft.embedded.engine import open_embedded
 from graft.engine.cache import node_prefix
-from graft.engine.commands import RegisterPlan, RemoveRuns, StartRun
+from graft.engine.commands import CLUSTER_VERSION, RegisterPlan, RemoveRuns, StartRun
 from graft.engine_driver.state.cached_results import cached_views, explain_cache_miss
 from graft.ids import KeyParts
 from graft.plan import encode, plan_hash
@@ -50,8 +51,8 @@ def perform(assignment: Assignment) -> tuple[float, Outcome]:
 class Prices:
     """A three-member cluster that executes runs sequentially."""
 
-    def __init__(self, ttl: str = "1h") -> None:
-        self.world = World("abc", perform)
+    def __init__(self, ttl: str = "1h", worker=perform) -> None:
+        self.world = World("abc", worker)
         plan = compile_text(FLOW.replace("TTL", ttl), filename="flow.toml", base=Path("/")).plan
         self.plan = plan_hash(plan)
         assert self.world.request(RegisterPlan(encode(plan))).refused is None
@@ -117,3 +118,14 @@ async def test_expired_results_are_deleted(tmp_path: Path) -> None:
             await graft._sweeper.expire_results()
             assert "r2" not in [each.run_id for each in graft.cached()]
             assert not [key for key, _ in graft.host.view.cached_results(node_prefix("other/fetch"))]
+
+
+def test_an_older_cluster_caches_only_results_without_dependencies(monkeypatch) -> None:
+    def with_dependencies(assignment: Assignment) -> tuple[float, Outcome]:
+        seconds, outcome = perform(assignment)
+        return seconds, replace(outcome, dependencies=(("file:a", b"1"),) * (assignment.lookup("params")["day"] == 2))
+
+    monkeypatch.setattr("graft.engine_driver.attempts.CACHE_DEPENDENCIES_SINCE", CLUSTER_VERSION + 1)
+    prices = Prices(worker=with_dependencies)
+    results = [prices.run(f"r{number}", day)[0] for number, day in enumerate([1, 1, 2, 2])]
+    assert results == [b'"r0"', b'"r0"', b'"r2"', b'"r3"']

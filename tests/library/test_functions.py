@@ -176,3 +176,10 @@ def test_namespace_keyword_overrides_the_environment(flows, monkeypatch, tmp_pat
     assert graft.get_run("same", flows.inverse, data=tmp_path, namespace="red").result() == {"result": 0.5}
     with pytest.raises(UsageError, match="not a valid namespace"):
         graft.get_run("same", namespace="")
+
+
+def test_different_directories_of_steps_are_reported_once(flows, capsys, tmp_path):
+    (tmp_path / "mixed.toml").write_text("graft = 1\nnodes.task.python = 'os:getcwd'\nnodes.command.run = 'true'")
+    for _ in range(2):
+        graft.run(str(tmp_path / "mixed.toml"))
+    assert capsys.readouterr().err.count(f"call `os.chdir({str(tmp_path)!r})` before starting the run") == 1

@@ -112,7 +112,10 @@ def state_of(kind: Kind, path: str) -> State:
 
 def _is_excluded(path: str, roots: tuple[str, ...]) -> bool:
     """Return whether a path belongs to the system, the user's settings, an installed package or a tool."""
-    is_foreign = path.startswith((*SYSTEM_DIRECTORIES, os.path.expanduser("~/."))) and not path.startswith(roots[0])
+    foreign = (*SYSTEM_DIRECTORIES, os.path.expanduser("~/."))
+    is_foreign = path.startswith(foreign) and not any(
+        root.startswith(foreign) and path.startswith(root) for root in roots
+    )
     return is_foreign or (f"{path}/" not in roots and _is_in_tool_directory(os.path.dirname(path), roots))
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cli.process.test_caller_environment import APPROVAL, BLOCK, project  # noqa: F401
+from tests.cli.process.test_caller_environment import APPROVAL, BLOCK, Project, project  # noqa: F401
 from tests.support.matrices import release_except
 
 # ruff: noqa: F811
@@ -120,3 +120,17 @@ def test_only_an_explicit_resume_moves_a_run_to_the_servers_environment(project)
         assert project.seen() == []
         project.graft("s", "resume r --server unix:.graft/socket")
     assert project.seen() == ["default"]
+
+
+@pytest.mark.release
+def test_a_run_that_moves_to_the_server_keeps_its_directory(project):
+    project.write(
+        "steps.py",
+        f"import os\ndef record():\n    with open('{project.path}/seen', 'a') as file: file.write(os.getcwd())",
+    )
+    project.write("flow.toml", f"[nodes.a]\n{APPROVAL}\n[nodes.b]\nneeds = ['a']\npython = 'steps:record'")
+    (project.path / "start").mkdir()
+    Project(project.path / "start").graft("s", "run ../flow.toml --id r --data ../.graft", 3)
+    with project.owner("serve"):
+        project.graft("s", "approve r --server unix:.graft/socket", GRAFT_ACCEPT_ENVIRONMENT="1")
+        assert project.seen(1) == [str(project.path / "start")]

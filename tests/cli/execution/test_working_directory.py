@@ -1,0 +1,69 @@
+"""A run keeps its working directory, and Graft warns if its steps would use different ones."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+PARTS = """
+    from pathlib import Path
+    from graft import flow, signal, task
+
+    @task
+    def download() -> None:
+        Path("part.csv").touch()
+
+    @task
+    def count_parts() -> int:
+        return len(list(Path().glob("*.csv")))
+
+    @flow
+    def load():
+        return count_parts().after(signal("go").after(download()))
+"""
+
+
+@pytest.mark.slow
+def test_a_run_keeps_its_directory_when_another_command_continues_it(graft, write, monkeypatch):
+    write("part_flow.py", PARTS)
+    assert graft("run", "part_flow.py", "--id", "moved").code == 3
+    monkeypatch.chdir(write("other/empty", "").parent)
+    ended = graft("signal", "moved", "go", "--data", "../.graft")
+    assert json.loads(ended.out) == {"result": 1}, ended.err
+
+
+def test_a_run_whose_directory_is_gone_continues_with_a_warning(graft, write, monkeypatch, tmp_path):
+    write("part_flow.py", PARTS.replace('Path("part.csv").touch()', "pass"))
+    Path("first").mkdir()
+    monkeypatch.chdir("first")
+    assert graft("run", str(tmp_path / "part_flow.py"), "--id", "moved", "--data", "../.graft").code == 3
+    monkeypatch.chdir(tmp_path)
+    Path("first").rmdir()
+    ended = graft("signal", "moved", "go")
+    assert ended.code == 0
+    assert f"its working directory {tmp_path}/first is gone" in ended.err
+
+
+TASK = "nodes.task.python = 'os:getcwd'\n"
+
+
+@pytest.mark.parametrize(
+    ("nodes", "users"),
+    [
+        (TASK + "nodes.read.run = 'true'", "commands"),
+        (TASK + "nodes.task.cache = { key = ['code', 'file:flow.toml'], ttl = '1h' }", "`file:` cache keys"),
+        (TASK + "nodes.read = { run = 'true', cwd = '.' }", None),
+        (TASK, None),
+        ("nodes.read.run = 'true'", None),
+    ],
+)
+def test_different_directories_are_reported_before_the_run_starts(graft, write, monkeypatch, tmp_path, nodes, users):
+    write("flows/flow.toml", f"graft = 1\nname = 'f'\n{nodes}")
+    warning = " ".join(graft("run", "flows/flow.toml", "--dry-run").err.split())
+    if users is None:
+        assert not warning
+        return
+    assert f"Python steps run in {tmp_path}, but {users} use the flow's directory, {tmp_path}/flows" in warning
+    assert "`cd flows && graft run flow.toml`" in warning
+    monkeypatch.chdir("flows")
+    assert not graft("run", "flow.toml", "--dry-run").err
