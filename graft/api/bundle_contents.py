@@ -133,7 +133,7 @@ def collect_files(base: Path, plan: Plan, flow_file: Path | None = None) -> Bund
         scan.paths[copy.relative_to(top).as_posix()] = source
     _check_size(base, scan.sizes)
     files: list[BundledFile] = []
-    paths: dict[str, Path | bytes] = {EMPTY_HASH: b""}
+    paths: dict[str, Path | bytes] = {}
     for name, path in sorted(scan.paths.items()):
         file = _hash_file(name, path, may_be_key=name in scan.included)
         if file is None:
@@ -147,7 +147,9 @@ def collect_files(base: Path, plan: Plan, flow_file: Path | None = None) -> Bund
         if content and name not in scan.paths:
             files.append(BundledFile(name, len(content), sha256(content).hexdigest()))
             paths[files[-1].sha256] = content
-    files += _directory_entries(scan, files)
+    if directories := _directory_entries(scan, files):
+        files += directories
+        paths[EMPTY_HASH] = b""
     subdirectory = base.relative_to(top).as_posix()
     skipped = sorted(scan.secrets), sorted(scan.links), _outside_references(base, plan, roots), code
     contents = BundleContents(files, paths, "" if subdirectory == "." else subdirectory, *skipped)

@@ -71,3 +71,15 @@ def test_the_import_path_leads_to_the_deployed_code(graft, write, monkeypatch):
     assert run(graft) == [[1, 1, 1], "1"]
     monkeypatch.delenv("PYTHONPATH")
     assert run(graft) == [[1, 1, 1], "1"]
+
+
+@pytest.mark.release
+def test_the_cache_key_of_a_command_covers_the_deployed_import_path(graft, write, monkeypatch):
+    write("project/.graftignore", "")
+    write("project/flows/flow.toml", COMMAND % 'python -c "import shop; print(shop.RATE)"' + "cache = '1d'")
+    for rate in "12":
+        write("project/shop.py", f"RATE = {rate}")
+        monkeypatch.setenv("PYTHONPATH", os.path.abspath("project"))
+        graft("deploy", "project/flows")
+        monkeypatch.delenv("PYTHONPATH")
+        assert run(graft) == rate
