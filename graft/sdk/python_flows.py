@@ -153,7 +153,7 @@ def inspection(base: Path | None = None) -> Inspection:
         param = inspected(function).params.get(name)
         return literal_loss(name, value, param.annotation) if param else ""
 
-    validation = functools.partial(validate_key, base or Path())
+    validation = functools.partial(validate_key, base)
     return Inspection(
         lambda annotation: type_tree(annotation, argument=True), signature, validation_of=validation, loss_of=loss
     )

@@ -43,14 +43,16 @@ def validators_of(flow: FlowFunction) -> SimpleNamespace:
     )
 
 
-def validate_key(base: Path, flow: FlowFunction, name: str, target_of: Callable[[Any], str] | None) -> dict[str, Any]:
-    """Return the `validate` key of a param, if it needs one. `base` is the directory of the flow."""
+def validate_key(
+    base: Path | None, flow: FlowFunction, name: str, target_of: Callable[[Any], str] | None
+) -> dict[str, Any]:
+    """Return the `validate` key of a param, if it needs one. `base` is where a validator may be stored."""
     validator = getattr(flow.validators, name, None)
     if validator is None or not needs_validator(validator.annotation):
         return {}
     if target_of is not None:
         target = target_of(validator)
-    elif is_importable(validator):
+    elif base is None or is_importable(validator):
         target = f"{validator.__module__}:{validator.__qualname__}"
     else:  # such as a sub-flow that a function creates
         from graft.targets.by_value.pickling import store_task

@@ -142,6 +142,7 @@ def test_objects_with_fields_are_tables() -> None:
         sleep("pause", timedelta(minutes=90))
 
     table = document_of(boxes)
+    assert table["params"]["box"].pop("validate")["type"] == "record[name: string]"
     assert table["params"]["box"] == {"type": {"name": "string", "grams": "int?"}, "default": {"name": "a", "grams": 3}}
     box = {"name": "b", "grams": 0}
     path = "${ as_type('x/y', 'Path') }"
@@ -201,7 +202,9 @@ def test_annotations_are_the_types_of_params() -> None:
     ) -> None:
         value(1)
 
-    assert document_of(typed)["params"] == {
+    params = document_of(typed)["params"]
+    assert params["point"].pop("validate")["python"].endswith("typed.validators.point")
+    assert params == {
         "order": {"type": {"id": "string"}},
         "point": {"type": {"x": "float", "y": "float?"}},
         "mode": {"type": 'enum["a", "b"]'},

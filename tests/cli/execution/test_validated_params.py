@@ -9,6 +9,7 @@ import pytest
 from graft.plan.codec import decode, encode, needed_version
 from graft.plan.validators import without_validators
 from graft.sdk.flows import compile_flow
+from tests.support.background import background_server
 
 HEADER = """
 from dataclasses import dataclass, field
@@ -233,6 +234,15 @@ def test_only_flows_that_need_a_validator_get_one(graft, define):
     assert b"params@" not in encode(without_validators(plan))
     assert graft("export", "batches.py:load", "--output", "load.toml").code == 0
     assert compile_flow("load.toml").plan == plan
+
+
+@pytest.mark.slow
+def test_an_older_cluster_gets_the_plan_without_validators_and_a_warning(graft, define, monkeypatch, tmp_path_factory):
+    define(LOAD)
+    monkeypatch.setattr("graft.sdk.validated_params.VALIDATORS_SINCE", 1000)
+    with background_server(tmp_path_factory.mktemp("server")) as address:
+        ended = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle")
+    assert (outputs(ended)["flow"], "upgrade the cluster" in ended.err) == ("EU", True)
 
 
 def test_a_simulation_passes_the_param_through(graft, define):
