@@ -50,6 +50,7 @@ REFUSED = "with scope('gate', when=n > %d, on_failure='continue') as gate:\n    
 ALONE = "return ran(value(1«→, join='%s'»).after(gate))"
 WITH_INPUT = "return ran(value(value(1)«→, join='%s'»).after(gate))"
 WITH_START = "return ran(value(1«→, join='none_failed'»).after(gate«→, value('start', 0)»))"
+MOVED = "done = value(ran(value(1«→, join='all_succeeded'»).after(gate)))\nreturn done"
 UNORDERED = "\nreturn ran(parse('1')«→.after(gate)»)"
 RACE = """
 fast, slow = sleep('fast', '1s'), sleep('slow', '1d')
@@ -81,6 +82,8 @@ HINTS = [  # the code, a part of its hint, the flow, and its result
     ("GR222", '`join="none_failed"`', REFUSED % 0 + WITH_INPUT % "none_failed", False),
     ("GR222", "a step that always runs", REFUSED % 5 + WITH_START, True),
     ("GR222", "a step that always runs", REFUSED % 0 + WITH_START, False),
+    ("GR222", "pass the scope", f"with scope('s') as s: {SKIPPED}return ran(value(1).after(«gate→s»))", True),
+    ("GR222", "move it into that scope", f"with scope('s'):\n    {SKIPPED}«→    »{MOVED}", False),
     ("GR204", "a step that always runs", HANDLED % 5 + WITH_START, True),
     ("GR204", "a step that always runs", HANDLED % 0 + WITH_START, False),
     ("GR204", '`join="all_done"`', GUARD + ALONE % "all_done", True),

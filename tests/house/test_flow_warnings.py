@@ -12,6 +12,8 @@ from graft.errors import InvalidFlow
 from graft.sdk.flows import compile_flow
 from graft_dsl import render
 
+pytestmark = pytest.mark.slow  # imports the libraries that the flows use
+
 ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^( *)```(\w+)(?: file=(\S+))?[^\n]*\n(.*?)^\1```", re.MULTILINE | re.DOTALL)
 PYTHON_FLOW = re.compile(r"^@(?:graft\.)?flow\b.*?^def (\w+)", re.MULTILINE | re.DOTALL)

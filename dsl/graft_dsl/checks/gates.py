@@ -18,6 +18,7 @@ from graft_dsl.suggest import quoted
 from graft_dsl.toml.locations import TomlSource
 
 _WAITING_KINDS: Final = frozenset({"wait", "sleep", "until"})
+_MAX_DEPTH: Final = 2  # shared sub-flows would make a full search exponential
 
 
 def report_gates(flow: FlowDecl, block: BlockDecl) -> None:
@@ -84,13 +85,13 @@ def _report_idle_gates(flow: FlowDecl, block: BlockDecl) -> None:
             )
 
 
-def _is_gate(node: NodeDecl) -> bool:
+def _is_gate(node: NodeDecl, depth: int = 0) -> bool:
     """Return whether a node only waits or guards, or is a group or sub-flow that does nothing else."""
     inner = node.block if node.flow is None else node.flow.root
     if inner is None:
         return node.kind in _WAITING_KINDS or (node.never_succeeds and "when" in node.written)
     steps = [child for child in inner.nodes.values() if child.kind != "value"]
-    return bool(steps) and all(map(_is_gate, steps))
+    return bool(steps) and depth < _MAX_DEPTH and all(_is_gate(step, depth + 1) for step in steps)
 
 
 def _report_awaited_losers(flow: FlowDecl, block: BlockDecl) -> None:

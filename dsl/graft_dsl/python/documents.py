@@ -248,6 +248,13 @@ class _Writer:
                 self.report(Misuse("`.after()` takes steps of this flow", hint, code="GR604"), at)
                 continue
             dependent, other = lift_to_siblings(node, step)
+            if other is not step and other is not dependent and "when" in step.options():
+                self.places[at := ("after", len(self.places))] = self._positions.locate(
+                    argument.site, argument.argument
+                )
+                text = f"when `{step.name}` is skipped, `{node.name}` still runs: it waits for the scope `{other.name}`"
+                hint = 'to skip it, move it into that scope and set `join="all_succeeded"`; to run it, pass the scope'
+                self.report(Misuse(text, hint, code="GR222"), at, "warning")
             self.needs.setdefault(id(dependent), {})[other.name] = argument
 
     def nodes(self, nodes: list[RecordedNode], at: KeyPath) -> dict[str, Any]:
