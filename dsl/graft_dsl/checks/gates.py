@@ -30,11 +30,11 @@ def report_gates(flow: FlowDecl, block: BlockDecl) -> None:
 
 
 def _report_unstated_joins(flow: FlowDecl, block: BlockDecl) -> None:
-    conditional = set[NodeDecl]()
+    conditional = set[str]()
     for node in block.order:
-        inherited = [need for need in node.needed if need in conditional]
+        inherited = [need for need in node.needed if need.name in conditional]
         if _is_conditional(node) or (inherited and node.skippable):
-            conditional.add(node)
+            conditional.add(node.name)
         ambiguous = None if "join" in node.keys else next((n for n in inherited if _is_ambiguous(node, n)), None)
         if ambiguous is None:
             continue
