@@ -162,7 +162,7 @@ class Membership(Protocol):
         """Start or continue a planned failover to `regions`."""
 
     async def resume_firings(self) -> FailoverProgress:
-        """Resume the schedules and triggers that a forced failover paused, in all namespaces."""
+        """Resume the schedules and triggers that a restore or a forced failover paused, in all namespaces."""
 
     async def raise_version(self, version: int) -> ChangeResult:
         """Raise the cluster version. 0 selects the newest that all members support."""

@@ -119,7 +119,7 @@ class RunReader(Protocol):
         """Yield the contents of a stored file in chunks."""
 
     async def inbox(self) -> Sequence[InboxItem]:
-        """List the steps that are waiting for user input, oldest first."""
+        """List the steps, runs, schedules and triggers that are waiting for a user, oldest first."""
 
     async def resources(self) -> Sequence[ResourceView]:
         """List the pools and the concurrency keys that are in use."""

@@ -44,7 +44,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "logs": "Print the logs of a run.",
         "events": "Print the event history of a run.",
         "artifacts": "List or download the artifacts of a run.",
-        "inbox": "List steps that need attention.",
+        "inbox": "List what needs attention.",
         "replay": "Replay a run, optionally with different step outcomes.",
         "schedule": "Manage schedules.",
         "backfill": "Run a flow for past times in its schedule.",

@@ -293,7 +293,7 @@ class Client(AccountingClient, TokenClient, DeploymentClient):
         return await self._fetch_all(ResourceView, "Resources", pb.ResourcesRequest(read=self._call.consistency(stale)))
 
     async def inbox(self, *, stale: bool = False) -> Sequence[InboxItem]:
-        """List up to 1000 steps that are waiting for user input, oldest first."""
+        """List up to 1000 steps, runs, schedules and triggers that are waiting for a user, oldest first."""
         return await self._fetch_all(InboxItem, "Inbox", pb.InboxRequest(read=self._call.consistency(stale)))
 
     async def cached(self, node: str = "", *, stale: bool = False) -> Sequence[CachedView]:

@@ -147,7 +147,7 @@ class ClusterClient:
         return unpack(FailoverProgress, await self._call("Cluster", "Failover", request, self._change_seconds))
 
     async def resume_firings(self) -> FailoverProgress:
-        """Resume the schedules and triggers that a forced failover paused, in all namespaces."""
+        """Resume the schedules and triggers that a restore or a forced failover paused, in all namespaces."""
         request = pb.FailoverRequest(resume=True)
         return unpack(FailoverProgress, await self._call("Cluster", "Failover", request, self._change_seconds))
 

@@ -1,10 +1,10 @@
-import { CircleHelp, type LucideIcon, OctagonAlert, Radio, UserCheck } from "lucide-react";
+import { CircleHelp, type LucideIcon, OctagonAlert, Pause, Radio, UserCheck } from "lucide-react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
 import { Time, type Tone } from "../components";
-import { stepUrl } from "../lib/urls";
 import "./inbox.css";
 import { ResponseButtons } from "./ResponseButtons";
+import { subjectOf } from "./subject";
 
 type Item = Schemas["InboxItem"];
 
@@ -13,10 +13,15 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   doubt: ["Uncertain outcome", "warning", CircleHelp],
   parked: ["Out of retries", "danger", OctagonAlert],
   signal: ["Signal", "neutral", Radio],
+  paused: ["Paused run", "warning", Pause],
+  quarantined: ["Internal error", "danger", OctagonAlert],
+  schedule: ["Paused schedule", "warning", Pause],
+  trigger: ["Paused trigger", "warning", Pause],
 };
 
 function Entry({ item }: { item: Item }) {
   const [label, tone, Icon] = KINDS[item.kind] ?? [item.kind, "neutral", CircleHelp];
+  const subject = subjectOf(item);
   return (
     <li className="inbox-entry" data-row data-tone={tone}>
       <Icon />
@@ -25,8 +30,8 @@ function Entry({ item }: { item: Item }) {
         <div className="inbox-meta row wrap muted small">
           <span className="toned">{label}</span>
           <span>{item.name}</span>
-          <Link className="link" to={stepUrl(item.run_id, item.path)}>
-            {item.run_id}/{item.path}
+          <Link className="link" to={subject.url}>
+            {subject.name}
           </Link>
           <Time at={item.since} />
           {!!item.until && (
@@ -47,7 +52,7 @@ export function InboxEntries({ items }: { items: readonly Item[] }) {
   return (
     <ul className="inbox-entries">
       {items.map((item) => (
-        <Entry key={`${item.run_id} ${item.path} ${item.since}`} item={item} />
+        <Entry key={`${item.kind} ${item.run_id} ${item.path} ${item.since}`} item={item} />
       ))}
     </ul>
   );

@@ -20,7 +20,7 @@ export function InboxPage() {
   return (
     <Page
       title="Inbox"
-      subtitle={`Steps ${runId && `of ${runId} `}that need a response, oldest first.`}
+      subtitle={`What needs a response${runId && ` in ${runId}`}, oldest first.`}
       actions={
         runId && (
           <Link className="button" to="/inbox">
@@ -36,7 +36,7 @@ export function InboxPage() {
               <InboxEntries items={items} />
             ) : (
               <Empty icon={CheckCheck} tone="success" title="Nothing needs a response">
-                Approvals, uncertain steps and steps that are out of retries appear here.
+                Approvals, uncertain steps, steps that are out of retries and paused runs appear here.
               </Empty>
             )
           }

@@ -6,9 +6,10 @@ import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
 import { Async, Badge, Card, Empty, Page, Stats, StatusIcon, Time } from "../components";
 import { describeSchedule } from "../flows/Schedules";
+import { subjectOf } from "../inbox/subject";
 import { formatCount, formatDuration } from "../lib/format";
 import { isFinal } from "../lib/statuses";
-import { flowUrl, runUrl, stepUrl } from "../lib/urls";
+import { flowUrl, runUrl } from "../lib/urls";
 import { runDetails } from "../runs/RunList";
 
 const MAX_ROUTINE_ENTRIES = 4; // of the lists that need no attention
@@ -80,10 +81,10 @@ const failureEntry = ({ run, failures }: Schemas["FailingFlow"]): Entry => ({
 });
 
 const inboxEntry = (item: Schemas["InboxItem"]): Entry => ({
-  to: stepUrl(item.run_id, item.path),
+  to: subjectOf(item).url,
   status: "waiting",
   title: item.ask || item.path,
-  detail: `${item.run_id} · ${item.path}`,
+  detail: [item.run_id, item.path].filter(Boolean).join(" · "),
   aside: <Time at={item.since} />,
 });
 

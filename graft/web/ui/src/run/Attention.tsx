@@ -14,12 +14,12 @@ const NOTICES: Record<string, string> = {
   interrupted: "The process that executed this run has exited. Resuming it does not repeat finished steps.",
 };
 
-/** Return the steps of a run that wait for a user. */
+/** Return the inbox items of a run: its pause, and its steps that wait for a user. */
 export function useRunInbox(run: Run) {
   const enabled = !run.ended_at;
   // A busy run changes constantly, so the inbox follows its events only while something is known to wait.
   // Polling finds waits inside map items, which `counts` omits.
-  const isWaiting = !!(run.waiting || run.counts.waiting || run.counts.uncertain);
+  const isWaiting = !!(run.waiting || run.counts.waiting || run.counts.uncertain || run.status === "paused");
   const query = useQuery({
     queryKey: isWaiting ? liveKey(run.run_id, "inbox") : ["run-inbox", run.run_id],
     queryFn: () => unwrap(api.GET("/api/v1/inbox", { params: { query: { run_id: run.run_id } } })),

@@ -1,0 +1,56 @@
+"""The inbox lists pauses, and tells the truth about members that cannot confirm a lost attempt."""
+
+import pytest
+
+from graft.engine import Engine
+from graft.engine.commands import PauseRun
+from graft.engine_driver.state.values import Values
+from graft.engine_driver.state.view import StateView
+from graft.interfaces import Turn
+from graft.queries.history import RunReader
+from graft.storage import MemoryStore
+from tests.engine.test_orphans import REFUND, deny, lost, started
+
+pytestmark = pytest.mark.pure
+
+
+def reader_of(driven):
+    driven.reload()
+    store = MemoryStore()
+    store.commit(Turn(changes=[(*key, value) for key, value in driven.stored.items()]))
+    values = Values(Engine(), view := StateView(store))
+    return RunReader(view, values, values.paths)
+
+
+@pytest.mark.parametrize("command", ["resolve", "retry"])
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        (lambda driven: None, "when a is back"),
+        (lambda driven: driven.register("a", origin="1:restarted"), "when a is back"),
+        (lambda driven: driven.register("a", origin="3:tag"), "member a, which was replaced"),
+        (lambda driven: driven.forget("a"), "member a, which was removed"),
+    ],
+)
+def test_a_confirmation_is_promised_only_while_the_data_directory_exists(change, expected, command):
+    driven = lost(undo=REFUND)
+    deny(driven)
+    if command == "retry":
+        driven.cancel()
+    change(driven)
+    reader = reader_of(driven)
+    (item,), run = reader.inbox(), reader.run_view("r")
+    assert expected in item.ask
+    assert item.ask.endswith(f"use `graft {command}`")
+    assert ("is back" in item.ask) != ("old machine is off" in item.ask)
+    assert run.waiting == reader.summary("r").waiting == f"{item.path}: {item.ask}"
+    assert run.steps[-1].reason == item.ask
+
+
+@pytest.mark.parametrize(
+    ("reason", "kinds"), [("person", ["paused"]), ("internal", ["quarantined"]), ("interrupted", [])]
+)
+def test_pauses_that_only_a_user_ends_are_listed(reason, kinds):
+    driven = started()
+    driven.apply(PauseRun(1, reason, **driven.stamp()))
+    assert [item.kind for item in reader_of(driven).inbox()] == kinds
