@@ -201,7 +201,7 @@ def _exact_annotation(reference: Reference, params: dict[str, Any]) -> Any:
 
 def _annotations(root: Recording) -> list[Any]:
     """Return the annotations of a flow, its sub-flows and their tasks, and the classes of their literals."""
-    from graft_dsl.python.documents import iter_nodes
+    from graft_dsl.python.recording import iter_nodes
 
     flows = [flow for flow in root.flows.values() if flow is not None]
     nodes = [node for flow in flows for node in iter_nodes(flow.root)]
