@@ -1,13 +1,26 @@
-"""The commands that run the releases. They are shared, so that each release is extracted and compiled once."""
+"""The stored fixtures, and the commands that run the releases, each of which is extracted and compiled once."""
 
 import pytest
 
-from tests.compatibility.releases import FIRST, PREVIOUS, check_out
+from tests.compatibility.releases import ENCRYPTED, FIRST, KEY, KEY_VARIABLE, PREVIOUS, SECOND, STORED, check_out
+
+
+@pytest.fixture(params=STORED)
+def stored(request, monkeypatch):
+    """The name of each fixture of stored data, with its master key in the environment."""
+    if request.param == ENCRYPTED:
+        monkeypatch.setenv(KEY_VARIABLE, KEY)
+    return request.param
 
 
 @pytest.fixture(scope="session")
 def first(tmp_path_factory):
     return check_out(FIRST, tmp_path_factory.mktemp("first"))
+
+
+@pytest.fixture(scope="session")
+def second(tmp_path_factory):
+    return check_out(SECOND, tmp_path_factory.mktemp("second"))
 
 
 @pytest.fixture(scope="session")

@@ -1,6 +1,6 @@
 """Record the fixture of a release: `python -m tests.compatibility.make_fixture RELEASE PATH/TO/ITS/graft`.
 
-The archive in `fixtures/` contains:
+Append `-encrypted` to the release to record it with a master key. The archive in `fixtures/` contains:
 
 * `standalone/`: the directory of a `graft run` that was killed, with unapplied log entries;
 * `data/a`, `data/b`, `data/c`: a killed cluster. `b` has installed a snapshot, and `c` has missed every run in `RUNS`;
@@ -21,7 +21,7 @@ from pathlib import Path
 
 import trio
 
-from tests.compatibility.releases import FIRST, FIXTURES, open_mixed_fleet
+from tests.compatibility.releases import FIRST, FIXTURES, KEY, KEY_VARIABLE, open_mixed_fleet
 from tests.support.waiting import until_sync
 
 FLOW_FILE = Path("/tmp/graft-fixture.toml")
@@ -133,6 +133,8 @@ def pack(release):
 
 def main(release, executable):
     graft = os.path.abspath(executable)
+    if release.endswith("-encrypted"):
+        os.environ[KEY_VARIABLE] = KEY
     with tempfile.TemporaryDirectory() as directory:
         os.chdir(directory)
         FLOW_FILE.write_text(FLOW)

@@ -13,8 +13,11 @@ import pytest
 
 from tests.chaos.fleet import ROOT, Fleet
 
-FIRST, PREVIOUS = "3d910dd", "90d14b7c"
-RELEASES = (FIRST, PREVIOUS)
+FIRST, SECOND, PREVIOUS = "3d910dd", "90d14b7c", "316e125c"
+RELEASES = (FIRST, SECOND, PREVIOUS)
+ENCRYPTED = f"{PREVIOUS}-encrypted"
+STORED = (*RELEASES, ENCRYPTED)  # the fixtures of stored data
+KEY_VARIABLE, KEY = "GRAFT_ENCRYPTION__KEY", "the-master-key-of-the-encrypted-fixture"
 FIXTURES = Path(__file__).parent / "fixtures"
 
 

@@ -16,14 +16,14 @@ nodes.make = { python = "long_text:make", with.size = "${ params.size }" }
 """
 
 
-def test_released_client_gets_the_value_or_an_error(previous, tmp_path):
+def test_released_client_gets_the_value_or_an_error(second, tmp_path):
     (base := tmp_path / "flow").mkdir()
     (base / "flow.toml").write_text(FLOW)
     (base / "long_text.py").write_text("def make(size): return 'x' * size")
     with background_server(tmp_path / "server") as address:
 
         def released(*arguments):
-            command = [*previous, *arguments, "--server", address]
+            command = [*second, *arguments, "--server", address]
             return subprocess.run(command, cwd=base, capture_output=True, text=True, check=False)
 
         done = released("run", "flow.toml", "--size", "2000000", "--id", "a")

@@ -11,9 +11,9 @@ FEATURES = {"anomaly": '[on.anomaly]\nrun = "true"', "affinity": 'affinity.sprea
 
 
 @pytest.mark.slow
-async def test_the_previous_release_rejects_new_features(previous, tmp_path):
+async def test_the_second_release_rejects_new_features(second, tmp_path):
     async with open_mixed_fleet(tmp_path, "a") as fleet:
-        fleet.start("a", previous)
+        fleet.start("a", second)
         await fleet.all_live()
         async with fleet.client() as client:
             for name, text in FEATURES.items():

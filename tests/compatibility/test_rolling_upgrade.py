@@ -1,4 +1,4 @@
-"""A cluster of the real previous release is upgraded one member at a time while runs keep arriving."""
+"""A cluster of a real earlier release is upgraded one member at a time while runs keep arriving."""
 
 import json
 from collections import Counter
@@ -83,7 +83,9 @@ async def restart(fleet, client, member, program=None):
 
 
 @pytest.mark.slow
-async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(previous, tmp_path):
+@pytest.mark.parametrize("release", ["previous", pytest.param("second", marks=pytest.mark.release)])
+async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(release, request, tmp_path):
+    previous = request.getfixturevalue(release)
     settings = {"engine.lease": "60s"}  # a stalled machine must not turn a `once` step uncertain
     async with open_mixed_fleet(tmp_path, settings=settings) as fleet, fleet.client(patience_seconds=60) as client:
         for member in "abc":

@@ -6,10 +6,8 @@ import pytest
 
 from graft.engine.commands import CLUSTER_VERSION
 from tests.compatibility.make_fixture import OUTPUTS, RUNS
-from tests.compatibility.releases import FIRST, RELEASES, open_mixed_fleet, unpack_fixture
+from tests.compatibility.releases import FIRST, open_mixed_fleet, unpack_fixture
 from tests.support.terminals import graft_process
-
-pytestmark = pytest.mark.parametrize("release", RELEASES)
 
 
 def graft(directory, line, data="standalone"):
@@ -35,10 +33,10 @@ def restricted(actual, expected):
     return actual
 
 
-def test_read_only_commands_print_what_the_release_printed(release, tmp_path):
-    for line, output in unpack_fixture(release, tmp_path).items():
+def test_read_only_commands_print_what_the_release_printed(stored, tmp_path):
+    for line, output in unpack_fixture(stored, tmp_path).items():
         actual, expected = records(graft(tmp_path, f"{line} --json")), records(output)
-        if release == FIRST:
+        if stored == FIRST:
             for record in expected:  # two changes of presentation that release 90d14b7c made
                 record.pop("seq", None)
                 if record.get("paused") == "interrupted":
@@ -50,8 +48,8 @@ def test_read_only_commands_print_what_the_release_printed(release, tmp_path):
 
 
 @pytest.mark.parametrize("data", ["standalone", "restored"])
-def test_unfinished_runs_continue_without_repeating_steps(release, data, tmp_path):
-    unpack_fixture(release, tmp_path)
+def test_unfinished_runs_continue_without_repeating_steps(stored, data, tmp_path):
+    unpack_fixture(stored, tmp_path)
     if data == "restored":
         graft(tmp_path, "restore backup restored")
     assert json.loads(graft(tmp_path, "resume crashed", data)) == OUTPUTS
@@ -65,8 +63,8 @@ def test_unfinished_runs_continue_without_repeating_steps(release, data, tmp_pat
 
 
 @pytest.mark.slow
-async def test_a_stopped_cluster_restarts_and_a_lagging_member_reaches_the_same_state(release, tmp_path):
-    unpack_fixture(release, tmp_path)
+async def test_a_stopped_cluster_restarts_and_a_lagging_member_reaches_the_same_state(stored, tmp_path):
+    unpack_fixture(stored, tmp_path)
     cluster = json.loads((tmp_path / "data/a/member.json").read_text())["cluster"]
     async with open_mixed_fleet(tmp_path) as fleet:
         for member in "abc":
