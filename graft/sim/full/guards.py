@@ -43,8 +43,10 @@ FORBIDDEN: Final[Mapping[str, tuple[tuple[Any, tuple[str, ...]], ...]]] = {
     "opens a socket": ((socket.socket, ("__init__",)),),
 }
 
-HARMLESS: Final = frozenset({"graft.platform.processes", "graft.worker.processes.process_table"})
-"""Exempt modules. These only identify processes, and the simulator starts none."""
+HARMLESS: Final = frozenset(
+    {"graft.platform.processes", "graft.worker.processes.process_table", "graft.cli.render.terminal"}
+)
+"""Exempt modules. Two only identify processes, of which the simulator starts none. One discards unread output."""
 
 ALTERNATIVES: Final = (
     "the clock, `sleep` and `to_thread` of Trio and asyncio are simulated; pass other values as arguments"

@@ -78,14 +78,16 @@ def _list(directories: Iterable[str], ignore: Sequence[str]) -> Iterator[tuple[s
             outputs.add(os.fstat(descriptor).st_ino)
     prefix = os.path.join(os.getcwd(), "")
     for directory in directories:
-        with suppress(OSError):
-            for path in (os.path.join(directory, name) for name in os.listdir(directory)):
-                with suppress(OSError):
-                    status = os.stat(path)
-                    is_file = stat.S_ISREG(status.st_mode) and status.st_ino not in outputs
-                    is_watched = is_file or (stat.S_ISDIR(status.st_mode) and not is_tool_directory(path))
-                    if is_watched and not is_ignored(path.removeprefix(prefix), [*ignore, "*-shm"]):
-                        yield path, stamp_of(status)
+        with suppress(OSError), os.scandir(directory) as entries:
+            for entry in entries:
+                if entry.name.endswith("-shm") or (ignore and is_ignored(entry.path.removeprefix(prefix), ignore)):
+                    continue  # even a reader of a SQLite database writes to its shared memory file
+                try:
+                    is_file = entry.is_file() and entry.stat().st_ino not in outputs
+                    if is_file or (entry.is_dir() and not is_tool_directory(entry.path)):
+                        yield entry.path, stamp_of(entry.stat())
+                except OSError:
+                    continue
 
 
 def is_ignored(name: str, patterns: Sequence[str]) -> bool:

@@ -114,10 +114,11 @@ class ScratchView:
         self._run += 1
         self.temporary.mkdir()
         stamps = self._scan("/")
-        for name in (changed := self._changed(stamps)):
+        changed = set(self._changed(stamps))
+        for name in changed:
             _remove(self._location(name))
-        intact = self._scan("/") if changed else stamps
-        for name in [name for name in self._sources if name not in intact]:
+        trees = tuple(f"{name}/" for name in changed if stat.S_ISDIR(stamps[name].mode))
+        for name in [name for name in self._sources if name not in stamps or name in changed or name.startswith(trees)]:
             self._create(name)
         self._opened.clear()
         self._inherited.clear()
@@ -181,14 +182,15 @@ class ScratchView:
         return sorted(name.removeprefix(prefix) for name in names if name.startswith(prefix))
 
     def _scan(self, top: str) -> dict[str, Stamp]:
+        """Return the stamps of the entries below a directory, by name."""
         stamps: dict[str, Stamp] = {}
-        pending = [top]
+        pending, start = [self._location(top)], len(self._location(""))
         while pending:
-            name = pending.pop()
-            with suppress(OSError):
-                stamps[name] = stamp_of(os.lstat(self._location(name)))
-                if stat.S_ISDIR(stamps[name].mode):
-                    pending += (os.path.join(name, child) for child in os.listdir(self._location(name)))
+            with suppress(OSError), os.scandir(pending.pop()) as entries:
+                for entry in entries:
+                    stamps[entry.path[start:]] = stamp_of(entry.stat(follow_symlinks=False))
+                    if entry.is_dir(follow_symlinks=False):
+                        pending.append(entry.path)
         return stamps
 
     def _changed(self, stamps: dict[str, Stamp]) -> list[str]:

@@ -57,6 +57,13 @@ def test_reports_are_still_written():
     assert Path("sim.xml").exists()
 
 
+def test_a_simulated_task_may_print():
+    Path("noisy.py").write_text("def talk() -> None: print('hello')")
+    Path("flow.toml").write_text("[nodes.a]\npython = 'noisy:talk'\n[sim.mock.a]\nreal = true")
+    with closed("stdout"):
+        assert main(["sim", "flow.toml", "--seed", "0", "--only", "none"]) == 0
+
+
 def test_a_listing_stops_successfully():
     with closed("stdout"), pytest.raises(BrokenPipeError) as raised, tolerate_closed_pipes():  # noqa: PT012
         stop_when_output_closes()
