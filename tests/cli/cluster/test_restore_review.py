@@ -1,8 +1,23 @@
 """A restored directory repeats no `once` effect, and its inbox lists what an operator has to decide."""
 
 import json
+from contextlib import closing
+from pathlib import Path
 
 import pytest
+import trio
+
+from graft.embedded.engine import open_embedded
+from graft.embedded.socket import open_socket
+from graft.engine.commands import SINCE
+from graft.engine.failover_commands import ForceFailover
+from graft.engine_driver.state.view import StateView
+from graft.maintenance.backup_encryption import is_encrypted_backup
+from graft.raft_driver.bootstrap import version_at
+from graft.server.restore import restore
+from graft.storage import open_reader
+from tests.compatibility.releases import RELEASES, unpack_fixture
+from tests.support.forking import graft_command
 
 REVIEW = """
 graft = 1
@@ -55,8 +70,12 @@ def test_checks_find_the_effects_that_happened_after_the_backup(graft, write, ba
     assert graft("doctor", "new").code == 0
 
 
-def test_a_step_without_a_check_waits_in_the_inbox(graft, back_up):
+def test_a_step_without_a_check_waits_in_the_inbox_of_an_encrypted_restore(graft, write, back_up, monkeypatch):
+    write("master.key", "ab" * 32)
+    Path("master.key").chmod(0o600)
+    monkeypatch.setenv("GRAFT_ENCRYPTION__KEY_FILE", str(Path("master.key").absolute()))
     ledger = back_up(REVIEW + CHARGE + ONCE)
+    assert is_encrypted_backup(Path("b"))
     graft("restore", "b", "new")
     assert graft("approve", "r/review", "--data", "new").code == 7
     assert "before the restore or forced failover\n  graft resolve r/charge" in graft("inbox", "--data", "new").out
@@ -83,6 +102,7 @@ def test_a_saga_waits_for_its_review(graft, back_up):
     assert "graft resume r --data new --namespace red\n  graft cancel r --data new --namespace red\n" in inbox
     (run,) = records(graft, "runs", "--waiting", *red)
     assert all(text in run["waiting"] for text in ("undone", "`graft unpause`", "`graft cancel`", "review"))
+    assert "`graft cancel RUN`" in graft("runs", "--waiting", "--data", "new", *red).err
     assert "in red: 1 paused run" in graft("failover", "--resume", "--data", "new").out
     assert "still paused" in graft("approve", "r/review", "--data", "new", *red).err
     assert graft("resume", "r", "--data", "new", *red).code == 0
@@ -100,6 +120,30 @@ def test_schedules_and_triggers_are_paused_until_they_are_resumed_without_a_serv
     assert "`graft inbox --data new`" in graft("runs", "--waiting", "--data", "new").err
     assert graft("failover", "--resume", "--data", "new").out.startswith("resumed schedules: 1, triggers: 1")
     assert records(graft, "inbox") == []
+
+
+@pytest.mark.release
+def test_the_owner_of_the_directory_resumes_schedules(graft, write):
+    async def resume_through_owner():
+        async with open_embedded(Path("new")) as engine, open_socket(engine, Path("new")):
+            result = await trio.run_process(
+                [*graft_command(), "failover", "--resume", "--data", "new"], capture_stdout=True
+            )
+            assert result.stdout.startswith(b"resumed schedules: 1, triggers: 1")
+
+    write("nightly.toml", SCHEDULED)
+    assert graft("deploy", "nightly.toml").code == graft("backup", "b").code == 0
+    restore(Path("b"), Path("new"))
+    trio.run(resume_through_owner)
+    assert records(graft, "inbox") == []
+
+
+@pytest.mark.parametrize("release", RELEASES[:2])
+def test_a_backup_of_an_earlier_release_is_protected_at_a_version_that_supports_it(release, tmp_path):
+    unpack_fixture(release, tmp_path)
+    assert restore(tmp_path / "backup", tmp_path / "new").protection.live_runs == 2
+    with closing(open_reader(tmp_path / "new")) as store:
+        assert (StateView(store).meta().failovers, version_at(store, store.applied())) == (1, SINCE[ForceFailover])
 
 
 def test_a_restore_that_stops_before_the_protection_leaves_no_directory(graft, back_up, monkeypatch, tmp_path):

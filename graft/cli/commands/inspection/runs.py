@@ -108,6 +108,8 @@ def command(
         return
     for line in lines(runs, reasons, waiting=waiting):
         out(line)
+    if waiting and any(run.paused == PERSON for run in runs):  # the table may have cut off their commands
+        note(f"paused runs need `graft unpause RUN` or `graft cancel RUN`: see `graft inbox{location.flags}`")
     if most is not None and len(runs) == most:
         note(Paint.of(sys.stdout)(f"showing the newest {most}; use --all for more", "dim"))
 
