@@ -43,11 +43,13 @@ from graft.queries.history import FILES
 from graft.raft_driver.bootstrap import Founding, initialize_store
 from graft.raft_driver.overlay import Overlay
 from graft.storage import open_store
+from graft.storage.directory import VOLUME_ENTRIES, Layout
 from graft.storage.failures import translate
 from graft.storage.snapshot_format import decode
 from graft.system import SystemClock, SystemEntropy
 
 MAX_HEADER_SIZE: Final = 4096  # bytes
+STAGING: Final = ".restoring"
 
 
 @frozen
@@ -93,11 +95,8 @@ def restore(file: Path, directory: Path, keys: Path | None = None, *, is_current
         StoreCorrupt: If the backup is corrupt. Nothing is left behind.
         StorageError: If the directory cannot be written.
     """
-    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
-        raise UsageError(f"{directory} already exists", hint="specify a new or empty directory")
+    staging = _choose_staging(directory)
     directory = directory.absolute()
-    _check_replaceable(directory)
-    staging = directory.with_name(directory.name + ".restoring")
     try:
         check_regular(file)
         with open_backup(file) as backup:
@@ -108,8 +107,7 @@ def restore(file: Path, directory: Path, keys: Path | None = None, *, is_current
                 import_keyring(keys, staging)
             restored = _restore_state(staging, header, decode(backup.read), is_current)
             restored = _restore_artifacts(staging, restored, backup)
-        os.rename(staging, directory)  # also replaces an empty directory
-        sync_directory(directory.parent)
+        _install(staging, directory)
     except StoreCorrupt as error:
         raise StoreCorrupt(f"{file}: {error.message}", hint="the file is damaged: use another backup") from error
     except OSError as error:
@@ -121,18 +119,30 @@ def restore(file: Path, directory: Path, keys: Path | None = None, *, is_current
     return restored
 
 
-def _check_replaceable(directory: Path) -> None:
-    """Raise UsageError if the staging directory could not be renamed over `directory`."""
-    if not directory.exists():
-        return
-    for description, applies in (
-        ("the current directory", directory.samefile(Path.cwd())),
-        ("a mount point", directory.is_mount()),
-    ):
-        if applies:
-            raise UsageError(
-                f"{directory} is {description}, which cannot be replaced", hint="specify a new subdirectory"
-            )
+def _choose_staging(directory: Path) -> Path:
+    """Return where to assemble the data: next to `directory`, or inside it if it is a volume. Raises UsageError."""
+    if directory.exists():
+        if not directory.is_dir() or (names := set(os.listdir(directory))) - VOLUME_ENTRIES - {STAGING}:
+            raise UsageError(f"{directory} already exists", hint="specify a new or empty directory")
+        if names or directory.absolute().is_mount():
+            return directory.absolute() / STAGING
+        if directory.samefile(Path.cwd()):
+            message = f"{directory.absolute()} is the current directory, which cannot be replaced"
+            raise UsageError(message, hint="specify a new subdirectory")
+    return directory.absolute().with_name(directory.absolute().name + STAGING)
+
+
+def _install(staging: Path, directory: Path) -> None:
+    """Move the staged data into place. A volume gets its format file last, and cannot be opened until then."""
+    if staging.parent != directory:
+        os.rename(staging, directory)  # also replaces an empty directory
+    else:
+        format_file = Layout(staging).format
+        for entry in set(staging.iterdir()) - {format_file}:
+            entry.rename(directory / entry.name)
+        sync_directory(directory)
+        format_file.rename(Layout(directory).format)
+    sync_directory(staging.parent)
 
 
 def _read_header(file: Path, backup: BinaryIO) -> dict[str, Any]:
