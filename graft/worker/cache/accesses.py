@@ -21,9 +21,10 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Final, Literal
 
+from attrs import define
+
 from graft.targets.source_tracking import is_project_code
 from graft.worker.cache.file_references import SYSTEM_DIRECTORIES, TOOL_DIRECTORIES, TOOL_MARKERS
-from graft.worker.cache.object_state import Holder
 from graft.worker.python.current_step import calling_step
 
 Kind = Literal["read", "list", "probe", "use", "write", "append", "mkdir"]
@@ -44,6 +45,19 @@ _WRAPPERS: Final = frozenset(
 _IGNORED: Final = ("graft.", "graft_dsl.", "importlib.metadata", "importlib_metadata", "linecache")
 _IMPORT_FUNCTIONS: Final = frozenset({"_find_spec", "get_code"})
 
+
+@define(eq=False)
+class Holder:
+    """A project module, or a task that was sent by value, with the file accesses that its variables may reflect."""
+
+    base: str  # the directory of the flow that loaded it, ending in "/"
+    importer: str | None  # the file whose code imported it; None if Graft did
+    accesses: Accesses
+    variables: dict[str, Any] | None = None  # of a module, once it has been looked up
+    fingerprint: object = None  # of its state when it was last examined
+    is_hidden: bool | None = None  # reading the source does not reveal that it is imported
+
+
 modules: Final[dict[str, Holder]] = {}
 """The project modules that steps have imported, by file."""
 
@@ -58,7 +72,7 @@ _stat: Final = os.stat
 class Observer:
     """The accesses of one attempt. `roots` are its project directories, starting with the flow's; each ends in "/".
 
-    Only cached steps have a `journal`. `before_access` is called while the step cannot have seen any content yet.
+    Only cached steps have a `journal`. `before_access` is called before the step can have seen a file's content.
     """
 
     def __init__(self, roots: tuple[str, ...], journal: str, pid: int) -> None:

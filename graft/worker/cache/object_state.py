@@ -8,30 +8,13 @@ import sys
 from collections.abc import Iterable
 from pathlib import PurePath
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
-from typing import TYPE_CHECKING, Any, Final
-
-from attrs import define
+from typing import Any, Final
 
 from graft.targets.source_tracking import is_project_code
-
-if TYPE_CHECKING:
-    from graft.worker.cache.accesses import Accesses
 
 MAX_OBJECTS: Final = 20_000
 MAX_ITEMS: Final = 1000  # a larger container counts only by its length
 _OPAQUE: Final = (str, bytes, int, float, type(None), PurePath, logging.Logger, BuiltinFunctionType, CodeType)
-
-
-@define(eq=False)
-class Holder:
-    """A project module, or a task that was sent by value, with the file accesses that its variables may reflect."""
-
-    base: str  # the directory of the flow that loaded it, ending in "/"
-    importer: str | None  # the file whose code imported it; None if Graft did
-    accesses: Accesses
-    variables: dict[str, Any] | None = None  # of a module, once it has been looked up
-    fingerprint: object = None  # of its state when it was last examined
-    is_hidden: bool | None = None  # reading the source does not reveal that it is imported
 
 
 def fingerprint(variables: dict[str, Any]) -> object:

@@ -22,8 +22,8 @@ from weakref import WeakKeyDictionary
 from graft.targets.by_value.files import is_by_value
 from graft.targets.loaded_modules import unload_modules
 from graft.targets.source_tracking import loaded_sources
-from graft.worker.cache.accesses import Accesses, Observer, install_hooks, modules, running, state_of
-from graft.worker.cache.object_state import Holder, fingerprint
+from graft.worker.cache.accesses import Accesses, Holder, Observer, install_hooks, modules, running, state_of
+from graft.worker.cache.object_state import fingerprint
 
 if TYPE_CHECKING:
     from graft.targets import PythonFunction
