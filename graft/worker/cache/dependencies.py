@@ -21,6 +21,7 @@ import os
 import time
 from collections.abc import Iterator, Set
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote_to_bytes
 
@@ -30,6 +31,7 @@ from graft.ids import KeyParts
 from graft.worker.assignment import MAX_DEPENDENCY_BYTES, CacheHit
 from graft.worker.cache.accesses import Accesses, State, running, state_of
 from graft.worker.cache.digests import DIGESTS
+from graft.worker.cache.file_references import FileReference
 from graft.worker.cache.keys import CacheKey, Uncacheable
 from graft.worker.cache.retained_reads import inherited_accesses
 from graft.worker.cache.values import digest_of
@@ -58,9 +60,9 @@ class Dependencies:
         except (OSError, ValueError):
             return False
 
-    async def record(self, function: PythonFunction, key: CacheKey) -> KeyParts:
+    async def record(self, function: PythonFunction, key: CacheKey, staged: list[Path]) -> KeyParts:
         """Return those of the step that has just run, except the files in its key. Raises Uncacheable or OSError."""
-        return await in_thread(partial(self._record, function, key), self._abandoned)
+        return await in_thread(partial(self._record, function, key, staged), self._abandoned)
 
     # These methods run in a thread
 
@@ -73,14 +75,15 @@ class Dependencies:
             if kind != "output" or cached.has_dependents
         )
 
-    def _record(self, function: PythonFunction, key: CacheKey) -> KeyParts:
+    def _record(self, function: PythonFunction, key: CacheKey, staged: list[Path]) -> KeyParts:
         self._observer.read_journal()
         inherited, in_key = inherited_accesses(self._step, function, key.modules), key.files
+        in_key.update(map(os.path.realpath, staged))  # by their hashes
         if self._observer.is_outdated:
             raise Uncacheable("its modules were reloaded while the step ran")
         entries = {
             (kind, path): state
-            for kind, path, state in (*self._inherited(inherited), *self._observed())
+            for kind, path, state in (*self._inherited(inherited), *self._passed(key), *self._observed())
             if not self._workspace.in_scratch(f"{path}/")
         }
         own = {path for kind, path in entries if kind in ("output", "own")}
@@ -107,6 +110,17 @@ class Dependencies:
                 current = state_of(kind, path) if kind == "use" else state  # an open database is read on demand
                 yield {"list": "list", "probe": "exists"}.get(kind, "file"), path, current
 
+    def _passed(self, key: CacheKey) -> Iterator[tuple[str, str, State]]:
+        """Yield the files in the arguments, which native code may have read or written."""
+        for path in key.uncovered_paths(self._step.arguments):
+            for file in map(os.path.abspath, [*FileReference(path, "unknown").files()] or [str(path)]):
+                state = state_of("read", file)
+                yield "output" if self._is_new(state) else "file", file, state
+
+    def _is_new(self, state: State) -> bool:
+        """Return whether a file was last changed while the step ran."""
+        return isinstance(state, tuple) and bool(state) and state[-1] >= self._started_ns
+
     def _observed(self) -> Iterator[tuple[str, str, State]]:
         """Yield the step's own dependencies. Its reads come last, to override other entries for the same files."""
         accesses = self._observer.accesses.copy()
@@ -116,8 +130,7 @@ class Dependencies:
                 if now is not None or accesses.get(("mkdir", path), ()) is not None:  # not a temporary directory
                     yield "list", path, state
             elif kind == "read":
-                is_temporary = now is None and isinstance(state, tuple) and state and state[-1] >= self._started_ns
-                is_own = is_temporary or (state is None and ("write", path) in accesses)
+                is_own = (now is None and self._is_new(state)) or (state is None and ("write", path) in accesses)
                 yield ("output", path, now) if is_own else ("file", path, state)
             elif kind in ("append", "mkdir"):
                 yield "own", path, now

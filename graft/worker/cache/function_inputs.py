@@ -7,6 +7,7 @@ import dataclasses
 import inspect
 import os
 import re
+import sys
 import textwrap
 from collections.abc import Container, Iterator, Mapping
 from functools import lru_cache
@@ -102,7 +103,12 @@ def returned_paths(function: PythonFunction, result: Any) -> list[Path]:
         )
     except (msgspec.ValidationError, TypeError, ValueError):
         return []
-    return [value for _, value in _leaves({"": typed}) if isinstance(value, Path)]
+    return paths_in(typed)
+
+
+def paths_in(value: Any) -> list[Path]:
+    """Return every `Path` in a value, at any depth."""
+    return [leaf for _, leaf in _leaves({"": value}) if isinstance(leaf, Path)]
 
 
 def _leaves(values: Mapping[str, Any]) -> Iterator[tuple[str, str | PurePath]]:
@@ -129,6 +135,9 @@ def _members(name: str, value: Any) -> list[tuple[str, Any]]:
         return [(field.name, getattr(value, field.name, None)) for field in dataclasses.fields(value)]
     if attrs.has(type(value)):
         return [(field.name, getattr(value, field.name, None)) for field in attrs.fields(type(value))]
+    if (pandas := sys.modules.get("pandas")) and isinstance(value, (pandas.DataFrame, pandas.Series)):
+        columns = (column for _, column in pandas.DataFrame(value).items() if column.dtype.name == "object")
+        return [(name, cell) for column in columns for cell in column if isinstance(cell, PurePath)]
     if hasattr(type(value), "__pydantic_validator__"):
         return [*vars(value).items(), *(getattr(value, "model_extra", None) or {}).items()]
     return []

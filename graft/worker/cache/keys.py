@@ -29,6 +29,7 @@ from graft.worker.cache.function_inputs import (
     annotated_parameters,
     argument_references,
     may_read_context,
+    paths_in,
     typed_arguments,
 )
 from graft.worker.cache.values import digest_of, expression_part, input_values
@@ -132,6 +133,12 @@ class CacheKey:
     def files(self) -> set[str]:
         """The files that it covers, by their real paths. This blocks."""
         return set(map(os.path.realpath, self._files(self._references)))
+
+    def uncovered_paths(self, arguments: dict[str, Any]) -> list[Path]:
+        """Return the paths in a function's decoded arguments that `inputs` missed, such as those in a data frame."""
+        known = {reference.path for reference in self._references[INPUTS]}
+        paths = map(Path.absolute, paths_in(arguments) if INPUTS in self._key else ())
+        return [path for path in paths if path not in known]
 
     @property
     def modules(self) -> list[Path]:

@@ -68,7 +68,7 @@ async def run_cached(attempt: RunningAttempt, run: Callable[[RunningAttempt], Aw
         if (changed := await key.refresh()) is not None:
             raise Uncacheable(f"{changed} changed while the step ran")
         if dependencies is not None and function is not None:
-            outcome = replace(outcome, dependencies=await dependencies.record(function, key))
+            outcome = replace(outcome, dependencies=await dependencies.record(function, key, attempt.files.staged))
     except (OSError, Uncacheable) as error:
         return _not_cached(attempt, outcome, _describe(error) if isinstance(error, OSError) else str(error))
     return replace(outcome, cache_key=(*key.parts, *checks) if needs_checks(outcome.value or b"null") else key.parts)

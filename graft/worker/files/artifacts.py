@@ -301,6 +301,11 @@ class StepFiles:
             await in_thread(partial(self._stage, references, abandoned := AbandonFlag()), abandoned)
         return replace_stored(value, lambda file: str(self._staged[file["path"], file["sha256"], mode_of(file)]))
 
+    @property
+    def staged(self) -> list[Path]:
+        """The local copies of its stored inputs."""
+        return self._copies
+
     async def has_all(self, files: Sequence[dict[str, Any]]) -> bool:
         """Return whether this member has all of these stored files, and if so defer their removal."""
         if (blobs := self._blobs) is None:

@@ -193,6 +193,8 @@ async def bind_arguments(
 
 async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:
     bound, context = await bind_arguments(attempt, action, function)
+    if attempt.assignment.node.cache is not None and attempt.python_step is not None:
+        attempt.python_step.arguments = bound
     await _claim_outputs(attempt, function, bound, context)
     if attempt.assignment.traceparent and attempt.python_step is not None:
         from graft.worker.python.trace_context import enter_trace

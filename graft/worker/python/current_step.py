@@ -41,6 +41,7 @@ class PythonStep:
         self.is_in_thread = False  # the function is currently running in a thread
         self.slot: ThreadSlot | None = None
         self.variables: list[bytes] = []  # `NAME=value`, added to the environment of its subprocesses
+        self.arguments: dict[str, Any] = {}  # as the function received them; only if the step is cached
         self.stop_observing: Callable[[], None] = lambda: None  # see `graft.worker.cache.retained_reads`
 
     @property

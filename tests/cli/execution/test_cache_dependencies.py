@@ -204,8 +204,11 @@ def test_modules_from_import_hooks_and_computed_names_count(graft, write, monkey
 
 NESTED_PATHS = """
     from pathlib import Path
-    import pandas, pydantic
+    import pandas, pyarrow, pydantic
     from graft import flow, task
+
+    def read_natively(path):
+        return pyarrow.OSFile(str(path)).read().decode()
 
     class Job(pydantic.BaseModel):
         source: Path
@@ -216,11 +219,11 @@ NESTED_PATHS = """
 
     @task(cache="1h")
     def from_model(job: Job) -> str:
-        return job.source.read_text()
+        return read_natively(job.source)
 
     @task(cache="1h")
     def from_frame(files: pandas.DataFrame) -> str:
-        return files["file"][0].read_text()
+        return read_natively(files["file"][0])
 
     @flow
     def read(job: Job):
