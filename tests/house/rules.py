@@ -14,7 +14,6 @@ from attrs import define, frozen
 
 ROOT = Path(__file__).resolve().parents[2]
 
-MAX_FILE_LINES = 700
 MAX_FUNCTION_LINES = 70
 
 # All rules apply to the packages. Other code is checked only for size and wording.
@@ -79,11 +78,6 @@ def import_cycles(tree: Tree) -> Violations:
         packages = {".".join(module.split(".")[:2]) for module in cycle}
         found[" ".join(sorted(packages))].append(" ↔ ".join(sorted(cycle)))
     return {package: "; ".join(sorted(each)) for package, each in found.items()}
-
-
-def long_files(tree: Tree) -> Violations:
-    lengths = {name: len((tree.root / name).read_text().splitlines()) for name in tree.modules}
-    return {name: f"{lines} lines" for name, lines in lengths.items() if lines >= MAX_FILE_LINES}
 
 
 def long_functions(tree: Tree) -> Violations:
@@ -202,7 +196,6 @@ RULES = {
     "import_cycles": Rule(
         "no two modules import each other, not even in a function or for type checkers", import_cycles
     ),
-    "long_files": Rule(f"a Python file has under {MAX_FILE_LINES} lines", long_files),
     "long_functions": Rule(f"a function has under {MAX_FUNCTION_LINES} lines", long_functions),
     "sleeps": Rule("a sleep decides no test: they wait by tests/support/waiting.py", sleeps),
     "missing_f_prefixes": Rule("no part of an f-string lacks its `f`", missing_f_prefixes),

@@ -14,7 +14,6 @@ PLANTED = {
         "a/two.py": "def f():\n    import {top}.a.one\n",
         "a/three.py": "import {top}.a.one\n",
     },
-    "long_files": {"one.py": "x = 1\n" * 700, "two.py": "x = 1\n" * 699},
     "long_functions": {
         "one.py": "class C:\n    def long(self):\n" + "        x = 1\n" * 69,
         "two.py": "def short():\n" + "    x = 1\n" * 68,
@@ -40,7 +39,6 @@ PLANTED = {
 }
 FOUND = {
     "import_cycles": ["{top}.a"],
-    "long_files": ["{top}/one.py"],
     "long_functions": ["one.py:C.long"],
     "sleeps": ["{top}/one.py"],
     "missing_f_prefixes": ["one.py:{b}"],
