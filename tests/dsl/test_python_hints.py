@@ -32,8 +32,8 @@ def injected(database) -> None: ...
 class Steps:
     def pairs(self, read):
         with scope("rows", for_each=[1]) as rows:
-            row = read() if read else item
-            value("pairs", [row, item], for_each=[3])
+            self.row = read() if read else item
+            value("pairs", [self.row, expression("item")], for_each=[3])
         return rows.column("pairs")
 
 def ran(step): return status_of(step) == "succeeded"

@@ -228,11 +228,11 @@ CODES: tuple[Code, ...] = (
     ),
     code(
         "GR609",
-        "variable holds the `item` or `index` of no particular scope",
+        "`item` or `index` is ambiguous",
         """
         `item` and `index` belong to the scope where they are read. Graft cannot observe that read in a method, in a
-        function called through its module, or in one that assigns a global. There, a variable that holds one of them
-        means the innermost map or loop wherever it is used. `expression("item")` works everywhere.
+        function called through its module, or in one that assigns a global. There, they mean the innermost map or
+        loop where they are used, even after an assignment in an outer one. `expression("item")` works everywhere.
         """,
         """
         from graft import expression, flow, item, scope, value
@@ -241,8 +241,8 @@ CODES: tuple[Code, ...] = (
         class Steps:
             def pairs(self):
                 with scope("rows", for_each=[1, 2]):
-                    row = item
-                    value([row, item], for_each=[3, 4])
+                    self.row = item
+                    value(self.row, for_each=[3, 4])
 
 
         @flow

@@ -11,6 +11,7 @@ import os
 import re
 import types
 import typing
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import date, datetime, time, timedelta
@@ -69,7 +70,7 @@ from graft_dsl.python.recording import (
     visible_blocks,
 )
 from graft_dsl.python.references import Misuse, Reference, fields_of, needs_cast, simplified, tree_of, with_string_keys
-from graft_dsl.python.scope_variables import find_hidden_variables, resolve_variable
+from graft_dsl.python.scope_variables import resolve_variable
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task, is_table, result_shape
 from graft_dsl.python.unpacking import step_of
 from graft_dsl.python.verbs import ParamKeys
@@ -147,6 +148,7 @@ class _Writer:
     declared: dict[str, PythonType] = field(factory=dict, init=False)  # the types of `params` and `state`
     current: RecordedNode | None = field(default=None, init=False)  # the step being written
     option: str = field(default="", init=False)  # the option of `current` being written
+    ambiguous: dict[int, list[Misuse]] = field(factory=lambda: defaultdict(list), init=False)  # by `id` of the node
     signatures: dict[str, Signature] = field(factory=dict, init=False)
     keeps_types: bool = field(default=False, init=False)  # whether other expressions read the value being written
     _positions: Positions = field(factory=Positions, init=False)
@@ -307,10 +309,8 @@ class _Writer:
         for key, option in node.overrides.items():
             self.modifier(table, key, option, at)
         table |= {"as": node.item_alias} if node.item_alias else {}
-        for warning in (
-            *find_hidden_variables(node),
-            *find_missed_subclasses(node, self.flow.flow.function.__globals__),
-        ):
+        missed = find_missed_subclasses(node, self.flow.flow.function.__globals__)
+        for warning in (*{str(warning): warning for warning in self.ambiguous.pop(id(node), ())}.values(), *missed):
             self.report(warning, at, "warning")
         if node.must_repeat and "repeat" not in table:
             hint = "call `.repeat(until=…, max=…)` on it after the `with` block"
@@ -568,7 +568,9 @@ class _Writer:
         if tree[:1] == ("var",) and tree[1] in self.declared:
             return cast_tree(tree, self.declared[tree[1]])
         if tree[:1] == ("var",):
-            tree = resolve_variable(self.flow, tree[1], self.current, self.option)
+            tree = resolve_variable(
+                self.flow, tree[1], self.current, self.option, self.ambiguous[id(self.current)].append
+            )
             return self.resolve(tree) if isinstance(tree[1], NodeField) else tree
         return narrow_cast(tuple(self.resolve(item) for item in tree))
 

@@ -94,7 +94,6 @@ class RecordedNode:
     must_repeat: bool = field(default=False, init=False)  # a scope with `carry`
     carried: tuple[str, Any] | None = field(default=None, init=False)  # see `ScopeWatch.carried`
     item_alias: str | None = field(default=None, init=False)  # replaces `as` if an inner map hides the item
-    untagged: dict[str, str] = field(factory=dict, init=False)  # Python variable -> the `ScopeVariable` that it holds
 
     def options(self) -> dict[str, Any]:
         """Return the step's options, without the keyword arguments that its function receives."""
@@ -176,9 +175,6 @@ class Recording:
         self._names.setdefault(name, 1)
         node = RecordedNode(name, kind, payload, call_site(), self.block, **more)
         (self.block.finals if self.is_final else self.block.nodes).append(node)
-        for frame in _user_frames() if self.block.owner is not None else ():
-            held = {key: value._name for key, value in frame.f_locals.items() if type(value) is ScopeVariable}
-            node.untagged |= {key: variable for key, variable in held.items() if key != variable}
         return node
 
     def reserve_name(self, name: str) -> str:
@@ -212,21 +208,29 @@ def field_of(node: RecordedNode, name: str) -> Reference:
 class ScopedName(str):
     """The name of a variable such as `item`, with the block and the call stack in which the flow function read it."""
 
-    __slots__ = ("block", "stack")
+    __slots__ = ("block", "is_observed", "stack")
     block: RecordedBlock
     stack: list[CallSite]
+    is_observed: bool  # otherwise, these describe a use of the variable, which may have been read earlier
 
     def is_argument_of(self, block: RecordedBlock, site: CallSite) -> bool:
         """Return whether it was read for the call at `site` in `block`."""
         return self.block is block and any(map(site.contains, self.stack))
 
 
-def scoped_name(name: str) -> str:
+class UnobservedName(str):
+    """The name of a variable such as `item`, of which nothing is known about where it was read."""
+
+    __slots__ = ()
+
+
+def scoped_name(name: str, *, is_observed: bool = True) -> str:
     """Tag a read of the variable `name`, if it may belong to an enclosing scope. `repeat` is declared afterwards."""
     flow = recording.get()
     if flow is None or not any(name == "index" or scope.binds(name) for scope in enclosing_scopes(flow.block)):
-        return name
+        return name if is_observed else UnobservedName(name)
     scoped = ScopedName(name)
+    scoped.is_observed = is_observed
     scoped.block, scoped.stack = flow.block, [CallSite(frame.f_code, frame.f_lasti) for frame in _user_frames()]
     return scoped
 
@@ -240,7 +244,7 @@ class ScopeVariable(Reference):
         self._name = name
 
     def __getattr__(self, name: str) -> Any:
-        return ("var", scoped_name(self._name)) if name == "_tree" else super().__getattr__(name)
+        return ("var", scoped_name(self._name, is_observed=False)) if name == "_tree" else super().__getattr__(name)
 
 
 def enclosing_scopes(block: RecordedBlock) -> list[RecordedNode]:

@@ -6,13 +6,13 @@ globals that return a new reference for each read, tagged with the scope and the
 arguments of a call belongs to the map or loop that the call declares, as in `resize.map(images, item.path)`.
 
 Where an inner map or loop hides the variable, the outer item is renamed with `as`, and the outer index is copied to a
-`value` step. Other plans are not affected. Methods keep their real globals, so a variable there gets a warning.
+`value` step. Other plans are not affected. Methods keep their real globals, so an ambiguous read there gets a warning.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dis import opmap
 from functools import cache
@@ -27,6 +27,7 @@ from graft_dsl.python.recording import (
     Recording,
     ScopedName,
     ScopeVariable,
+    UnobservedName,
     enclosing_scopes,
     field_of,
     recording,
@@ -78,7 +79,7 @@ def _substitute(tree: Any, values: Mapping[str, Tree]) -> Any:
 def observe(value: Any) -> Any:
     """Return `value`, or a substitute through which each read of `item` and `index` is tagged."""
     if type(value) is ScopeVariable:
-        return Reference(value._tree)
+        return Reference(("var", scoped_name(value._name)))
     if value is sys.modules["graft"]:
         return _ObservedPackage()
     if type(value) is not FunctionType or not _reads_variables(value):
@@ -180,7 +181,9 @@ def _variables(tree: Any) -> Iterator[Any]:
             yield from _variables(part)
 
 
-def resolve_variable(flow: Recording, name: str, node: RecordedNode | None, key: str) -> Tree:
+def resolve_variable(
+    flow: Recording, name: str, node: RecordedNode | None, key: str, warn: Callable[[Misuse], None]
+) -> Tree:
     """Return the expression for a read of the variable `name` under `key` of `node`."""
     nodes = [] if node is None else [node, *enclosing_scopes(node.block)]
     binders = [other for other in nodes if other.binds(name, key if other is node else "")]
@@ -194,6 +197,9 @@ def resolve_variable(flow: Recording, name: str, node: RecordedNode | None, key:
                 raise Misuse(text, "store it in a `value` step there, and read that step", code="GR604")
     if binder is None:
         return ("var", str(name))
+    if binder is not binders[-1] and (isinstance(name, UnobservedName) or not getattr(name, "is_observed", True)):
+        text = f"this `{name}` is that of `{binder.name}`, even if it was assigned in `{binders[-1].name}`"
+        warn(Misuse(text, f'write `expression("{name}")` instead of `{name}`', code="GR609"))
     if name == "index":
         return ("var", "index") if binder is binders[0] else field_of(_index_step(flow, binder, nodes), "out")._tree
     if binder is not binders[0]:
@@ -216,14 +222,3 @@ def _index_step(flow: Recording, scope: RecordedNode, nodes: list[RecordedNode])
         step = RecordedNode(flow.reserve_name("outer_index"), "value", _OUTER_INDEX, scope.site, child.block)
         siblings.append(step)
     return step
-
-
-def find_hidden_variables(node: RecordedNode) -> Iterator[Misuse]:
-    """Yield a warning for each variable with an untagged `item` or `index` that `node` hides."""
-    for variable, name in node.untagged.items():
-        if node.binds(name) and any(scope.binds(name) for scope in enclosing_scopes(node.block)):
-            yield Misuse(
-                f"in `{node.name}`, the variable `{variable}` means its `{name}`, not that of the enclosing scope",
-                f'assign `expression("{name}")` instead of `{name}`',
-                code="GR609",
-            )
