@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from graft.plan.python_classes import class_kind, field_annotations, field_values, is_model, is_zoned, unwrap_annotation
+from graft.plan.python_classes import class_kind, field_annotations, is_model, is_zoned, unwrap_annotation
 from graft.targets.structuring import UNIONS, bound_annotations
 from graft.values.classes import qualified_name
-from graft.values.hints import SCALARS, is_lossy
+from graft.values.hints import ALWAYS_EXACT, SCALARS, is_lossy
 
 
 class Loss(NamedTuple):
@@ -87,28 +86,58 @@ def part_annotation(member: Any, key: Any) -> Any:
     return args[0] if args else Any
 
 
-def find_losses(value: Any, annotation: Any, path: str = "") -> Iterator[Loss]:
-    """Yield what a parameter would not get back. Converting a value to another type is not a loss."""
-    cls = type(value)
-    if cls in SCALARS or class_kind(cls) == "Any" or is_model(cls):
-        return
-    if is_untyped(annotation):
-        if cls not in (list, dict) or (cls is dict and not all(type(key) is str for key in value)):
-            yield Loss(path, value, True)
-            return
-        member = cls
-    elif (member := accepting_member(annotation, cls)) is None:
-        return
-    else:
+def find_losses(value: Any, annotation: Any, path: str = "") -> list[Loss]:
+    """Return what a parameter would not get back. Converting a value to another type is not a loss."""
+    return [loss._replace(path=path + loss.path) for loss in _Slot(annotation).losses(value)]
+
+
+class _Match(NamedTuple):
+    """How a slot treats the instances of a class: the alternative that accepts them, and the slots of their parts."""
+
+    member: Any
+    is_certain: bool  # the annotation restores the class
+    slots: dict[Any, _Slot]
+
+
+class _Slot:
+    """A position in an annotation. It inspects the annotation once for each class, as a list may have many items."""
+
+    def __init__(self, annotation: Any) -> None:
+        self._annotation, self._is_untyped = annotation, is_untyped(annotation)
+        self._matches: dict[type, _Match | None] = {}
+
+    def losses(self, value: Any) -> list[Loss]:
+        cls = type(value)
+        if cls not in self._matches:
+            self._matches[cls] = self._match(cls)
+        if (match := self._matches[cls]) is None:
+            return []
+        member, is_certain, slots = match
+        is_lost = not is_certain or (_loses_keys(value, member) if cls is dict else is_lossy(value))
+        losses = [Loss("", value, self._is_untyped)] if is_lost else []
+        if not (is_lost and self._is_untyped):
+            has_fields = cls is tuple or field_annotations(cls) is not None or typing.is_typeddict(member)
+            for key, part in _parts(value):
+                if type(part) not in SCALARS:
+                    name = key if has_fields else None
+                    slot = slots.get(name) or slots.setdefault(name, _Slot(part_annotation(member, name)))
+                    for loss in slot.losses(part):
+                        step = f".{key}" if isinstance(key, str) else f"[{key!r}]"
+                        losses.append(loss._replace(path=step + loss.path))
+        return losses
+
+    def _match(self, cls: type) -> _Match | None:
+        if cls in SCALARS or class_kind(cls) == "Any" or is_model(cls):
+            return None
+        if self._is_untyped:
+            return _Match(cls, cls in (list, dict), {})
+        if (member := accepting_member(self._annotation, cls)) is None:
+            return None
         is_named = class_of(member) is cls or (class_kind(cls) == "Path" and member.__name__ == "Path")
-        is_certain = cls in (list, dict) or (is_named and len(members_of(annotation)) == 1)
-        if not is_certain or is_lossy(value) or (cls is dict and _loses_keys(value, member)):
-            yield Loss(path, value, False)
-        member = narrowed(member, cls) if field_annotations(cls) is not None else member
-    for key, part in _parts(value):
-        if type(part) not in SCALARS:
-            step = f".{key}" if isinstance(key, str) else f"[{key!r}]"
-            yield from find_losses(part, part_annotation(member, key), path + step)
+        is_certain = cls in (list, dict) or (is_named and len(members_of(self._annotation)) == 1)
+        if is_certain and cls in ALWAYS_EXACT:
+            return None
+        return _Match(member if field_annotations(cls) is None else narrowed(member, cls), is_certain, {})
 
 
 def literal_loss(name: str, value: Any, annotation: Any) -> str:
@@ -126,9 +155,11 @@ def key_annotation(member: Any) -> Any:
 
 
 def _loses_keys(table: dict[Any, Any], member: Any) -> bool:
+    if all(type(key) is str for key in table):
+        return False
     annotation = key_annotation(member)
     is_vague = is_untyped(annotation) or len(members_of(annotation)) > 1
-    return any(type(key) is not str and (is_vague or any(find_losses(key, annotation))) for key in table)
+    return is_vague or any(map(_Slot(annotation).losses, table))
 
 
 def _parts(value: Any) -> Any:
@@ -136,4 +167,6 @@ def _parts(value: Any) -> Any:
         return ()
     if isinstance(value, dict):
         return value.items()
-    return enumerate(value) if isinstance(value, (list, tuple, set, frozenset)) else field_values(value).items()
+    if isinstance(value, (list, tuple, set, frozenset)):
+        return enumerate(value)
+    return [(name, getattr(value, name, None)) for name in field_annotations(type(value)) or ()]

@@ -15,10 +15,12 @@ import marshal
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Collection, Iterable
 from copy import copy
-from datetime import datetime, time, timedelta, timezone
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
 from typing import Any, Final
+from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -30,6 +32,7 @@ from graft.values.encoding import Encoder, path_as_string
 from graft.values.registry import CodecError
 
 SCALARS: Final = frozenset({str, int, float, bool, type(None)})
+ALWAYS_EXACT: Final = frozenset({date, Decimal, UUID, bytes})  # if the annotation names them
 _DICTS: Final = (dict, Counter, OrderedDict, defaultdict)
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
 
@@ -89,11 +92,12 @@ class Hinter:
 
     def __init__(self, classes: Collection[type] = ()) -> None:
         self._classes, self._encoder = classes, Encoder(None)
+        self._skipped = SCALARS | ALWAYS_EXACT.difference(classes)
         self.failures: dict[int, CodecError] = {}  # by the `id` of a part that no hint can describe
 
     def add(self, stored: Any, value: Any) -> Any:
         """Return `stored`, the JSON form of `value`, with hints. Its lists and tables are changed in place."""
-        if type(value) in SCALARS or tag_body(stored):
+        if type(value) in self._skipped or tag_body(stored):
             return stored
         if type(value) in self._classes or is_easily_lost(value):
             try:
@@ -115,7 +119,7 @@ class Hinter:
             keys = zip(getattr(value, "__struct_encode_fields__", names), names, strict=True)
             parts = ((key, getattr(value, name)) for key, name in keys if key in stored)
         for key, part in parts:
-            if type(part) not in SCALARS:
+            if type(part) not in self._skipped:
                 stored[key] = self.add(stored[key], part)
         return stored
 

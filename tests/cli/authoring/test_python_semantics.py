@@ -278,8 +278,13 @@ def test_outside_input_is_still_constructed(graft, flow_of):
     assert result_of(graft("run", target, "-q", "--x", '{"cents": 1}')) == "Price(cents=100)"
 
 
-def test_classes_that_json_cannot_tell_apart_fail_the_step(graft, flow_of):
-    ended = graft("run", flow_of("see(make().x)", head=CLASSES % ("Token(1)", "Cash | Token")))
+def test_classes_that_json_cannot_tell_apart_keep_their_type(graft, flow_of):
+    head = CLASSES % ("Token(1)", "Cash | Token")
+    assert result_of(graft("run", flow_of("return see(make().x)", head=head), "-q")) == "Token(coins=1)"
+
+
+def test_a_dict_that_fits_two_classes_fails_the_step(graft, flow_of):
+    ended = graft("run", flow_of("see(make().x)", head=CLASSES % ("{'coins': 1}", "Cash | Token")))
     assert "fits Cash and Token equally well" in " ".join(ended.err.split())
 
 
