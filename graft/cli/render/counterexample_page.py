@@ -15,13 +15,13 @@ from graft.cli.render.markup import add, add_prose, new_page, page_text
 from graft.cli.render.page_style import STYLE
 from graft.cli.render.simulation_summary import (
     Assessment,
-    counted,
     explored_faults,
     format_sizes,
     statistics_lines,
 )
 from graft.cli.render.terminal import Paint
 from graft.cli.render.trace_diagram import SCRIPT, add_diagram
+from graft.formatting import counted
 from graft.sdk.files import replace_file
 from graft.sdk.simulation import SweepSummary
 from graft.sim.flow.advice import Advice

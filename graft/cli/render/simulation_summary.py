@@ -8,7 +8,7 @@ from attrs import frozen
 
 from graft.cli.render.styles import paint_line, status_counts
 from graft.cli.render.terminal import Paint, wrap_text
-from graft.formatting import join_names
+from graft.formatting import counted, join_names
 from graft.plan.sim_settings import FAULTS
 from graft.sdk.simulation import SweepSummary
 from graft.sim.flow.advice import Advice
@@ -62,10 +62,6 @@ class Assessment:
             return "no violations: all invariants held in every run"
         strict = " (not allowed with --strict)" if self.is_strict else ""
         return f"no violations, but {' and '.join(caveats)}{strict}"
-
-
-def counted(count: int, noun: str) -> str:
-    return f"{count} {noun}{'s' * (count != 1)}"
 
 
 def summary_lines(assessment: Assessment, paint: Paint, columns: int | None = None) -> Iterator[str]:
