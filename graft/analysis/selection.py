@@ -88,11 +88,7 @@ async def select(
     else:
         chosen = {name} | downstream_nodes(block, name)
         required = {node.name for node in block.nodes} - chosen
-    validators = {validator_name(param) for param, _ in block.validated} - chosen
-    if required - validators or name != path:  # reused results and new ones must come from the same params
-        required |= validators
-    else:
-        chosen, required = chosen | validators, set()
+    chosen, required = _with_validators(block, chosen, required, reuses_items=name != path)
     rest = {node.name for node in block.nodes} - chosen - required
     if not required and name == path:
         return Selection(plan, _ordered(block, chosen), {}, _ordered(block, rest), None)
@@ -124,15 +120,18 @@ async def select(
     if sees_files and not accept_changed:
         _check_output_files(earlier, plan, base, results, chosen)
     skipped = {root for root in required if steps[root].status == "skipped"}
-    return Selection(
-        plan,
-        _ordered(block, chosen),
-        results,
-        _ordered(block, rest | skipped),
-        earlier,
-        tuple(sorted(undone)),
-        warnings,
-    )
+    excluded = _ordered(block, rest | skipped)
+    return Selection(plan, _ordered(block, chosen), results, excluded, earlier, tuple(sorted(undone)), warnings)
+
+
+def _with_validators(
+    block: Block, chosen: set[str], required: set[str], *, reuses_items: bool
+) -> tuple[set[str], set[str]]:
+    """Reuse the validators if anything else is reused, so that all results come from the same params."""
+    validators = {validator_name(param) for param, _ in block.validated} - chosen
+    if required - validators or reuses_items:
+        return chosen, required | validators
+    return chosen | validators, set()
 
 
 def check_anchors(selection: Selection) -> None:
