@@ -13,7 +13,7 @@ from graft.expressions.functions import FUNCTIONS
 from graft.expressions.text import spec_problem, to_formatted, to_text
 from graft.expressions.trees import COMPARE, Tree
 from graft.expressions.typed_operands import is_null, is_true, printable, stored, with_tags
-from graft.plan.tags import TAG, has_tags, view
+from graft.plan.tags import TAG, field_view, has_tags, view
 
 
 def _const(compiler: Compiler, tree: Tree) -> Run:
@@ -62,7 +62,7 @@ def _attr(compiler: Compiler, tree: Tree) -> Run:
         except (TypeError, LookupError):
             pass
         try:
-            return operators.field(view(value), name)
+            return operators.field(*field_view(value, name))
         except ExpressionError as error:
             raise with_location(error, tree) from None
 
@@ -75,7 +75,7 @@ def _index(compiler: Compiler, tree: Tree) -> Run:
     def item(meter: Meter) -> Any:
         value, at = base(meter), index(meter)
         try:
-            return operators.item(view(value), view(at)) if meter.has_tags else operators.item(value, at)
+            return operators.item(*field_view(value, at)) if meter.has_tags else operators.item(value, at)
         except ExpressionError as error:
             raise with_location(error, tree) from None
 

@@ -8,12 +8,16 @@ memory a reference is a `msgspec.Raw`, which encodes verbatim.
 
 `holds` repeats the blob references inside the value, so that replication, backups and garbage collection find them
 without reading it. With `item`, a reference selects one element of a spilled list.
+
+An instance that a program passes as a param is spilled whatever its size, because only a blob may have tags. Its
+summary is `=` and its JSON form, for searches, triggers and other readers that do not load blobs.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -66,11 +70,12 @@ def is_spilled(value: Any) -> bool:
 # Spilling
 
 
-def spill(data: bytes, write: Write, summary: str = "") -> bytes:
-    """Store JSON, and return a reference to it. `summary` replaces the description of its type and size."""
+def spill(data: bytes, write: Write, json_form: bytes = b"") -> bytes:
+    """Store JSON, and return a reference to it."""
+    summary = f"={json_form.decode()}" if json_form else _describe(data)
     held = dict.fromkeys(match[0] for match in _HELD.finditer(data)) if b'"kept"' in data else {}
     blob = _encode(blob_reference(write(data), len(data)))
-    return rb'%b%b,"holds":[%b],"\u0024json":%b}' % (MARK, _encode(summary or _describe(data)), b",".join(held), blob)
+    return rb'%b%b,"holds":[%b],"\u0024json":%b}' % (MARK, _encode(summary), b",".join(held), blob)
 
 
 def _describe(data: bytes) -> str:
@@ -160,5 +165,22 @@ def load(data: bytes, read: Read) -> bytes:
 
 
 def summarize(data: bytes) -> bytes:
-    """Replace the references in JSON with strings such as `<list of 9 items, 3.0 MiB>`, for display."""
-    return _REFERENCE.sub(lambda match: b'"<%b>"' % match["summary"][1:-1], data)
+    """Replace the references in JSON with their JSON forms, or with strings such as `<list of 9 items, 3.0 MiB>`."""
+    return _REFERENCE.sub(lambda match: _json_form(match) or b'"<%b>"' % match["summary"][1:-1], data)
+
+
+def with_json_forms(params: Mapping[str, Any]) -> dict[str, Any]:
+    """Replace the references among a run's params with their JSON forms, where they have one."""
+    forms = {
+        name: _decode(form)
+        for name, value in params.items()
+        if is_spilled(value) and (match := _REFERENCE.fullmatch(bytes(value))) and (form := _json_form(match))
+    }
+    return {**params, **forms}
+
+
+def _json_form(match: re.Match[bytes]) -> bytes | None:
+    if match["summary"].startswith(b'"='):
+        with suppress(ValueError, RecursionError):  # a client has written it
+            return _encode(_decode(_decode(match["summary"])[1:]))
+    return None

@@ -12,6 +12,7 @@ A tag is a table with the single key `TAG`, at any depth of a stored value. Its 
     items     the elements of an array that the plan maps over
     data      a small payload, in base64
     blob      the reference to a larger payload
+    param     marks a part of a param, which is restored only where its class is declared (see `graft.values.params`)
 
 Only the fields in `CONTENT` hold user data and further tags. This module never reads a payload or imports a class, so
 the engine can use it.
@@ -33,6 +34,7 @@ from graft.errors import ExpressionError
 
 TAG: Final = "$graft:typed"
 HINT: Final = "hint"  # the codec of a JSON form with its Python type (see `graft.values.hints`)
+PARAM: Final = "param"
 CONTENT: Final = ("value", "json", "state", "items")
 MAX_ARRAY_ITEMS: Final = 10_000
 _TAG_BYTES: Final = TAG.encode()
@@ -166,11 +168,28 @@ def _plain(value: Any, _: None) -> Any:
     return map_children(_plain, view(value))
 
 
+def field_view(value: Any, name: Any) -> tuple[Any, Any]:
+    """Return the view of a value, and the key in it for `name`. The view of a param's model may have aliases."""
+    body = tag_body(value) or {}
+    return view(value), body.get(PARAM, {}).get(name, name) if type(name) is str else view(name)
+
+
+def is_hint(body: Body) -> bool:
+    """Return whether a tag stands for its JSON form wherever no annotation declares its type."""
+    return body["codec"] == HINT or PARAM in body
+
+
+def json_form(hint: Any) -> Any:
+    """Return what a tag for which `is_hint` holds stands for. Its parts may have further tags."""
+    body = hint[TAG]
+    return wrap(view(hint)) if body["codec"] == "dict" else body.get("json", body["value"])
+
+
 def without_hints(value: Any, _: None = None) -> Any:
     """Replace every type hint with the JSON form that it describes."""
     if (body := tag_body(value)) is None:
         return map_children(without_hints, value)
-    return without_hints(body["value"]) if body["codec"] == HINT else value
+    return without_hints(json_form(value)) if is_hint(body) else value
 
 
 def for_validation(value: Any, *, finite: bool = True) -> Any:

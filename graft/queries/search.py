@@ -17,9 +17,7 @@ from graft.expressions import Tree, compile_tree, walk
 from graft.ids import HOOK_MARK
 from graft.namespaces import unqualified
 from graft.plan.codec import frozen as without_lists
-from graft.plan.spilled import MARK, decode_stored, is_spilled
-from graft.plan.tags import displayed
-from graft.plan.validators import validator_name
+from graft.plan.spilled import decode_stored, is_spilled, with_json_forms
 
 _WORD: Final = re.compile(r"\w+")
 MAX_TEXT: Final = 20_000  # searchable characters per run
@@ -51,18 +49,10 @@ def _scalars(value: Any) -> Iterator[str]:
                 yield str(one)
 
 
-def _searchable(view: StateView, run: Run, param: str, value: Any) -> Any:
-    """Replace an instance that a program has passed, which is in the blob store, with the result of its validator."""
-    ordinal = view.plan_of(run).blocks[0].ordinals.get(validator_name(param)) if is_spilled(value) else None
-    data = None if ordinal is None else view.out(run.no, 0, ordinal)
-    return value if data is None or MARK in data else displayed(decode_stored(data))
-
-
 def run_details(view: StateView, run: Run) -> RunDetails:
     plan = view.plan_of(run).plan
     stored = None if run.caller else view.params(run.no, 0)  # a hook's params describe its parent run
-    values: Mapping[str, Any] = {} if stored is None else decode_stored(stored)
-    values = {name: _searchable(view, run, name, value) for name, value in values.items()}
+    values: Mapping[str, Any] = {} if stored is None else with_json_forms(decode_stored(stored))
     values = {name: value for name, value in values.items() if not is_spilled(value)}
     public = {param.name: values[param.name] for param in plan.root.params if not param.secret and param.name in values}
     leaves = [] if run.error is None else list(run.error.leaves())

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from graft_dsl.compiler import FlowBuilder
     from graft_dsl.python.documents import Inspection
     from graft_dsl.python.locations import WrittenDocument
+    from graft_dsl.python.steps import FlowFunction
 
 DEFAULT_NAME = "flow.py"  # used when FLOW is a directory
 BUILD_SECONDS = 5.0  # for the flow function, excluding imports
@@ -135,7 +136,6 @@ def build_in_process(target: PythonTarget, seconds: float) -> dict[str, WrittenD
 
 def inspection(base: Path | None = None) -> Inspection:
     """Return the hooks through which the compiler inspects the annotations of a flow in the directory `base`."""
-    from graft.sdk.validated_params import validate_key
     from graft.targets.annotations import type_tree
     from graft.targets.functions import PythonFunction, inspect_function
     from graft.targets.losses import literal_loss
@@ -153,10 +153,32 @@ def inspection(base: Path | None = None) -> Inspection:
         param = inspected(function).params.get(name)
         return literal_loss(name, value, param.annotation) if param else ""
 
-    validation = functools.partial(validate_key, base)
+    validation = functools.partial(_validate_key, base)
     return Inspection(
         lambda annotation: type_tree(annotation, argument=True), signature, validation_of=validation, loss_of=loss
     )
+
+
+def _validate_key(
+    base: Path | None, flow: FlowFunction, name: str, target_of: Callable[[Any], str] | None
+) -> dict[str, Any]:
+    """Return the `validate` key of a param, if it needs one. `base` is where a validator may be stored."""
+    from graft.plan.type_text import render_type
+    from graft.targets.by_value.origins import is_importable
+    from graft.targets.param_validators import input_type, needs_validator
+
+    validator = getattr(flow.validators, name, None)
+    if validator is None or not needs_validator(validator.annotation):
+        return {}
+    if target_of is not None:
+        target = target_of(validator)
+    elif base is None or is_importable(validator):
+        target = f"{validator.__module__}:{validator.__qualname__}"
+    else:  # such as a sub-flow that a function creates
+        from graft.targets.by_value.pickling import store_task
+
+        target = store_task(validator, base)
+    return {"validate": {"python": target, "type": render_type(input_type(validator.annotation))}}
 
 
 @frozen

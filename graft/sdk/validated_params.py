@@ -5,17 +5,23 @@ The check only refuses a run. Its result is discarded, because the value of a pa
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from datetime import time
+from decimal import Decimal
+from itertools import islice
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
+
+import msgspec
 
 from graft.errors import InvalidParams
+from graft.plan.python_types import ANY, MAPPINGS, NUMBERS, SEQUENCES, PythonType, key_type, part_type
 from graft.plan.tags import escape_input
-from graft.plan.type_text import render_type
 from graft.plan.validators import VALIDATORS_SINCE, has_validators, validators_in, without_validators
-from graft.targets.by_value.origins import is_importable
-from graft.targets.param_validators import ParamValidator, input_type, needs_validator
+from graft.targets.param_validators import ParamValidator
 from graft_dsl.python.declared_types import resolved_hints
 
 if TYPE_CHECKING:
@@ -24,6 +30,12 @@ if TYPE_CHECKING:
     from graft_dsl import Compiled
     from graft_dsl.python.steps import FlowFunction
 
+_PARSED: Final[dict[str, tuple[type, str]]] = {
+    "Decimal": (Decimal, "a decimal number such as 19.99"),
+    "UUID": (UUID, "a UUID"),
+    "time": (time, "a time such as 09:30:00"),
+    "bytes": (bytes, "bytes in base64"),
+}
 OLD_CLUSTER: Final = (
     "each task validates this flow's params again, and may get another value: upgrade the cluster to version "
     f"{VALIDATORS_SINCE} to validate them once"
@@ -41,24 +53,6 @@ def validators_of(flow: FlowFunction) -> SimpleNamespace:
             if name in hints
         }
     )
-
-
-def validate_key(
-    base: Path | None, flow: FlowFunction, name: str, target_of: Callable[[Any], str] | None
-) -> dict[str, Any]:
-    """Return the `validate` key of a param, if it needs one. `base` is where a validator may be stored."""
-    validator = getattr(flow.validators, name, None)
-    if validator is None or not needs_validator(validator.annotation):
-        return {}
-    if target_of is not None:
-        target = target_of(validator)
-    elif base is None or is_importable(validator):
-        target = f"{validator.__module__}:{validator.__qualname__}"
-    else:  # such as a sub-flow that a function creates
-        from graft.targets.by_value.pickling import store_task
-
-        target = store_task(validator, base)
-    return {"validate": {"python": target, "type": render_type(input_type(validator.annotation))}}
 
 
 async def predates_validators(service: Service) -> bool:
@@ -80,7 +74,49 @@ async def plan_for_cluster(service: Service, plan: Plan, warn: Callable[[str], o
 
 
 def find_invalid_params(compiled: Compiled, params: Mapping[str, Any]) -> InvalidParams | None:
-    """Run the validators of a flow file in a subprocess, and return the error to raise."""
+    """Check the params of a flow file, whose validators run in a subprocess. Return the error to raise."""
+    problems = malformed_params(compiled.plan, param_types(compiled), params)
+    if compiled.plan.root.validated:
+        problems += _run_validators(compiled, params)
+    return invalid_params(compiled.plan, problems)
+
+
+def param_types(compiled: Compiled) -> PythonType:
+    return next((document.param_types for document in compiled.documents.values()), ANY)
+
+
+def malformed_params(plan: Plan, types: PythonType, params: Mapping[str, Any]) -> list[str]:
+    """Return the problems of the params without a validator that are, or have, a `Decimal`, a `UUID` or the like.
+
+    A plan declares those as strings. It has no validator for them either, since that would change its hash.
+    """
+    problems = []
+    for param in plan.root.params:
+        value = params.get(param.name)
+        if param.name not in dict(plan.root.validated) and msgspec.json.encode(value).decode() != param.default:
+            for path, text, expected in islice(_malformed(part_type(types, param.name), value, param.name), 1):
+                problem = f"`{param.name if param.secret else path}`: expected {expected}"
+                problems.append(problem if param.secret else f"{problem}, got {text[:60]!r}")
+    return problems
+
+
+def _malformed(type_: PythonType, value: Any, path: str) -> Iterator[tuple[str, str, str]]:
+    if type_.rich_names.isdisjoint(_PARSED):
+        return
+    if type(value) is str and (names := type_.names - NUMBERS - SEQUENCES - MAPPINGS) and names <= _PARSED.keys():
+        for name in names:
+            with suppress(msgspec.ValidationError):
+                msgspec.convert(value, _PARSED[name][0])
+                return
+        yield path, value, " or ".join(_PARSED[name][1] for name in sorted(names))
+    for index, item in enumerate(value) if type(value) is list else ():
+        yield from _malformed(part_type(type_, index), item, f"{path}[{index}]")
+    for key, item in value.items() if type(value) is dict else ():
+        yield from _malformed(key_type(type_), key, path)
+        yield from _malformed(part_type(type_, key), item, f"{path}.{key}")
+
+
+def _run_validators(compiled: Compiled, params: Mapping[str, Any]) -> list[str]:
     from graft.sdk.flow_environments import flow_environment
     from graft.sdk.python_flows import lazy_inspector
     from graft.targets.importer import TargetProblem
@@ -88,10 +124,9 @@ def find_invalid_params(compiled: Compiled, params: Mapping[str, Any]) -> Invali
     values = [(target, params[name]) for name, (target, _) in validators_in(compiled.plan.root).items()]
     with lazy_inspector(lambda: flow_environment(compiled.base, compiled.path)) as inspector:
         try:
-            problems = inspector().call(_check, values, compiled.base, description="validating params")
+            return inspector().call(_check, values, compiled.base, description="validating params")
         except TargetProblem:
-            return None  # the step reports it
-    return invalid_params(compiled.plan, problems)
+            return []  # the step reports it
 
 
 def _check(values: list[tuple[str, Any]], base: Path) -> list[str]:

@@ -207,7 +207,7 @@ class Runs(RunReader):
             tuple(sorted((ordinals[name], msgspec.json.encode(value)) for name, value in nodes.items())),
             tuple(sorted(ordinals[name] for name in start.excluded)),
             tuple(sorted((ordinals[name], msgspec.json.encode(by_key)) for name, by_key in items.items())),
-            concurrency_key(plan, run_id, start.params, host.environment.clock.wall(), self._read_blob),
+            concurrency_key(plan, run_id, start.params, host.environment.clock.wall()),
             start.schedule,
             start.moment,
             start.no_cache and has_cache(plan),

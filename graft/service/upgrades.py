@@ -16,7 +16,7 @@ from graft.environments.flow_base import is_same_base
 from graft.errors import InvalidParams, RunConflict, UsageError
 from graft.plan import Plan, plan_hash
 from graft.plan.migration import align_plan, compare_plans, nodes_to_rerun, short_hash
-from graft.plan.spilled import is_spilled
+from graft.plan.spilled import is_spilled, with_json_forms
 
 
 def plan_upgrade(
@@ -55,7 +55,12 @@ def _migrate_params(values: Values, run: Run, old: Plan, new: Plan) -> dict[str,
     heading = f"the params of run {run.id} do not match the new flow:"
     retained = {name: value for name, value in current.items() if name in names}
     declared = {param.name: param for param in old.root.params}
+    forms = with_json_forms(retained)
     for param in new.root.params:
-        if is_spilled(retained.get(param.name)) and param != declared[param.name]:
+        if is_spilled(forms.get(param.name)) and param != declared[param.name]:
             raise InvalidParams(f"{heading} `{param.name}` has a large value, so its declaration cannot change")
-    return values.encrypt_params(run.id, new.root, validate_values(new.root.params, retained, heading, "param"))
+    migrated = validate_values(new.root.params, forms, heading, "param")
+    for param in new.root.params:  # an instance keeps its type
+        if is_spilled(retained.get(param.name)) and not param.secret and migrated[param.name] == forms[param.name]:
+            migrated[param.name] = retained[param.name]
+    return values.encrypt_params(run.id, new.root, migrated)

@@ -25,6 +25,7 @@ from graft.targets.skip import Skip
 from graft.targets.structuring import UNIONS, IsInstance, at_location, has_hooks, is_pydantic_type, validate_pydantic
 from graft.targets.typed_arguments import TypedStructurer, classes_in
 from graft.values import CodecError, Decoder, Encoder
+from graft.values.params import unmarked
 
 _RULE_PACKAGES: Final = ("pydantic", "annotated_types")
 
@@ -82,7 +83,7 @@ class ParamValidator:
         except CodecError:  # only the caller has the class of this instance: accept an equal one of the declared class
             with suppress(ValueError, TypeError, GraftError):
                 value = _Validating(decoder, None).convert(self.annotation, escape_input(exported(stored)), "$")
-                if _includes(plain(Encoder(None).exact(value)), plain(stored)):
+                if _includes(plain(Encoder(None).exact(value)), plain(unmarked(stored))):
                     return value
             raise
 
@@ -198,7 +199,7 @@ class _Validating(TypedStructurer):
     def _restored(self, annotation: Any, value: Any) -> Any:
         with suppress(ValueError, TypeError):  # a `BeforeValidator` may accept another type
             return TypedStructurer(self._decoder, self._is_instance).convert(annotation, value, "$")
-        return self._decoder.decode(value)
+        return self._decoder.decode(unmarked(value))
 
     def needs_descent(self, annotation: Any) -> bool:
         bare = unwrap_annotation(annotation)

@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from graft.plan.python_classes import annotated_type, class_kind, field_annotations, is_model, unwrap_annotation
-from graft.plan.tags import HINT, Body, describe, has_tags, tag_body, view, without_hints
+from graft.plan.tags import HINT, PARAM, Body, describe, has_tags, json_form, tag_body, tags_in, view, without_hints
 from graft.targets.losses import (
     accepting_member,
     class_of,
@@ -29,6 +29,7 @@ from graft.targets.losses import (
 )
 from graft.targets.structuring import UNIONS, IsInstance, Structurer, at_location, is_pydantic_type, validate_pydantic
 from graft.values import CodecError, Decoder
+from graft.values.params import unmarked
 
 _COLLECTIONS = {"tuple": tuple, "set": set, "frozenset": frozenset}
 _CONTAINER_CODECS = (*_COLLECTIONS, "dict")
@@ -78,6 +79,8 @@ class TypedStructurer(Structurer):
         if body := tag_body(value):
             if body["codec"] == HINT:
                 return self._hinted(annotation, body, location)
+            if PARAM in body and body["codec"] not in _CONTAINER_CODECS:
+                return self._param(annotation, value, location)
             return self._tagged(annotation, value, body, location)
         return self._container(annotation, value, location)
 
@@ -95,14 +98,10 @@ class TypedStructurer(Structurer):
             if _may_name_a_base(annotation, body.get("type", "")):
                 raise TypeError(at_location(f"cannot find the class of the value: {error}", location)) from None
             return self.convert(annotation, form, location)
-        if (member := accepting_member(annotation, cls)) is None:
-            for member in members_of(annotation) if "type" not in body else ():
-                if is_pydantic_type(member) and not is_model(member):  # such as `AwareDatetime`
-                    with suppress(ValueError):
-                        return validate_pydantic(member, state, is_json=False)
-            return self.convert(annotation, form, location)
         if "type" not in body:
-            return state
+            return self._instance_or_form(annotation, state, form, location)
+        if (member := accepting_member(annotation, cls)) is None:
+            return self.convert(annotation, form, location)
         if state is None:
             return self._for_instances.convert(narrowed(member, cls), form, location)
         (table, keys), of_keys, of_values = state, key_annotation(member), part_annotation(member, None)
@@ -117,6 +116,25 @@ class TypedStructurer(Structurer):
             table[key] = part
         return table
 
+    def _param(self, annotation: Any, value: Any, location: str) -> Any:
+        try:
+            instance = self._decoder.decode(unmarked(value))
+        except CodecError:  # the class may exist only where the param was submitted
+            classes = (cls for cls in map(class_of, members_of(annotation)) if isinstance(cls, type))
+            if any(field_annotations(cls) is not None for cls in classes):
+                raise
+            return self.convert(annotation, json_form(value), location)
+        return self._instance_or_form(annotation, instance, json_form(value), location)
+
+    def _instance_or_form(self, annotation: Any, instance: Any, form: Any, location: str) -> Any:
+        if accepting_member(annotation, type(instance)) is not None:
+            return instance
+        for member in members_of(annotation):
+            if is_pydantic_type(member) and not is_model(member):  # such as `AwareDatetime`
+                with suppress(ValueError):
+                    return validate_pydantic(member, instance, is_json=False)
+        return self.convert(annotation, form, location)
+
     def _tagged(self, annotation: Any, value: Any, body: Body, location: str) -> Any:
         bare = unwrap_annotation(annotation)
         cls, args = typing.get_origin(bare) or bare, typing.get_args(bare)
@@ -127,7 +145,7 @@ class TypedStructurer(Structurer):
             parts = [self.convert(args[1], part, f"{location}[...]") for _, part in body["state"]]
             return dict(zip(keys, parts, strict=True))
         has_item_types = args and isinstance(cls, type) and class_kind(cls) in ("list", "set")
-        if not (has_item_types and body["codec"] in _CONTAINER_CODECS):
+        if not ((has_item_types or PARAM in body) and body["codec"] in _CONTAINER_CODECS):
             decoded = self._decoder.decode(value)
             is_missing_time = body["codec"] == "pandas.NaTType" and annotated_type(bare).names & {
                 "datetime",
@@ -154,6 +172,9 @@ class TypedStructurer(Structurer):
         bare = unwrap_annotation(annotation)
         if not is_pydantic_type(bare) and (converted := self._descend(bare, value, location)) is not msgspec.NODEFAULT:
             return converted
+        if is_pydantic_type(bare) and any(PARAM in body for body in tags_in(value)):
+            with suppress(ValueError):  # its fields may declare the classes of the param's parts
+                return self._container(annotation, unmarked(value), location)
         if not has_tags(form := without_hints(value)):
             return super().convert(annotation, form, location)
         decode = self._decoder.decode

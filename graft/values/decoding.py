@@ -10,7 +10,7 @@ from importlib import import_module
 from typing import Any, BinaryIO
 
 from graft.errors import GraftError
-from graft.plan.tags import HINT, Body, describe, tag_body, view
+from graft.plan.tags import Body, describe, is_hint, json_form, tag_body, view
 from graft.values.classes import Importer, find_class, load_module, qualified_name
 from graft.values.payloads import PayloadStore
 from graft.values.registry import CodecError, codecs_of, registered
@@ -46,6 +46,8 @@ class Decoder:
             return stored
         if (body := tag_body(stored)) is None:
             return dict(zip(stored, map(self.decode, stored.values()), strict=True))
+        if is_hint(body):
+            return self.decode(json_form(stored))
         try:
             return view(stored) if body["codec"] == "float" else self._restore(body)
         except ModuleNotFoundError as error:
@@ -59,8 +61,6 @@ class Decoder:
     def _restore(self, body: Body) -> Any:
         if "module" in body:
             return self._custom(body)
-        if body["codec"] == HINT:
-            return self.decode(body["value"])
         if body["codec"] == "dict":
             return dict(self.decode(body["state"]))
         if body["codec"] == "pickle":

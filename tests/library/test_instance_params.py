@@ -4,6 +4,7 @@ import dataclasses
 import json
 import re
 from datetime import datetime
+from decimal import Decimal
 from typing import Annotated
 
 import attrs
@@ -122,6 +123,11 @@ def test_json_that_resembles_an_instance_is_validated(tmp_path):
         received(pydantic.PositiveInt, 0, tmp_path)
 
 
+def test_a_malformed_decimal_is_refused(tmp_path):
+    with pytest.raises(InvalidParams, match=r"`given.a`: expected a decimal number"):
+        received(dict[str, Decimal], {"a": "1,50"}, tmp_path)
+
+
 def test_a_secret_param_is_refused_if_steps_would_see_other_values(tmp_path):
     class Session(pydantic.BaseModel):
         id: int = pydantic.Field(default_factory=iter(range(99)).__next__)
@@ -138,18 +144,19 @@ def test_a_run_gets_the_instances_and_can_be_repeated(tmp_path, monkeypatch, cap
     from graft.cli import main
 
     @graft.task
-    def look(price: Price, at: datetime, undeclared: Price) -> list:
+    def look(price: Price, at: datetime, undeclared: Price, untyped) -> list:
         return [
             type(price).__name__,
             price.model_dump(exclude_unset=True),
             price.remark,
             str(at.tzinfo),
             undeclared.amount,
+            repr(untyped),
         ]
 
     @graft.flow(concurrency={"limit": 1, "key": graft.expression("params.price.amount")})
     def order(price: Price, at: datetime, undeclared):
-        return look(price, at, undeclared)
+        return look(price, at, undeclared, [price, at])
 
     monkeypatch.setattr("graft.sdk.flow_objects.base_of", lambda _: tmp_path)
     params = {
@@ -160,13 +167,15 @@ def test_a_run_gets_the_instances_and_can_be_repeated(tmp_path, monkeypatch, cap
     try:
         for _ in range(2):
             result = graft.run(order, params, id="a", data=tmp_path / "data")
-            assert result == ["Offer", {"amount": 500}, "rush", "Europe/Berlin", 100]
+            forms = [{"amount": 500, "until": None}, "2026-03-28T00:00:00+01:00"]
+            assert result == ["Offer", {"amount": 500}, "rush", "Europe/Berlin", 100, repr(forms)]
         with pytest.raises(RunConflict):
             graft.run(order, params | {"price": {"amount": 500}}, id="a", data=tmp_path / "data")
     finally:
         graft.shutdown()
     capsys.readouterr()
-    main(["runs", "--data", str(tmp_path / "data"), "--json", "--where", "params.price.amount == 500"])
+    where = "params.price.amount > params.undeclared.amount and params.at == '2026-03-28T00:00:00+01:00'"
+    main(["runs", "--data", str(tmp_path / "data"), "--json", "--where", where])
     assert json.loads(capsys.readouterr().out)["run"] == "a"
     main(["show", "a", "--data", str(tmp_path / "data"), "--json"])
     assert json.loads(capsys.readouterr().out.splitlines()[0])["params"]["price"] == {"amount": 500, "until": None}

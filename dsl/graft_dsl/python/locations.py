@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from attrs import define, field, frozen
 
+from graft.plan.python_types import ANY, PythonType
 from graft.plan.signature import Signature
 from graft_dsl.diagnostics import DiagnosticReport, Part, Severity, SourcePlace
 from graft_dsl.python.recording import CallSite
@@ -64,6 +65,7 @@ class WrittenDocument:
     problems: tuple[WrittenProblem, ...] = ()
     signatures: dict[str, Signature] = field(factory=dict)  # for commands that do not import the tasks
     result_shape: Any = None  # the containers that the flow function returns
+    param_types: PythonType = ANY  # the plan has only the types of their JSON forms
 
 
 @define(eq=False)

@@ -6,7 +6,7 @@ logged as `Decided`, so replay does not depend on the evaluator.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from hashlib import blake2b
@@ -47,7 +47,7 @@ from graft.plan.limits import limit_problems
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.pools import key_text
 from graft.plan.quantities import MAX_DURATION_MS
-from graft.plan.spilled import INLINE_BYTES, MAX_ENTRY_BYTES, decode_stored, spill_fields
+from graft.plan.spilled import INLINE_BYTES, MAX_ENTRY_BYTES, decode_stored, spill_fields, with_json_forms
 from graft.plan.tags import displayed, escape_input, exported, for_validation, listed_items, view
 from graft.plan.types import convert, kind, parse_timestamp, problems
 from graft.statuses import NO_ANSWER, WHEN_FALSE
@@ -383,32 +383,22 @@ def redact_key(value: Any, hidden: frozenset[str]) -> str:
     return blake2b(text.encode(), digest_size=16).hexdigest() if is_secret else text
 
 
-def concurrency_key(
-    plan: Plan,
-    run_id: str,
-    params: Mapping[str, Any],
-    started: int,
-    read_blob: Callable[[str], Iterable[bytes]] | None = None,
-) -> str:
-    """Evaluate the flow's `concurrency.key` for a run that starts at `started` (Unix ms). Raises ExpressionError.
-
-    `read_blob` loads the instances that a Python caller has passed, which are spilled even if they are small.
-    """
-
-    def read(sha256: str, size: int) -> bytes:
-        if read_blob is None or size > INLINE_BYTES:
-            raise ExpressionError(
-                "`concurrency.key` cannot read a large param", hint="pass the key as a separate param"
-            )
-        return b"".join(read_blob(sha256))
-
+def concurrency_key(plan: Plan, run_id: str, params: Mapping[str, Any], started: int) -> str:
+    """Evaluate the flow's `concurrency.key` for a run that starts at `started` (Unix ms). Raises ExpressionError."""
     concurrency = plan.root.concurrency
     if concurrency is None or concurrency.key is None:
         return ""
     started_at = datetime.fromtimestamp(started / 1000, UTC).isoformat(timespec="milliseconds")
-    names = {"params": escape_input(dict(params)), "run": {"id": run_id, "name": plan.name, "started_at": started_at}}
-    key = InputLoader(read).evaluate(compile_tree(concurrency.key), names.__getitem__)
+    names = {
+        "params": escape_input(with_json_forms(params)),
+        "run": {"id": run_id, "name": plan.name, "started_at": started_at},
+    }
+    key = InputLoader(_reject_large_param).evaluate(compile_tree(concurrency.key), names.__getitem__)
     return redact_key(key, plaintext_secrets(plan.root.params, params))
+
+
+def _reject_large_param(sha256: str, size: int) -> bytes:
+    raise ExpressionError("`concurrency.key` cannot read a large param", hint="pass the key as a separate param")
 
 
 def _epoch_ms(value: Any) -> int:

@@ -17,6 +17,7 @@ from graft.sdk.library.calls import notify
 from graft.sdk.library.messages import Program, pop_message
 from graft.sdk.library.processes import child_command, host_state
 from graft.sdk.library.results import ResultType
+from graft.sdk.validated_params import param_types
 from graft_dsl.python.steps import FlowFile, FlowFunction
 
 if TYPE_CHECKING:
@@ -38,7 +39,8 @@ class LoadedFlow:
 
         path = compiled.path if function is None else Path(function.function.__code__.co_filename)
         path = path.absolute() if path and path.is_file() else None
-        program = Program(compiled.plan, compiled.base.absolute(), path, compiled.retention, function is not None)
+        base, types = compiled.base.absolute(), param_types(compiled)
+        program = Program(compiled.plan, base, path, compiled.retention, function is not None, param_types=types)
         return cls(program, ResultType.of(compiled, function), render(compiled.warnings) if compiled.warnings else "")
 
 

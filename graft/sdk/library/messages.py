@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from attrs import astuple, frozen
 
+from graft.plan.python_types import ANY, PythonType
+
 if TYPE_CHECKING:
     from graft.plan import Plan
     from graft.plan.retention import RunRetention
@@ -41,6 +43,7 @@ class Program:
     retention: RunRetention | None
     is_object: bool  # it comes from a flow object, and not from a file
     is_deployed: bool = False  # the service already has `base`
+    param_types: PythonType = ANY
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _load_program, (self._pickled,)

@@ -19,11 +19,11 @@ from graft.expressions.dataflow import PlanDataflow
 from graft.plan import Param
 from graft.plan.python_classes import class_kind, field_values, is_array, is_model, is_zoned, value_type
 from graft.plan.python_types import STORED_AS
-from graft.plan.spilled import spill
+from graft.plan.spilled import INLINE_BYTES, spill
 from graft.plan.tags import escape, escape_input, has_tags
 from graft.sdk.library.arguments import to_json
 from graft.sdk.library.messages import Program
-from graft.sdk.validated_params import check_param, invalid_params
+from graft.sdk.validated_params import check_param, invalid_params, malformed_params
 from graft.sdk.values import encode_param, payload_store
 from graft.targets.by_value.origins import is_importable
 from graft.targets.losses import find_losses
@@ -31,9 +31,11 @@ from graft.targets.param_validators import ParamValidator, is_same
 from graft.targets.structuring import is_pydantic_type
 from graft.targets.typed_arguments import classes_in
 from graft.values import CodecError, Encoder
-from graft.values.encoding import MAX_SUMMARY_CHARS, has_pandas_scalars
+from graft.values.encoding import has_pandas_scalars
 from graft.values.hints import SCALARS, Hinter, is_easily_lost, is_json
+from graft.values.params import mark_param
 from graft_dsl.python.declared_types import resolved_hints
+from graft_dsl.python.recording import iter_nodes
 from graft_dsl.python.steps import FlowFunction
 
 
@@ -57,7 +59,9 @@ def prepare_params(program: Program, flow: object, params: Mapping[str, Any] | N
     if params is not None and not isinstance(params, Mapping):
         raise InvalidParams(f"`params` must be a dict, not {type(params).__name__}")
     forms, encoded = _json_forms(program, params or {}, uploads)
-    function, problems = flow if isinstance(flow, FlowFunction) else None, list[str]()
+    function = flow if isinstance(flow, FlowFunction) else None
+    problems = malformed_params(program.plan, program.param_types, forms)
+    is_small = len(msgspec.json.encode(forms)) <= INLINE_BYTES // 2  # quoting can double the size
     validated, typed = dict(program.plan.root.validated), {}
     for param in (param for param in program.plan.root.params if param.name in forms):
         name = param.name
@@ -65,8 +69,8 @@ def prepare_params(program: Program, flow: object, params: Mapping[str, Any] | N
         value = (params or {}).get(name)
         stored = None if param.secret else _typed_form(program, function, param, value, forms[name])
         if stored is not None:
-            summary = msgspec.json.encode(forms[name]).decode()[:MAX_SUMMARY_CHARS].replace('"', "'")
-            typed[name] = msgspec.Raw(spill(msgspec.json.encode(stored), payload_store(uploads).write, summary))
+            form = msgspec.json.encode(forms[name]) if is_small else b""
+            typed[name] = msgspec.Raw(spill(msgspec.json.encode(stored), payload_store(uploads).write, form))
         if validator is not None and name in validated:
             found = check_param(validator, escape_input(forms[name]) if stored is None else stored)
             problems += found if found or stored is not None else _check_restored(validator, value, forms[name])
@@ -123,7 +127,7 @@ def _typed_form(program: Program, flow: FlowFunction | None, param: Param, value
     classes = set(map(type, parts))
     if pydantic_types := set(filter(is_pydantic_type, classes)):
         is_expected = is_validated or (flow is not None and _is_declared_by_a_task(flow, pydantic_types))
-        return _exact(value) if is_expected else None
+        return _exact(value, form) if is_expected else None
     validator = getattr(flow.validators, param.name, None) if flow else None
     losses = find_losses(value, validator.annotation) if validator else ()
     lost = {type(loss.value) for loss in losses if not loss.is_untyped}
@@ -132,7 +136,7 @@ def _typed_form(program: Program, flow: FlowFunction | None, param: Param, value
     if not (lost or any(is_zoned(part) or (validator is None and _is_derived(part, flow)) for part in parts)):
         return None
     if any(isinstance(part, (set, frozenset)) and not SCALARS.issuperset(map(type, part)) for part in parts):
-        return _exact(value)  # hints go by position, and `form` has sorted the items
+        return _exact(value, form)  # hints go by position, and `form` has sorted the items
     hinter = Hinter(lost)
     stored = hinter.add(escape(form), value)
     for part in parts:
@@ -141,9 +145,9 @@ def _typed_form(program: Program, flow: FlowFunction | None, param: Param, value
     return stored if has_tags(stored) else None
 
 
-def _exact(value: Any) -> Any | None:
+def _exact(value: Any, form: Any) -> Any | None:
     with suppress(CodecError):  # such as a model with a `SecretStr`
-        return Encoder(None).exact(value)
+        return mark_param(Encoder(None).exact(value), value, escape_input(form))
     return None
 
 
@@ -166,8 +170,6 @@ def _parts(value: Any) -> list[Any]:
 
 def _is_declared_by_a_task(flow: FlowFunction, classes: set[type]) -> bool:
     """Return whether a task would validate one of these classes again, although the flow does not declare it."""
-    from graft_dsl.python.documents import iter_nodes
-
     flows = [recorded for recorded in flow.recorded({}).flows.values() if recorded is not None]
     tasks = {node.payload.function for inner in flows for node in iter_nodes(inner.root) if node.kind == "python"}
     functions = [*tasks, *(inner.flow.function for inner in flows)]

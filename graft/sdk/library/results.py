@@ -26,7 +26,7 @@ from attrs import Factory, frozen
 from graft.errors import GraftError
 from graft.plan.python_classes import field_annotations, field_values
 from graft.plan.python_types import ANY, MODEL_LABEL, PythonType, part_type
-from graft.plan.tags import HINT, has_tags, tag_body
+from graft.plan.tags import has_tags, is_hint, tag_body
 from graft.targets.importer import source_of
 from graft.targets.source_tracking import is_project_code
 from graft.targets.typed_arguments import convert_typed
@@ -118,7 +118,7 @@ class ResultType:
             else Any
         )
         if exact is Any and has_tags(value):  # a tag knows its type better than the compiler does
-            if (body := tag_body(value)) and body["codec"] != HINT:
+            if (body := tag_body(value)) and not is_hint(body):
                 return decoder.decode(value)
             if not body and type_.label not in self.classes:
                 return self._restore({} if type(value) is dict else [...] * len(value), type_, value, decoder)

@@ -11,6 +11,7 @@ from graft.engine.trigger_records import Completion
 from graft.engine.triggers import IGNORED, pending
 from graft.engine_driver.state.reasons import plain_reason
 from graft.namespaces import unqualified
+from graft.plan.spilled import with_json_forms
 from graft.plan.tags import escape_input
 from graft.service.triggers.firing import ActiveTrigger, Event, Firing
 
@@ -37,11 +38,12 @@ class CompletionSource:
             reason = "the run was reopened before the trigger could read its outputs"
             return Event(completion.name, unqualified(run.id), {}, Firing(IGNORED, reason=reason))
         public = {param.name for param in values.plan(run.no).plan.root.params if not param.secret}
+        params = with_json_forms(values.params(run.no, 0))
         data = {
             "run_id": run.id,
             "status": completion.status,
             "reason": plain_reason(completion.reason),
-            "params": escape_input({name: value for name, value in values.params(run.no, 0).items() if name in public}),
+            "params": escape_input({name: value for name, value in params.items() if name in public}),
             "outputs": values.outputs(run.no) if has_outputs else {},
         }
         return Event(completion.name, unqualified(run.id), data, may_repeat=is_suspect(self._host.engine.state, run))

@@ -13,14 +13,17 @@ import msgspec
 import trio
 
 from graft.errors import StorageError
+from graft.plan.actions import PythonAction
 from graft.plan.python_classes import is_zoned
 from graft.plan.tags import has_tags, view
+from graft.plan.validators import is_validator
 from graft.targets.by_value.files import is_by_value
 from graft.targets.by_value.run_copies import copy_for_run
 from graft.targets.importer import import_module
 from graft.targets.losses import Loss
 from graft.values import CodecError, Decoder, Encoder, needs_tags
 from graft.values.hints import Hinter, is_json, is_lossy
+from graft.values.params import mark_param
 from graft.worker.failures import StepFailure
 from graft.worker.files.artifacts import storage_failure
 from graft.worker.logs.redaction import is_too_short
@@ -61,6 +64,9 @@ async def encode_typed(
     if assignment.is_check and ((verdict := view(stored, bool)) is False or verdict is None):  # as from `mask.any()`
         return verdict
     if encoder.is_exact:
+        if isinstance(action := assignment.node.action, PythonAction) and is_validator(assignment.node.name):
+            (submitted,) = attempt.evaluate(action.with_).values()
+            stored = await _in_thread(attempt, partial(mark_param, stored, value, submitted))
         return StoredValue(stored, is_exact=True)
     return StoredValue(_with_hints(attempt, stored, value, subject, losses))
 

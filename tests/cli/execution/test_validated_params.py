@@ -3,6 +3,7 @@
 import json
 import sys
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 
@@ -109,7 +110,7 @@ def test_a_param_keeps_its_value_through_retry_upgrade_and_partial_runs(graft, d
 def test_a_run_from_before_validators_is_repeated_and_upgraded_without_repeating_steps(graft, define, monkeypatch):
     define(LOAD)
     with monkeypatch.context() as patch:
-        patch.setattr("graft.sdk.validated_params.needs_validator", lambda _: False)
+        patch.setattr("graft.targets.param_validators.needs_validator", lambda _: False)
         first = outputs(graft("run", "batches.py", *EU, "--id", "a"))
     assert outputs(graft("run", "batches.py", *EU, "--id", "a")) == first
     define(LOAD.replace("{", '{"new": value(1), '))
@@ -190,6 +191,88 @@ def ship(url: HttpUrl, at: str, releases: list[Release]):
     assert outputs(graft("run", "batches.py", "--params-file", "params.yaml")) == {
         "result": ["localhost", 9, "1.10", 1.1]
     }
+
+
+def test_only_parameters_that_declare_a_class_receive_its_instances(graft, define):
+    define("""
+from typing import Any
+from pydantic import computed_field
+
+class Line(BaseModel):
+    unit_price: Decimal = Field(alias="unitPrice")
+
+class Order(BaseModel):
+    batch: Batch
+    lines: tuple[Line, ...]
+    by_id: dict[int, Line] = Field(alias="byId")
+    remark: str = Field("", exclude=True)
+
+    @computed_field
+    def size(self) -> int:
+        return len(self.lines)
+
+class Label(BaseModel):
+    price: str
+
+class Wrapper(BaseModel):
+    line: Line
+
+@task
+def untyped(x):
+    return repr(x)
+
+@task
+def typed(a: dict, b: list[Any], c: list, d: list[Line] | tuple[Line, ...], e: Label, f: Wrapper):
+    return repr([a, b, c, d, e, f])
+
+@task
+def make() -> Line:
+    return Line(unitPrice=3)
+
+@flow
+def child(line: Line):
+    return untyped(line)
+
+@flow
+def main(order: Order):
+    lines, line = order.lines, order.lines[0]
+    return {
+        "order": order,
+        "parts": untyped([order.batch.region, line.unit_price, line["unitPrice"], order.by_id, order.size]),
+        "typed": typed(line, lines, lines, lines, {"price": line.unit_price}, {"line": line}),
+        "items": untyped.map(lines),
+        "children": [child(line), child(make())],
+        "command": shell('echo "$LINE"', env={"LINE": line}),
+    }
+""")
+    line, model = {"unitPrice": "2.50"}, "Line(unit_price=Decimal('2.50'))"
+    order = {"batch": {"id": str(UUID(int=1)), "region": "EU"}, "lines": [line], "byId": {"1": line}, "remark": "rush"}
+    assert outputs(graft("run", "batches.py:main", "--order", json.dumps(order))) == {
+        "order": order | {"batch": order["batch"] | {"region": "eu"}},
+        "parts": repr(["eu", "2.50", "2.50", {"1": line}, 1]),
+        "typed": f"[{line}, [{line}], [{line}], [{model}], Label(price='2.50'), Wrapper(line={model})]",
+        "items": [repr(line)],
+        "children": [repr(line), "Line(unit_price=Decimal('3'))"],
+        "command": '{"unitPrice":"2.50"}',
+    }
+
+
+def test_a_malformed_decimal_or_uuid_is_refused_before_the_run(graft, define):
+    define("""
+@dataclass
+class Claim:
+    amounts: list[Decimal | None]
+
+@flow
+def pay(claim: Claim, account: Annotated[UUID, Param(secret=True)], label: Decimal | str = "", key: UUID = "none"):
+    shell("touch started")
+""")
+    ended = graft("run", "batches.py", "--claim", '{"amounts": [null, "1,50"]}', "--account", "hunter2-hunter2")
+    assert (ended.code, Path("started").exists()) == (2, False)
+    assert "`claim.amounts[1]`: expected a decimal number such as 19.99, got '1,50'" in ended.err
+    assert "`account`: expected a UUID\n" in ended.err
+    valid = ("--claim", '{"amounts": ["1.50"]}', "--account", str(UUID(int=1)), "--label", "any text")
+    assert graft("run", "batches.py", *valid).code == 0
 
 
 def test_secrets_are_neither_stored_nor_replaced_with_masks(graft, define, monkeypatch):

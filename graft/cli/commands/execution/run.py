@@ -129,7 +129,7 @@ def command(ctx: click.Context, /, **options: Any) -> int:
     if options.get("pdb"):
         _enable_post_mortem(is_attached=not (location.is_remote or options["detach"]))
     params = _params(ctx, compiled, flags, options["params_file"])
-    if compiled.plan.root.validated and not options["deployed"]:
+    if params and not options["deployed"] and (compiled.documents or compiled.plan.root.validated):
         _check_validated(compiled, params, options)
     for unschedulable_warning in compiled.warnings:
         from graft_dsl import render
@@ -181,7 +181,7 @@ def _params(ctx: click.Context, compiled: Compiled, flags: Flags, files: tuple[s
 
 
 def _check_validated(compiled: Compiled, params: dict[str, Any], options: dict[str, Any]) -> None:
-    """Raise InvalidParams if a validator refuses a param, unless the run exists: they were valid when it started."""
+    """Raise InvalidParams if a param does not fit its Python type. An existing run may always be repeated."""
     from graft.cli.read_session import read
     from graft.sdk.validated_params import find_invalid_params
 
