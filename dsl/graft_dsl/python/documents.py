@@ -186,7 +186,9 @@ class _Writer:
                     str(key): self.value(TemplateText(), item, ("outputs", key)) for key, item in outputs.items()
                 }
         shape = None if any(problem.severity == "error" for problem in self.problems) else result_shape(result)
-        return WrittenDocument(table, self.places, tuple(self.problems), self.signatures, shape)
+        return WrittenDocument(
+            table, self.places, tuple(self.problems), self.signatures, shape, self.declared["params"]
+        )
 
     @contextmanager
     def keeping_types(self, condition: bool = True) -> Iterator[None]:
