@@ -27,7 +27,7 @@ _FORM: Final = re.compile(r"(\w*)(:[=?+-]?|##?|%%?|//?|\^\^?|,,?|[=!@\[])?")  # 
 _ESCAPED_DOLLAR: Final = "\0"  # stands for `\$` while a value is parsed and expanded; no file may contain it
 _HINT: Final = "write NAME=value, and close every quote"
 _LITERAL_HINT: Final = "for a literal value, use single quotes"
-_FORMS_HINT: Final = f"use ${{NAME}}, optionally with `:-`, `-`, `:+`, `+`, `:?` or `?` after NAME; {_LITERAL_HINT}"
+_FORMS_HINT: Final = "use ${NAME}, optionally with `:-`, `-`, `:+`, `+`, `:?` or `?` after NAME; " + _LITERAL_HINT
 
 
 def read_env_files(paths: Sequence[str], warn: Callable[[str], None] = lambda _: None) -> dict[str, str]:
