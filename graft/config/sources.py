@@ -207,14 +207,17 @@ def _fetch(url: str) -> tuple[str, str]:
     """
     import httpx2
 
+    from graft.platform.tls import accept_private_cas
+
     data, display_name = bytearray(), _without_password(url)
     try:
         suffix = Path(urlsplit(url).path).suffix.lower()
     except ValueError as error:
         raise ConfigSyntaxError(f"cannot be fetched: {error}") from None
     try:
+        verify = accept_private_cas(httpx2.create_ssl_context())
         with (
-            httpx2.Client(timeout=URL_TIMEOUT_SECONDS, follow_redirects=True, max_redirects=5) as client,
+            httpx2.Client(verify=verify, timeout=URL_TIMEOUT_SECONDS, follow_redirects=True, max_redirects=5) as client,
             client.stream("GET", url) as response,
         ):
             if response.is_server_error:

@@ -12,9 +12,11 @@ import trustme
 from graft.config import SecretText
 from graft.config.encryption import EncryptionSettings
 from graft.config.oidc import OidcSettings
-from graft.errors import Denied, KeyUnavailable
+from graft.config.sources import _fetch
+from graft.errors import Denied, KeyUnavailable, Unreachable
 from graft.keys.vault import unwrap
 from graft.web.auth.oidc import Login, OidcProvider
+from graft.worker.kinds.http_client import HttpClient
 
 CA = trustme.CA().create_child_ca()
 
@@ -70,6 +72,15 @@ async def test_the_ca_file_of_an_oidc_provider_may_hold_an_intermediate(serve, c
     provider = OidcProvider(OidcSettings(serve().url, "graft", ca_file=str(ca_file)))
     with pytest.raises(Denied, match="returned status 501"):  # so the handshake succeeded
         await provider.authorization_url(Login("http://localhost/cb"))
+
+
+async def test_ssl_cert_file_may_hold_an_intermediate(serve, ca_file, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", str(ca_file))
+    url = serve().url
+    async with HttpClient().http as client:
+        assert (await client.get(url)).status_code == 501
+    with pytest.raises(Unreachable, match="returned 501"):
+        _fetch(url)
 
 
 def test_an_untrusted_certificate_points_to_the_ca_file(serve, ca_file):

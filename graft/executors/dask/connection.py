@@ -23,6 +23,7 @@ from distributed.core import ConnectionPool
 from graft.executors.dask.messages import PROTOCOL, SchedulerRestarted, send_request
 from graft.executors.dask.scheduler_plugin import install
 from graft.executors.interface import JobRejected, Unavailable
+from graft.platform.tls import accept_private_cas
 
 CONNECT_SECONDS: Final = 5
 REQUEST_SECONDS: Final = 60.0
@@ -116,7 +117,9 @@ class Connection:
     async def _connect(self) -> None:
         self._address, credentials = await self._locate()
         arguments = Security(**credentials).get_connection_args("client")
-        if self._address.startswith("tls://") and arguments["ssl_context"] is None:
+        if arguments["ssl_context"] is not None:
+            accept_private_cas(arguments["ssl_context"])
+        elif self._address.startswith("tls://"):
             raise JobRejected(f"{self._address} needs the executor settings `tls_ca_file`, `tls_cert` and `tls_key`")
         if self._pool is None:
             self._pool = await ConnectionPool(timeout=CONNECT_SECONDS)

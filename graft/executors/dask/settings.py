@@ -57,14 +57,14 @@ def check(settings: Settings, context: ExecutorContext) -> None:
         hint = "remove them, and start the workers with --nthreads and --resources"
         raise InvalidConfig(f"{where}: `threads` and `resources` apply only to a local cluster", hint=hint)
     if files := tls_files(settings, context):
-        import ssl
+        from graft.platform.tls import create_tls_context
 
         if not (settings.tls_ca_file and settings.tls_cert and settings.scheduler_address.startswith("tls://")):
             raise InvalidConfig(
                 f"{where}: TLS needs `tls_ca_file`, `tls_cert` and an `address` such as tls://HOST:8786"
             )
         try:
-            tls = ssl.create_default_context(cafile=files["tls_ca_file"])
+            tls = create_tls_context(ca_file=files["tls_ca_file"])
             tls.load_cert_chain(files["tls_client_cert"], files.get("tls_client_key"), password="")
         except (OSError, ValueError) as error:
             hint = "expected PEM files, and a key without a passphrase"

@@ -9,6 +9,7 @@ from typing import Any
 
 import httpx2
 
+from graft.platform.tls import accept_private_cas
 from graft.version import __version__
 from graft.worker.kinds.decompression import ENCODINGS
 
@@ -24,7 +25,7 @@ class HttpClient:
     """A worker's unbounded connection pool. Idle connections expire after 30 s."""
 
     def __init__(self, transport: httpx2.AsyncBaseTransport | None = None) -> None:
-        verify = httpx2.create_ssl_context()
+        verify = accept_private_cas(httpx2.create_ssl_context())
 
         def new_client(idle: int) -> httpx2.AsyncClient:
             return httpx2.AsyncClient(

@@ -26,13 +26,15 @@ def existing(tmp_path_factory):
     directory = tmp_path_factory.mktemp("dask")
     authority = trustme.CA()
     authority.cert_pem.write_to_path(directory / "ca.pem")
-    authority.issue_cert("dask").private_key_and_cert_chain_pem.write_to_path(directory / "dask.pem")
+    issuer = authority.create_child_ca()  # Graft trusts only this intermediate
+    issuer.cert_pem.write_to_path(directory / "issuer.pem")
+    issuer.issue_cert("dask").private_key_and_cert_chain_pem.write_to_path(directory / "dask.pem")
     tls = ("--protocol", "tls", "--tls-ca-file", "ca.pem", "--tls-cert", "dask.pem")
     with dask_cluster(directory) as cluster:
         cluster.start_scheduler(*tls)
         cluster.start_worker(*tls)
         cluster.start_worker(*tls)
-        settings = Settings(cluster.address, tls_ca_file="ca.pem", tls_cert="dask.pem")
+        settings = Settings(cluster.address, tls_ca_file="issuer.pem", tls_cert="dask.pem")
         yield settings, ExecutorContext("dask", directory, stop_grace_seconds=0.3, base=directory)
 
 
