@@ -72,7 +72,7 @@ def find_uv_settings(declaration: Declaration) -> Path | None:
     return next((file for file in files if _is_trusted(file, base) and configures_scripts(file)), None)
 
 
-def uploaded_uv_settings(declaration: Declaration) -> list[Path]:
+def _uploaded_uv_settings(declaration: Declaration) -> list[Path]:
     """Return the file of `find_uv_settings` for use on other machines, unless it has credentials."""
     file = find_uv_settings(declaration)
     return [] if file is None or redact_credentials(file) else [file]
@@ -103,7 +103,7 @@ def files_for_bundle(base: Path, file: Path | None, top: Path) -> dict[Path, Pat
     if declaration is None:
         return {}
     if declaration.header is not None and file is not None:
-        copies = {_location_in_bundle(path, base, top): path for path in uploaded_uv_settings(declaration)}
+        copies = {_location_in_bundle(path, base, top): path for path in _uploaded_uv_settings(declaration)}
         return copies | {base / BUNDLED / ("header.py" if file.suffix == ".py" else "header.toml"): file}
     project = Path(declaration.directory)
     target = project if project.is_relative_to(top) else base / BUNDLED

@@ -1,19 +1,29 @@
 """The project's uv settings for a script header. uv runs offline, with indexes in local directories."""
 
+import os
 import subprocess
 import zipfile
 
 import pytest
+from msgspec.structs import replace
 
 from graft.api.bundle_contents import collect_files, read_chunks
 from graft.environments.builder import build_environment, build_inputs
 from graft.environments.declarations import find_declaration, find_in_bundle
+from graft.environments.flow_base import with_flow_file
 from graft.errors import UsageError
+from graft.executors.jobs.mirror import Mirror
+from graft.executors.jobs.records import decode_manifest, input_name
+from graft.executors.jobs.run_files import RunFiles, RunOrigin
+from graft.executors.jobs.shared_inputs import SharedInputs
+from graft.executors.jobs.stores import open_store
+from graft.worker.workspace import Workspace
 from graft_dsl import compile_text
 
 FLOW = "graft = 1\nnodes.a.run = 'true'\n"
 PRIVATE = {"name": "private", "url": "http://127.0.0.1:1/simple"}
 INDEX = 'index = [{ name = "private", url = "http://127.0.0.1:1/simple" }]\n'
+WITH_PASSWORD = INDEX.replace("//", "//ann:secret@")
 
 
 @pytest.fixture
@@ -74,7 +84,7 @@ def test_invalid_settings_do_not_lead_to_the_public_index(declare, files):
         {"uv.toml": INDEX},
         {"pyproject.toml": f"[tool.uv]\n{INDEX}"},
         {"flows/uv.toml": INDEX},
-        {"uv.toml": INDEX.replace("//", "//ann:secret@")},
+        {"uv.toml": WITH_PASSWORD},
     ],
 )
 def test_a_bundle_carries_the_settings_without_outside_credentials(declare, files, tmp_path, tmp_path_factory):
@@ -84,6 +94,33 @@ def test_a_bundle_carries_the_settings_without_outside_credentials(declare, file
         (top / file.path).parent.mkdir(exist_ok=True)
         (top / file.path).write_bytes(b"".join(read_chunks(contents.paths[file.sha256])))
     assert settings_of(find_in_bundle(top, top, "hash")) == {"index": [PRIVATE]}
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"uv.toml": INDEX},
+        {"uv.toml": WITH_PASSWORD},
+        {"pyproject.toml": f"[tool.uv]\n{WITH_PASSWORD}"},
+        {"flows/uv.toml": WITH_PASSWORD, "flows/.graftignore": "uv.toml"},
+        {"linked.toml": INDEX},
+    ],
+)
+def test_a_job_receives_the_settings_without_outside_credentials(declare, files, tmp_path, tmp_path_factory):
+    declaration, job = declare(files), tmp_path_factory.mktemp("job")
+    if "linked.toml" in files:
+        (tmp_path / "flows/uv.toml").symlink_to("../linked.toml")
+    store, workspace = open_store(str(job / "store")), Workspace(os.fsencode(job / "scratch"))
+    workspace.make_scratch()
+    base = with_flow_file(str(tmp_path / "flows"), tmp_path / "flows/flow.toml")
+    snapshot = RunFiles(RunOrigin(base, compile_text(FLOW).plan, {}), workspace, SharedInputs(store, "o"), ()).snapshot(
+        0
+    )
+    mirror = Mirror(job / "root", "")
+    manifest = decode_manifest(store.get(input_name("o", snapshot.manifest)))
+    mirror.update(manifest, lambda sha256, path: store.download(input_name("o", sha256), path))
+    assert settings_of(replace(declaration, directory=mirror.root + declaration.directory)) == {"index": [PRIVATE]}
+    assert not mirror.changes()
 
 
 @pytest.mark.slow

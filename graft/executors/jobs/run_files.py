@@ -25,6 +25,7 @@ from graft.api.bundles import MAX_BYTES, MAX_FILES, split_base
 from graft.api.ignore_rules import IGNORE_FILE, IgnoreRules, ignores_itself
 from graft.environments import ENV_FILE_VARIABLE, declarations
 from graft.environments.flow_base import base_directory, base_file
+from graft.environments.uv_settings import redact_credentials
 from graft.errors import UsageError
 from graft.executors.interface import JobRejected
 from graft.executors.jobs.credentials import credential_files
@@ -117,7 +118,6 @@ class RunFiles:
         files = [task_file(target, self._base) for target in targets_in(encode(self._origin.plan).decode())]
         if (project := self.declaration) and project.has_lock:
             files += (Path(project.directory, name) for name in (declarations.LOCK_FILE, declarations.PROJECT_FILE))
-        files += declarations.uploaded_uv_settings(project) if project else ()
         return list(map(str, files))
 
     def may_write(self, path: str) -> bool:
@@ -206,7 +206,15 @@ class RunFiles:
                     mode, is_old = status.st_mode & 0o777, status.st_ctime_ns < self._workspace.since_ns
                     writer = writer if content == sha256 else ""
                     manifest[path] = Entry("file", sha256, b"", mode, status.st_mtime_ns, is_old, writer)
+        self._add_uv_settings(manifest)
         return manifest
+
+    def _add_uv_settings(self, manifest: Manifest) -> None:
+        """Add omitted or linked uv settings, without credentials. Otherwise the job would use the public index."""
+        file = None if self._bundle or not self.declaration else declarations.find_uv_settings(self.declaration)
+        if file and manifest.get(str(file), DIRECTORY).kind != "file":
+            content = BytesIO(redact_credentials(file) or file.read_bytes())
+            manifest[str(file)] = Entry("file", self._inputs.add(content), mode=0o600, is_old=True)
 
     def _flow_files(self, exempt: Collection[str]) -> Iterator[tuple[str, os.stat_result]]:
         count = size = 0
