@@ -108,6 +108,7 @@ MAY_STILL_RUN: Final = "a lost attempt may still be running on member "  # follo
 ORPHAN_STOPPED: Final = "the lost attempt has stopped, and may have had its effect"
 JOB_PREFIX: Final = "job "  # followed by the id and state of an external job
 JOB_NEVER_STARTED: Final = "the job never started"  # prefix of an error's title
+POD_DELETED: Final = "the Pod was deleted while its Job remains"  # in the title of an `executor.failed`
 OUTAGE_PREFIX: Final = "cannot reach the executor "  # follows the state of a job and a colon
 GAVE_UP: Final = "gave up"  # prefix; the step is parked for an operator
 RESOLVED: Final = "resolved by a person"

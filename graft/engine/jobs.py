@@ -22,8 +22,8 @@ from graft.engine.records import MOCK_EXECUTOR, JobRecord, Step, digest
 from graft.engine.retries import find_catch
 from graft.engine.state import State
 from graft.plan import ErrorRecord
-from graft.plan.error_types import PREEMPTED, matches
-from graft.statuses import INTERRUPTED, UNCERTAIN_PREFIX
+from graft.plan.error_types import JOB_FAILED, PREEMPTED, matches
+from graft.statuses import INTERRUPTED, POD_DELETED, UNCERTAIN_PREFIX
 
 DETACHED: Final = "detached"  # an outcome: the member cannot track the job, which may still run
 UNCONFIRMED: Final = "executor.unconfirmed"  # the error of an uncertain step; it never reaches `retry` or `catch`
@@ -64,12 +64,17 @@ def step_of(s: State, job: JobRecord) -> Step | None:
     return step if step is not None and step.job == job.name else None
 
 
+def is_preemption(s: State, error: ErrorRecord) -> bool:
+    """Return whether a job was taken off its machine. Flows rely on a deleted Pod having the type of a failed job."""
+    return s.meta.rules >= 9 and (error.type == PREEMPTED or (error.type == JOB_FAILED and POD_DELETED in error.title))
+
+
 def is_unhandled_preemption(s: State, step: Step, error: ErrorRecord) -> bool:
     """Return whether a job was preempted, and neither the step's `retry` nor a `catch` on the error's way matches."""
-    if error.type != PREEMPTED or s.meta.rules < 9:
+    if not is_preemption(s, error):
         return False
     retry = s.node_of(step).retry
-    if retry is not None and any(matches(pattern, PREEMPTED) for pattern in (*retry.on, *retry.never)):
+    if retry is not None and any(matches(pattern, error.type) for pattern in (*retry.on, *retry.never)):
         return False
     current: Step | None = step
     while current is not None:

@@ -481,7 +481,7 @@ def _park_reason(s: State, step: Step, error: ErrorRecord | None) -> tuple[Error
         return error, f"{step.lost} times too little for it"
     if error is not None and step.status == "uncertain" and s.meta.rules >= 6:
         return error, f"{step.lost} attempts were cut off before it happened"
-    if error is not None and error.type == PREEMPTED and s.meta.rules >= 9:
+    if error is not None and jobs.is_preemption(s, error):
         return error, f"its job was preempted {step.lost} times"
     return LOST, f"it lost its member {step.lost} times"
 

@@ -172,13 +172,42 @@ def test_preempted_job_is_not_restarted_if_it_is_once_or_handled(options, status
     assert jobs.step.status == status
 
 
-@pytest.mark.parametrize(("on", "is_restarted"), [("executor.preempted", False), ("exit.1", True)])
-def test_enclosing_catch_handles_a_preemption(on, is_restarted):
+DELETED = ErrorRecord("executor.failed", "the Pod was deleted while its Job remains")
+
+
+@pytest.mark.parametrize(
+    ("options", "status"),
+    [
+        ({}, "running"),
+        ({"catch": (Catch(("executor.preempted",), "helper"),)}, "running"),
+        ({"catch": (Catch(("executor.failed",), "helper"),)}, "failed"),
+        ({"retry": Retry(on=("executor.failed",))}, "backing_off"),
+        ({"retry": Retry(never=("executor.failed",))}, "failed"),
+        ({"effect": "once"}, "uncertain"),
+    ],
+)
+def test_deleted_pod_is_restarted_unless_the_flow_handles_a_failed_job(options, status):
+    jobs = started(job(**{"effect": "idempotent"} | options), HELPER)
+    jobs.end("failed", error=DELETED)
+    assert (jobs.step.status, jobs.step.error) == (status, None if status == "running" else DELETED)
+
+
+def test_job_that_failed_for_another_reason_is_not_restarted():
+    jobs = started(job(effect="idempotent"), HELPER)
+    jobs.end("failed", error=ErrorRecord("executor.failed", "the Job and its Pod were deleted"))
+    assert jobs.started == []
+
+
+@pytest.mark.parametrize(
+    ("error", "on", "is_restarted"),
+    [(PREEMPTED, "executor.preempted", False), (PREEMPTED, "exit.1", True), (DELETED, "executor.failed", False)],
+)
+def test_enclosing_catch_handles_a_preemption(error, on, is_restarted):
     jobs, key = Jobs(), (1, 1, 0)
     jobs.join("a")
     outer = Node("outer", GroupAction(1), catch=(Catch((on,), "helper"),))
     jobs.start(flow(outer, HELPER, blocks=(group("outer", job(effect="idempotent")),)))
-    jobs.end("failed", key, error=PREEMPTED)
+    jobs.end("failed", key, error=error)
     assert [start.key for start in jobs.started] == [key if is_restarted else (1, 0, 1)]
 
 

@@ -22,6 +22,7 @@ from graft.plan.error_types import (
     TIME_LIMIT,
     UNSCHEDULABLE,
 )
+from graft.statuses import POD_DELETED
 
 IMAGE_ERRORS = frozenset(
     {"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName", "ImageInspectError",
@@ -73,7 +74,7 @@ def status_from_pods(
             "deletionTimestamp"
         )
         if is_wanted and is_deleted:
-            status = evolve(status, reason="the Pod was deleted", error_type=PREEMPTED)
+            status = evolve(status, reason=POD_DELETED)
         elif is_wanted and status.state == "unknown":
             status = evolve(status, error_type=PREEMPTED)
         statuses.append(status)
@@ -91,8 +92,8 @@ def status_from_job(job: Object, create_failure: str = "") -> JobStatus:
         return JobStatus("finished", reason="the Job was cancelled")
     if failure:
         is_lost = failure.get("reason") == "BackoffLimitExceeded" and not job["metadata"].get("deletionTimestamp")
-        reason = f"the Pod was deleted ({_describe(failure)})"
-        return JobStatus("finished", reason=reason, error_type=PREEMPTED if is_lost else JOB_FAILED)
+        cause = POD_DELETED if is_lost else "the Pod was deleted"
+        return JobStatus("finished", reason=f"{cause} ({_describe(failure)})", error_type=JOB_FAILED)
     if suspension:
         return JobStatus("pending", reason="the Job is suspended")
     if any(job["status"].get(count) for count in ("active", "terminating", "failed", "succeeded")):

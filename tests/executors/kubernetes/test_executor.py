@@ -154,7 +154,7 @@ async def test_a_deleted_pod_is_not_replaced_or_assumed_to_have_stopped(executor
     await until(lambda: namespace.items("jobs")[0]["status"].get("terminating"))
     await wait_status(executor, "g-a", "unknown")
     await report(namespace, "g-a", exited(143))
-    assert (await wait_status(executor, "g-a", "finished", "was deleted")).error_type == "executor.preempted"
+    assert (await wait_status(executor, "g-a", "finished", "while its Job remains")).error_type == "executor.failed"
     await until(lambda: pods_created(namespace) == 1)
 
 

@@ -158,18 +158,18 @@ async def test_a_starting_pod_is_blocked_while_its_latest_event_is_a_warning(exe
 @pytest.mark.parametrize(
     ("keys", "status", "expected"),
     [
-        ([JOB.key], exited(143), ("finished", "executor.preempted")),
-        ([JOB.key], pod_status("Running", running={}), ("unknown", "executor.preempted")),
-        ([JOB.key], exited(137, "OOMKilled"), ("finished", "executor.out_of_memory")),
-        ([], exited(143), ("finished", "executor.failed")),
-        ([], pod_status("Running", running={}), ("unknown", "")),
+        ([JOB.key], exited(143), ("finished", "executor.failed", True)),
+        ([JOB.key], pod_status("Running", running={}), ("unknown", "executor.preempted", False)),
+        ([JOB.key], exited(137, "OOMKilled"), ("finished", "executor.out_of_memory", False)),
+        ([], exited(143), ("finished", "executor.failed", False)),
+        ([], pod_status("Running", running={}), ("unknown", "", False)),
     ],
 )
-async def test_a_deleted_pod_was_preempted_unless_its_job_is_deleted_too(executor, server, keys, status, expected):
+async def test_a_deleted_pod_may_be_restarted_unless_its_job_is_deleted_too(executor, server, keys, status, expected):
     server.keys = keys
     serve(server, pods=[pod(status, deletionTimestamp="2020-01-01T00:00:00Z")])
     status = (await executor.watch("g", [JOB.key], 0))[JOB.key]
-    assert (status.state, status.error_type) == expected
+    assert (status.state, status.error_type, "while its Job remains" in status.reason) == expected
 
 
 async def test_pods_are_protected_from_autoscalers_unless_the_template_decides(server, context):
