@@ -28,7 +28,7 @@ from graft.engine_driver.job_attempts import JobAttempt
 from graft.engine_driver.state.bounded_cache import LruCache
 from graft.errors import GraftError, NoQuorum, Rejected
 from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
-from graft.executors.jobs.command import explain_exit
+from graft.executors.jobs.command import WRONG_VERSION, explain_exit
 from graft.executors.jobs.records import reported_ms
 from graft.executors.jobs.transport import RunOrigin
 from graft.executors.layout import request_name
@@ -276,7 +276,8 @@ class ExternalRunner:
             if verdict is None and not task.attempt.may_run:  # never submitted, so there is nothing to confirm
                 return _never_started(task)
             verdict = verdict or await self._cancel_job(key, session)
-            if verdict.error_type == PREEMPTED and (not verdict.started or _may_overlap(assignment.node)):
+            is_restartable = verdict.error_type == PREEMPTED and self._host.engine.state.meta.rules >= 9
+            if is_restartable and (not verdict.started or _may_overlap(assignment.node)):
                 verdict = evolve(verdict, kind="failed")  # even if its machine has not confirmed the end
             # A job that provably never ran is reported as uncertain first, so that the outage is noticed.
             may_replace = task.is_cancelled or (is_adopted and assignment.node.effect != "once")
@@ -371,7 +372,8 @@ def _may_overlap(node: Node) -> bool:
 
 def _outcome_of(task: _Task, verdict: Verdict, *, is_adopted: bool) -> Outcome:
     """Describe a job that ended without an outcome. A `shortage` tells the engine that the step had no effect."""
-    if verdict.kind == "failed":
+    is_outdated = is_adopted and not verdict.started and verdict.exit_code == WRONG_VERSION  # queued before an upgrade
+    if verdict.kind == "failed" and not is_outdated:
         hint = (
             explain_exit(verdict.exit_code)
             if verdict.error_type == JOB_FAILED and verdict.exit_code is not None

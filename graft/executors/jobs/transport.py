@@ -21,7 +21,7 @@ from graft.executors.jobs.collection import Collector
 from graft.executors.jobs.command import runner_command
 from graft.executors.jobs.logs import LogReceiver
 from graft.executors.jobs.paths import directory_identity
-from graft.executors.jobs.records import Files, Request, decode, encode, progress_name
+from graft.executors.jobs.records import Files, Request, decode, encode_request, progress_name
 from graft.executors.jobs.run_files import RunFiles, RunOrigin
 from graft.executors.jobs.secrets import resolve_declared, select_params, split_secrets
 from graft.executors.jobs.shared_inputs import SharedInputs
@@ -103,7 +103,7 @@ class JobTransport:
         for pattern in self._passed:
             names = (name for name in origin.variables if fnmatchcase(name, pattern) and not name.startswith("GRAFT_"))
             variables |= {name: origin.variables[name] for name in names}
-        command = runner_command(self._python, self._store.url, self._owner, key)
+        command = runner_command(self._python, self._store.url, self._owner, key, is_upgrading=not assignment.may_hint)
         label = f"{assignment.run_id} {assignment.path}"
         job = Job(key, self._owner, label, command, variables, dict(node.resources), dict(node.executor_options))
         stage = partial(self._stage, key, request, run, time.monotonic(), node, assignment.may_read)
@@ -136,7 +136,7 @@ class JobTransport:
                 files = replace(self._files(start, run, started_at, node), locks=self._blobs.directory)
                 request = replace(request, start=start, files=files, declaration=run.declaration)
                 trio.from_thread.check_cancelled()  # the job may have been cleaned up
-                self._store.put(request_name(self._owner, key), encode(request))
+                self._store.put(request_name(self._owner, key), encode_request(request))
         except (OSError, StorageError, UnicodeError) as error:
             raise JobRejected(f"the step's files cannot be sent to a job: {error}") from None
 
