@@ -284,6 +284,8 @@ class StepResult:
         items: For a map, its items once they are known.
         why_ran: For a cached node, the reason for the cache miss.
         gave: The step's update to the flow's shared state, as JSON.
+        used_files: The files that a cached function used, while its result is in the cache. Relative paths start in
+            the flow's directory. A directory that it listed ends in `/`.
     """
 
     status: str
@@ -292,6 +294,7 @@ class StepResult:
     inputs: Inputs = NO_INPUTS
     why_ran: str = ""
     gave: bytes | None = None
+    used_files: tuple[str, ...] = ()
 
     @property
     def map_total(self) -> int | None:
