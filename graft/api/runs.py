@@ -284,8 +284,7 @@ class StepResult:
         items: For a map, its items once they are known.
         why_ran: For a cached node, the reason for the cache miss.
         gave: The step's update to the flow's shared state, as JSON.
-        used_files: The files that a cached function used, while its result is in the cache. Relative paths start in
-            the flow's directory. A directory that it listed ends in `/`.
+        dependencies: For a result that is in the cache, a digest of each file that it depends on, by `KIND:PATH`.
     """
 
     status: str
@@ -294,7 +293,7 @@ class StepResult:
     inputs: Inputs = NO_INPUTS
     why_ran: str = ""
     gave: bytes | None = None
-    used_files: tuple[str, ...] = ()
+    dependencies: Mapping[str, str] = field(factory=dict, hash=False)
 
     @property
     def map_total(self) -> int | None:

@@ -156,22 +156,29 @@ class StepView(_message.Message):
     def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: bool = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ...) -> None: ...
 
 class StepResult(_message.Message):
-    __slots__ = ("status", "out", "items", "inputs", "why_ran", "gave", "used_files")
+    __slots__ = ("status", "out", "items", "inputs", "why_ran", "gave", "dependencies")
+    class DependenciesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     STATUS_FIELD_NUMBER: _ClassVar[int]
     OUT_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     INPUTS_FIELD_NUMBER: _ClassVar[int]
     WHY_RAN_FIELD_NUMBER: _ClassVar[int]
     GAVE_FIELD_NUMBER: _ClassVar[int]
-    USED_FILES_FIELD_NUMBER: _ClassVar[int]
+    DEPENDENCIES_FIELD_NUMBER: _ClassVar[int]
     status: str
     out: bytes
     items: MapView
     inputs: Inputs
     why_ran: str
     gave: bytes
-    used_files: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, status: _Optional[str] = ..., out: _Optional[bytes] = ..., items: _Optional[_Union[MapView, _Mapping]] = ..., inputs: _Optional[_Union[Inputs, _Mapping]] = ..., why_ran: _Optional[str] = ..., gave: _Optional[bytes] = ..., used_files: _Optional[_Iterable[str]] = ...) -> None: ...
+    dependencies: _containers.ScalarMap[str, str]
+    def __init__(self, status: _Optional[str] = ..., out: _Optional[bytes] = ..., items: _Optional[_Union[MapView, _Mapping]] = ..., inputs: _Optional[_Union[Inputs, _Mapping]] = ..., why_ran: _Optional[str] = ..., gave: _Optional[bytes] = ..., dependencies: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class StepProgress(_message.Message):
     __slots__ = ("path", "text", "at")
