@@ -62,11 +62,12 @@ async def _probe(settings: Settings) -> str:
     hosting = host_settings(settings, directory).for_namespace(DEFAULT_NAMESPACE)
     user = resolve_user(hosting.user, hosting.group)
     command = (sys.executable, "-P", "-c", _PROBE, str(directory.parent))  # the member opens the rest
+    variables = host_environment(os.environ, hosting.pass_environment, hosting.environment, user)
     with trio.move_on_after(PROBE_SECONDS):
         try:
             result = await trio.run_process(
                 command if user is None else user.command(command),
-                env=host_environment(os.environ, hosting.pass_environment, hosting.environment, user),
+                env=variables,  # type: ignore[arg-type]  # POSIX accepts bytes
                 stdout=subprocess.DEVNULL,
                 capture_stderr=True,
                 check=False,

@@ -107,7 +107,7 @@ class _Slot:
         self._matches: dict[type, _Match | None] = {}
 
     def losses(self, value: Any) -> list[Loss]:
-        cls = type(value)
+        cls: Any = type(value)
         if cls not in self._matches:
             self._matches[cls] = self._match(cls)
         if (match := self._matches[cls]) is None:
@@ -169,4 +169,4 @@ def _parts(value: Any) -> Any:
         return value.items()
     if isinstance(value, (list, tuple, set, frozenset)):
         return enumerate(value)
-    return [(name, getattr(value, name, None)) for name in field_annotations(type(value)) or ()]
+    return [(name, getattr(value, name, None)) for name in field_annotations(value.__class__) or ()]

@@ -50,7 +50,7 @@ def is_json(value: Any) -> bool:
 
 def is_lossy(value: Any) -> bool:
     """Return whether the JSON form and the class of a value are not enough to restore it, apart from its parts."""
-    cls = type(value)
+    cls: Any = type(value)
     if cls is datetime or cls is time:
         zone = value.tzinfo
         if zone is None or value.fold:
@@ -78,7 +78,7 @@ def is_easily_lost(value: Any) -> bool:
     """Return whether a value always gets a hint, since its consumers may be unknown, as for a cached result."""
     if type(value) is dict:
         return not all(type(key) is str for key in value)
-    return _is_derived_record(type(value)) or is_lossy(value)
+    return _is_derived_record(value.__class__) or is_lossy(value)
 
 
 @lru_cache(maxsize=1024)
@@ -115,7 +115,7 @@ class Hinter:
         elif isinstance(value, _COLLECTIONS):
             parts = enumerate(value)
         elif type(stored) is dict and not isinstance(value, Enum):
-            names = field_annotations(type(value)) or ()
+            names = field_annotations(value.__class__) or ()
             keys = zip(getattr(value, "__struct_encode_fields__", names), names, strict=True)
             parts = ((key, getattr(value, name)) for key, name in keys if key in stored)
         for key, part in parts:
@@ -124,7 +124,7 @@ class Hinter:
         return stored
 
     def _describe(self, value: Any) -> dict[str, Any]:
-        cls = type(value)
+        cls: Any = type(value)
         if cls in _DICTS:
             empty, keys = copy(value), dict(zip(_json_keys(value), value, strict=True))
             empty.clear()

@@ -103,6 +103,6 @@ class NeededKeys:
 
 
 def _results_read(node: Node) -> set[str]:
-    trees = filter(None, (node.when, node.for_each and node.for_each.items))
+    trees = [tree for tree in (node.when, node.for_each.items if node.for_each else None) if tree]
     names = set(names_read(node)).union(*map(free_vars, trees))
     return {name.removesuffix(".out") for name in names if name.endswith(".out")}
