@@ -289,6 +289,8 @@ class Session:
             if seconds is None:  # it was retried in the meantime
                 return await self.result(reply, run_id, seconds, printed, downloads)
             raise TimeoutError(f"run {run_id} is still {view.condition} after {seconds:g} s")
+        if view.signal_warning:
+            await reply("notice", f"warning: {view.signal_warning}")
         if view.status != "succeeded":
             raise failure_of(view)
         payloads = downloads or Path(self._location.data, FILES)
