@@ -1,7 +1,7 @@
 """Forced failover: turning a stopped standby's data directory into a new cluster (`graft failover --force`).
 
-This is `recovery` plus two protections. The engine stops trusting the end of its log (`graft.engine.failover`), and the
-new cluster names the old one as superseded, which fences its members (`graft.server.fencing`).
+This is `recovery`, which protects the engine from the lost end of its log (`graft.engine.failover`), plus fencing: the
+new cluster names the old one as superseded (`graft.server.fencing`).
 
 The directory is marked before anything else changes, and cannot be served until the failover has been completed.
 """
@@ -15,20 +15,18 @@ from pathlib import Path
 import trio
 from attrs import evolve, frozen
 
-from graft import raft
 from graft.config import Settings
 from graft.engine.commands import SINCE
 from graft.engine.failover_commands import ForceFailover
 from graft.engine_driver.host import Host
-from graft.errors import GraftError, Rejected, Unreachable, UsageError, too_old
+from graft.errors import GraftError, Unreachable, UsageError, too_old
 from graft.maintenance.blob_collector import missing_files
-from graft.raft.events import MembershipChange
 from graft.security.certificate_check import check_certificate
 from graft.security.tls import ClientSecurity
 from graft.server import configuration
 from graft.server.identity import DirectoryIdentity, check_name, check_no_data_loss, check_not_fenced, save_identity
 from graft.server.prober import Prober, Profile
-from graft.server.recovery import make_host, require_identity, successor_identity
+from graft.server.recovery import become_sole_member, make_host, require_identity, successor_identity
 from graft.server.transports import open_relay
 from graft.storage import open_store
 
@@ -163,35 +161,13 @@ def _make_prober(settings: Settings, identity: DirectoryIdentity) -> Prober:
 async def _promote(
     directory: Path, old: DirectoryIdentity, host: Host, others: Collection[str]
 ) -> tuple[DirectoryIdentity, int]:
-    """Carry out or complete the failover. Return the new identity, and the time of the old cluster's last entry.
-
-    The `others` stay as non-voters until the engine is protected, since local commands can open a single-member store.
-    """
+    """Carry out or complete the failover. Return the new identity, and the time of the old cluster's last entry."""
     identity = old
     if not old.promoting_from:
         superseded, known_until = (*old.superseded, old.cluster), max(1, host.engine.state.meta.clock)
         identity = evolve(successor_identity(old, host), superseded=superseded, met=old.met, promoting_from=known_until)
         save_identity(directory, identity)
-    try:
-        async with trio.open_nursery() as nursery:
-            await nursery.start(host.driver.run)
-            if not host.driver.identity.sole:
-                members = tuple(
-                    raft.RaftMember(member.id, member.incarnation, "executor" if member.id in others else "voter")
-                    for member in host.driver.configuration.members
-                )
-                await host.driver.recover_quorum(raft.Configuration(members))
-            while not host.driver.leads:
-                await host.driver.wait_role()
-            await host.driver.read_index()
-            known_until = old.promoting_from or host.engine.state.meta.clock
-            host.orchestrator.time.begin_term()
-            await host.propose(ForceFailover(**host.stamp()))
-            for member in others:
-                await host.driver.change_members(MembershipChange("remove", member))
-            nursery.cancel_scope.cancel()
-    except* Rejected as group:
-        raise group.exceptions[0] from None  # noqa: ASYNC123 - there is only one
+    last_entry_time = await become_sole_member(host, others, should_protect=True)
     identity = evolve(identity, promoting_from=0)
     save_identity(directory, identity)
-    return identity, known_until
+    return identity, old.promoting_from or last_entry_time

@@ -28,7 +28,7 @@ from graft.system import SystemEntropy
 
 FILE: Final = "member.json"
 FORMAT: Final = 1
-FAILOVER_FIELDS: Final = ("superseded", "promoting_from", "fenced_by", "rejoins_as")  # stored only if set
+FAILOVER_FIELDS: Final = ("superseded", "promoting_from", "recovering", "fenced_by", "rejoins_as")  # stored only if set
 LOST_HINT: Final = (
     "start with an empty data directory and join again, or restore a backup if this was the only member; "
     "without the file this member cannot tell which cluster it belongs to"
@@ -48,6 +48,7 @@ class DirectoryIdentity:
         promoting_from: During a forced failover, the time up to which the old log is known (Unix ms).
         fenced_by: The address of the member that reported `cluster` as superseded.
         rejoins_as: The role in which a formerly fenced member joins, regardless of its settings.
+        recovering: Whether `graft recover` has yet to protect the runs.
     """
 
     member: str
@@ -61,6 +62,7 @@ class DirectoryIdentity:
     promoting_from: int = 0
     fenced_by: str = ""
     rejoins_as: str = ""
+    recovering: bool = False
 
 
 def cluster_id(name: str, founders: Iterable[raft.RaftMember], nonce: int = 0) -> str:
@@ -94,6 +96,7 @@ def load_identity(directory: Path) -> DirectoryIdentity | None:
             int(fields.get("promoting_from", 0)),
             str(fields.get("fenced_by", "")),
             str(fields.get("rejoins_as", "")),
+            bool(fields.get("recovering")),
         )
     except FileNotFoundError:
         return None
@@ -156,8 +159,11 @@ def check_not_fenced(identity: DirectoryIdentity) -> None:
 
 
 def check_can_start(identity: DirectoryIdentity) -> None:
-    """Raise UsageError if the directory is fenced, or in the middle of a forced failover."""
+    """Raise UsageError if the directory is fenced, or in the middle of a forced failover or a recovery."""
     check_not_fenced(identity)
+    if identity.recovering:
+        hint = "repeat the `graft recover --yes` command"
+        raise UsageError(f"the recovery of {identity.member} was interrupted", hint=hint)
     if identity.promoting_from:
         hint = "repeat the `graft failover --force` command"
         raise UsageError(f"the forced failover to {identity.member} was interrupted", hint=hint)

@@ -27,6 +27,7 @@ from graft.engine import Engine
 from graft.engine.commands import SINCE
 from graft.engine.failover import paused_names
 from graft.engine.failover_commands import ForceFailover
+from graft.engine.state import State
 from graft.engine.suspects import MAY_BE_UNDONE
 from graft.engine_driver.engine_time import EngineTime
 from graft.engine_driver.state.loader import Loader
@@ -54,12 +55,17 @@ STAGING: Final = ".restoring"
 
 @frozen
 class Protection:
-    """The numbers of unfinished runs, and of the runs, schedules and triggers that a restore has paused."""
+    """The numbers of unfinished runs, and of the runs, schedules and triggers that `ForceFailover` has paused."""
 
     live_runs: int
     paused_runs: int
     paused_schedules: int
     paused_triggers: int
+
+    @classmethod
+    def of(cls, state: State) -> Protection:
+        live, (schedules, triggers) = state.live_runs(), paused_names(state)
+        return cls(len(live), sum(run.pause_note == MAY_BE_UNDONE for run in live), len(schedules), len(triggers))
 
 
 @frozen
@@ -197,10 +203,8 @@ def _protect(store: Store, index: int) -> Protection:
             "an internal error prevents Graft from protecting the restored runs; please report it",
             hint="--assume-current restores the backup, but repeats the steps that ran after it",
         )
-    live = engine.state.live_runs()
-    schedules, triggers = paused_names(engine.state)
     store.commit(Turn(changes=engine.drain(), applied=index))
-    return Protection(len(live), sum(run.pause_note == MAY_BE_UNDONE for run in live), len(schedules), len(triggers))
+    return Protection.of(engine.state)
 
 
 def _restore_artifacts(staging: Path, restored: RestoreResult, backup: BinaryIO) -> RestoreResult:

@@ -300,7 +300,15 @@ async def lose_majority(fleet: Fleet, dice: random.Random) -> None:
         fleet.kill(id)
     known = {id: preview_recovery(process.directory) for id, process in fleet.processes.items()}
     best = max(known, key=lambda id: (known[id].last_term, known[id].last))
-    words = [sys.executable, "-m", "graft", "recover", "--yes", str(fleet.processes[best].directory)]
+    words = [
+        sys.executable,
+        "-m",
+        "graft",
+        "recover",
+        "--yes",
+        "--assume-current",
+        str(fleet.processes[best].directory),
+    ]
     with trio.move_on_after(dice.uniform(0, 3)):
         await trio.run_process(words, capture_stderr=True, deliver_cancel=kill_process)
     again = await trio.run_process(words, capture_stderr=True, check=False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
@@ -14,14 +15,23 @@ from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.sdk.data_directory import has_owner
 from graft.sdk.server_process import root_cause
-from graft.server import background
+from graft.server import background, configuration
 from graft.server.recovery import preview_recovery, recover
-from graft.server.restore import restore
+from graft.server.restore import Protection, restore
+from graft_dsl import compile_text
 from tests.server.harness import Field
+from tests.server.test_forced_failover import assert_cannot_start
 from tests.server.test_lifecycle import double, field  # noqa: F401
 from tests.support.waiting import until
 
 # ruff: noqa: F811
+
+CHARGE = """
+graft = 1
+name = "pay"
+nodes.go.wait = "signal"
+nodes.charge = { run = "touch charged", effect = "once", needs = ["go"] }
+"""
 
 
 async def test_recovery_from_one_surviving_voter(field: Field, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -96,7 +106,36 @@ async def test_replaced_or_removed_member_exits_with_an_error(field: Field, tmp_
             assert await start_again() == "c was removed from the cluster"
 
 
-@pytest.mark.parametrize("step", ["save", "make alone"])
+@pytest.mark.parametrize(
+    ("voters", "is_current", "version", "is_protected"),
+    [
+        ("abc", False, CLUSTER_VERSION, True),
+        pytest.param("abc", False, 10, True, marks=pytest.mark.release),
+        pytest.param("abc", True, CLUSTER_VERSION, False, marks=pytest.mark.release),
+        pytest.param("ab", False, CLUSTER_VERSION, False, marks=pytest.mark.release),
+    ],
+)
+async def test_once_steps_are_uncertain_if_entries_may_be_lost(
+    field, tmp_path, monkeypatch, voters, is_current, version, is_protected
+):
+    monkeypatch.setattr(configuration, "VERSION", version)
+    async with field.together(voters), field.client("a") as client:
+        run_id = await client.start(compile_text(CHARGE, filename="flow.toml", base=tmp_path).plan, {}, base=tmp_path)
+        await client.get(run_id)  # the survivor has applied the start
+    monkeypatch.setattr(configuration, "VERSION", CLUSTER_VERSION)
+    result = await recover(tmp_path / "a", is_current=is_current)
+    assert result.protection == (Protection(1, 0, 0, 0) if is_protected else None)
+    async with field.open("a"), field.client("a") as client:
+        await client.signal(run_id, "go")
+        async with aclosing(client.watch(run_id)) as events:
+            async for event in events:
+                if event.path == "charge" and event.what in ("uncertain", "succeeded"):
+                    break
+        assert [item.kind for item in await client.inbox()] == ["doubt"] * is_protected
+    assert (tmp_path / "charged").exists() != is_protected
+
+
+@pytest.mark.parametrize("step", ["save", "recover_quorum", "change_members"])
 async def test_interrupted_recovery_cannot_cause_split_brain(
     field: Field, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -116,13 +155,17 @@ async def test_interrupted_recovery_cannot_cause_split_brain(
             if step == "save":
                 patch.setattr("graft.server.recovery.save_identity", killed_here)
             else:
-                patch.setattr("graft.raft_driver.RaftDriver.recover_quorum", killed)
-            with pytest.RaisesGroup(KeyError, flatten_subgroups=True):
+                patch.setattr(f"graft.raft_driver.RaftDriver.{step}", killed)
+            with pytest.RaisesGroup(KeyError, flatten_subgroups=True, allow_unwrapped=True):
                 await recover(tmp_path / "a")
-        with trio.move_on_after(2):
-            async with field.open("a") as started:
-                assert started.identity.cluster != before
+        if step == "save":
+            with trio.move_on_after(2):
+                async with field.open("a") as started:
+                    assert started.identity.cluster != before
+        else:
+            await assert_cannot_start(field, "a", {}, "recovery of a was interrupted")
         found = await recover(tmp_path / "a")
+        assert found.protection is not None
         assert found.cluster != before
         async with field.open("a") as started, field.client("a") as client:
             assert started.identity.cluster == found.cluster

@@ -125,8 +125,8 @@ def restore(file: str, directory: str, only_files: bool, keys: str | None, assum
     if as_json:
         out_json(
             {"directory": directory, "runs": restored.runs, "log_index": restored.applied, "made_by": restored.made_by}
-            | {"missing_files": restored.missing, "protected": restored.protection is not None}
-            | ({} if restored.protection is None else attrs.asdict(restored.protection))
+            | {"missing_files": restored.missing}
+            | protection_fields(restored.protection)
         )
     else:
         _print_restored(restored, directory)
@@ -150,11 +150,15 @@ def _print_restored(restored: RestoreResult, directory: str) -> None:
     if restored.protection is None:
         note("warning: any step that ran after the backup will run again, even a `once` step")
     else:
-        _print_protection(restored.protection, flags)
+        note("Anything after the backup is lost. Keep the old cluster or directory stopped, along with its steps.")
+        print_protection(restored.protection, flags)
 
 
-def _print_protection(protection: Protection, flags: str) -> None:
-    note("Anything after the backup is lost. Keep the old cluster or directory stopped, along with its steps.")
+def protection_fields(protection: Protection | None) -> dict[str, int]:
+    return {"protected": protection is not None} | ({} if protection is None else attrs.asdict(protection))
+
+
+def print_protection(protection: Protection, flags: str) -> None:
     if protection.live_runs:
         runs = counted(protection.live_runs, "unfinished run")
         note(f"  {runs}: the remaining `once` steps are uncertain, and need their `check` or `graft resolve`")
