@@ -72,6 +72,7 @@ return ran(value(value(1)).after(value('pack', 1).after(pay)«→, pay»))
 SUBCLASS = "ValueError«→, json.JSONDecodeError»"
 TWO_STEPS = "with scope('s'%s) as s:\n    a = value('a', 1); b = value('b', %s)\nreturn %s"
 
+SUB_FLOW = "@flow\ndef twice(x: int): return value(x * 2)\nwith scope('s', %s) as s: doubled = twice%s\nreturn %s"
 HINTS = [  # the code, a part of its hint, the flow, and its result
     ("GR222", '`join="all_succeeded"`', SKIPPED + ALONE % "all_succeeded", False),
     ("GR222", '`join="all_succeeded"`', SKIPPED + WITH_INPUT % "all_succeeded", False),
@@ -126,6 +127,21 @@ HINTS = [  # the code, a part of its hint, the flow, and its result
     ("GR610", "above all others", "return ran(«below→above»())", True),
     ("GR611", "`json.JSONDecodeError`", f"return ran(parse('1').catch({SUBCLASS}, to=value(0)))", True),
     ("GR611", "`json.JSONDecodeError`", f"return ran(parse('1', retry=Retry(on=[{SUBCLASS}])))", True),
+    (
+        "GR612",
+        '.column("result")',
+        SUB_FLOW % ("for_each=ns", "(item)", "s.column('twice')«→.column('result')»"),
+        [2, 4],
+    ),
+    ("GR612", "`.result`", SUB_FLOW % ("for_each=ns", "(item)", "value(s[1].twice«→.result»)"), 4),
+    ("GR612", "`.result`", SUB_FLOW % ("", "(n)", "[s.twice«→.result»]"), [4]),
+    ("GR612", '.column("result")', SUB_FLOW % ("", ".map(ns)", "s.twice«→.column('result')»"), [2, 4]),
+    (
+        "GR612",
+        'value("NAME", …)',
+        SUB_FLOW % ("for_each=[0]", ".map(ns)«→; value('kept', doubled)»", "s.column(«'twice'→'kept'»)"),
+        [[2, 4]],
+    ),
     ("GR602", "print it in a `@task`", "«print→parse»(fn.str(n))\nreturn 1", 1),
     ("GR602", "when=", "«if n > 5: →»a = value(1«→, when=n > 5»)\nreturn ran(a)", False),
     ("GR602", "fail(…, when=…)", "«assert n > 0→fail('negative', when=n <= 0)»\nreturn 1", 1),

@@ -304,4 +304,29 @@ CODES: tuple[Code, ...] = (
         fix=("ValueError, ", "ValueError, json.JSONDecodeError, "),
         language="python",
     ),
+    code(
+        "GR612",
+        "sub-flow result read through a scope is a record",
+        """
+        A flow that returns a single value has one output, `result`. Calling the flow gives that value, but the result
+        of an enclosing scope holds the record of outputs, `{"result": …}`. Select `result` in the same expression.
+        """,
+        """
+        from graft import flow, item, scope, value
+
+
+        @flow
+        def double(n: int):
+            return value(n * 2)
+
+
+        @flow
+        def doubles():
+            with scope("numbers", for_each=[1, 2]) as numbers:
+                double(item)
+            return numbers.column("double")
+        """,
+        fix=('.column("double")', '.column("double").column("result")'),
+        language="python",
+    ),
 )

@@ -74,6 +74,7 @@ from graft_dsl.python.scope_variables import resolve_variable
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task, is_table, result_shape
 from graft_dsl.python.unpacking import step_of
 from graft_dsl.python.verbs import ParamKeys
+from graft_dsl.python.wrapped_results import find_wrapped_results
 from graft_dsl.reader.params import NULL
 from graft_dsl.suggest import closest, with_article
 from graft_dsl.toml.locations import Path as KeyPath
@@ -149,6 +150,7 @@ class _Writer:
     current: RecordedNode | None = field(default=None, init=False)  # the step being written
     option: str = field(default="", init=False)  # the option of `current` being written
     ambiguous: dict[int, list[Misuse]] = field(factory=lambda: defaultdict(list), init=False)  # by `id` of the node
+    wrapped: list[Misuse] = field(factory=list, init=False)  # warnings about the value being converted
     signatures: dict[str, Signature] = field(factory=dict, init=False)
     keeps_types: bool = field(default=False, init=False)  # whether other expressions read the value being written
     _positions: Positions = field(factory=Positions, init=False)
@@ -464,6 +466,9 @@ class _Writer:
         except (ExpressionError, RecursionError):
             hint = "each operator adds a level; use `fn.sum([…])` or `fn.all([…])` to combine many values"
             self.report(Misuse("this value is nested too deeply", hint, code="GR007"), at)
+        finally:
+            while self.wrapped:
+                self.report(self.wrapped.pop(0), at, "warning")
         return ""
 
     def _value(self, shape: Shape, value: Any, at: KeyPath) -> Any:
@@ -557,6 +562,7 @@ class _Writer:
         """Resolve `tree`, raising ExpressionError if it is too deep to render in full."""
         located: Tree = self.resolve(tree)
         list(walk(located))
+        self.wrapped += find_wrapped_results(tree)
         return located
 
     def resolve(self, tree: Any) -> Any:
