@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -153,6 +154,7 @@ class RunView(RunSummary):
         state: The flow's shared state.
         upgrades: The number of times that it was migrated to another plan.
         hinted_outputs: The outputs with their type hints, if they have any. Earlier clients cannot decode those.
+        unread_signals: Once it has finished, the name of each accepted signal that no step received, oldest first.
     """
 
     params: dict[str, Any]
@@ -168,6 +170,15 @@ class RunView(RunSummary):
     added: tuple[AddedNodes, ...] = ()
     upgrades: int = 0
     hinted_outputs: Any = None
+    unread_signals: tuple[str, ...] = ()
+
+    @property
+    def signal_warning(self) -> str:
+        """A description of the unread signals, or "" if there are none."""
+        names = (
+            name if count == 1 else f"{name} ({count} times)" for name, count in Counter(self.unread_signals).items()
+        )
+        return f"run {self.run_id} finished with unread signals: {', '.join(names)}" if self.unread_signals else ""
 
     def condition_of(self, step: StepView) -> str:
         """Return the display status of a step. In an interrupted run, no step is running."""
@@ -200,9 +211,9 @@ class InboxItem:
         run_id: The id of the run, or "" for a schedule or a trigger.
         name: The name of the flow.
         path: The path of the step, the name of the schedule or trigger, or "" for a whole run.
-        kind: For a step, `approval`, `doubt` (uncertain), `parked` (out of retries) or, with webhooks enabled,
-            `signal`. For a run, `paused`, or `quarantined` after an internal error. `schedule` and `trigger` were
-            paused by a restore or a forced failover.
+        kind: For a step, `approval`, `doubt` (uncertain), `parked` (out of retries), `unplaceable` (no member can run
+            it) or, with webhooks enabled, `signal`. For a run, `paused`, `store_full`, or `quarantined` after an
+            internal error. `schedule` and `trigger` were paused by a restore or a forced failover.
         ask: The prompt, or the reason for waiting.
         fields: The type of each field of an approval form, by name.
         by: The users and roles that may respond.

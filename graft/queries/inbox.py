@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
@@ -15,11 +16,12 @@ from graft.engine_driver.state.paths import Paths
 from graft.engine_driver.state.reasons import display_reason
 from graft.engine_driver.state.values import Values
 from graft.engine_driver.state.view import StateView
+from graft.formatting import counted
 from graft.namespaces import unqualified
 from graft.plan.actions import WaitAction
 from graft.plan.types import render_type
 from graft.queries.run_views import step_reason
-from graft.statuses import FINAL, INTERNAL, PAUSES, PERSON
+from graft.statuses import FINAL, INTERNAL, PAUSES, PERSON, STORE_FULL
 
 WebhookUrl = Callable[[str, str], str]  # (run id, step path) -> webhook URL
 
@@ -32,12 +34,17 @@ REVIEW: Final = (
 def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
     """Yield an item for each of `runs` whose pause only a user can end."""
     for run in runs:
-        if run.status in FINAL or run.paused not in (PERSON, INTERNAL):
+        if run.status in FINAL or run.paused not in (PERSON, INTERNAL, STORE_FULL):
             continue
         since = run.pauses[-1][0] if run.pauses else run.started_wall
         if run.paused == INTERNAL:
             reason = f"paused by {PAUSES[INTERNAL]}; use `graft resume` or `graft cancel`"
             yield InboxItem(run.id, run.name, "", "quarantined", reason, since)
+        elif run.paused == STORE_FULL:
+            reason = (
+                "paused because the store is nearly full; free disk space, use `graft prune` or raise `storage.quota`"
+            )
+            yield InboxItem(run.id, run.name, "", STORE_FULL, reason, since)
         else:
             manual = f"paused {run.pause_note or 'by a user'}; use `graft unpause` or `graft cancel`"
             yield InboxItem(
@@ -62,9 +69,12 @@ def waiting_steps(
 ) -> Iterator[InboxItem]:
     """Yield the inbox items among `steps`, which must include all waiting and uncertain steps.
 
-    Signal waits are listed if webhooks are enabled, so that a user can pass the URL on to the sender.
+    Signal waits are listed if webhooks are enabled, so that a user can pass the URL on to the sender. The unplaceable
+    steps of a run share one item for each reason, so that a wide map does not crowd out the rest. Those with a timeout
+    are omitted, since they fail without an operator.
     """
     offset = view.meta().clock_offset
+    stranded = defaultdict[tuple[int, str], list[Step]](list)
     for step in steps:
         if step.status not in BLOCKED:
             continue
@@ -87,8 +97,16 @@ def waiting_steps(
                 path, until = paths.path(*key), step.wake + offset if step.wake else None
                 reason, address = f"waits for the signal {wait.signal}", address_of(run.id, path)
                 yield InboxItem(run.id, run.name, path, "signal", reason, step.started_wall, until, address=address)
+        elif State.is_stranded(step) and step.needs_user:
+            stranded[run.no, step.reason].append(step)
         elif step.status == "uncertain" and step.child != NONE and values.scope(run.no, step.child).status != "ended":
             continue  # its check is still running
         elif step.status == "uncertain" or State.is_parked(step):
             kind = "doubt" if step.status == "uncertain" else "parked"
             yield InboxItem(run.id, run.name, paths.path(*key), kind, step_reason(view, step), step.started_wall)
+    for (no, reason), group in stranded.items():
+        run, first = values.run(no), min(group, key=lambda step: (step.scope, step.ordinal))
+        others = f" (also {counted(len(group) - 1, 'other step')})" if len(group) > 1 else ""
+        text = f"{reason}{others}; start a member that can run it, or use `graft cancel`"
+        path, since = paths.path(no, first.scope, first.ordinal), first.started_wall or run.started_wall
+        yield InboxItem(run.id, run.name, path, "unplaceable", text, since)

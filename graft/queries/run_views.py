@@ -20,6 +20,7 @@ from graft.api.runs import (
     StepView,
 )
 from graft.engine.effects import Happened
+from graft.engine.operations.answers import addressee
 from graft.engine.records import NONE, UNDO, Run, Scope, Step
 from graft.engine_driver.state.paths import Paths
 from graft.engine_driver.state.reasons import plain_reason
@@ -260,6 +261,7 @@ class TreeBuilder:
         data = view.outputs(run.no) if run.out else None
         stored = None if data is None else decode_stored(data)
         outputs = without_hints(stored) if data is not None and may_hold_tags(data) else stored
+        unread = run.buffered_answers if run.status in FINAL else ()
         return RunView(
             **asdict(head, recurse=False),
             params={} if params is None else mask(plan.root.params, decode_stored(params)),
@@ -274,6 +276,7 @@ class TreeBuilder:
             state=self._values.state(run.no, 0) if plan.root.state else {},
             added=tuple(self.added()),
             upgrades=len(run.previous_plans),
+            unread_signals=tuple(answer.to for answer in unread if addressee(answer) is None),
         )
 
     def added(self) -> Iterator[AddedNodes]:

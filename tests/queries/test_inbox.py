@@ -7,9 +7,12 @@ from graft.engine.commands import PauseRun
 from graft.engine_driver.state.values import Values
 from graft.engine_driver.state.view import StateView
 from graft.interfaces import Turn
+from graft.plan import Node
+from graft.plan.actions import PythonAction
 from graft.queries.history import RunReader
 from graft.storage import MemoryStore
 from tests.engine.test_orphans import REFUND, deny, lost, started
+from tests.support.engines import EngineHarness, flow
 
 pytestmark = pytest.mark.pure
 
@@ -48,9 +51,25 @@ def test_a_confirmation_is_promised_only_while_the_data_directory_exists(change,
 
 
 @pytest.mark.parametrize(
-    ("reason", "kinds"), [("person", ["paused"]), ("internal", ["quarantined"]), ("interrupted", [])]
+    ("reason", "kinds"),
+    [("person", ["paused"]), ("internal", ["quarantined"]), ("store_full", ["store_full"]), ("interrupted", [])],
 )
 def test_pauses_that_only_a_user_ends_are_listed(reason, kinds):
     driven = started()
     driven.apply(PauseRun(1, reason, **driven.stamp()))
     assert [item.kind for item in reader_of(driven).inbox()] == kinds
+
+
+def test_unplaceable_steps_are_listed_once_for_each_reason_until_a_member_joins():
+    def needing(name, label, **options):
+        return Node(name, PythonAction("shop:train"), runs_on=((label, "*"),), **options)
+
+    driven = EngineHarness()
+    driven.register("a")
+    timed = needing("timed", "tpu", queue_timeout_ms=1000)
+    driven.start(flow(needing("first", "gpu"), needing("second", "gpu"), needing("third", "fpga"), timed))
+    first, third = reader_of(driven).inbox()
+    assert (first.kind, first.path, third.path) == ("unplaceable", "first", "third")
+    assert all(text in first.ask for text in ("gpu", "also 1 other step", "start a member", "`graft cancel`"))
+    driven.register("b", labels=(("gpu", "a100"),))
+    assert [item.path for item in reader_of(driven).inbox()] == ["third"]

@@ -35,6 +35,8 @@ INBOX_KINDS = {
     "approval": "needs approval",
     "doubt": "outcome uncertain",
     "parked": "gave up",
+    "unplaceable": "no member can run it",
+    "store_full": "store full",
     "signal": "waiting for a webhook",
     "paused": "paused",
     "quarantined": "internal error",

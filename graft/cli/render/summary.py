@@ -77,6 +77,8 @@ def print_summary(
     note(styles.paint_line(headline(view, unicode=supports_unicode(sys.stderr), opened_at=opened_at), paint))
     if view.status == "cancelled" and view.reason:
         note(paint("  " + display_reason(plain_text(view.reason)), "yellow"))
+    if view.signal_warning:
+        note(paint(f"  warning: {view.signal_warning}", "yellow"))
     if undone := undone_steps(view.steps):
         note(paint(f"  undone: {join_names(undone)}", "dim"))
     if code in (exit_codes.WAITING, exit_codes.UNCERTAIN):

@@ -134,3 +134,17 @@ def test_early_signal_is_buffered(graft: Graft, tmp_path: Path, write: Any) -> N
     code, _, err = graft("signal", "one", "paid", "{")
     assert code == 2
     assert "is not JSON" in err
+
+
+def test_a_finished_run_reports_its_unread_signals(graft: Graft, write: Any) -> None:
+    write(
+        "flow.toml",
+        'graft = 1\nname = "f"\nnodes.go.wait = "approval"\nnodes.word = { wait = "signal", needs = ["go"] }',
+    )
+    assert graft("run", "flow.toml", "--id", "r").code == 3
+    for _ in range(3):
+        assert "unread" not in graft("signal", "r", "word").err
+    warning = "warning: run r finished with unread signals: word (2 times)"
+    assert warning in graft("approve", "r/go").err
+    assert warning in graft("show", "r").out
+    assert json.loads(graft("show", "r", "--json").out.splitlines()[0])["unread_signals"] == ["word", "word"]

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON Lines.")
 @location_options
 def command(stale: bool, as_json: bool, location: Location) -> None:
-    """List pending approvals, uncertain steps, steps that gave up and paused runs, oldest first.
+    """List pending approvals, uncertain steps, steps that gave up or have no member, and paused runs, oldest first.
 
     Schedules and triggers are listed while a restore or a forced failover keeps them paused. If the cluster accepts
     webhooks, steps that are waiting for a signal are listed with their URLs.
@@ -65,6 +65,12 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
         yield [(f"  graft resolve {target} --did{flags}", ""), ("    or --did-not", "dim")]
     elif item.kind == "signal":
         yield [(f"  curl -d '{{}}' {item.address}", "")]
+    elif item.kind == "unplaceable":
+        yield [(f"  graft cancel {quote(item.run_id)}{flags}", ""), ("    if no suitable member will join", "dim")]
+    elif item.kind == "store_full":
+        yield [(f"  graft status{flags}", "")]
+        if not location.is_remote:  # only a server resumes the runs that an earlier process paused
+            yield [(f"  graft resume {target}{flags}", ""), ("    once there is space", "dim")]
     elif item.kind in ("schedule", "trigger"):
         yield [(f"  graft failover --resume{flags}", "")]
     elif item.kind in ("paused", "quarantined"):
