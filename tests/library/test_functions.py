@@ -183,3 +183,12 @@ def test_different_directories_of_steps_are_reported_once(flows, capsys, tmp_pat
     for _ in range(2):
         graft.run(str(tmp_path / "mixed.toml"))
     assert capsys.readouterr().err.count(f"call `os.chdir({str(tmp_path)!r})` before starting the run") == 1
+
+
+def test_result_warns_about_unread_signals(flows, capsys):
+    run = graft.start(flows.reviewed)
+    run.signal("go", 1)
+    run.signal("go", 2)
+    run.approve("review", {"cents": 3})
+    assert run.result() == (3, 1)
+    assert f"run {run.id} finished with unread signals: go\n" in capsys.readouterr().err
