@@ -61,6 +61,7 @@ class MemberView:
         lag_seconds: The age of the newest point up to which a standby has every write and stored file.
         missing_files: The number of stored files that a standby has yet to copy.
         hourly_cost: Its `resources.hourly_cost`, or 0 if it declares none.
+        host_failure: The reason why it cannot start worker hosts, and so takes no steps. It is empty if it can.
     """
 
     id: str
@@ -86,6 +87,7 @@ class MemberView:
     lag_entries: int | None = None
     lag_seconds: float | None = None
     missing_files: int | None = None
+    host_failure: str = ""
 
 
 @frozen

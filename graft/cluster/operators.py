@@ -98,6 +98,7 @@ class ClusterOperators:
                     executors=record.executors,
                     region=record.region,
                     hourly_cost=record.hourly_cost / 1_000_000,
+                    host_failure=host.orchestrator.host_failure if server.id == host.member else record.host_failure,
                 )
             )
         return self._with_lags(views)

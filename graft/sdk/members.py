@@ -80,7 +80,9 @@ def member_health(member: MemberView) -> str:
         return "down"
     if is_silent(member):
         return "silent"
-    return "draining" if member.draining else "live"
+    if member.draining:
+        return "draining"
+    return "unusable" if member.host_failure else "live"
 
 
 def is_silent(member: MemberView) -> bool:

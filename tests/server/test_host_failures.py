@@ -10,6 +10,7 @@ from graft.errors import UsageError
 from graft.plan import Node
 from graft.plan.actions import RunAction
 from graft.platform.privileges import missing_capabilities
+from graft.sdk.members import member_health
 from graft.worker.hosts import pool
 from tests.server.harness import Field, steady_members  # noqa: F401
 from tests.support.engines import flow
@@ -45,6 +46,7 @@ async def test_a_member_is_out_of_service_while_its_hosts_cannot_start(tmp_path,
         assert (step.reason, step.attempt, step.lost) == (f"unplaceable: {cause}", 0, 0)
         assert serving.unready_reasons() == [cause]
         assert [text for text in (await serving.operators.status()).warnings if cause in text]
+        assert list(map(member_health, await serving.operators.members())) == ["unusable"]
         broken.unlink()
         await until(lambda: not state.live_runs())
         assert (tmp_path / "ledger").read_text() == "paid\n"

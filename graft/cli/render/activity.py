@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 MAX_ROWS: Final = 12  # rows per table
 LATEST: Final = 50  # recent runs to search for finished ones
 MEMBER_COLUMNS = ("MEMBER", "ROLE", "STATE", "ADDRESS", "RUNNING", "FREE", "LOG")
-MEMBER_STYLES = {"live": "green", "draining": "yellow", "silent": "yellow", "unknown": "yellow", "down": "red"}
+MEMBER_STYLES = {"live": "green", "down": "red", "unusable": "red"}
 RESOURCE_COLUMNS = ("NAME", "KIND", "USED", "RATE", "WAITING", "HELD BY")
 RUN_COLUMNS = ("RUN", "FLOW", "STATUS", "STARTED", "TOOK")
 INBOX_KINDS = {
@@ -111,7 +111,7 @@ def format_free_resources(member: MemberView) -> str:
 
 def member_row(member: MemberView, leader: str) -> list[Span]:
     state = member_health(member)
-    style = MEMBER_STYLES[state]
+    style = MEMBER_STYLES.get(state, "yellow")
     used, limit = member.used.get("*", sum(member.used.values())), member.slots.get("*")
     return [
         (plain_text(member.id), "bold" if member.id == leader else ""),

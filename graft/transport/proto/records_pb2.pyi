@@ -299,7 +299,7 @@ class ClusterStatus(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., member: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., first_index: _Optional[int] = ..., last_index: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., state_hash: _Optional[int] = ..., cluster_version: _Optional[int] = ..., store_used_bytes: _Optional[int] = ..., store_quota_bytes: _Optional[int] = ..., has_quorum: bool = ..., graft_version: _Optional[str] = ..., live_runs: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., metrics: _Optional[_Mapping[str, float]] = ...) -> None: ...
 
 class MemberView(_message.Message):
-    __slots__ = ("id", "incarnation", "role", "address", "live", "draining", "labels", "node_types", "zone", "slots", "used", "match", "version", "unknown", "heard_seconds", "resources", "taken", "executors", "region", "hourly_cost", "lag_entries", "lag_seconds", "missing_files")
+    __slots__ = ("id", "incarnation", "role", "address", "live", "draining", "labels", "node_types", "zone", "slots", "used", "match", "version", "unknown", "heard_seconds", "resources", "taken", "executors", "region", "hourly_cost", "lag_entries", "lag_seconds", "missing_files", "host_failure")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -358,6 +358,7 @@ class MemberView(_message.Message):
     LAG_ENTRIES_FIELD_NUMBER: _ClassVar[int]
     LAG_SECONDS_FIELD_NUMBER: _ClassVar[int]
     MISSING_FILES_FIELD_NUMBER: _ClassVar[int]
+    HOST_FAILURE_FIELD_NUMBER: _ClassVar[int]
     id: str
     incarnation: int
     role: str
@@ -381,7 +382,8 @@ class MemberView(_message.Message):
     lag_entries: int
     lag_seconds: float
     missing_files: int
-    def __init__(self, id: _Optional[str] = ..., incarnation: _Optional[int] = ..., role: _Optional[str] = ..., address: _Optional[str] = ..., live: bool = ..., draining: bool = ..., labels: _Optional[_Mapping[str, str]] = ..., node_types: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., slots: _Optional[_Mapping[str, int]] = ..., used: _Optional[_Mapping[str, int]] = ..., match: _Optional[int] = ..., version: _Optional[int] = ..., unknown: bool = ..., heard_seconds: _Optional[float] = ..., resources: _Optional[_Mapping[str, int]] = ..., taken: _Optional[_Mapping[str, int]] = ..., executors: _Optional[_Iterable[str]] = ..., region: _Optional[str] = ..., hourly_cost: _Optional[float] = ..., lag_entries: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., missing_files: _Optional[int] = ...) -> None: ...
+    host_failure: str
+    def __init__(self, id: _Optional[str] = ..., incarnation: _Optional[int] = ..., role: _Optional[str] = ..., address: _Optional[str] = ..., live: bool = ..., draining: bool = ..., labels: _Optional[_Mapping[str, str]] = ..., node_types: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., slots: _Optional[_Mapping[str, int]] = ..., used: _Optional[_Mapping[str, int]] = ..., match: _Optional[int] = ..., version: _Optional[int] = ..., unknown: bool = ..., heard_seconds: _Optional[float] = ..., resources: _Optional[_Mapping[str, int]] = ..., taken: _Optional[_Mapping[str, int]] = ..., executors: _Optional[_Iterable[str]] = ..., region: _Optional[str] = ..., hourly_cost: _Optional[float] = ..., lag_entries: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., missing_files: _Optional[int] = ..., host_failure: _Optional[str] = ...) -> None: ...
 
 class ChangeResult(_message.Message):
     __slots__ = ("index", "text")

@@ -157,6 +157,7 @@ MEMBERS_AWAY = (
     (MEMBER, ""),
     (evolve(MEMBER, live=False), "it is down"),
     (evolve(MEMBER, draining=True), "it is draining"),
+    (evolve(MEMBER, host_failure="no Python"), "it is unusable"),
     (evolve(MEMBER, heard_seconds=3.0), "it is silent"),
     (evolve(MEMBER, unknown=True), "it is unknown"),
     (evolve(MEMBER, role="learner"), "it is a learner, and becomes a voter once it has caught up"),
