@@ -9,11 +9,13 @@ from msgspec.structs import replace
 
 from graft.engine import Engine, StartAttempt
 from graft.engine.defaults import with_defaults
+from graft.engine.graph import PlanGraph
 from graft.engine.records import NONE, Run, Scope
 from graft.engine_driver.added_nodes import added_plan
 from graft.engine_driver.result_limits import ResultLimits
+from graft.engine_driver.state.bounded_cache import LruCache
 from graft.engine_driver.state.cached_results import cache_lookup
-from graft.engine_driver.state.evaluation import Decider
+from graft.engine_driver.state.evaluation import CACHED_PLANS, Decider
 from graft.engine_driver.state.hooks import lookup_of
 from graft.engine_driver.state.idempotency_keys import IdempotencyKeys
 from graft.engine_driver.state.needed_keys import NeededKeys
@@ -49,6 +51,7 @@ class Assigner:
         self._limits = limits
         self._keys = IdempotencyKeys(view, values, paths)
         self.needed_keys = NeededKeys(engine, values)
+        self._caching_plans = LruCache[str, bool](CACHED_PLANS)
         self._undo_inputs = UndoInputs(view, values)
         self._last: tuple[int, Assignment | None] = (0, None)  # with the log index it was built at
 
@@ -116,7 +119,15 @@ class Assigner:
             hidden=lookup.secrets(),
             state=flow.state if is_regular else (),
             recall=cache_lookup(self._view, state, self.needed_keys, node, effect.key, path),
+            flow_caches_functions=node.kind == "python" and self._caches_functions(plan),
         )
+
+    def _caches_functions(self, plan: PlanGraph) -> bool:
+        """Return whether a plan has a cached Python step, or can add one."""
+        if (caches := self._caching_plans.get(plan.hash)) is None:
+            nodes = (node for block in plan.blocks for node in block.nodes if node.kind == "python")
+            caches = self._caching_plans.put(plan.hash, any(node.cache is not None or node.expands for node in nodes))
+        return caches
 
     def _flow_block(self, scope: Scope, block: Block) -> Block:
         """Return the block of the flow that encloses `scope`, whose own block is `block`."""

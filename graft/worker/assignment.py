@@ -78,6 +78,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     job: JobHandle | None = None  # set if it runs on an external executor
     may_read: Callable[[str], bool] = lambda sha256: True  # whether its namespace owns a blob; set only on the member
     traceparent: str = ""  # its W3C trace context, if tracing is enabled
+    flow_caches_functions: bool = False  # so what this step imports or memoizes must be observed
 
     @property
     def max_inline_bytes(self) -> int:

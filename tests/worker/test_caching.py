@@ -49,7 +49,9 @@ class Memory:
         assigned = bench.assign(action, cache=cache or Cache(DAY_MS), **node)
         outcome = await bench.start(replace(assigned, recall=self.recall)).wait()
         if outcome.cache_key and outcome.value is not None:
-            self.kept[outcome.cache_key] = CacheHit(outcome.value, "taken from r0/step, 3h old")
+            self.kept[outcome.cache_key] = CacheHit(
+                outcome.value, "taken from r0/step, 3h old", dependencies=outcome.dependencies
+            )
         return outcome
 
 
@@ -96,8 +98,17 @@ async def test_isolated_function_has_a_stable_key(bench: Bench, memory: Memory) 
     (bench.base / "steps.py").write_text("def add(a, b):\n    return a + b\n")
     action = PythonAction("steps:add", const({"a": 1, "b": 2}), "process")
     assert [(await memory.do(bench, action)).value for _ in range(2)] == [b"3", b"3"]
-    assert len(memory.asked) == 3  # the miss also tries the whole-file key of earlier releases
+    assert len(memory.asked) == 2
     assert len(memory.kept) == 1
+
+
+async def test_a_result_whose_dependencies_were_not_observed_misses_once(bench: Bench, memory: Memory) -> None:
+    (bench.base / "steps.py").write_text("def one():\n    return 1\n")
+    action = PythonAction("steps:one", const({}))
+    key = (await memory.do(bench, action)).cache_key
+    memory.kept[key] = CacheHit(b"0", "taken from an earlier release")
+    outcomes = [await memory.do(bench, action) for _ in range(2)]
+    assert [(outcome.value, bool(outcome.source)) for outcome in outcomes] == [(b"1", False), (b"1", True)]
 
 
 async def test_failures_and_skips_are_not_cached(bench: Bench, memory: Memory) -> None:

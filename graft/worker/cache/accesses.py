@@ -2,7 +2,10 @@
 
 An audit hook sees what Python opens, lists and imports, whichever library does it. `os.stat` has no audit event, so it
 is wrapped. Uncached steps are observed too, because they may import a module or fill a memo that a cached step uses
-(see `graft.worker.cache.retained_reads`). Forks and pool workers report to their step through a journal file.
+(see `graft.worker.cache.retained_reads`). Forks, spawned processes and pool workers report to their step through a
+journal file.
+
+An audit hook cannot be removed, and slows every call of `id()`. So it is installed only once a flow needs it.
 
 Native code that opens a file by itself is invisible. So is a subprocess, for which its command line stands in.
 """
@@ -15,7 +18,7 @@ import os
 import stat
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import FrameType
@@ -26,6 +29,7 @@ from attrs import define
 from graft.targets.source_tracking import is_project_code
 from graft.worker.cache.file_references import SYSTEM_DIRECTORIES, TOOL_DIRECTORIES, TOOL_MARKERS
 from graft.worker.python.current_step import calling_step
+from graft.worker.python.import_hooks import when_imported
 
 Kind = Literal["read", "list", "probe", "use", "write", "append", "mkdir"]
 """A `probe` is a call of `stat`. A `use` is by native code or a subprocess, which may read or write the file."""
@@ -35,6 +39,9 @@ State = tuple[int, ...] | frozenset[str] | None
 
 Accesses = dict[tuple[Kind, str], State]
 """The state of each path at its first access of each kind."""
+
+Journals = Sequence[tuple[tuple[str, ...], str]]
+"""The `roots` and the `journal` of each step that another process works for."""
 
 _CALLERS: Final = frozenset({"graft.targets.functions", "graft.worker.python.current_step"})
 """Graft's modules that call a user's function, which may be a library function such as `Path.read_text`."""
@@ -65,7 +72,7 @@ running: Final[dict[object, Observer]] = {}
 """The observers of the running steps, by `PythonStep`."""
 
 _package_directories: tuple[str, ...] = ()  # of `modules` outside the project, such as editable installs
-_job_observer: Observer | None = None
+_job_observers: list[Observer] = []
 _stat: Final = os.stat
 
 
@@ -151,12 +158,17 @@ def _is_in_tool_directory(directory: str, roots: tuple[str, ...]) -> bool:
 
 def _observers() -> list[Observer]:
     """Return the observer of the calling step. A thread or fork that no running step owns may work for any of them."""
-    if _job_observer is not None:
-        return [_job_observer]
-    if (observer := running.get(calling_step())) is not None:
+    if _job_observers:
+        return _job_observers
+    if (observer := running.get(step := calling_step())) is not None:
         return [observer]
-    is_main = threading.current_thread() is threading.main_thread()
-    return [observer for observer in list(running.values()) if not is_main or observer.pid != os.getpid()]
+    is_loop = step is None and threading.current_thread() is threading.main_thread()
+    return [observer for observer in list(running.values()) if not is_loop or observer.pid != os.getpid()]
+
+
+def current_journals() -> Journals:
+    """Return the journals of the cached steps that the caller may work for."""
+    return [(observer.roots, observer.journal) for observer in _observers() if observer.journal]
 
 
 def _stack(frame: FrameType | None) -> Iterator[FrameType]:
@@ -204,7 +216,7 @@ def _on_connect(frame: FrameType, database: Any) -> None:
 
 
 def _on_command(frame: FrameType, _program: object, arguments: Any, directory: Any, _variables: object) -> None:
-    if not any(observer.journal for observer in _observers()) or _caller(frame) is None:
+    if not current_journals() or _caller(frame) is None:
         return
     from graft.plan.actions import ExecAction
     from graft.worker.cache.command_files import CommandFiles
@@ -221,9 +233,9 @@ def _on_command(frame: FrameType, _program: object, arguments: Any, directory: A
 def _on_execute(frame: FrameType, code: Any) -> None:
     global _package_directories
     file = code.co_filename
-    if code.co_name != "<module>" or not file.endswith(".py") or not is_project_code(file) or _is_in_graft(file):
+    if code.co_name != "<module>" or not is_project_module(file):
         return
-    for observer in _observers()[:1]:
+    for observer in _observers():
         file = os.path.abspath(file)
         if (state := state_of("read", file)) is None:
             return
@@ -236,9 +248,10 @@ def _on_execute(frame: FrameType, code: Any) -> None:
             _package_directories += (os.path.join(os.path.dirname(file), ""),)
 
 
-def _is_in_graft(file: str) -> bool:
-    packages = (sys.modules.get(name) for name in ("graft", "graft_dsl"))
-    return any(package is not None and file.startswith(f"{package.__path__[0]}/") for package in packages)
+def is_project_module(file: str) -> bool:
+    """Return whether `file` is Python source that is neither installed nor Graft's."""
+    own = tuple(f"{sys.modules[name].__path__[0]}/" for name in ("graft", "graft_dsl") if name in sys.modules)
+    return file.endswith(".py") and is_project_code(file) and not file.startswith(own)
 
 
 _HANDLERS: Final[dict[str, Callable[..., None]]] = {
@@ -255,7 +268,7 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if event in _HANDLERS and (running or _job_observer):
+    if event in _HANDLERS and (running or _job_observers):
         with suppress(OSError, ValueError, TypeError, AttributeError):  # the operation reports invalid arguments
             _HANDLERS[event](sys._getframe(1), *arguments)
 
@@ -264,7 +277,7 @@ class _ObservedStat:
     """A replacement for `os.stat`. Like a built-in function, it does not become a method in a class."""
 
     def __call__(self, path: Any, **options: Any) -> os.stat_result:
-        if running or _job_observer:
+        if running or _job_observers:
             with suppress(OSError, ValueError, TypeError):
                 _record(sys._getframe(1), "probe", path)
         return _stat(path, **options)
@@ -283,16 +296,48 @@ def install_hooks() -> None:
         if _stat in functions:
             functions.add(observed)
     os.stat = observed
+    when_imported("multiprocessing.process", _patch_process)
 
 
-def observe_job(
-    roots: tuple[str, ...], journal: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any
-) -> Any:
-    """Call `function` in the worker of a process pool, and report its accesses to the step that submitted it."""
-    global _job_observer
+# Other processes
+
+
+def _patch_process(module: Any) -> None:
+    """Observe the processes of `multiprocessing` and loky. Unless they are forks, they do not inherit the hooks."""
+    original = module.BaseProcess.start
+
+    @functools.wraps(original)
+    def start(process: Any) -> None:
+        if not (journals := current_journals()):
+            original(process)
+            return
+        custom = vars(process).get("run")
+        process.run = functools.partial(_run_process, journals, process, custom)
+        try:
+            original(process)
+        finally:
+            _restore_run(process, custom)
+
+    module.BaseProcess.start = start
+
+
+def _restore_run(process: Any, custom: object) -> None:
+    del process.run
+    if custom is not None:
+        process.run = custom
+
+
+def _run_process(journals: Journals, process: Any, custom: object) -> None:
+    _restore_run(process, custom)
+    observe_job(journals, process.run)
+
+
+def observe_job(journals: Journals, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Call `function` in a child process, and report its accesses to the steps that it works for."""
+    global _job_observers
     install_hooks()
-    _job_observer = Observer(roots, journal, pid=0)
+    previous, _job_observers = _job_observers, [Observer(roots, journal, pid=0) for roots, journal in journals]
     try:
         return function(*args, **kwargs)
     finally:
-        _job_observer = None
+        _job_observers = previous

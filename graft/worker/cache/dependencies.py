@@ -12,6 +12,7 @@ kind       the result is valid while
 `cwd`      the working directory is the same, so relative names lead to these files
 `output`   the file that the step wrote is intact, if a later step may rely on it
 `own`      always: it only marks one of the step's own files
+`seen`     always: it only tells an observed result from one that an earlier release stored
 =========  ==========================================================================================
 """
 
@@ -22,7 +23,7 @@ import time
 from collections.abc import Iterator, Set
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote_to_bytes
 
 import msgspec
@@ -42,6 +43,8 @@ if TYPE_CHECKING:
     from graft.worker.python.current_step import PythonStep
     from graft.worker.workspace import Workspace
 
+_SEEN: Final = "seen:"
+
 
 class Dependencies:
     """The dependencies of one attempt. Construction raises OSError."""
@@ -54,9 +57,11 @@ class Dependencies:
         self._abandoned = AbandonFlag()
 
     async def are_current(self, cached: CacheHit) -> bool:
-        """Return whether the dependencies of a cached result are unchanged."""
+        """Return whether the dependencies of a cached result are known and unchanged."""
+        if (_SEEN, b"") not in cached.dependencies:
+            return False
         try:
-            return not cached.dependencies or await in_thread(partial(self._are_current, cached), self._abandoned)
+            return len(cached.dependencies) == 1 or await in_thread(partial(self._are_current, cached), self._abandoned)
         except (OSError, ValueError):
             return False
 
@@ -67,7 +72,7 @@ class Dependencies:
     # These methods run in a thread
 
     def _are_current(self, cached: CacheHit) -> bool:
-        entries = [(*self._parse(name), digest) for name, digest in cached.dependencies]
+        entries = [(*self._parse(name), digest) for name, digest in cached.dependencies if name != _SEEN]
         own = {path for kind, path, _ in entries if kind in ("output", "own")}
         return all(
             self._digest(kind, path, state_of("list" if kind == "list" else "read", path), own) == digest
@@ -100,6 +105,7 @@ class Dependencies:
                     raise Uncacheable(f"{os.path.relpath(path, self._base)} changed while the step ran")
         if any(not name.endswith(".py") for name in parts):
             parts["cwd:"] = self._directory
+        parts[_SEEN] = b""
         if len(msgspec.msgpack.encode(list(parts.items()))) > MAX_DEPENDENCY_BYTES:
             raise Uncacheable(f"it used {len(parts)} files; add their directory to the key as `file:DIRECTORY`")
         return tuple(sorted(parts.items()))

@@ -147,22 +147,17 @@ class CacheKey:
 
     @property
     def parts(self) -> KeyParts:
-        return tuple(self._part(part, self._function_digests) for part in self._key)
+        return tuple(map(self._part, self._key))
 
-    @property
-    def released_parts(self) -> KeyParts | None:
-        """The key under which earlier releases stored a function's result. It covers the whole module."""
-        return tuple(self._part(part, {}) for part in self._key) if self._function_digests else None
-
-    def _part(self, part: str | Tree, function_digests: dict[str, str]) -> tuple[str, bytes]:
+    def _part(self, part: str | Tree) -> tuple[str, bytes]:
         if isinstance(part, tuple):
             return self._values[part]
         files = self._files([part])
         if part.startswith(FILES):
             return part, digest_of(sorted((ascii(self._name(file)), digest) for file, digest in files.items()))
-        if part == CODE and function_digests and files:
+        if part == CODE and files:
             module = next(iter(files))
-            files[module] = function_digests.get(files[module], files[module])
+            files[module] = self._function_digests.get(files[module], files[module])
         # A file counts once, so that `graft explain` names the part that the author wrote for it.
         declared = self._files(name for name in self._references if name.startswith(FILES))
         scripts = {str(reference.path) for reference in self._references[part] if reference.role == "code"}

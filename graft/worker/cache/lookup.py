@@ -42,8 +42,6 @@ async def run_cached(attempt: RunningAttempt, run: Callable[[RunningAttempt], Aw
     if empty := key.empty_patterns:
         return _not_cached(attempt, await run(attempt), f"no file matches `{'`, `'.join(empty)}`")
     cached = await _look_up(attempt, key.parts)
-    if cached is None and (released := key.released_parts):
-        cached = await _look_up(attempt, released)
     checks, needs_checks = _type_checks(attempt, function)
     if checks and (cached is None or needs_checks(cached.value)):
         cached = await _look_up(attempt, (*key.parts, *checks))

@@ -5,6 +5,9 @@ on import belong to the module. Those of a step belong to every module whose var
 inherits the accesses of its modules, which are imported again first if any of those files has changed.
 
 Letting every step inherit all accesses would be simpler, but then one edited file would invalidate every item of a map.
+
+Observation starts with the first flow that may have a cached function. The modules that earlier steps imported then
+count as outdated.
 """
 
 from __future__ import annotations
@@ -21,8 +24,17 @@ from weakref import WeakKeyDictionary
 
 from graft.targets.by_value.files import is_by_value
 from graft.targets.loaded_modules import unload_modules
-from graft.targets.source_tracking import loaded_sources
-from graft.worker.cache.accesses import Accesses, Holder, Observer, install_hooks, modules, running, state_of
+from graft.targets.source_tracking import loaded_sources, modules_in
+from graft.worker.cache.accesses import (
+    Accesses,
+    Holder,
+    Observer,
+    install_hooks,
+    is_project_module,
+    modules,
+    running,
+    state_of,
+)
 from graft.worker.cache.object_state import fingerprint
 
 if TYPE_CHECKING:
@@ -36,12 +48,18 @@ _tasks: Final[WeakKeyDictionary[Any, Holder]] = WeakKeyDictionary()  # those sen
 _unexamined: Final[Accesses] = {}  # of the steps that finished since the modules were last examined
 _lock: Final = threading.Lock()
 _bundle = ""  # the latest
+_preloaded: frozenset[str] = frozenset()  # the names of the modules that predate all steps
+_is_observing = False
 
 
 def start_observing(step: PythonStep, assignment: Assignment) -> None:
     """Observe a step until `step.stop_observing`. Call this before its module is imported."""
-    global _bundle
-    install_hooks()
+    global _bundle, _is_observing, _preloaded
+    _preloaded = _preloaded or frozenset(sys.modules)
+    if not _is_observing and (assignment.flow_caches_functions or assignment.node.cache is not None):
+        _is_observing = True
+        install_hooks()
+        _mark_unobserved_modules()
     if (bundle := os.fsdecode(assignment.workspace.bundle)) != _bundle:
         if _bundle:
             _forget(f"{_bundle}/")
@@ -57,6 +75,14 @@ def start_observing(step: PythonStep, assignment: Assignment) -> None:
     observer = running[step] = Observer(_roots(assignment.base, directory, bool(bundle)), journal, os.getpid())
     observer.before_access = _take_first_fingerprints
     step.stop_observing = partial(_stop_observing, step)
+
+
+def _mark_unobserved_modules() -> None:
+    """Give each module that a step has imported a state that no source file has, so that it is imported again."""
+    for name, file in modules_in("").items():
+        if name not in _preloaded and is_project_module(file):
+            base = max((f"{base}/" for base in loaded_sources if file.startswith(f"{base}/")), key=len, default="/")
+            modules[file] = Holder(base, None, {("read", file): ()})
 
 
 def watch_variables(step: PythonStep, function: PythonFunction) -> None:

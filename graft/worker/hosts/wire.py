@@ -109,6 +109,7 @@ class Start(Message, frozen=True):
     cache_only: bool
     traceparent: str = ""
     may_hint: bool = False
+    flow_caches_functions: bool = False
 
 
 class Cancel(Message, frozen=True):

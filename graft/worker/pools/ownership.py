@@ -94,7 +94,7 @@ class StepPools:
     def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a picklable equivalent of `function` that stops with the step."""
         if (observer := running.get(self._step)) is not None and observer.journal:
-            function = partial(observe_job, observer.roots, observer.journal, function)
+            function = partial(observe_job, [(observer.roots, observer.journal)], function)
         return partial(jobs.run_job, self.token, os.getpid(), function)
 
     async def release(self, grace_seconds: float) -> None:

@@ -3,6 +3,7 @@
 import json
 import re
 import sqlite3
+import subprocess
 import sys
 from contextlib import closing
 from importlib.util import spec_from_file_location
@@ -334,3 +335,84 @@ def test_a_task_is_reused_only_while_the_files_that_it_hands_over_are_intact(gra
     write("handover.py", HANDOVER)
     for number, hits in [(1, set()), (2, set()), (1, set()), (1, {"convert", "merge"})]:
         assert run(graft, "handover.py", "--number", str(number)) == ({"result": number}, hits)
+
+
+SPAWNERS = """
+    import multiprocessing
+    from pathlib import Path
+
+    def send(queue, name): queue.put(Path(name).read_text())
+    def loaded(): return text
+
+    def load():
+        global text
+        text = Path("initializer").read_text()
+
+    def start(method):
+        context = multiprocessing.get_context(method)
+        process = context.Process(target=send, args=(queue := context.SimpleQueue(), method))
+        process.start()
+        process.join()
+        return queue.get()
+
+    def spawn(): return start("spawn")
+    def forkserver(): return start("forkserver")
+
+    def initializer():
+        with multiprocessing.get_context("spawn").Pool(1, load) as pool:
+            return pool.apply(loaded)
+
+    def parallel():
+        import joblib
+        return joblib.Parallel(2)([joblib.delayed(Path("parallel").read_text)()])[0]
+"""
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param("spawn", marks=pytest.mark.slow),
+        *(pytest.param(name, marks=pytest.mark.release) for name in ("forkserver", "initializer", "parallel")),
+    ],
+)
+def test_files_count_in_new_interpreters(graft, write, name):
+    write("spawners.py", SPAWNERS)
+    write_flow("spawners", [name])
+    for version, hits in [("1", set()), ("2", set()), ("2", {name})]:
+        write(name, version)
+        assert run(graft, "flow.toml") == ({name: version}, hits)
+
+
+LATE_STEPS = """
+    import inspect, os, pickle
+    import shared_settings
+
+    def is_observed():
+        assert pickle.loads(pickle.dumps(os.stat)) is os.stat
+        assert all(os.stat in names for names in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks))
+        return not inspect.isbuiltin(os.stat)
+
+    def setting(): return shared_settings.VALUE
+"""
+LATE_CALLER = """
+import inspect, os, pathlib, graft
+
+assert graft.run("uncached.toml").outputs == {"is_observed": False}
+for value in "23":
+    pathlib.Path("setting").write_text(value)
+    assert graft.run("flow.toml").outputs == {"is_observed": True, "setting": value}
+assert inspect.isbuiltin(os.stat)
+"""
+
+
+@pytest.mark.slow
+def test_observation_starts_with_the_first_flow_that_caches_a_function(graft, write, monkeypatch, tmp_path_factory):
+    package = tmp_path_factory.mktemp("editable")
+    (package / "shared_settings.py").write_text("import pathlib\nVALUE = pathlib.Path('setting').read_text()")
+    monkeypatch.setenv("PYTHONPATH", str(package))
+    write("late_steps.py", LATE_STEPS)
+    write("setting", "1")
+    write_flow("late_steps", ["is_observed"])
+    write("uncached.toml", Path("flow.toml").read_text().replace("cache = '1d'", ""))
+    write_flow("late_steps", ["is_observed", "setting"])
+    subprocess.run([sys.executable, "-c", LATE_CALLER], check=True)

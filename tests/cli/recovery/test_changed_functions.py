@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from graft.targets.loaded_modules import unload_if_changed
-from graft.worker.cache.imported_modules import TargetModules
 from tests.support.background import background_server
 from tests.support.matrices import release_except
 
@@ -74,14 +73,12 @@ def test_retry_reports_a_changed_plan_and_each_step_is_compared_with_the_version
 
 
 @pytest.mark.slow
-def test_cache_keys_follow_the_function(graft, write, monkeypatch):
+def test_cache_keys_follow_the_function(graft, write):
     def run():
         return result(graft("run", "chain.py")), graft("events", "last").out.count("taken from")
 
     write("chain.py", FLOW.replace(*FIX).replace("@task", "@task(cache='1d')"))
-    with monkeypatch.context() as released:
-        released.setattr(TargetModules, "function_digests", lambda _: {})
-        assert run() == (50, 0)
+    assert run() == (50, 0)
     assert run() == (50, 4)
     edit("STEP = 1", "STEP = 2")
     assert run() == (70, 0)
