@@ -1,7 +1,8 @@
 """Detect files that changed after the steps that depend on them ran, for `--from`, `--only` and `graft upgrade`.
 
 The files are those that a cache key would cover. A run records no digests of them, so they are compared with its bundle
-if it has one, and otherwise by their timestamps. A deleted file shows only in the timestamp of its directory.
+if it has one, and otherwise by their timestamps. A deleted file shows only in the timestamp of its directory. For a
+cached function, the cache also has the digests of the files that it was seen to use.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from graft.plan.migration import nodes_of
 from graft.plan.validators import is_validator
 from graft.statuses import REUSED
 from graft.worker.cache.command_files import CommandFiles
+from graft.worker.cache.dependencies import changed_paths
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.file_references import FileReference
 from graft.worker.cache.function_inputs import argument_references
@@ -85,15 +87,18 @@ async def changed_files(source: RunReader, run: RunView, base: Path, roots: Iter
             if is_validator(nodes[path][0].name) or (path in changes and not changes[path].suspicion):
                 continue
             node, directory = nodes[path]
-            inputs = literal_inputs(node.action)
-            if has_computed_inputs(node.action) and plan_path(step.path) == path:
-                inputs |= (await source.step(run_id, step.path)).inputs.values
+            inputs, observed = literal_inputs(node.action), dict[str, str]()
+            if (has_computed_inputs(node.action) or node.cache is not None) and plan_path(step.path) == path:
+                result = await source.step(run_id, step.path)
+                inputs |= result.inputs.values
+                observed |= result.dependencies
             references = _references(node, inputs, directory)
             candidates = list(baseline.changes(path, references, step if origin is root else root))
             if candidates and isinstance(node.action, PythonAction):
                 module = await functions.unaffected_module(node.action.target, directory, run_id, step)
                 references = [item for item in references if (item.path, item.role) != (module, "code")]
                 candidates = list(baseline.changes(path, references, step if origin is root else root))
+            candidates += baseline.observed_changes(path, observed, directory, step if origin is root else root)
             if candidates:
                 changes[path] = max(candidates, key=lambda change: (not change.suspicion, change.is_code, change.file))
     return list(changes.values())
@@ -179,6 +184,19 @@ class _Baseline:
                 name = os.path.relpath(reference.path / reference.pattern, self.base)
                 for suspicion in self._deletions(reference, files, step):
                     yield FileChange(node, name, is_code=False, suspicion=suspicion)
+
+    def observed_changes(
+        self, node: str, dependencies: Mapping[str, str], directory: Path, step: StepView
+    ) -> Iterator[FileChange]:
+        """Yield the dependencies of a cached result that differ now, unless the run itself changed them."""
+        digests = tuple((name, bytes.fromhex(digest)) for name, digest in dependencies.items())
+        with suppress(OSError):
+            for path in changed_paths(digests, str(directory), AbandonFlag(), outputs=False):
+                is_code, is_missing = path.endswith(".py"), not os.path.exists(path)
+                witness = str(next(filter(os.path.exists, Path(path).parents))) if is_missing else path
+                is_dated = self._is_in_place or not is_missing  # elsewhere, a file that the run created is missing too
+                if path in self._deleted or (is_dated and self._has_changed(witness, step, is_code=is_code)):
+                    yield FileChange(node, os.path.relpath(path, self.base), is_code)
 
     def _deletions(self, reference: FileReference, files: set[str], step: StepView) -> Iterator[str]:
         """Yield a `suspicion` for each sign of a deletion. It is empty if the directory holds nothing but `files`."""

@@ -25,7 +25,12 @@ from graft.engine import Engine, Happened
 from graft.engine.commands import Command, decode_command
 from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run, Scope, Step
-from graft.engine_driver.state.cached_results import cached_views, explain_cache_miss
+from graft.engine_driver.state.cached_results import (
+    cached_views,
+    explain_cache_miss,
+    file_dependencies,
+    results_to_compare,
+)
 from graft.engine_driver.state.hooks import lookup_of
 from graft.engine_driver.state.loader import Loader
 from graft.engine_driver.state.paths import Paths
@@ -366,14 +371,12 @@ class RunReader:
         if scope.of != NONE:
             node, lookup, *_ = UndoInputs(self._view, self._values).restore(run, key, node)
         inputs = evaluate_inputs(node, lookup) if is_leaf else NO_INPUTS
-        miss_reason = (
-            ""
-            if node.cache is None
-            else explain_cache_miss(self._view, self._name_of(scope, node), run, self._paths.path(*key))
-        )
-        return StepResult(
-            step.status, out, self.map_items(run_id, path), inputs, miss_reason, step.state_update or None
-        )
+        result = StepResult(step.status, out, self.map_items(run_id, path), inputs, "", step.state_update or None)
+        if node.cache is None:
+            return result
+        cached, path = results_to_compare(self._view, self._name_of(scope, node)), self._paths.path(*key)
+        files = file_dependencies(cached, run, path, step.reason)
+        return evolve(result, why_ran=explain_cache_miss(cached, run, path), dependencies=files)
 
     def _name_of(self, scope: Scope, node: Node) -> str:
         """Return `FLOW/GROUP/NODE`, matching the engine's name for the node."""

@@ -11,7 +11,7 @@ from graft.api.starts import Start
 from graft.embedded.engine import open_embedded
 from graft.engine.cache import node_prefix
 from graft.engine.commands import CLUSTER_VERSION, RegisterPlan, RemoveRuns, StartRun
-from graft.engine_driver.state.cached_results import cached_views, explain_cache_miss
+from graft.engine_driver.state.cached_results import cached_views, explain_cache_miss, results_to_compare
 from graft.ids import KeyParts
 from graft.plan import encode, plan_hash
 from graft.worker import Assignment, Outcome
@@ -103,7 +103,8 @@ def test_result_outlives_its_run_and_expires_with_ttl() -> None:
     view = prices.members[0].half.view
     run = view.run_by_id("r3")
     assert run is not None
-    assert explain_cache_miss(view, "prices/fetch", run, "fetch") == ("it ran because its cached result had expired")
+    results = results_to_compare(view, "prices/fetch")
+    assert explain_cache_miss(results, run, "fetch") == "it ran because its cached result had expired"
 
 
 async def test_expired_results_are_deleted(tmp_path: Path) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -60,9 +60,14 @@ def _look_up(
     files = tuple(entry for entry in cached.dependencies if not entry[0].startswith(NEEDS))
     value = view.get("values", value_key_of(key)) if cached.dependencies == (*needs, *files) else None
     age = _format_age(state.meta.wall - cached.created_at)
-    source = f"{CACHED}{unqualified(cached.run)}/{cached.path}, {age} old"
+    source = f"{_origin(cached.run, cached.path)}{age} old"
     created_at, digest = cached.created_at + state.meta.clock_offset, key_digest(parts, cached.dependencies)
     take(None if value is None else CacheHit(value, source, created_at, files, has_dependents, digest))
+
+
+def _origin(run_id: str, path: str) -> str:
+    """Return the start of the reason of each step that reuses this step's result."""
+    return f"{CACHED}{unqualified(run_id)}/{path}, "
 
 
 def _format_age(milliseconds: int) -> str:
@@ -97,14 +102,31 @@ def _to_view(result: CachedResult, offset: int) -> CachedView:
     )
 
 
-def explain_cache_miss(view: StateView, node: str, run: Run, path: str) -> str:
+def results_to_compare(view: StateView, node: str) -> list[CachedResult]:
+    """Return a bounded number of a node's cached results."""
+    return [result for _, result in islice(view.cached_results(node_prefix(node)), MAX_COMPARED)]
+
+
+def file_dependencies(results: Sequence[CachedResult], run: Run, path: str, reason: str) -> dict[str, str]:
+    """Return the digests of the files behind the entry that a step stored or reused, if it is among `results`."""
+    for result in results:
+        if (result.run, result.path) == (run.id, path) or reason.startswith(_origin(result.run, result.path)):
+            return {name: digest.hex() for name, digest in result.dependencies if not name.startswith(NEEDS)}
+    for result in results:
+        if result.replaces and not result.replaces[0].startswith(NEEDS):
+            name, earlier_run, earlier_path = result.replaces
+            if (earlier_run, earlier_path) == (run.id, path) or reason.startswith(_origin(earlier_run, earlier_path)):
+                return {name: ""}  # its digest is gone, but it has changed since
+    return {}
+
+
+def explain_cache_miss(results: Sequence[CachedResult], run: Run, path: str) -> str:
     """Explain a cache miss by comparing the step's key with the most similar earlier one.
 
     Returns "" if there is no earlier result, or the step's own has been cleared.
     """
     if run.no_cache:
         return "caching is disabled for this run"
-    results = [result for _, result in islice(view.cached_results(node_prefix(node)), MAX_COMPARED)]
     current = next((result for result in results if (result.run, result.path) == (run.id, path)), None)
     if current is not None and current.is_renewal:
         return "it ran because its cached result had expired"

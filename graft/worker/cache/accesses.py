@@ -120,7 +120,7 @@ class Observer:
                 self.accesses.setdefault(*marshal.load(journal))
 
 
-def state_of(kind: Kind, path: str) -> State:
+def state_of(kind: str, path: str) -> State:
     try:
         if kind == "list":
             return frozenset(os.listdir(path)) - TOOL_DIRECTORIES

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from graft.worker.python.current_step import PythonStep
     from graft.worker.workspace import Workspace
 
+_CWD: Final = "cwd:"
 _SEEN: Final = "seen:"
 
 
@@ -72,13 +73,9 @@ class Dependencies:
     # These methods run in a thread
 
     def _are_current(self, cached: CacheHit) -> bool:
-        entries = [(*self._parse(name), digest) for name, digest in cached.dependencies if name != _SEEN]
-        own = {path for kind, path, _ in entries if kind in ("output", "own")}
-        return all(
-            self._digest(kind, path, state_of("list" if kind == "list" else "read", path), own) == digest
-            for kind, path, digest in entries
-            if kind != "output" or cached.has_dependents
-        )
+        if dict(cached.dependencies).get(_CWD, self._directory) != self._directory:
+            return False
+        return not any(changed_paths(cached.dependencies, self._base, self._abandoned, outputs=cached.has_dependents))
 
     def _record(self, function: PythonFunction, key: CacheKey, staged: list[Path]) -> KeyParts:
         self._observer.read_journal()
@@ -100,11 +97,11 @@ class Dependencies:
                 if os.path.dirname(path) in listed and state is not None:
                     parts[self._name("own", path)] = b""
             elif not is_covered:
-                parts[self._name(kind, path)] = self._digest(kind, path, state, own)
+                parts[self._name(kind, path)] = _digest(kind, path, state, own, self._abandoned)
                 if kind == "file" and state_of("read", path) != state:
                     raise Uncacheable(f"{os.path.relpath(path, self._base)} changed while the step ran")
         if any(not name.endswith(".py") for name in parts):
-            parts["cwd:"] = self._directory
+            parts[_CWD] = self._directory
         parts[_SEEN] = b""
         if len(msgspec.msgpack.encode(list(parts.items()))) > MAX_DEPENDENCY_BYTES:
             raise Uncacheable(f"it used {len(parts)} files; add their directory to the key as `file:DIRECTORY`")
@@ -143,19 +140,29 @@ class Dependencies:
             else:
                 yield "output" if kind == "write" or now != state else "file", path, now
 
-    def _digest(self, kind: str, path: str, state: State, own: Set[str]) -> bytes:
-        if kind in ("cwd", "own"):
-            return self._directory if kind == "cwd" else b""
-        if isinstance(state, frozenset):
-            return digest_of(sorted(ascii(name) for name in state if os.path.join(path, name) not in own))
-        if kind == "exists" or not state or not os.path.isfile(path):
-            return digest_of(state is not None)
-        return digest_of(DIGESTS.digest(path, self._abandoned))
-
     def _name(self, kind: str, path: str) -> str:
         name = os.path.relpath(path, self._base) if f"{path}/".startswith(self._observer.roots) else path
         return f"{kind}:{quote(os.fsencode(name))}"
 
-    def _parse(self, entry: str) -> tuple[str, str]:
-        kind, _, name = entry.partition(":")
-        return kind, os.path.normpath(os.path.join(self._base, os.fsdecode(unquote_to_bytes(name))))
+
+def changed_paths(dependencies: KeyParts, base: str, abandoned: AbandonFlag, *, outputs: bool) -> Iterator[str]:
+    """Yield the inputs, and optionally the `outputs`, that no longer have their digest. It blocks; raises OSError."""
+    entries = [(*_parse(name, base), digest) for name, digest in dependencies]
+    own = {path for kind, path, _ in entries if kind in ("output", "own")}
+    for kind, path, digest in entries:
+        is_checked = kind in ("file", "list", "exists") or (kind == "output" and outputs)
+        if is_checked and _digest(kind, path, state_of(kind, path), own, abandoned) != digest:
+            yield path
+
+
+def _digest(kind: str, path: str, state: State, own: Set[str], abandoned: AbandonFlag) -> bytes:
+    if isinstance(state, frozenset):
+        return digest_of(sorted(ascii(name) for name in state if os.path.join(path, name) not in own))
+    if kind == "exists" or not state or not os.path.isfile(path):
+        return digest_of(state is not None)
+    return digest_of(DIGESTS.digest(path, abandoned))
+
+
+def _parse(entry: str, base: str) -> tuple[str, str]:
+    kind, _, name = entry.partition(":")
+    return kind, os.path.normpath(os.path.join(base, os.fsdecode(unquote_to_bytes(name))))

@@ -1,10 +1,12 @@
 """A cached step runs again when a file that it used, or a cached step that it needs, has changed."""
 
 import json
+import os
 import re
 import sqlite3
 import subprocess
 import sys
+import time
 from contextlib import closing
 from importlib.util import spec_from_file_location
 from pathlib import Path
@@ -397,10 +399,10 @@ LATE_STEPS = """
 LATE_CALLER = """
 import inspect, os, pathlib, graft
 
-assert graft.run("uncached.toml").outputs == {"is_observed": False}
+assert graft.run("uncached.toml") == {"is_observed": False}
 for value in "23":
     pathlib.Path("setting").write_text(value)
-    assert graft.run("flow.toml").outputs == {"is_observed": True, "setting": value}
+    assert graft.run("flow.toml") == {"is_observed": True, "setting": value}
 assert inspect.isbuiltin(os.stat)
 """
 
@@ -416,3 +418,54 @@ def test_observation_starts_with_the_first_flow_that_caches_a_function(graft, wr
     write("uncached.toml", Path("flow.toml").read_text().replace("cache = '1d'", ""))
     write_flow("late_steps", ["is_observed", "setting"])
     subprocess.run([sys.executable, "-c", LATE_CALLER], check=True)
+
+
+PARTIAL_STEPS = """
+    import glob
+    from pathlib import Path
+
+    def load(): return Path("rate").read_text() + str(len(glob.glob("*.csv")))
+    def report(value): return value
+"""
+PARTIAL_FLOW = """
+    graft = 1
+    name = "f"
+    nodes.load = { python = "partial_steps:load", cache = "1d" }
+    nodes.report = { python = "partial_steps:report", with.value = "${ load.out }" }
+"""
+EDITS = {
+    "edited": ("rate", lambda: Path("rate").write_text("2")),
+    "deleted": ("rate", lambda: Path("rate").unlink()),
+    "listed": (".", lambda: Path("new.csv").touch()),
+}
+
+
+def postdate(path):
+    later = time.time() + 60  # file timestamps are coarser than the clock
+    os.utime(path, (later, later))
+
+
+@pytest.mark.parametrize(("edit", "option"), [("edited", "--from"), ("deleted", "--only"), ("listed", "--from")])
+def test_a_partial_run_checks_the_files_that_a_cached_function_used(graft, write, edit, option):
+    write("partial_steps.py", PARTIAL_STEPS)
+    write("flow.toml", PARTIAL_FLOW)
+    write("rate", "1")
+    for _ in range(1 + (edit == "deleted")):  # the second is a cache hit
+        assert graft("run", "flow.toml").code == 0
+    write("rate", "1")
+    assert graft("run", "flow.toml", option, "report").code == 0
+    file, change = EDITS[edit]
+    change()
+    postdate(file if Path(file).exists() else ".")
+    assert f"{file}, which load reads, changed after run" in graft("run", "flow.toml", option, "report").err
+
+
+def test_an_upgrade_warns_about_the_files_that_a_cached_function_used(graft, write):
+    write("partial_steps.py", PARTIAL_STEPS)
+    write("flow.toml", PARTIAL_FLOW + '    nodes.last = { needs = ["report"], run = "false" }')
+    write("rate", "1")
+    assert graft("run", "flow.toml", "--id", "old").code != 0
+    postdate(write("rate", "2"))
+    write("flow.toml", PARTIAL_FLOW + '    nodes.last = { needs = ["report"], run = "true" }')
+    assert graft("run", "flow.toml").code == 0  # it replaces the entry
+    assert "rate, which load reads, has changed" in graft("upgrade", "old", "--to", "flow.toml").err

@@ -12,6 +12,17 @@ from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
+READER = """
+from pathlib import Path
+
+CONSTANT = Path("constant").read_text()
+
+def read():
+    with open("@HERE/calls", "a") as calls:
+        calls.write("read ")
+    return CONSTANT + Path("data").read_text()
+"""
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
@@ -34,6 +45,19 @@ class TestExistingCluster(Acceptance):
         project.write('outputs.pids = "${ a.out }"\nnodes.a = { for_each = "${ range(8) }", python = "steps:pid" }')
         outputs = project.graft("run", "flow.toml", "--executor", cluster.address.replace("tcp:", "dask:"))
         assert len(set(json.loads(outputs)["pids"])) <= 2
+
+    @pytest.mark.parametrize("is_shared", [True, False])
+    def test_a_cached_function_runs_again_when_a_file_that_it_used_changes(self, project, is_shared):
+        project.configure(shared_filesystem=is_shared)
+        project.write(READER, "steps.py")
+        project.write(
+            'outputs.a = "${ a.out }"\nnodes.a = { executor = "remote", python = "steps:read", cache = "1d" }'
+        )
+        for constant, data, call_count in [("1", "1", 1), ("1", "1", 1), ("1", "2", 2), ("2", "2", 3), ("2", "2", 3)]:
+            project.write(constant, "constant")
+            project.write(data, "data")
+            assert json.loads(project.graft("run", "flow.toml")) == {"a": constant + data}
+            assert len(project.calls()) == call_count
 
     def test_a_large_output_asks_for_a_store(self, project):
         project.configure(shared_filesystem=False)
