@@ -183,8 +183,9 @@ def unload_if_outdated(step: PythonStep) -> bool:
     base = running[step].roots[0]
     related = _related_modules(base)
     outdated = [file for file, holder in related.items() if _is_outdated(holder)]
-    unobserved = (file for file in loaded_sources.get(base[:-1], ()) if file.endswith(".py") and file not in modules)
-    if not (outdated or any(unobserved) or any(_is_outdated(task) for task in list(_tasks.values()))):
+    if not (
+        outdated or _has_unobserved_modules(base[:-1]) or any(_is_outdated(task) for task in list(_tasks.values()))
+    ):
         return False
     is_local = all(file.startswith(base) for file in outdated)
     files = [file for file in related if file.startswith(base) or not is_local]
@@ -192,6 +193,17 @@ def unload_if_outdated(step: PythonStep) -> bool:
     for file in files:
         del modules[file]
     return True
+
+
+def _has_unobserved_modules(directory: str) -> bool:
+    """Return whether a module ran outside any step. One that is being compiled, or failed to compile, has not run."""
+    if all(file in modules or not file.endswith(".py") for file in list(loaded_sources.get(directory, ()))):
+        return False
+    for name, file in modules_in(directory).items():
+        spec = getattr(sys.modules.get(name), "__dict__", {}).get("__spec__")
+        if file.endswith(".py") and not getattr(spec, "_initializing", False) and file not in modules:
+            return True
+    return False
 
 
 def forget_modules(step: PythonStep) -> None:

@@ -469,3 +469,19 @@ def test_an_upgrade_warns_about_the_files_that_a_cached_function_used(graft, wri
     write("flow.toml", PARTIAL_FLOW + '    nodes.last = { needs = ["report"], run = "true" }')
     assert graft("run", "flow.toml").code == 0  # it replaces the entry
     assert "rate, which load reads, has changed" in graft("upgrade", "old", "--to", "flow.toml").err
+
+
+def test_a_module_that_has_not_run_does_not_cause_a_reload(graft, write):
+    steps = """
+        import contextlib, itertools
+        with contextlib.suppress(SyntaxError):
+            import uncompiled
+        calls = itertools.count(1)
+        def count(): return next(calls)
+    """
+    write("uncompiled.py", "(")
+    write("counted_steps.py", steps)
+    nodes = "nodes.first.python = 'counted_steps:count'\n"
+    nodes += "nodes.second = { python = 'counted_steps:count', cache = '1d', needs = ['first'] }"
+    write("flow.toml", f"graft = 1\nname = 'f'\n{nodes}\noutputs.second = '${{ second.out }}'")
+    assert run(graft, "flow.toml")[0] == {"second": 2}
