@@ -29,7 +29,7 @@ from graft.analysis.suggestions import closest
 from graft.errors import UsageError
 from graft.plan import Action, Block, Node, Plan
 from graft.plan.affinity import required_anchors
-from graft.plan.validators import validator_name
+from graft.plan.validators import validated_params, validator_name
 from graft.statuses import BAD
 
 if TYPE_CHECKING:
@@ -128,7 +128,7 @@ def _with_validators(
     block: Block, chosen: set[str], required: set[str], *, reuses_items: bool
 ) -> tuple[set[str], set[str]]:
     """Reuse the validators if anything else is reused, so that all results come from the same params."""
-    validators = {validator_name(param) for param, _ in block.validated} - chosen
+    validators = {validator_name(param) for param in validated_params(block)} - chosen
     if required - validators or reuses_items:
         return chosen, required | validators
     return chosen | validators, set()

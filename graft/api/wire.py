@@ -34,7 +34,8 @@ from graft.api.runs import (
 from graft.api.schedules import MomentView, ScheduleView
 from graft.api.tokens import TokenView
 from graft.api.triggers import FiringView, TriggerView
-from graft.plan import ErrorRecord, Plan, decode, encode
+from graft.plan import ErrorRecord, Plan, decode
+from graft.plan.codec import encode_for_client
 from graft.plan.retention import RunRetention
 from graft.plan.schedules import DeclaredSchedule, decode_schedule, encode_schedule
 from graft.plan.spilled import decode_stored
@@ -77,7 +78,7 @@ SPECIAL: Final = {
     Any: _VALUE,
     dict[str, Any]: Shape("bytes", encode_value, lambda data: decode_value(data) or {}),
     ErrorRecord: Shape("bytes", encode_value, lambda data: decode_value(data, ErrorRecord)),  # may nest deeply
-    Plan: Shape("bytes", encode, decode),
+    Plan: Shape("bytes", encode_for_client, decode),
     DeclaredSchedule: Shape("bytes", encode_schedule, decode_schedule),
     DeclaredTrigger: Shape("bytes", encode_trigger, decode_trigger),
     Idle: Shape(  # flattened pairs

@@ -28,6 +28,7 @@ from graft.plan.params import Param
 from graft.plan.pools import Concurrency, DeclaredPool
 from graft.plan.records import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
 from graft.plan.state import StateField
+from graft.plan.validators import VALIDATORS_SINCE, has_validators
 
 FORMAT = 1
 
@@ -55,7 +56,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
         "affinity": 11,
     },
     ForEach: {"each_key": 3},
-    Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5, "validated": 12},
+    Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5},
     RunAction: {"shell": 1, "skip_on": 1},
     ExecAction: {"skip_on": 1},
     PythonAction: {"event_loop": 11, "pickle": 11},
@@ -76,6 +77,9 @@ SECRET_URL_SINCE: Final = 11
 ANOMALY_MARKER: Final = "anomaly_hook"
 """A key that makes older releases reject a plan with that hook. They ignore hooks with unknown names."""
 
+VALIDATORS_MARKER: Final = "validators"
+"""A key that makes older releases reject a plan with validators, whose results they would ignore."""
+
 INNER = ("check", "undo")
 """The fields of a node that hold another node."""
 
@@ -85,6 +89,13 @@ _encoder = msgspec.json.Encoder(order="sorted")
 def encode(plan: Plan) -> bytes:
     """Encode a plan as canonical JSON."""
     return _encoder.encode({"format": FORMAT, "plan": _plan_document(plan)})
+
+
+def encode_for_client(plan: Plan) -> bytes:
+    """Encode a plan for a response. An older client may display and restart a flow that has validators."""
+    document = _plan_document(plan)
+    document.pop(VALIDATORS_MARKER, None)
+    return _encoder.encode({"format": FORMAT, "plan": document})
 
 
 def plan_hash(plan: Plan) -> str:
@@ -129,6 +140,8 @@ def needed_version(plan: Plan) -> int:
     least = PYTHON_FORM_SINCE if has_python_operations(plan) else 1
     if _has_anomaly_hook(plan):
         least = max(least, ANOMALY_SINCE)
+    if has_validators(plan):
+        least = max(least, VALIDATORS_SINCE)
     return max(*map(_version_of, (*nodes, *plan.hooks)), *map(_fields_version, (plan, *plan.blocks)), least)
 
 
@@ -177,6 +190,7 @@ def encode_action(action: Action) -> bytes:
 def _plan_document(plan: Plan) -> dict[str, Any]:
     hooks = {"hooks": [_node_document(node) for node in plan.hooks]} if plan.hooks else {}
     marker = {ANOMALY_MARKER: True} if _has_anomaly_hook(plan) else {}
+    marker |= {VALIDATORS_MARKER: True} if has_validators(plan) else {}
     return _stored_fields(plan) | hooks | marker | {"blocks": [_block_document(block) for block in plan.blocks]}
 
 
@@ -276,6 +290,7 @@ def frozen(value: Any) -> Any:
 
 def _plan(document: dict[str, Any]) -> Plan:
     document.pop(ANOMALY_MARKER, None)
+    document.pop(VALIDATORS_MARKER, None)
     blocks, hooks = tuple(map(_block, document["blocks"])), tuple(map(_node, document.get("hooks", ())))
     plan: Plan = _make(Plan, document, blocks=blocks, hooks=hooks)
     if not plan.blocks or plan.root.kind != "flow":

@@ -19,7 +19,7 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.codec import plan_hash
 from graft.plan.executors import with_executor
 from graft.plan.records import Block, Node, Plan
-from graft.plan.validators import is_validator, retain_validators
+from graft.plan.validators import is_validator, retain_validators, validated_params
 
 ChangeKind = Literal["same", "changed", "new", "gone"]
 
@@ -57,7 +57,7 @@ def align_validators(old: Plan, new: Plan) -> Plan:
     """Remove the validators that `old` lacks. Every step depends on them, so all would run again."""
     blocks = list(new.blocks)
     for before, number in _pairs(old, new):
-        blocks[number] = retain_validators(blocks[number], dict(before.validated))
+        blocks[number] = retain_validators(blocks[number], validated_params(before))
     return evolve(new, blocks=tuple(blocks))
 
 

@@ -209,7 +209,6 @@ class Block:
     concurrency: Concurrency | None = None  # limits the flow's runs
     state: tuple[StateField, ...] = ()  # shared state
     places: tuple[str, ...] = ()  # node names by ordinal after an upgrade (`graft.plan.migration`)
-    validated: tuple[tuple[str, Type], ...] = ()  # params with a validator, and input types (`graft.plan.validators`)
 
 
 @frozen

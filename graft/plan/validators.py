@@ -10,6 +10,7 @@ A validator that is skipped leaves the param as submitted. That is how a value t
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from itertools import takewhile
 from typing import Final
 
 from attrs import evolve
@@ -17,6 +18,7 @@ from attrs import evolve
 from graft.plan.actions import PythonAction
 from graft.plan.records import Block, Node, Plan
 from graft.plan.trees import Tree, Type
+from graft.plan.type_text import parse_type, render_type
 
 VALIDATORS_SINCE: Final = 12  # the cluster version
 _PREFIX: Final = "params@"  # not valid in a user's node name
@@ -31,13 +33,17 @@ def is_validator(name: str) -> bool:
     return name.startswith(_PREFIX)
 
 
+def validated_params(block: Block) -> list[str]:
+    """Return the names of the params that have a validator."""
+    return [node.name.removeprefix(_PREFIX) for node in takewhile(lambda node: is_validator(node.name), block.nodes)]
+
+
 def validators_in(block: Block) -> dict[str, tuple[str, Type]]:
     """Return the target and the input type of each validator, by param."""
-    types = dict(block.validated)
     return {
-        param: (node.action.target, types[param])
-        for node in block.nodes[: len(types)]
-        if isinstance(node.action, PythonAction) and (param := node.name.removeprefix(_PREFIX)) in types
+        param: (node.action.target, parse_type(node.doc))
+        for param, node in zip(validated_params(block), block.nodes, strict=False)
+        if isinstance(node.action, PythonAction)
     }
 
 
@@ -51,21 +57,22 @@ def add_validators(block: Block, validators: Mapping[str, tuple[str, Type]], lik
             validator_name(param),
             PythonAction(target, ("dict", (("const", param), ("attr", ("var", "params"), param)))),
             effect="pure",
+            doc=render_type(type_),  # a new field would keep older clients from reading the plan
             **placement,
         )
-        for param, (target, _) in validators.items()
+        for param, (target, type_) in validators.items()
     ]
-    return _with_nodes(block, added, tuple((param, type_) for param, (_, type_) in validators.items()))
+    return _with_nodes(block, added)
 
 
-def _with_nodes(block: Block, validators: list[Node], validated: tuple[tuple[str, Type], ...]) -> Block:
+def _with_nodes(block: Block, validators: list[Node]) -> Block:
     names = tuple(sorted(node.name for node in validators))
     if not names:
         return block
     has_passed: Tree = ("and", *map(_has_passed, names)) if names[1:] else _has_passed(names[0])
     nodes = (node if node.needs or node.after else evolve(node, after=names) for node in block.nodes)
     finals = (evolve(node, when=("and", has_passed, node.when or ("const", True))) for node in block.finals)
-    return evolve(block, nodes=(*validators, *nodes), finals=tuple(finals), validated=validated)
+    return evolve(block, nodes=(*validators, *nodes), finals=tuple(finals))
 
 
 def _has_passed(name: str) -> Tree:
@@ -76,14 +83,15 @@ def _has_passed(name: str) -> Tree:
 
 def retain_validators(block: Block, params: Collection[str]) -> Block:
     """Remove the validators of all params but `params`."""
-    if all(param in params for param, _ in block.validated):
+    validated = validated_params(block)
+    if all(param in params for param in validated):
         return block
-    count = len(block.validated)
+    count = len(validated)
     nodes = (evolve(node, after=()) if any(map(is_validator, node.after)) else node for node in block.nodes[count:])
     finals = (evolve(node, when=_original_condition(node.when)) for node in block.finals)
-    plain = evolve(block, nodes=tuple(nodes), finals=tuple(finals), validated=())
+    plain = evolve(block, nodes=tuple(nodes), finals=tuple(finals))
     kept = [node for node in block.nodes[:count] if node.name.removeprefix(_PREFIX) in params]
-    return _with_nodes(plain, kept, tuple(entry for entry in block.validated if entry[0] in params))
+    return _with_nodes(plain, kept)
 
 
 def _original_condition(when: Tree | None) -> Tree | None:
@@ -91,7 +99,7 @@ def _original_condition(when: Tree | None) -> Tree | None:
 
 
 def has_validators(plan: Plan) -> bool:
-    return any(block.validated for block in plan.blocks)
+    return any(map(validated_params, plan.blocks))
 
 
 def without_validators(plan: Plan) -> Plan:

@@ -8,7 +8,8 @@ from pathlib import Path
 from graft.plan import Node
 from graft.plan.joins import DEFAULT_JOIN
 from graft.sdk.flows import compile_flow
-from graft.sim.flow.cases import CaseResult, StepEnd, run_case
+from graft.sdk.mocked_flows import run_mocked
+from graft.sim.flow.cases import CaseResult, StepEnd
 from graft.sim.flow.invariants import PlannedStep
 from graft.sim.flow.steps import known_name
 from graft_dsl.reader.flow_tests import FlowCase, read_flow_tests
@@ -24,7 +25,7 @@ def read_cases(path: Path, named: str = "", *, allow_outside: bool) -> list[Flow
 
 
 def run_flow_case(case: FlowCase) -> CaseResult:
-    return run_case(case.compiled.plan, case.compiled.simulation, case.expected)
+    return run_mocked(case.compiled, case.expected)
 
 
 def coverage_gaps(runs: Sequence[Mapping[str, StepEnd]], planned: Mapping[str, PlannedStep]) -> Iterator[str]:

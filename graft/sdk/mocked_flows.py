@@ -7,11 +7,15 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from graft.plan.python_classes import is_model
+from graft.plan.sim_settings import Expectation
 from graft.plan.tags import describe, map_children, view
+from graft.plan.validators import without_validators
 from graft.sdk.flows import compile_flow
+from graft.sdk.validated_params import run_validators
+from graft.sim.flow.cases import CaseResult, run_case
 from graft.values import encode
 from graft.values.registry import LIBRARIES, registered
 from graft_dsl.diagnostics import At, Part, SourcePlace
@@ -43,6 +47,13 @@ def compile_mocked(flow: str, params: Mapping[str, Any], mock: Mapping[str, Any]
     """Compile a flow with the given parameters and mocks. Raises the same errors as `compile_flow`."""
     table = _to_flow_value({"params": params, "mock": mock})
     return compile_flow(flow, splice=SimOverride(table, caller, {(SIM,): ()}), allow_outside=True)
+
+
+def run_mocked(compiled: Compiled, expected: Expectation) -> CaseResult:
+    """Run a flow once with mocked steps, on its validated params. Invalid ones are kept: a test may omit fields."""
+    simulation = compiled.simulation
+    params = {**simulation.params, **run_validators(compiled, simulation.params)[0]}
+    return run_case(without_validators(compiled.plan), evolve(simulation, params=params), expected)
 
 
 def _is_library_value(value: Any) -> bool:

@@ -21,7 +21,9 @@ from graft.formatting import join_names
 from graft.plan import Plan
 from graft.plan.actions import TASK_KINDS, WaitAction
 from graft.plan.sim_settings import Mock, Simulation, mock_table
+from graft.plan.tags import displayed
 from graft.plan.types import Type, optional, problems
+from graft.plan.validators import is_validator, validator_name, without_validators
 from graft.sdk.files import read_text, replace_file
 from graft.sim.flow.invariants import planned_steps
 from graft.sim.flow.steps import known_name, step_name
@@ -72,7 +74,7 @@ def apply_mocks(plan: Plan, simulation: Simulation, recorded: RecordedMocks) -> 
     if recorded.flow != plan.name:
         hint = f"choose a run of `{plan.name}` from `graft runs`"
         raise UsageError(f"the recording is of the flow `{recorded.flow}`, not `{plan.name}`", hint=hint)
-    mocks, planned = dict(simulation.mocks), planned_steps(plan)
+    mocks, planned = dict(simulation.mocks), planned_steps(without_validators(plan))
     for name, steps in _by_name(simulation, recorded).items():
         if name not in planned:
             continue
@@ -92,6 +94,9 @@ def apply_mocks(plan: Plan, simulation: Simulation, recorded: RecordedMocks) -> 
             recorded_ms={path: step.duration_ms for path, step in steps.items() if step.duration_ms is not None},
         )
     params = {param.name: recorded.params[param.name] for param in plan.root.params if param.name in recorded.params}
+    for name in params if not simulation.real_steps else ():  # otherwise the validator runs again
+        if (step := recorded.steps.get(validator_name(name))) and step.result is not UNSET:
+            params[name] = displayed(step.result)
     return evolve(simulation, mocks=mocks, params={**params, **simulation.params}, min_slots=recorded.concurrency)
 
 
@@ -103,6 +108,7 @@ def recording_notes(plan: Plan, simulation: Simulation, recorded: RecordedMocks)
         name for name, steps in by_name.items() if any(step.result is not UNSET for step in steps.values())
     }
     tasks = {name for name, step in planned.items() if step.node.kind in (*TASK_KINDS, "wait")}
+    tasks -= {name for name in tasks if is_validator(planned[name].node.name)}
     params = {f"params.{name}" for name in simulation.params.keys() & recorded.params.keys()}
     notes = {
         "[sim] overrides the recording of": (explicit & by_name.keys()) | params,

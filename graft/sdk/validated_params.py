@@ -1,6 +1,6 @@
 """The validators of a Python flow's params, and the early check by a caller that has the flow's code.
 
-The check only refuses a run. Its result is discarded, because the value of a param comes from its validator step.
+The check only refuses a run: the value of a param comes from its validator step, except in a mocked run.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import time
 from decimal import Decimal
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,11 +18,13 @@ from uuid import UUID
 
 import msgspec
 
-from graft.errors import InvalidParams
+from graft.errors import ExpressionError, InvalidParams
 from graft.plan.python_types import ANY, MAPPINGS, NUMBERS, SEQUENCES, PythonType, key_type, part_type
-from graft.plan.tags import escape_input
-from graft.plan.validators import VALIDATORS_SINCE, has_validators, validators_in, without_validators
+from graft.plan.tags import escape_input, exported
+from graft.plan.validators import VALIDATORS_SINCE, has_validators, validated_params, validators_in, without_validators
 from graft.targets.param_validators import ParamValidator
+from graft.values import CodecError, encode
+from graft.values.params import mark_param
 from graft_dsl.python.declared_types import resolved_hints
 
 if TYPE_CHECKING:
@@ -76,9 +79,7 @@ async def plan_for_cluster(service: Service, plan: Plan, warn: Callable[[str], o
 def find_invalid_params(compiled: Compiled, params: Mapping[str, Any]) -> InvalidParams | None:
     """Check the params of a flow file, whose validators run in a subprocess. Return the error to raise."""
     problems = malformed_params(compiled.plan, param_types(compiled), params)
-    if compiled.plan.root.validated:
-        problems += _run_validators(compiled, params)
-    return invalid_params(compiled.plan, problems)
+    return invalid_params(compiled.plan, problems + run_validators(compiled, params)[1])
 
 
 def param_types(compiled: Compiled) -> PythonType:
@@ -93,7 +94,7 @@ def malformed_params(plan: Plan, types: PythonType, params: Mapping[str, Any]) -
     problems = []
     for param in plan.root.params:
         value = params.get(param.name)
-        if param.name not in dict(plan.root.validated) and msgspec.json.encode(value).decode() != param.default:
+        if param.name not in validated_params(plan.root) and msgspec.json.encode(value).decode() != param.default:
             for path, text, expected in islice(_malformed(part_type(types, param.name), value, param.name), 1):
                 problem = f"`{param.name if param.secret else path}`: expected {expected}"
                 problems.append(problem if param.secret else f"{problem}, got {text[:60]!r}")
@@ -116,27 +117,35 @@ def _malformed(type_: PythonType, value: Any, path: str) -> Iterator[tuple[str, 
         yield from _malformed(part_type(type_, key), item, f"{path}.{key}")
 
 
-def _run_validators(compiled: Compiled, params: Mapping[str, Any]) -> list[str]:
+def run_validators(compiled: Compiled, params: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
+    """Run the validators in a subprocess. Return the JSON forms of the valid params, and the problems of the others."""
     from graft.sdk.flow_environments import flow_environment
     from graft.sdk.python_flows import lazy_inspector
     from graft.targets.importer import TargetProblem
 
-    values = [(target, params[name]) for name, (target, _) in validators_in(compiled.plan.root).items()]
-    with lazy_inspector(lambda: flow_environment(compiled.base, compiled.path)) as inspector:
-        try:
-            return inspector().call(_check, values, compiled.base, description="validating params")
-        except TargetProblem:
-            return []  # the step reports it
+    validators = validators_in(compiled.plan.root)
+    if values := {name: (target, params[name]) for name, (target, _) in validators.items() if name in params}:
+        environment = partial(flow_environment, compiled.base, compiled.path)
+        with lazy_inspector(environment) as inspector, suppress(TargetProblem):  # the step reports it
+            return inspector().call(_validate, values, compiled.base, description="validating params")
+    return {}, []
 
 
-def _check(values: list[tuple[str, Any]], base: Path) -> list[str]:
+def _validate(values: dict[str, tuple[str, Any]], base: Path) -> tuple[dict[str, Any], list[str]]:
     from graft.targets.importer import import_target
 
-    problems = []
-    for target, value in values:
-        if isinstance(validator := import_target(target, base), ParamValidator):
-            problems += check_param(validator, escape_input(value))
-    return problems
+    forms, problems = {}, []
+    for name, (target, submitted) in values.items():
+        if not isinstance(validator := import_target(target, base), ParamValidator):
+            continue
+        try:
+            value = validator.validate(stored := escape_input(submitted))
+        except ValueError as error:
+            problems.append(f"`{name}`: {error}")
+            continue
+        with suppress(CodecError, ExpressionError):  # it has no JSON form
+            forms[name] = exported(mark_param(encode(value), value, stored))
+    return forms, problems
 
 
 def check_param(validator: ParamValidator, stored: Any) -> list[str]:

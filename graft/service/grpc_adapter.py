@@ -32,9 +32,11 @@ from graft.blobs import PIECE
 from graft.errors import GraftError, Rejected, UsageError
 from graft.ids import short_hash
 from graft.plan import Plan, plan_hash
+from graft.plan.codec import encode_for_client, hash_of_encoded
 from graft.plan.retention import RunRetention
 from graft.plan.schedules import decode_schedule
 from graft.plan.triggers import decode_trigger
+from graft.plan.validators import has_validators
 from graft.security.grants import roles_in
 from graft.service.local import LocalService
 from graft.transport.calls import Caller
@@ -198,7 +200,7 @@ class _StartHandlers:
             no_cache=request.no_cache,
             retention=_retention(request),
         )
-        return await service.start_run(start, request.plan_hash or None)
+        return await service.start_run(start, None if has_validators(start.plan) else request.plan_hash or None)
 
     async def start_in_stream(self, service: LocalService, request: pb.StartRequest) -> pb.StartReply:
         """Return an error in the reply, so that it does not end the stream."""
@@ -216,6 +218,8 @@ class _StartHandlers:
             raise Rejected(f"this member has no plan {short_hash(request.plan_hash)}", reason="unknown_plan")
         plan = decode_untrusted_plan(request.plan)
         hash = plan_hash(plan)
+        if has_validators(plan) and request.plan_hash == hash_of_encoded(encode_for_client(plan)):
+            hash = request.plan_hash  # an older client returns a plan as it received it
         if request.plan_hash and request.plan_hash != hash:
             raise UsageError(f"expected a plan with the hash {short_hash(request.plan_hash)}, got {short_hash(hash)}")
         self._plans[namespace, hash] = plan

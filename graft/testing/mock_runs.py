@@ -12,8 +12,7 @@ from graft.analysis.suggestions import closest
 from graft.errors import UsageError
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.sim_settings import Expectation
-from graft.sdk.mocked_flows import CallingLine, NamedFlow, compile_mocked
-from graft.sim.flow.cases import run_case
+from graft.sdk.mocked_flows import CallingLine, NamedFlow, compile_mocked, run_mocked
 from graft.sim.flow.invariants import planned_steps
 from graft.sim.flow.measures import StepMeasures
 
@@ -84,7 +83,7 @@ def play(
     frame = sys._getframe(1)
     caller = CallingLine(frame.f_code.co_filename, frame.f_lineno)
     compiled = compile_mocked(str(flow), params or {}, mock or {}, caller)
-    result = run_case(compiled.plan, compiled.simulation, Expectation())
+    result = run_mocked(compiled, Expectation())
     hooks = (hook_name(hook.name) for hook in compiled.plan.hooks)
     return PlayedRun(
         status=result.run.status,

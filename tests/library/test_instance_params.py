@@ -17,6 +17,7 @@ import graft
 from graft.errors import InvalidParams, RunConflict
 from graft.plan.spilled import is_spilled
 from graft.plan.tags import TAG, escape_input
+from graft.plan.validators import has_validators
 from graft.sdk.library.loading import LoadedFlow
 from graft.sdk.library.params import prepare_params
 from graft.sdk.python_flows import inspection
@@ -93,7 +94,7 @@ def received(annotation, value, directory):
     if sent.error:
         raise sent.error
     stored = load_params(sent.params, directory) if is_spilled(sent.params["given"]) else escape_input(sent.params)
-    if program.plan.root.validated:
+    if has_validators(program.plan):
         return flow.validators.given.validate(stored["given"])
     return convert_typed(annotation, stored["given"], Decoder(), None)
 

@@ -28,6 +28,7 @@ from graft.errors import UsageError
 from graft.plan import Block, Param
 from graft.plan.quantities import render_measure
 from graft.plan.types import kind, read_json
+from graft.plan.validators import validators_in
 from graft.sdk.files import read_stdin, read_text
 
 if TYPE_CHECKING:
@@ -111,8 +112,9 @@ def shadowed_params(ctx: click.Context, flags: Flags) -> list[Param]:
 def read_params_files(names: Iterable[str], flow: Block) -> dict[str, Any]:
     """Read several files. Later ones override earlier ones, field by field in a table. Raises UsageError."""
     values: dict[str, Any] = {}
+    input_types = [(param, type_) for param, (_, type_) in validators_in(flow).items()]
     for name in names:
-        values = _merged(values, read_params_file(name, flow.params, flow.validated))
+        values = _merged(values, read_params_file(name, flow.params, input_types))
     return values
 
 

@@ -26,7 +26,7 @@ _NOT_FINITE: Final = re.compile(r"[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN)")
 
 
 def parse_yaml_params(text: str, params: Iterable[Param], input_types: Iterable[tuple[str, Any]] = ()) -> Any:
-    """Return the document as input for `coerce_params`. `input_types` is `Block.validated`. Raises ValueError."""
+    """Return the document as input for `coerce_params`. `input_types` are those of validators. Raises ValueError."""
     import yaml  # type: ignore[import-untyped]
 
     try:

@@ -28,7 +28,7 @@ from graft.plan import Block, ErrorRecord, Param
 from graft.plan.spilled import decode_stored
 from graft.plan.state import initial
 from graft.plan.tags import escape_input, wrap
-from graft.plan.validators import validator_name
+from graft.plan.validators import validated_params, validator_name
 from graft.security.encryption import SecretCipher
 
 CACHED_MAPS: Final = 64
@@ -287,7 +287,7 @@ class Lookup:
         """Replace the params whose validators have succeeded with their results."""
         scope = self._flow_scope()
         graph = self._values.graph(scope)
-        for name, _ in graph.block.validated:
+        for name in validated_params(graph.block):
             with suppress(AbsentValue):
                 value = self._values.out(self._run, scope.no, graph.ordinals[validator_name(name)])
                 if not any(param.secret and param.name == name for param in graph.block.params):

@@ -21,6 +21,7 @@ from graft.plan.python_classes import class_kind, field_values, is_array, is_mod
 from graft.plan.python_types import STORED_AS
 from graft.plan.spilled import INLINE_BYTES, spill
 from graft.plan.tags import escape, escape_input, has_tags
+from graft.plan.validators import validated_params
 from graft.sdk.library.arguments import to_json
 from graft.sdk.library.messages import Program
 from graft.sdk.validated_params import check_param, invalid_params, malformed_params
@@ -62,7 +63,7 @@ def prepare_params(program: Program, flow: object, params: Mapping[str, Any] | N
     function = flow if isinstance(flow, FlowFunction) else None
     problems = malformed_params(program.plan, program.param_types, forms)
     is_small = len(msgspec.json.encode(forms)) <= INLINE_BYTES // 2  # quoting can double the size
-    validated, typed = dict(program.plan.root.validated), {}
+    validated, typed = validated_params(program.plan.root), {}
     for param in (param for param in program.plan.root.params if param.name in forms):
         name = param.name
         validator = getattr(function.validators, name, None) if function else None
@@ -123,7 +124,7 @@ def _typed_form(program: Program, flow: FlowFunction | None, param: Param, value
     """Return the stored form of a value that its JSON `form` would not restore, or None."""
     if is_json(value):
         return None
-    parts, is_validated = _parts(value), param.name in dict(program.plan.root.validated)
+    parts, is_validated = _parts(value), param.name in validated_params(program.plan.root)
     classes = set(map(type, parts))
     if pydantic_types := set(filter(is_pydantic_type, classes)):
         is_expected = is_validated or (flow is not None and _is_declared_by_a_task(flow, pydantic_types))

@@ -28,7 +28,7 @@ from graft.formatting import join_names
 from graft.plan.executors import with_executor
 from graft.plan.migration import align_plan, align_validators, compare_plans
 from graft.plan.spilled import is_spilled
-from graft.plan.validators import has_validators, without_validators
+from graft.plan.validators import has_validators, validated_params, without_validators
 from graft.queries.history import FILES
 from graft.sdk.bundles import prepare_base
 from graft.sdk.data_directory import find_step
@@ -179,7 +179,7 @@ class Session:
         check_same_executor(run, program.plan)
         changed = _changed_tasks(run, program)
         is_same = changed is not None and await self._has_params(run, params, uploads)
-        if changed is not None and not is_same and forms and not run.plan.root.validated:
+        if changed is not None and not is_same and forms and not validated_params(run.plan.root):
             is_same = await self._has_params(run, params | forms, uploads)  # an earlier release may have started it
         if not is_same:
             raise RunConflict(

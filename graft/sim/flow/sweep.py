@@ -26,12 +26,13 @@ from graft.plan.sim_settings import (
     fault_kinds,
     mock_table,
 )
+from graft.plan.validators import without_validators
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.cluster import ClusterSetup, HeapTier, Tier
 from graft.sim.flow.contention import key_gaps
 from graft.sim.flow.coverage import CoverageReport, FlowCoverage, Gap, report_coverage
 from graft.sim.flow.faults import RunProfile
-from graft.sim.flow.invariants import Finding
+from graft.sim.flow.invariants import Finding, planned_steps
 from graft.sim.flow.mock_values import is_unconstrained
 from graft.sim.flow.real_steps import real_step_gaps, with_lost_result
 from graft.sim.flow.regions import with_regions
@@ -71,6 +72,8 @@ class FlowSimulator:
     @classmethod
     def of(cls, plan: Plan, simulation: Simulation, tier: Callable[[], Tier] = HeapTier) -> FlowSimulator:
         """Prepare a flow and run its baseline. Raises `UsageError` if it cannot be simulated."""
+        if not simulation.real_steps:  # only real code needs validated params
+            plan = without_validators(plan)
         if not 1 <= simulation.members <= len(MEMBERS):
             raise UsageError(f"expected 1 to {len(MEMBERS)} simulated members, got {simulation.members}")
         kinds = tuple(kind for kind in FAULTS if kind not in FULL_TIER_FAULTS or kind in tier().injectors)
@@ -168,7 +171,8 @@ class FlowSimulator:
         covered = FlowCoverage()
         for sweep in sweeps:
             covered.merge(sweep.coverage)
-        nodes = {name: step.node for name, step in self.scenario.planned.items()}
+        planned = planned_steps(without_validators(self.scenario.cluster.graph.plan))
+        nodes = {name: step.node for name, step in planned.items()}
         gaps: list[Gap] = [*invariant_gaps(self.scenario.simulation, nodes, covered)]
         gaps += key_gaps(self.scenario.cluster.graph.plan, self.scenario.simulation, self.scenario.planned)
         gaps += self.variants.gaps(covered)

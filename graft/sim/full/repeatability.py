@@ -17,6 +17,7 @@ from typing import Any, Final
 from graft.plan import Plan
 from graft.plan.actions import PythonAction
 from graft.plan.sim_settings import Simulation
+from graft.plan.validators import is_validator
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.full import process
 from graft.sim.full.environment import RunEnvironment
@@ -42,7 +43,7 @@ def check_repeatable(plan: Plan, simulation: Simulation) -> None:
                 futures.append(pool.submit(_results, plan, simulation))
         first, second = (future.result() for future in futures)
     for (path, one), (_, other) in zip(first, second, strict=False):
-        if one != other:
+        if one != other and not is_validator(path.rpartition("/")[2]):  # a param may have generated fields
             hint = "it may depend on the order of a set (use `sorted`), on `datetime.now()`, or on random numbers"
             raise not_simulated(path, "its result differs between processes", hint)
 

@@ -7,7 +7,7 @@ from uuid import UUID
 
 import pytest
 
-from graft.plan.codec import decode, encode, needed_version
+from graft.plan.codec import decode, encode, encode_for_client, needed_version
 from graft.plan.validators import without_validators
 from graft.sdk.flows import compile_flow
 from tests.support.background import background_server
@@ -325,11 +325,31 @@ def test_an_older_cluster_gets_the_plan_without_validators_and_a_warning(graft, 
     monkeypatch.setattr("graft.sdk.validated_params.VALIDATORS_SINCE", 1000)
     with background_server(tmp_path_factory.mktemp("server")) as address:
         ended = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle")
+        partial = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle", "--only", "write")
+    assert (partial.code, "params@" in partial.err) == (0, False)
     assert (outputs(ended)["flow"], "upgrade the cluster" in ended.err) == ("EU", True)
 
 
-def test_a_simulation_passes_the_param_through(graft, define):
-    from graft.testing import play
+def test_a_mocked_run_sees_the_validated_param_and_only_the_declared_steps(graft, define):
+    from graft.testing import plan_text, play
 
     define(LOAD)
-    assert play("batches.py", params={"batch": {"region": "eu"}}).outputs["flow"] == "eu"
+    run = play("batches.py", params={"batch": {"region": "EU"}})
+    assert (run.outputs["flow"], list(run.steps)) == ("eu", ["write", "announce", "shell"])
+    assert play("batches.py", params={"batch": {"region": "EUROPE"}}).outputs["flow"] == "EUROPE"
+    coverage = json.loads(graft("sim", "batches.py", "--seeds", "2", "--tier", "core", "--json").out)["coverage"]
+    assert (coverage["ran"], coverage["gaps"]) == (["write", "announce", "shell"], [])
+    outputs(graft("run", "batches.py", *EU, "--id", "a"))
+    assert graft("sim", "batches.py", "--from", "a", "--seeds", "1", "--tier", "core").code == 0
+    assert "params@" not in plan_text("batches.py") + graft("graph", "batches.py").out
+
+
+def test_older_clients_can_read_a_plan_with_validators_but_older_servers_reject_it(define):
+    define(LOAD)
+    plan = compile_flow("batches.py").plan
+    plain, sent, returned = (
+        json.loads(data)["plan"] for data in (encode(without_validators(plan)), encode(plan), encode_for_client(plan))
+    )
+    assert returned.keys() == plain.keys() < sent.keys()
+    assert returned["blocks"][0].keys() == plain["blocks"][0].keys()
+    assert decode(encode_for_client(plan)) == plan

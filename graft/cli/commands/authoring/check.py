@@ -12,6 +12,7 @@ from graft.cli.options.common import outside_option
 from graft.cli.options.env_file import env_file_option
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.errors import GraftError, InvalidFlow
+from graft.plan.validators import without_validators
 from graft.sdk.executors import executor_warnings
 from graft.sdk.flows import compile_flow, short_secret_warnings
 
@@ -43,7 +44,7 @@ def command(flows: tuple[str, ...], as_json: bool, no_python: bool, allow_outsid
 
 
 def _show_success(target: str, compiled: Compiled, as_json: bool) -> None:
-    nodes = sum(len(block.nodes) + len(block.finals) for block in compiled.plan.blocks)
+    nodes = sum(len(block.nodes) + len(block.finals) for block in without_validators(compiled.plan).blocks)
     for warning in compiled.warnings:
         if as_json:
             out_json(problem(warning) | {"severity": "warning"})

@@ -14,6 +14,7 @@ from graft.cli.read_session import read
 from graft.cli.render.terminal import note, out
 from graft.errors import UsageError
 from graft.plan import Plan
+from graft.plan.validators import without_validators
 from graft.sdk.files import replace_file
 from graft.sdk.flows import compile_flow
 from graft.sdk.location import Location
@@ -51,7 +52,7 @@ def _render(declared: Plan | None, run: str | None, format_: str, location: Loca
     if run is None:
         if declared is None:
             raise UsageError("expected FLOW or --run", hint="graft graph FLOW, or graft graph --run RUN")
-        return render_graph(declared, format_)
+        return render_graph(without_validators(declared), format_)
     view = read(location, lambda source: find_run(source, run))
     return render_run(view.plan if declared is None else declared, format_, view)
 

@@ -19,6 +19,7 @@ from graft.cli.render.junit import write_suite
 from graft.cli.render.styles import style, symbol
 from graft.cli.render.terminal import Paint, out, out_json, supports_unicode
 from graft.errors import UsageError
+from graft.plan.validators import without_validators
 from graft.sdk.flow_tests import coverage_gaps, read_cases, run_flow_case
 from graft.sim.flow.cases import CaseResult
 from graft.sim.flow.invariants import planned_steps
@@ -101,9 +102,8 @@ def _print_results(path: Path, outcomes: Sequence[CaseOutcome], *, is_whole: boo
             out(f"      {problem}")
         if problems or is_whole:
             telling.print_trace(outcome.result.run.story)
-    missed = list(
-        coverage_gaps([outcome.result.steps for outcome in outcomes], planned_steps(outcomes[0].case.compiled.plan))
-    )
+    planned = planned_steps(without_validators(outcomes[0].case.compiled.plan))
+    missed = list(coverage_gaps([outcome.result.steps for outcome in outcomes], planned))
     if is_all and missed:
         out(paint(f"  not covered: {'; '.join(missed)}", "dim"))
 

@@ -15,7 +15,7 @@ from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, bundle_option, continuing_options, run_argument
 from graft.cli.options.verbosity import Verbosity, verbosity_options
 from graft.cli.read_session import read
-from graft.cli.render.terminal import note
+from graft.cli.render.terminal import note, warn
 from graft.errors import UsageError
 from graft.sdk.bundles import prepare_base
 from graft.sdk.executors import choose_executor
@@ -283,6 +283,7 @@ def upgrade(
             return exit_codes.SUCCEEDED
         from graft.analysis.upgrade_files import stale_warning
         from graft.cli.session import attach_to_run, run_with_service
+        from graft.sdk.validated_params import plan_for_cluster
 
         moved: list[str] = []  # holds the run id once the upgrade is accepted
 
@@ -300,7 +301,8 @@ def upgrade(
                 base = str(compiled.base)
                 if not is_deployed:
                     base = str(await prepare_base(engine, placed, location, note, no_bundle=no_bundle))
-                for change in await upgrade_run(engine, run_id, compiled.plan, base, keep, stale, reason):
+                plan = await plan_for_cluster(engine, compiled.plan, warn)
+                for change in await upgrade_run(engine, run_id, plan, base, keep, stale, reason):
                     note(stale_warning(change, run_id, location.flags))
                 moved.append(run_id)
             summary = await engine.summary(moved[0])

@@ -7,7 +7,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 from attrs import evolve
@@ -38,7 +38,7 @@ from graft.worker.debugging.terminal import POST_MORTEM, terminal_variables
 
 if TYPE_CHECKING:
     from graft.analysis.selection import Selection
-    from graft.api.protocol import Service
+    from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunView
     from graft.plan import Plan
     from graft_dsl import Compiled
@@ -129,7 +129,7 @@ def command(ctx: click.Context, /, **options: Any) -> int:
     if options.get("pdb"):
         _enable_post_mortem(is_attached=not (location.is_remote or options["detach"]))
     params = _params(ctx, compiled, flags, options["params_file"])
-    if params and not options["deployed"] and (compiled.documents or compiled.plan.root.validated):
+    if params and not options["deployed"] and (compiled.documents or has_validators(compiled.plan)):
         _check_validated(compiled, params, options)
     for unschedulable_warning in compiled.warnings:
         from graft_dsl import render
@@ -211,7 +211,16 @@ def _select(compiled: Compiled, params: dict[str, Any], options: dict[str, Any])
         from graft.cli.options.deployed_flow import select_deployed
 
         return read(location, lambda source: select_deployed(source, compiled, params, **arguments))
-    return read(location, lambda source: select(source, compiled.plan, params, base=base, **arguments))
+
+    async def select_nodes(source: RunReader) -> Selection:
+        plan = compiled.plan
+        if location.is_remote and has_validators(plan):
+            from graft.sdk.validated_params import plan_for_cluster
+
+            plan = await plan_for_cluster(cast("Service", source), plan, warn)
+        return await select(source, plan, params, base=base, **arguments)
+
+    return read(location, select_nodes)
 
 
 def print_dry_run(compiled: Compiled, params: dict[str, Any], selection: Selection | None, *, as_json: bool) -> None:

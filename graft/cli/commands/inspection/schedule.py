@@ -22,7 +22,7 @@ from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read, read_or_stale
 from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.table import print_table
-from graft.cli.render.terminal import note, out, out_json
+from graft.cli.render.terminal import note, out, out_json, warn
 from graft.clock import now_ms
 from graft.engine_driver.state.reasons import display_reason
 from graft.errors import UsageError
@@ -71,6 +71,7 @@ def add(flow: str, detach: bool, allow_outside: bool, no_bundle: bool, location:
     """
 
     from graft.cli.session import run_detached, run_with_service
+    from graft.sdk.validated_params import plan_for_cluster
 
     compiled = compile_flow(flow, allow_outside=allow_outside)
     if not compiled.schedules:
@@ -79,7 +80,8 @@ def add(flow: str, detach: bool, allow_outside: bool, no_bundle: bool, location:
 
     async def body(engine: Service) -> int:
         base = await prepare_base(engine, compiled, location, note, no_bundle=no_bundle)
-        await engine.set_schedules(compiled.plan, compiled.schedules, base=base, retention=compiled.retention)
+        plan = await plan_for_cluster(engine, compiled.plan, warn)
+        await engine.set_schedules(plan, compiled.schedules, base=base, retention=compiled.retention)
         names = {schedule.name for schedule in compiled.schedules}
         for schedule in await engine.schedules():
             if schedule.name in names:
