@@ -485,3 +485,19 @@ def test_a_module_that_has_not_run_does_not_cause_a_reload(graft, write):
     nodes += "nodes.second = { python = 'counted_steps:count', cache = '1d', needs = ['first'] }"
     write("flow.toml", f"graft = 1\nname = 'f'\n{nodes}\noutputs.second = '${{ second.out }}'")
     assert run(graft, "flow.toml")[0] == {"second": 2}
+
+
+@pytest.mark.release
+def test_a_partial_run_on_a_server_checks_the_files_that_a_cached_function_used(graft, write, tmp_path_factory):
+    write("partial_steps.py", PARTIAL_STEPS)
+    write("flow.toml", PARTIAL_FLOW)
+    write("rate", "1")
+    with background_server(tmp_path_factory.mktemp("server")) as address:
+        command = ("run", "flow.toml", "--server", address)
+        assert graft(*command).code == 0
+        postdate(".")
+        assert graft(*command, "--from", "report").code == 0
+        for file, change in (EDITS[edit] for edit in ("listed", "edited", "deleted")):
+            change()
+            postdate(".")
+            assert f"{file}, which load reads, changed after run" in graft(*command, "--from", "report").err
