@@ -71,7 +71,7 @@ def test_only_impossible_annotations_are_rejected():
         (dict[int, date], {np.int64(1): DAY}, {1: DAY}),
         (dict[tuple[int, int], str], {(1, 2): "a"}, {(1, 2): "a"}),
         (Sequence[Row] | None, [Row(NAN)], [Row(NAN)]),
-        (Sequence[Row], (Cat(x=1),), [Row(1.0)]),
+        (Sequence[Row], (Cat(x=1),), (Row(1.0),)),
         (tuple[Row, np.ndarray] | None, ({"x": 1}, ARRAY), (Row(1.0), ARRAY)),
         (list[pd.Timestamp], [pd.NaT], [pd.NaT]),
         (list | None, (ARRAY,), [ARRAY]),
