@@ -143,7 +143,7 @@ def protobuf_facts(checkout):
         for method in service.methods:
             yield f"rpc {method.full_name}"
             yield f"protobuf {method.full_name} streams {method.client_streaming} {method.server_streaming}"
-    for file in (main, *main.dependencies):
+    for file in (file for file in (main, *main.dependencies) if file.package == main.package):
         for message in file.message_types_by_name.values():
             for field in message.fields:
                 yield f"protobuf {field.full_name} = {field.number} type {field.type}{'[]' * field.is_repeated}"

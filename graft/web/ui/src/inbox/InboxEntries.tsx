@@ -17,6 +17,8 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   quarantined: ["Internal error", "danger", OctagonAlert],
   schedule: ["Paused schedule", "warning", Pause],
   trigger: ["Paused trigger", "warning", Pause],
+  unplaceable: ["No member can run it", "warning", CircleHelp],
+  store_full: ["Store full", "danger", OctagonAlert],
 };
 
 function Entry({ item }: { item: Item }) {
