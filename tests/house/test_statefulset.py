@@ -23,10 +23,14 @@ def objects() -> dict[str, Any]:
 
 
 def settings_of(objects: dict[str, Any], pod: str, directory: Path) -> Settings:
-    """Load a pod's settings from the mounted file and the environment, expanding `$(POD_NAME)`."""
+    """Load a pod's settings from the mounted file and the environment, expanding its references."""
     (container,) = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
     assert container["args"] == ["graft", "serve", "--config", "/etc/graft/graft.toml"]
-    environ = {each["name"]: each["value"].replace("$(POD_NAME)", pod) for each in container["env"] if "value" in each}
+    environ = {
+        variable["name"]: variable["value"].replace("$(POD_NAME)", pod).replace("$(MILLICORES)", "1000")
+        for variable in container["env"]
+        if "value" in variable
+    }
     file = directory / "graft.toml"
     file.write_text(objects["ConfigMap"]["data"]["graft.toml"])
     return load([str(file)], environ=environ, host_name=pod).settings
