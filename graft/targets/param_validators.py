@@ -101,7 +101,7 @@ def is_same(left: Any, right: Any) -> bool:
     """Compare two values by type and by field. Objects without a stored form, such as clients, only by type."""
     if type(left) is not type(right):
         return False
-    kind = class_kind(type(left))
+    kind = class_kind(left.__class__)
     if hasattr(left, "get_secret_value"):
         return bool(left == right)
     if kind in ("record", "object"):

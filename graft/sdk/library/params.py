@@ -6,7 +6,7 @@ keeps its class and is not validated again. Such a value is uploaded, because a 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -154,7 +154,7 @@ def _exact(value: Any, form: Any) -> Any | None:
 
 def _is_derived(part: Any, flow: FlowFunction | None) -> bool:
     """Return whether `part` is an instance of a record's subclass that a worker can have."""
-    is_record = class_kind(type(part)) in ("record", "object")
+    is_record = class_kind(part.__class__) in ("record", "object")
     return is_record and is_easily_lost(part) and (flow is not None or is_importable(type(part)))
 
 
@@ -162,7 +162,7 @@ def _parts(value: Any) -> list[Any]:
     """Return a value without cycles and all its parts, except JSON scalars and the fields of models."""
     parts = [value]
     for part in parts:
-        inner = part if isinstance(part, (list, tuple, set, frozenset)) else ()
+        inner: Collection[Any] = part if isinstance(part, (list, tuple, set, frozenset)) else ()
         if not inner and not is_model(type(part)):
             inner = (part if isinstance(part, Mapping) else field_values(part)).values()
         parts += (item for item in inner if type(item) not in SCALARS)
@@ -183,7 +183,7 @@ def _check_restored(validator: ParamValidator, value: Any, form: Any) -> list[st
     """Refuse an instance that has to travel as JSON, if validating that gives another value."""
     pairs = [] if is_json(value) else [(value, validator.validate(escape_input(form)))]
     for given, restored in pairs:
-        if class_kind(type(restored)) in ("record", "object") and isinstance(given, type(restored)):
+        if class_kind(restored.__class__) in ("record", "object") and isinstance(given, type(restored)):
             if not is_same(given, restored):
                 return [
                     f"`{validator.__name__}`: this {type(given).__name__} is secret or has a field without a codec, so "

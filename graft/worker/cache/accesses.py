@@ -226,7 +226,7 @@ def _on_command(frame: FrameType, _program: object, arguments: Any, directory: A
     for reference in command.references:
         for name in reference.directories():
             _record(frame, "list", name)
-        for name in [*reference.files()] or [reference.path]:
+        for name in [*reference.files()] or [str(reference.path)]:
             _record(frame, "write" if reference.role == "output" else "use", name)
 
 
