@@ -11,6 +11,7 @@ class ForceFailover(Command):
     """Continue from a log whose tail was lost: end all incarnations, suspect all runs, pause schedules and triggers."""
 
     tag = 74
+    is_restore: bool = False  # it is applied outside any log, so it need not follow older replay rules
 
 
 class ClearRun(Command):

@@ -198,7 +198,7 @@ def _protect(store: Store, index: int) -> Protection:
     engine.applied = index - 1
     time = EngineTime(engine, SystemClock())
     time.begin_term()
-    if loader.apply(index, ForceFailover(**time.stamp())).refused:
+    if loader.apply(index, ForceFailover(is_restore=True, **time.stamp())).refused:
         raise GraftError(
             "an internal error prevents Graft from protecting the restored runs; please report it",
             hint="--assume-current restores the backup, but repeats the steps that ran after it",

@@ -9,11 +9,12 @@ from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFiring
 from graft.plan import Concurrency, ForEach, Retry, encode
 from graft.plan.schedules import decode_schedule
 from tests.engine import test_deployments
+from tests.engine.test_answers import approval, put, signal
 from tests.engine.test_hooks import with_hooks
 from tests.engine.test_jobs import job, started
 from tests.engine.test_uncertainty import CHECK, once, resolve, status
 from tests.engine.test_undo import back, finish, names, out, undone
-from tests.support.engines import flow, task
+from tests.support.engines import EngineHarness, flow, task
 
 HOURLY = decode_schedule(test_deployments.HOURLY)
 ITEMS = ("const", [])
@@ -213,3 +214,49 @@ def test_schedules_stay_paused_and_do_not_catch_up(driven):
     assert driven.fire(HOURLY.name, missed).refused
     driven.fire(HOURLY.name, missed + 3_600_000)
     assert names(driven) == ["a"]
+
+
+def lose_answer(driven, *nodes):
+    """Start a run with a wait, and fail over. The new cluster starts long after the timeout."""
+    driven.start(flow(*nodes))
+    put(driven)
+    driven.attempts.clear()
+    driven.apply(ForceFailover(**driven.stamp()))
+    driven.timers(60_000)
+    driven.reload()
+    driven.register("standby")
+
+
+@pytest.mark.parametrize(("delay_ms", "outcome"), [(999, "succeeded"), (1000, "failed")])
+def test_the_timeout_of_a_wait_restarts_with_the_new_cluster(driven, delay_ms, outcome):
+    lose_answer(driven, signal("gate", timeout_ms=1000))
+    driven.timers(500)
+    driven.register("second")
+    driven.timers(delay_ms - 500)
+    driven.signal("go", "1")
+    assert driven.ended == {"r": outcome}
+
+
+def test_the_waits_of_a_saga_do_not_time_out_during_its_review(driven):
+    second, third = approval("second", needs=("ok",), timeout_ms=1000), undone("a", needs=("second",))
+    lose_answer(driven, approval(timeout_ms=1000), second, third)
+    driven.timers(60_000)
+    assert driven.answer(driven.key("ok"), "1").refused is None
+    put(driven)
+    driven.timers(60_000)
+    driven.unpause()
+    driven.timers(999)
+    assert status(driven, "second") == "waiting"
+    driven.timers(1)
+    assert driven.ended == {"r": "failed"}
+
+
+@pytest.mark.parametrize("is_restore", [False, True])
+def test_under_older_rules_only_a_restore_suspends_timeouts(is_restore):
+    driven = EngineHarness()
+    driven.register(rules=8)
+    driven.start(flow(signal("gate", timeout_ms=1000)))
+    put(driven)
+    driven.apply(ForceFailover(is_restore, **driven.stamp()))
+    driven.timers(60_000)
+    assert driven.ended == ({} if is_restore else {"r": "failed"})

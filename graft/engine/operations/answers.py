@@ -9,6 +9,10 @@ next generation.
 
 Timers fire only while a leader drives the run, so an answer can overtake an overdue one. The engine fires that timer
 first (`overdue_timer`).
+
+A restore or a forced failover may have lost an answer, so it suspends the timeouts of open waits. They start again in
+full once a user can answer: when a member registers or, if the run is paused, when it resumes. Restarting them at the
+failover itself would not do, since it is applied offline. A suspended wait has a `timeout` but no `wake`.
 """
 
 from __future__ import annotations
@@ -16,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from graft.engine import errors, steps
+from graft.engine import errors, steps, suspects
 from graft.engine.commands import AnswerWait, Decision
 from graft.engine.records import ANSWER, NONE, QUESTION, BufferedAnswer, Run, Step, answer_key, digest, value_key
 from graft.engine.scheduler import fairness
@@ -66,10 +70,32 @@ def start_wait(s: State, item: tuple[Step, Decision]) -> None:
     s.listen(step)
     if not action.signal:
         s.call_hook("waiting", run, step)
+    _start_timeout(s, step)
+
+
+def _start_timeout(s: State, step: Step) -> None:
     limit = s.node_of(step).timeout_ms
-    if limit is not None:
+    is_in_review = s.meta.rules >= 9 and s.run_of(step).pause_note == suspects.MAY_BE_UNDONE
+    if limit is not None and not is_in_review:
+        s.edit(step)
         step.wake = s.meta.wall + limit
-        s.set_wake(step.wake, *key)
+        s.set_wake(step.wake, *steps.key_of(step))
+
+
+def suspend_timeouts(s: State, run: int) -> None:
+    """Suspend the timeouts of a run's open waits, whose answers may have been lost."""
+    for step in s.steps_of_run(run):
+        if step.awaits_answer and step.wake:
+            s.edit(step)
+            step.wake = 0
+
+
+def restart_timeouts(s: State, run: int) -> None:
+    """Start the suspended timeouts of a run again, unless it is paused."""
+    if s.meta.rules >= 9 and s.meta.failovers and not s.runs[run].paused:
+        for step in s.steps_of_run(run):
+            if step.awaits_answer and not step.wake:
+                _start_timeout(s, step)
 
 
 def carry_over_approvals(s: State, run: Run) -> None:
@@ -85,6 +111,10 @@ def renew_timeout(s: State, step: Step, old_limit: int | None) -> None:
     if limit == old_limit or 0 < step.wake <= s.meta.wall:
         return
     s.edit(step)
+    if s.meta.rules >= 9 and s.meta.failovers and step.started_wall <= s.meta.failover_at:
+        step.wake = 0  # counted from its start, the new timeout could expire before a lost answer is repeated
+        _start_timeout(s, step)
+        return
     step.wake = 0 if limit is None else max(1, step.started_wall - s.meta.clock_offset + limit)
     if step.wake:
         s.set_wake(step.wake, *steps.key_of(step))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from graft.engine import jobs, scopes, steps, suspects
+from graft.engine.operations import answers
 from graft.engine.records import NONE, Run, Step, close_pause
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
@@ -52,6 +53,7 @@ def unpause(s: State, run: Run, note: str = "") -> None:
     live = [step for step in s.steps_of_run(run.no) if step.status not in FINAL]
     for step in sorted(live, key=lambda step: (step.position, step.scope, step.ordinal)):
         _resume(s, step, shift)
+    answers.restart_timeouts(s, run.no)
 
 
 def _resume(s: State, step: Step, shift: int) -> None:

@@ -8,7 +8,7 @@ rejected because it duplicates the effect if there was no undo. Only a user can 
 from __future__ import annotations
 
 from graft.engine import scopes, suspects
-from graft.engine.operations import pause
+from graft.engine.operations import answers, pause
 from graft.engine.records import Run
 from graft.engine.state import State
 from graft.statuses import PERSON
@@ -23,3 +23,5 @@ def pause_suspect_saga(s: State, run: Run) -> None:
         if run.paused:
             pause.unpause(s, run)  # some pauses end automatically
         pause.pause(s, run, PERSON, PERSON, note=suspects.MAY_BE_UNDONE)
+        if s.meta.rules >= 9:
+            answers.suspend_timeouts(s, run.no)
