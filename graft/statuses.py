@@ -104,6 +104,7 @@ EARLIER_GENERATION: Final = "it may run only once, and ran in an earlier generat
 UNCERTAIN_PREFIX: Final = "it may have happened: "  # followed by the uncertain step's error
 CHECK_VERDICT_PREFIX: Final = "its check says "  # followed by the verdict
 CHECK_INCONCLUSIVE: Final = "its check cannot tell whether it happened"
+NOT_UNDONE: Final = "any steps that it did not reach may have run before the forced failover, and were not undone"
 MAY_STILL_RUN: Final = "a lost attempt may still be running on member "  # followed by the member and a hint
 ORPHAN_STOPPED: Final = "the lost attempt has stopped, and may have had its effect"
 JOB_PREFIX: Final = "job "  # followed by the id and state of an external job

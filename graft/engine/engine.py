@@ -85,7 +85,6 @@ from graft.engine.commands import (
 from graft.engine.cost_records import AnnounceLeader
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
-from graft.engine.failover_commands import ForceFailover
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.operations import answers, pause, removal, reopen, upgrade
 from graft.engine.operations.review import pause_suspect_saga
@@ -584,13 +583,6 @@ def _register(engine: Engine, command: RegisterMember) -> list[Section]:
     return [(0, lambda: members.register(s, command)), *restarts, *_losses(engine, command.member)]
 
 
-def _force_failover(engine: Engine, command: ForceFailover) -> list[Section]:
-    s = engine.state
-    runs = s.live_runs() if command.is_restore or s.meta.rules >= 9 else ()
-    suspensions = [(run.no, partial(answers.suspend_timeouts, s, run.no)) for run in runs]
-    return [*failover.SECTIONS[ForceFailover](engine, command), *suspensions]
-
-
 def _down(engine: Engine, command: MemberDown) -> list[Section]:
     return [(0, lambda: members.down(engine.state, command)), *_losses(engine, command.member)]
 
@@ -665,7 +657,6 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     AnswerWait: _single_section(Engine._answer),
     MemberDown: _down,
     **failover.SECTIONS,
-    ForceFailover: _force_failover,  # extends the entry above
     ConfirmStopped: _confirm_stopped,
     DrainMember: _drain,
     SetStandbys: _set_standbys,

@@ -17,6 +17,7 @@ from graft.engine import members, schedules, steps, suspects, uncertainty
 from graft.engine.command_base import Command
 from graft.engine.commands import MemberDown, PauseSchedule, ResolveStep
 from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFirings
+from graft.engine.operations import answers
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.records import Step
 from graft.engine.state import State
@@ -27,8 +28,8 @@ NOT_SUSPECT: Final = "the run is not affected by a forced failover"
 Sections = list[tuple[int, Callable[[], str | None]]]
 
 
-def _force(s: State) -> Sections:
-    return [(0, partial(_begin, s)), *((run.no, partial(_suspect_run, s, run.no)) for run in s.live_runs())]
+def _force(s: State, command: ForceFailover) -> Sections:
+    return [(0, partial(_begin, s)), *((run.no, partial(_suspect_run, s, run.no, command)) for run in s.live_runs())]
 
 
 def _begin(s: State) -> None:
@@ -44,7 +45,7 @@ def _begin(s: State) -> None:
         trigger.problem = suspects.PAUSED
 
 
-def _suspect_run(s: State, run: int) -> None:
+def _suspect_run(s: State, run: int, command: ForceFailover) -> None:
     live = [step for step in s.steps_of_run(run) if step.status not in FINAL]
     for step in live:
         s.edit(step)
@@ -56,6 +57,8 @@ def _suspect_run(s: State, run: int) -> None:
     for member in sorted({step.member for step in live} - {""}):
         members.lose_attempts(s, member, run)
     pause_suspect_saga(s, s.runs[run])
+    if command.is_restore or s.meta.rules >= 9:
+        answers.suspend_timeouts(s, run)
 
 
 def _suspect_step(s: State, step: Step) -> None:
@@ -102,7 +105,7 @@ def _resume(s: State) -> None:
 
 
 SECTIONS: Final[dict[type[Command], Callable[[Any, Any], Sections]]] = {
-    ForceFailover: lambda engine, _: _force(engine.state),
+    ForceFailover: lambda engine, command: _force(engine.state, command),
     ClearRun: lambda engine, command: [(command.run, partial(_clear, engine.state, command))],
     ResumeFirings: lambda engine, _: [(0, partial(_resume, engine.state))],
 }

@@ -10,21 +10,25 @@ from __future__ import annotations
 from typing import Final
 
 from graft.engine.graph import JOB
-from graft.engine.records import Run, Scope, Step
+from graft.engine.records import Meta, Run, Scope, Step
 from graft.engine.state import State
 from graft.plan import ErrorRecord
+from graft.statuses import NOT_UNDONE
 
 MAY_HAVE_RUN: Final = ErrorRecord("failover", "the old primary may have started it")
 PAUSED: Final = "paused by a forced failover; see `graft failover --resume`"
 JOB_MAY_RUN: Final = "a job of the old primary may still be running, so the negative check does not count"
-NOT_UNDONE: Final = "any steps that it did not reach may have run before the forced failover, and were not undone"
 MAY_BE_UNDONE: Final = "by a forced failover: the old primary may have undone its steps"
 FAILOVER_SHIFT: Final = 52  # a fencing token holds the number of forced failovers above this bit
 
 
 def is_suspect(s: State, run: Run) -> bool:
     """Return whether the old primary may have run more of `run` than the state shows."""
-    meta = s.meta
+    return is_suspect_in(s.meta, run)
+
+
+def is_suspect_in(meta: Meta, run: Run) -> bool:
+    """Like `is_suspect`, for a reader that has no `State`."""
     if run.cleared == meta.failovers:
         return False
     return run.no < meta.suspect_below or run.may_repeat or 0 < run.scheduled_time <= meta.failover_at

@@ -17,7 +17,7 @@ from graft.engine.commands import Command
 from graft.engine.failover_commands import ForceFailover, ResumeFirings
 from graft.engine.standby_commands import SetStandbys
 from graft.engine.state import State
-from graft.engine.suspects import MAY_BE_UNDONE, NOT_UNDONE
+from graft.engine.suspects import MAY_BE_UNDONE
 from graft.ids import StepKey
 from graft.plan import Node
 from graft.sim.engine.effects import EffectModel, Position
@@ -26,6 +26,7 @@ from graft.sim.engine.trial import Trial, draw
 from graft.sim.engine.world import MS, EngineWorld
 from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix, stream
+from graft.statuses import NOT_UNDONE
 
 FORCED: Final = "forced_failover"
 REVIEW_MS: Final = 500  # until an operator unpauses a suspect saga
