@@ -212,12 +212,15 @@ class InboxItem:
         name: The name of the flow.
         path: The path of the step, the name of the schedule or trigger, or "" for a whole run.
         kind: For a step, `approval`, `doubt` (uncertain), `parked` (out of retries), `unplaceable` (no member can run
-            it) or, with webhooks enabled, `signal`. For a run, `paused`, `store_full`, or `quarantined` after an
-            internal error. `schedule` and `trigger` were paused by a restore or a forced failover.
+            it) or, if webhooks are enabled or the signal may have been lost, `signal`. For a run, `paused`,
+            `store_full`, or `quarantined` after an internal error. `schedule` and `trigger` were paused by a restore
+            or a forced failover.
         ask: The prompt, or the reason for waiting.
         fields: The type of each field of an approval form, by name.
         by: The users and roles that may respond.
-        address: For a signal, the webhook URL to POST to.
+        address: For a signal, the webhook URL to POST to, if webhooks are enabled.
+        lost_signal: The name of the awaited signal, if a restore or a forced failover may have lost it.
+        returns: For an uncertain step, the type of the result to supply (`any` if unknown), or "" if none is expected.
     """
 
     run_id: str
@@ -230,6 +233,8 @@ class InboxItem:
     fields: Mapping[str, str] = field(factory=dict, hash=False)
     by: tuple[str, ...] = ()
     address: str = ""
+    lost_signal: str = ""
+    returns: str = ""
 
 
 @frozen

@@ -11,7 +11,7 @@ import msgspec
 from graft.api.runs import InboxItem
 from graft.engine.records import NONE, Run, Step
 from graft.engine.state import BLOCKED, State
-from graft.engine.suspects import MAY_BE_UNDONE, PAUSED
+from graft.engine.suspects import MAY_BE_UNDONE, PAUSED, is_suspect_in
 from graft.engine_driver.state.paths import Paths
 from graft.engine_driver.state.reasons import display_reason
 from graft.engine_driver.state.values import Values
@@ -19,6 +19,7 @@ from graft.engine_driver.state.view import StateView
 from graft.formatting import counted
 from graft.namespaces import unqualified
 from graft.plan.actions import WaitAction
+from graft.plan.result_use import expected_result
 from graft.plan.types import render_type
 from graft.queries.run_views import step_reason
 from graft.statuses import FINAL, INTERNAL, PAUSES, PERSON, STORE_FULL
@@ -29,6 +30,7 @@ REVIEW: Final = (
     f"{display_reason(f'paused {MAY_BE_UNDONE}')}; use `graft unpause` if none was, or else `graft cancel` and start a "
     "run with a new id"
 )
+MAY_BE_LOST: Final = "; if it was sent before the restore or forced failover, send it again"
 
 
 def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
@@ -69,11 +71,12 @@ def waiting_steps(
 ) -> Iterator[InboxItem]:
     """Yield the inbox items among `steps`, which must include all waiting and uncertain steps.
 
-    Signal waits are listed if webhooks are enabled, so that a user can pass the URL on to the sender. The unplaceable
-    steps of a run share one item for each reason, so that a wide map does not crowd out the rest. Those with a timeout
-    are omitted, since they fail without an operator.
+    Signal waits are listed if webhooks are enabled, so that a user can pass the URL on to the sender, and in suspect
+    runs, whose signals may have been lost. The unplaceable steps of a run share one item for each reason, so that a
+    wide map does not crowd out the rest. Those with a timeout are omitted, since they fail without an operator.
     """
-    offset = view.meta().clock_offset
+    meta = view.meta()
+    offset = meta.clock_offset
     stranded = defaultdict[tuple[int, str], list[Step]](list)
     for step in steps:
         if step.status not in BLOCKED:
@@ -93,17 +96,32 @@ def waiting_steps(
                     {field.name: render_type(field.type) for field in wait.fields},
                     wait.by,
                 )
-            elif isinstance(wait, WaitAction) and address_of is not None:
+            elif isinstance(wait, WaitAction) and (address_of is not None or is_suspect_in(meta, run)):
                 path, until = paths.path(*key), step.wake + offset if step.wake else None
-                reason, address = f"waits for the signal {wait.signal}", address_of(run.id, path)
-                yield InboxItem(run.id, run.name, path, "signal", reason, step.started_wall, until, address=address)
+                lost = wait.signal if is_suspect_in(meta, run) else ""
+                reason = f"waits for the signal {wait.signal}{MAY_BE_LOST if lost else ''}"
+                address = "" if address_of is None else address_of(run.id, path)
+                yield InboxItem(
+                    run.id,
+                    run.name,
+                    path,
+                    "signal",
+                    reason,
+                    step.started_wall,
+                    until,
+                    address=address,
+                    lost_signal=lost,
+                )
         elif State.is_stranded(step) and step.needs_user:
             stranded[run.no, step.reason].append(step)
         elif step.status == "uncertain" and step.child != NONE and values.scope(run.no, step.child).status != "ended":
             continue  # its check is still running
         elif step.status == "uncertain" or State.is_parked(step):
             kind = "doubt" if step.status == "uncertain" else "parked"
-            yield InboxItem(run.id, run.name, paths.path(*key), kind, step_reason(view, step), step.started_wall)
+            scope, reason, returns = values.scope(run.no, step.scope), step_reason(view, step), ""
+            if kind == "doubt" and scope.of == NONE:  # an undo has no result
+                returns = expected_result(values.graph(scope).block, paths.node(scope, step.ordinal))
+            yield InboxItem(run.id, run.name, paths.path(*key), kind, reason, step.started_wall, returns=returns)
     for (no, reason), group in stranded.items():
         run, first = values.run(no), min(group, key=lambda step: (step.scope, step.ordinal))
         others = f" (also {counted(len(group) - 1, 'other step')})" if len(group) > 1 else ""

@@ -14,7 +14,7 @@ from graft.api.operations import Resolve, Resume, Retry, Upgrade
 from graft.errors import RunConflict, UsageError
 from graft.formatting import join_names
 from graft.plan import Plan
-from graft.plan.codec import encode_node
+from graft.plan.result_use import expected_result, readers
 from graft.plan.undo_blocks import undone_path
 from graft.sdk.data_directory import find_step
 from graft.sdk.runs import find_target, resolve_run_id
@@ -51,26 +51,27 @@ async def _resolve_step_path(source: RunReader, run_id: str, name: str) -> str:
 
 async def preview_resolution(
     source: RunReader, run: str, step_name: str | None, did: bool, result: str | None, remaining: bool = False
-) -> tuple[str, str, str]:
-    """Validate a resolution and return (run id, step path, description)."""
+) -> tuple[str, str, str, str]:
+    """Validate a resolution and return (run id, step path, description, warning or "")."""
     view, name = await find_target(source, run, step_name)
     if remaining and name is None:
         from graft.service.resolution import REMAINING_STEPS
 
-        return view.run_id, REMAINING_STEPS, f"resolve {view.run_id} ({view.name}): its remaining steps run normally"
+        return (
+            view.run_id,
+            REMAINING_STEPS,
+            f"resolve {view.run_id} ({view.name}): its remaining steps run normally",
+            "",
+        )
     if name is None:
         raise UsageError(f"specify a step of run {view.run_id}", hint=f"`graft show {view.run_id}` lists them")
     if view.status in FINAL:
         raise RunConflict(f"run {view.run_id} has already finished: {view.status}")
     path = find_step(view, name)
     _check_answer(view, path, did, result)
-    if did and not result and (readers := _readers(view.plan, path)):
-        raise UsageError(
-            f"{join_names(readers)} read{'s' * (len(readers) == 1)} the result of {path}, so a result is required",
-            hint="--result JSON; `--result null` if it had none",
-        )
+    warning = _check_missing_result(view, path) if did and not result else ""
     what = "counts as succeeded" if did else "runs again"
-    return view.run_id, path, f"resolve {view.run_id} ({view.name}): {path} {what}"
+    return view.run_id, path, f"resolve {view.run_id} ({view.name}): {path} {what}", warning
 
 
 def _answer(did: bool) -> str:
@@ -88,19 +89,27 @@ def _check_answer(view: RunView, path: str, did: bool, result: str | None) -> No
         raise RunConflict(f"run {view.run_id}: {NOT_UNCERTAIN}", hint=f"see `graft show {view.run_id}`")
 
 
-def _readers(plan: Plan, path: str) -> list[str]:
-    """Return the nodes that read a step's result. Undos and checks have no readers."""
+def _check_missing_result(view: RunView, path: str) -> str:
+    """Return a warning if a step's result would wrongly be null, or "". Raises UsageError if another node reads it."""
     if undone_path(path) is not None:
-        return []
+        return ""
     *around, name = plan_path(path).split("/")
-    block = plan.root
+    block = view.plan.root
     for scope in around:
         opened = next(node.action.opens() for node in (*block.nodes, *block.finals) if node.name == scope)
         if opened is None:
-            return []
-        block = plan.blocks[opened]
-    read = f'["var","{name}.out"]'.encode()  # matches at any depth of an encoded expression
-    return [node.name for node in (*block.nodes, *block.finals) if node.name != name and read in encode_node(node)]
+            return ""
+        block = view.plan.blocks[opened]
+    if names := readers(block, name):
+        raise UsageError(
+            f"{join_names(names)} read{'s' * (len(names) == 1)} the result of {path}, so a result is required",
+            hint="--result JSON; `--result null` if it had none",
+        )
+    has_result = any(step.path == path and step.has_out for step in walk_steps(view.steps))  # from before a retry
+    if has_result or not (expected := expected_result(block, run_nodes(view)[plan_path(path)])):
+        return ""
+    problem = "it may have returned a value" if expected == "any" else f"it returns {expected}"
+    return f"warning: {path} gets the result null, but {problem}; give the result with `--result JSON` (or `null`)"
 
 
 async def resolve_step(engine: Service, run_id: str, path: str, *, did: bool, result: str | None, reason: str) -> None:

@@ -8,6 +8,7 @@ from graft.engine.failover import NOT_SUSPECT
 from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFirings
 from graft.plan import Concurrency, ForEach, Retry, encode
 from graft.plan.schedules import decode_schedule
+from graft.statuses import NOT_UNDONE
 from tests.engine import test_deployments
 from tests.engine.test_answers import approval, put, signal
 from tests.engine.test_hooks import with_hooks
@@ -184,7 +185,7 @@ def test_cancelling_undoes_reached_steps_and_warns_about_the_rest(driven):
     driven.cancel()
     run = driven.engine.state.runs[1]
     finish(driven, "b.undo")
-    assert run.reason.endswith(suspects.NOT_UNDONE)
+    assert run.reason.endswith(NOT_UNDONE)
 
 
 def test_clearing_a_run_releases_only_steps_without_a_known_attempt(driven):

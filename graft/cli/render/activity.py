@@ -89,6 +89,10 @@ def run_section(title: str, runs: Sequence[RunSummary], now: int, *, unicode: bo
     return Section(title, head, rows, shrink_column=5 if waiting else 1)
 
 
+def inbox_label(item: InboxItem) -> str:
+    return "signal may be lost" if item.lost_signal else INBOX_KINDS.get(item.kind, item.kind)
+
+
 def inbox_subject(item: InboxItem) -> str:
     """Return `RUN/STEP`, or the name of a run, a schedule or a trigger."""
     return "/".join(filter(None, (item.run_id, item.path)))
@@ -97,7 +101,7 @@ def inbox_subject(item: InboxItem) -> str:
 def _waiting(item: InboxItem, now: int) -> list[Span]:
     return [
         (inbox_subject(item), ""),
-        (INBOX_KINDS.get(item.kind, item.kind), "yellow"),
+        (inbox_label(item), "yellow"),
         (formatting.duration(max(0, now - item.since)), "dim"),
         (" ".join(item.ask.split()), ""),
     ]

@@ -20,7 +20,7 @@ from graft.cli.render.tree import tree_lines
 from graft.engine_driver.state.reasons import display_reason
 from graft.plan.migration import short_hash
 from graft.plan.tags import displayed
-from graft.statuses import PERSON, STORE_FULL
+from graft.statuses import NOT_UNDONE, PERSON, STORE_FULL
 
 if TYPE_CHECKING:
     from graft.api.anomalies import RunAssessment
@@ -49,7 +49,7 @@ def head_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
     yield headline(view, unicode=unicode)
     by = f" by {view.started_by}" if view.started_by not in ("", f"schedule:{view.schedule}") else ""
     yield [("  " + ", ".join([f"started {formatting.timestamp(view.started_at)}{by}", *extra_fields(view)]), "dim")]
-    if view.status in ("queued", "cancelled") and view.reason:
+    if (view.status in ("queued", "cancelled") and view.reason) or view.reason.endswith(NOT_UNDONE):
         yield [(f"  {display_reason(view.reason)}", "yellow")]
     if view.signal_warning:
         yield [(f"  warning: {view.signal_warning}", "yellow")]

@@ -32,7 +32,7 @@ from graft.formatting import join_names, truncate
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
 from graft.safe_text import plain_text
-from graft.statuses import ANSWERS, APPROVAL, BAD, FINAL, SIGNAL, STORE_FULL
+from graft.statuses import ANSWERS, APPROVAL, BAD, FINAL, NOT_UNDONE, SIGNAL, STORE_FULL
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -75,7 +75,7 @@ def print_summary(
     columns = width(sys.stderr) - 6 if is_terminal(sys.stderr) else None
     bar = "    │ " if supports_unicode(sys.stderr) else "    | "
     note(styles.paint_line(headline(view, unicode=supports_unicode(sys.stderr), opened_at=opened_at), paint))
-    if view.status == "cancelled" and view.reason:
+    if (view.status == "cancelled" and view.reason) or view.reason.endswith(NOT_UNDONE):
         note(paint("  " + display_reason(plain_text(view.reason)), "yellow"))
     if view.signal_warning:
         note(paint(f"  warning: {view.signal_warning}", "yellow"))

@@ -57,7 +57,7 @@ async def get_overview(reader: RunReader) -> Overview:
     """Summarize what is failing, running, late or waiting for a user."""
     recent = (await reader.find_page(RunQuery(), RECENT_RUNS)).runs
     live = [run async for run in reader.find(RunQuery(live=True))]
-    waiting = [item for item in await reader.inbox() if item.kind != "signal"]
+    waiting = [item for item in await reader.inbox() if item.kind != "signal" or item.lost_signal]
     schedules, now = await reader.schedules(), now_ms()
     failing = [FailingFlow(streak[0].name, len(streak), run_row(streak[0])) for streak in failure_streaks(recent)]
     asking = {item.run_id for item in waiting}

@@ -154,3 +154,35 @@ def test_a_restore_that_stops_before_the_protection_leaves_no_directory(graft, b
     monkeypatch.setattr("graft.engine.Engine.drain", fail)
     assert graft("restore", "b", "new").code != 0
     assert not list(tmp_path.glob("new*"))
+
+
+def test_a_signal_that_may_have_been_lost_is_in_the_inbox(graft, write):
+    write("flow.toml", f'graft = 1\nname = "pay"\nnodes.review = {{ wait = "signal", timeout = "1h" }}\n{CHARGE}{ONCE}')
+    assert graft("run", "flow.toml", "--id", "r").code == 3
+    assert graft("backup", "b").code == graft("restore", "b", "new").code == 0
+    assert graft("inbox", "--json").out == ""
+    assert [(item["kind"], item["until"]) for item in records(graft, "inbox")] == [("signal", None)]
+    assert "\n  graft signal r review --data new" in graft("inbox", "--data", "new").out
+    assert graft("resume", "r", "--data", "new").code == 3
+    assert records(graft, "inbox")[0]["until"] is not None
+
+
+def test_a_failed_run_reports_the_steps_that_may_have_run(graft, back_up):
+    back_up(REVIEW + CHARGE + ONCE)
+    graft("restore", "b", "new")
+    warning = "may have run before the restore"
+    assert warning in graft("reject", "r/review", "--data", "new").err
+    assert warning in graft("show", "r", "--data", "new").out
+
+
+@pytest.mark.parametrize(
+    ("tail", "returns"), [("", ""), ('returns = "string"', "string"), ('[outputs]\nreceipt = "${ charge.out }"', "any")]
+)
+def test_resolving_without_an_expected_result_warns(graft, back_up, tail, returns):
+    back_up(f"{REVIEW}{CHARGE}\neffect = 'once'\nrun = 'echo receipt'\n{tail}")
+    graft("restore", "b", "new")
+    graft("approve", "r/review", "--data", "new")
+    assert records(graft, "inbox")[0]["returns"] == returns
+    assert ("--did --result JSON" in graft("inbox", "--data", "new").out) == bool(returns)
+    resolved = graft("resolve", "r/charge", "--did", "--data", "new")
+    assert (resolved.code, "--result" in resolved.err) == (0, bool(returns))

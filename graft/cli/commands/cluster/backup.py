@@ -162,6 +162,7 @@ def print_protection(protection: Protection, flags: str) -> None:
     if protection.live_runs:
         runs = counted(protection.live_runs, "unfinished run")
         note(f"  {runs}: the remaining `once` steps are uncertain, and need their `check` or `graft resolve`")
+        note("  lost approvals and signals must be repeated; the timeouts of their waits start again")
         note(f"  without a server, `graft resume RUN{flags}` continues a run")
     if protection.paused_runs:
         note(f"  paused {counted(protection.paused_runs, 'run')} whose steps may have been undone")

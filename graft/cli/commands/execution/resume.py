@@ -209,7 +209,8 @@ def resolve(
         raise UsageError("--remaining requires --did-not, and takes no STEP or --result")
     with Interrupts() as interrupts:
         if plan_only:
-            note(read(location, lambda source: preview_resolution(source, run, step_name, did, result, remaining))[2])
+            preview = read(location, lambda source: preview_resolution(source, run, step_name, did, result, remaining))
+            note("\n".join(filter(None, preview[2:])))
             return exit_codes.SUCCEEDED
         from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
 
@@ -217,9 +218,13 @@ def resolve(
 
         async def body(engine: Service) -> int:
             if not submitted:
-                run_id, path, intention = await preview_resolution(engine, run, step_name, did, result, remaining)
+                run_id, path, intention, warning = await preview_resolution(
+                    engine, run, step_name, did, result, remaining
+                )
                 await resolve_step(engine, run_id, path, did=did, result=result, reason=reason)
                 verbosity.announce([intention])  # only now, because the engine may reject it
+                if warning:
+                    note(warning)
                 submitted.append(run_id)
             else:
                 await resume_if_interrupted(engine, submitted[0])

@@ -14,7 +14,7 @@ from graft.cli.options.location import location_options
 from graft.cli.options.params import metavar
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
-from graft.cli.render.activity import INBOX_KINDS, inbox_subject
+from graft.cli.render.activity import inbox_label, inbox_subject
 from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.terminal import note, out_json
 from graft.clock import now_ms
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 def command(stale: bool, as_json: bool, location: Location) -> None:
     """List pending approvals, uncertain steps, steps that gave up or have no member, and paused runs, oldest first.
 
-    Schedules and triggers are listed while a restore or a forced failover keeps them paused. If the cluster accepts
-    webhooks, steps that are waiting for a signal are listed with their URLs.
+    Schedules and triggers are listed while a restore or a forced failover keeps them paused, as are the signal waits
+    of the runs that it affects. If the cluster accepts webhooks, all signal waits are listed with their URLs.
     """
     items = read_or_stale(location, lambda source: source.inbox(), stale=stale, quiet=as_json)
     if as_json:
@@ -52,7 +52,7 @@ def command(stale: bool, as_json: bool, location: Location) -> None:
 def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]:
     flags, target = location.flags, quote(inbox_subject(item))
     until = "" if item.until is None else f", until {formatting.timestamp(item.until)}"
-    since = f"  {INBOX_KINDS.get(item.kind, item.kind)}, for {formatting.duration(max(0, now - item.since))}{until}"
+    since = f"  {inbox_label(item)}, for {formatting.duration(max(0, now - item.since))}{until}"
     yield [(inbox_subject(item), "bold"), (since, "dim")]
     for text in (item.ask if item.kind == "approval" else display_reason(item.ask)).splitlines():
         yield [(f"  {text}", "yellow")]
@@ -62,9 +62,17 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
         form = "".join(f" --field {name}={_placeholder(type)}" for name, type in item.fields.items())
         yield [(f"  graft approve {target}{form}{flags}", "")]
     elif item.kind == "doubt":
-        yield [(f"  graft resolve {target} --did{flags}", ""), ("    or --did-not", "dim")]
+        result = " --result JSON" if item.returns else ""
+        yield [(f"  graft resolve {target} --did{result}{flags}", ""), ("    or --did-not", "dim")]
+        if item.returns:
+            expected = "null if it had none" if item.returns == "any" else f"of type {item.returns}"
+            yield [(f"  JSON is the step's result, {expected}", "dim")]
     elif item.kind == "signal":
-        yield [(f"  curl -d '{{}}' {item.address}", "")]
+        if item.lost_signal:
+            command = f"  graft signal {quote(item.run_id)} {quote(item.lost_signal)}{flags}"
+            yield [(command, ""), ("    with its original payload", "dim")]
+        if item.address:
+            yield [(f"  curl -d '{{}}' {item.address}", "")]
     elif item.kind == "unplaceable":
         yield [(f"  graft cancel {quote(item.run_id)}{flags}", ""), ("    if no suitable member will join", "dim")]
     elif item.kind == "store_full":
