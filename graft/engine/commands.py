@@ -49,7 +49,7 @@ lost a race competes again after a retry. `cancel_running` names the newer run.
 wait timeouts. Reused results are not undone. Only pure steps are cached under a sub-flow's undo. A lost `once` attempt
 must be confirmed stopped. A request confirmed with 303 had its effect and is not retried.
 9: A preempted job restarts unless the flow handles that. An unstarted job had no effect. Schedules inherit pauses.
-An idempotency key is added once among the descendants of a step.
+An idempotency key is added once among the descendants of a step. A flow that a forced failover paused stays paused.
 """
 
 FAIR_RULES: Final = 3

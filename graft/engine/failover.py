@@ -97,6 +97,7 @@ def paused_names(s: State) -> tuple[list[str], list[str]]:
 
 def _resume(s: State) -> None:
     paused_schedules, paused_triggers = paused_names(s)
+    s.meta.paused_flows = ()
     for name in paused_schedules:
         schedules.pause(s, PauseSchedule(name, False))
     for name in paused_triggers:

@@ -394,6 +394,7 @@ class Meta(Record):
     suspect_below: int = 0  # `next_run` at the latest
     failover_at: int = 0  # Unix ms
     leader: str = ""  # see `AnnounceLeader`
+    paused_flows: tuple[str, ...] = ()  # see `graft.engine.suspects.retain_pause`
 
     def key(self) -> bytes:
         return b"engine"
@@ -657,6 +658,7 @@ def decode_record(table: str, data: bytes) -> Record:
     elif isinstance(record, Meta):
         record.config = config_from(record.config)
         record.unconfirmed = tuple((incarnation, member, origin) for incarnation, member, origin in record.unconfirmed)
+        record.paused_flows = tuple(record.paused_flows)
     return record  # type: ignore[no-any-return]
 
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from attrs import evolve
 
+from graft.engine import suspects
 from graft.engine.commands import FireSchedule, PauseSchedule, RemoveSchedules, SetSchedules, StartRun
 from graft.engine.records import Schedule, ScheduleFiring, schedule_key
 from graft.engine.scheduler import concurrency
@@ -53,13 +54,14 @@ def declare(s: State, command: SetSchedules) -> str | None:
     names = [qualify(plan.namespace, declared.name) for declared in declarations]
     removed = [stored for name, stored in sorted(s.schedules.items()) if stored.flow == flow and name not in names]
     added = {name: declared for name, declared in zip(names, declarations, strict=True) if name not in s.schedules}
+    recovery_pause = suspects.retain_pause(s, flow)
     pauses = _transfer_pauses(s, flow, removed, added) if s.meta.rules >= 9 else {}
     for stored in removed:
         s.delete(stored)
     for name, declared, rule in zip(names, declarations, command.schedules, strict=True):
         schedule = s.schedules.get(name)
         if schedule is None:
-            schedule = Schedule(name=name, flow=flow, paused=pauses.get(name, ""))
+            schedule = Schedule(name=name, flow=flow, paused=pauses.get(name) or recovery_pause)
             s.add(schedule)
         s.edit(schedule)
         if schedule.rule != rule:
@@ -67,8 +69,13 @@ def declare(s: State, command: SetSchedules) -> str | None:
         schedule.plan, schedule.base, schedule.rule = command.plan, command.base, rule
         schedule.overlap = declared.overlap
         if declared.paused:
-            schedule.paused = schedule.paused or BY_FILE
+            schedule.paused = (_lasting_pause(schedule) if recovery_pause else schedule.paused) or BY_FILE
     return None
+
+
+def _lasting_pause(schedule: Schedule) -> str:
+    """Return a schedule's pause, unless `ResumeFirings` would end it."""
+    return "" if schedule.paused == suspects.PAUSED else schedule.paused
 
 
 def _transfer_pauses(
@@ -88,8 +95,8 @@ def _transfer_pauses(
         twins = [name for name, new in unmatched.items() if evolve(new, name=old.name, paused=old.paused) == old]
         if twins:
             del unmatched[twins[0]]
-            pauses.setdefault(twins[0], schedule.paused)
-        elif schedule.paused:
+            pauses.setdefault(twins[0], _lasting_pause(schedule))
+        elif _lasting_pause(schedule):
             orphaned[schedule.name] = schedule.paused
     if deployment is not None:
         s.edit(deployment)
@@ -100,6 +107,7 @@ def _transfer_pauses(
 def remove(s: State, command: RemoveSchedules) -> None:
     for name in command.schedules:
         if name in s.schedules:
+            suspects.retain_pause(s, s.schedules[name].flow)
             s.delete(s.schedules[name])
 
 

@@ -34,6 +34,23 @@ def is_suspect_in(meta: Meta, run: Run) -> bool:
     return run.no < meta.suspect_below or run.may_repeat or 0 < run.scheduled_time <= meta.failover_at
 
 
+def retain_pause(s: State, flow: str) -> str:
+    """Return the pause with which a flow's new schedules and triggers start, or "". Call it before changing them.
+
+    The flow is remembered until `ResumeFirings`, since the change may remove every record that carries the pause.
+    """
+    meta = s.meta
+    if meta.rules < 9 or not meta.failovers:
+        return ""
+    if flow not in meta.paused_flows and (
+        any(schedule.flow == flow and schedule.paused == PAUSED for schedule in s.schedules.values())
+        or any(trigger.flow == flow and trigger.problem == PAUSED for trigger in s.triggers.values())
+    ):
+        s.edit(meta)
+        meta.paused_flows = (*meta.paused_flows, flow)
+    return PAUSED if flow in meta.paused_flows else ""
+
+
 def may_have_run(s: State, step: Step) -> bool:
     """Return whether a step is a task with a lasting effect that the old primary may have started."""
     if step.cleared == s.meta.failovers or not is_suspect(s, s.run_of(step)):

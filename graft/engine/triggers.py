@@ -17,7 +17,7 @@ from typing import Final
 from graft.engine.commands import StartRun
 from graft.engine.records import Run, id_key
 from graft.engine.state import State
-from graft.engine.suspects import PAUSED
+from graft.engine.suspects import PAUSED, retain_pause
 from graft.engine.trigger_commands import FireTrigger, ReportTrigger, UpdateReceipts
 from graft.engine.trigger_records import Completion, Trigger, TriggerFiring
 from graft.namespaces import namespace_of, unqualified
@@ -50,6 +50,7 @@ def keys_of(command: FireTrigger) -> tuple[bytes, bytes]:
 def declare(s: State, flow: str, rules: Iterable[bytes]) -> None:
     """Replace a flow's triggers with valid `rules`. One that keeps its name and source keeps its pending events."""
     by_name = {f"{flow}:{decode_trigger(rule).name}": rule for rule in rules}
+    pause = retain_pause(s, flow)
     for name, trigger in sorted(s.triggers.items()):
         if trigger.flow == flow and (name not in by_name or _source(by_name[name]) != _source(trigger.rule)):
             for completion in pending(s, name):
@@ -58,7 +59,7 @@ def declare(s: State, flow: str, rules: Iterable[bytes]) -> None:
                 s.delete(trigger)
     for name, rule in by_name.items():
         if name not in s.triggers:
-            s.add(Trigger(name=name, flow=flow))
+            s.add(Trigger(name=name, flow=flow, problem=pause))
         trigger = s.triggers[name]
         s.edit(trigger)
         trigger.rule, trigger.problem = rule, PAUSED if trigger.problem == PAUSED else ""

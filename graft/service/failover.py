@@ -20,7 +20,7 @@ DECISIONS: Final = {"paused": "paused run", "doubt": "uncertain step"}  # by `In
 async def resume_firings(host: Host) -> FailoverProgress:
     """Resume the paused schedules and triggers. Report what that can repeat, and what still needs an operator."""
     schedules, triggers = paused_names(host.engine.state)
-    if schedules or triggers:
+    if schedules or triggers or host.engine.state.meta.paused_flows:
         await host.submitter.request(ResumeFirings(**host.stamp()))
     text = f"resumed schedules: {len(schedules)}, triggers: {len(triggers)}"
     if triggers:

@@ -15,8 +15,12 @@ from graft.engine.commands import (
 )
 from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.deployments import MAX_VERSIONS, OWNS_SCHEDULES, STALE, UNKNOWN_VERSION
+from graft.engine.failover_commands import ForceFailover, ResumeFirings
+from graft.engine.schedules import BY_FILE
+from graft.engine.suspects import PAUSED
 from graft.plan import DeclaredPool, encode, plan_hash
 from graft.plan.schedules import DeclaredSchedule, encode_schedule
+from graft.plan.triggers import DeclaredTrigger, encode_trigger
 from tests.support.engines import EngineHarness, flow, task
 
 
@@ -157,3 +161,61 @@ def test_earlier_rules_forget_the_pause_of_a_renamed_schedule(harness):
     harness.apply(PauseSchedule("flow:daily", paused=True, **harness.stamp()))
     deploy(harness, schedules=named(night="@daily"))
     assert harness.engine.state.schedules["flow:night"].paused == ""
+
+
+def following(*names):
+    return tuple(encode_trigger(DeclaredTrigger(name, "flow", "upstream")) for name in names)
+
+
+def all_pauses(harness):
+    return pauses(harness) | {
+        name.removeprefix("flow:"): trigger.problem for name, trigger in harness.engine.state.triggers.items()
+    }
+
+
+def recover(harness, **content):
+    deploy(harness, **content)
+    harness.apply(ForceFailover(**harness.stamp()))
+
+
+@pytest.mark.parametrize("original", [{"triggers": following("push")}, {"schedules": (DAILY,)}], ids=min)
+@pytest.mark.parametrize("gap", ["none", "empty version", "removed deployment"])
+def test_a_recovery_pauses_what_a_flow_gains_until_it_is_resumed(harness, original, gap):
+    harness.register()
+    recover(harness, **original)
+    if gap == "empty version":
+        deploy(harness)
+    elif gap == "removed deployment":
+        harness.apply(RemoveDeployment("flow", revision(harness)))
+    harness.reload()
+    deploy(harness, triggers=following("order"), schedules=named(night="@daily", hourly="@hourly"))
+    assert all_pauses(harness) == dict.fromkeys(("order", "night", "hourly"), PAUSED)
+    harness.apply(ResumeFirings(**harness.stamp()))
+    assert set(all_pauses(harness).values()) == {""}
+    deploy(harness, **original)
+    assert set(all_pauses(harness).values()) == {""}
+
+
+def test_a_rollback_keeps_a_recovery_pause(harness):
+    harness.register()
+    deploy(harness, triggers=following("push"), schedules=(DAILY,))
+    recover(harness, triggers=following("order"))
+    activate(harness, 1)
+    assert all_pauses(harness) == {"push": PAUSED, "daily": PAUSED}
+
+
+def test_resuming_after_a_recovery_keeps_other_pauses(harness):
+    harness.register()
+    recover(harness, schedules=named(a="@daily", b="@hourly", c="@weekly"))
+    harness.apply(PauseSchedule("flow:b", paused=True, why="charges twice", **harness.stamp()))
+    declared = encode_schedule(DeclaredSchedule("flow:c", "@weekly", paused=True))
+    deploy(harness, schedules=(*named(edited="@monthly"), declared))
+    harness.apply(ResumeFirings(**harness.stamp()))
+    assert pauses(harness) == {"edited": "charges twice", "c": BY_FILE}
+
+
+def test_earlier_rules_forget_the_recovery_pause_of_a_renamed_trigger(harness):
+    harness.register(rules=8)
+    recover(harness, triggers=following("push"))
+    deploy(harness, triggers=following("order"))
+    assert all_pauses(harness) == {"order": ""}

@@ -25,7 +25,7 @@ async def test_only_events_from_before_the_failover_start_suspect_runs(tmp_path)
             os.utime(inbox / name, (0, host.engine.state.meta.failover_at / 1000 + offset))
         await world.deploy(f"{FILES}\nwhen = 'trigger.size == 0'")
         assert (await world.poll(), (await world.status()).problem) == (0, PAUSED)
-        with pytest.raises(RunConflict, match="graft failover --resume"):
+        with pytest.raises(RunConflict, match=r"a restore or forced failover.*graft failover --resume"):
             await ActiveTrigger(host, min(host.engine.state.triggers)).fire(Event("delivery", "", {}))
 
         await host.propose(ResumeFirings(**host.stamp()))

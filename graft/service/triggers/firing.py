@@ -21,7 +21,7 @@ from graft.engine.trigger_commands import FireTrigger, ReportTrigger
 from graft.engine.triggers import DUPLICATE, FAILED, IGNORED, MAX_TEXT_LENGTH, STARTED, read_receipt, receipt_key
 from graft.engine_driver.host import Host
 from graft.engine_driver.state.evaluation import concurrency_key
-from graft.engine_driver.state.reasons import plain_reason
+from graft.engine_driver.state.reasons import display_reason, plain_reason
 from graft.engine_driver.state.spilled_values import DecisionBlobs, LoadingPrograms, NeedsThread
 from graft.errors import ExpressionError, GraftError, InvalidParams, RunConflict, StorageError
 from graft.expressions import ProgramCache, Tree
@@ -112,7 +112,7 @@ class ActiveTrigger:
         if duplicate := self.duplicate_of(event.id):
             return duplicate
         if self.problem == PAUSED:
-            raise RunConflict(f"the trigger is {PAUSED}")
+            raise RunConflict(f"the trigger is {display_reason(PAUSED)}")
         command = replace(await self._command(event), **self.host.stamp())
         rejection = self._predict_rejection(command) or (await self.host.submitter.request(command)).refused
         if rejection == DUPLICATE:
