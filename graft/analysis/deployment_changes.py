@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, Literal
 
 from attrs import frozen
@@ -14,6 +14,7 @@ from graft.api.deployments import Deploy, DeploymentView
 from graft.api.protocol import RunReader
 from graft.environments.declarations import BUNDLED
 from graft.environments.flow_base import base_directory
+from graft.plan.schedules import DeclaredSchedule
 
 Subject = Literal["flow", "node", "schedule", "trigger", "retention", "file"]
 
@@ -93,8 +94,20 @@ def _fields(facts: Mapping[str, tuple[str | None, str | None]], secrets: set[str
     )
 
 
-def trigger_warnings(current: DeploymentView, new: Deploy) -> Iterator[str]:
-    """Describe the events that replacing the current version would lose or repeat."""
+def schedule_warnings(old_names: Iterable[str], schedules: Iterable[DeclaredSchedule]) -> Iterator[str]:
+    """Describe what replacing a flow's schedules could repeat. Any new one may be a removed one, renamed and edited."""
+    before, after = set(old_names), {schedule.name for schedule in schedules}
+    if removed := ", ".join(f"`{name}`" for name in sorted(before - after)):
+        for name in sorted(after - before):
+            yield (
+                f"the schedule `{name}` does not know the runs of {removed}: `overlap` ignores them, and "
+                "`graft backfill` would repeat their times; if this is a rename, keep the old name to avoid that"
+            )
+
+
+def replacement_warnings(current: DeploymentView, new: Deploy) -> Iterator[str]:
+    """Describe the scheduled times and events that replacing the current version would lose or repeat."""
+    yield from schedule_warnings((schedule.name for schedule in current.content.schedules), new.schedules)
     before, after = ({trigger.name: trigger for trigger in version.triggers} for version in (current.content, new))
     added = [trigger for name, trigger in after.items() if name not in before]
     for view in current.triggers:

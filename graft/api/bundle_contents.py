@@ -15,7 +15,7 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-from graft.api.bundles import MAX_BYTES, MAX_FILES, BundledFile, bundle_base
+from graft.api.bundles import DIRECTORIES_SINCE, MAX_BYTES, MAX_FILES, BundledFile, bundle_base, encode_manifest
 from graft.api.ignore_rules import IGNORE_FILE, IgnoreRules, ignores_itself
 from graft.environments import ENV_FILE_VARIABLE
 from graft.environments.declarations import (
@@ -94,6 +94,15 @@ class BundleContents:
     outside: Sequence[str]  # paths that the flow mentions but that are not included
     code: Sequence[str] = ()
     directories: Sequence[str] = ()
+
+    @property
+    def digest(self) -> str:
+        """The hash that identifies the bundle."""
+        return sha256(encode_manifest(self.files)).hexdigest()
+
+    def for_cluster(self, cluster_version: int) -> BundleContents:
+        """Return the contents that a cluster of this version can hold."""
+        return self if cluster_version >= DIRECTORIES_SINCE else self.without_directories()
 
     def without_directories(self) -> BundleContents:
         """Return only the regular files, and report the other entries as skipped."""

@@ -5,14 +5,13 @@ Its files are bundled even for a local data directory, so that editing them does
 
 from __future__ import annotations
 
-from hashlib import sha256
 from pathlib import Path, PurePosixPath
 from typing import Protocol
 
 from attrs import evolve
 
 from graft.api.bundle_contents import BundleContents, SentBundle, collect_files, single_file
-from graft.api.bundles import absolute_base, bundle_base, encode_manifest, reads_files, split_base
+from graft.api.bundles import absolute_base, bundle_base, reads_files, split_base
 from graft.api.deployments import Deploy
 from graft.environments.flow_base import with_flow_file
 from graft.plan import Plan
@@ -52,7 +51,7 @@ def package_flow(flow: CompiledFlow, *, bundle: bool = True) -> tuple[Deploy, Bu
             name = str(PurePosixPath(contents.subdirectory, file.relative_to(directory)))
     else:
         contents = single_file(file) if file else BundleContents((), {}, "", (), (), ())
-    digest = sha256(encode_manifest(contents.files)).hexdigest()
+    digest = contents.digest
     source = bundle_base(digest, name) if any(entry.path == name for entry in contents.files) else ""
     if bundle:
         base = bundle_base(digest, contents.subdirectory)

@@ -10,7 +10,7 @@ import trio
 
 from graft.api.bundle_contents import BundleContents, collect_files, read_chunks
 from graft.api.bundle_contents import SentBundle as SentBundle
-from graft.api.bundles import DIRECTORIES_SINCE, MIN_CLUSTER_VERSION, encode_manifest
+from graft.api.bundles import MIN_CLUSTER_VERSION, encode_manifest
 from graft.client.calls import ClientCalls
 from graft.client.versions import call_since
 from graft.errors import UsageError
@@ -27,7 +27,7 @@ async def send_bundle(calls: ClientCalls, plan: Plan, directory: Path) -> SentBu
 async def send_files(calls: ClientCalls, contents: BundleContents) -> SentBundle:
     if any(file.is_directory for file in contents.files):
         status = await calls("Cluster", "Status", pb.StatusRequest())
-        contents = contents if status.cluster_version >= DIRECTORIES_SINCE else contents.without_directories()
+        contents = contents.for_cluster(status.cluster_version)
     upload = partial(calls.link.retry, lambda channel, _: send(contents, channel), streams=True)
     return await call_since(calls, MIN_CLUSTER_VERSION, upload)
 

@@ -301,5 +301,16 @@ def test_deploy_and_rollback_report_triggers_and_pauses(anywhere, graft, ok, dep
     warnings = graft("deploy", "src", "--dry-run").err
     assert "`push` does not know the delivery ids of `webhook`" in warnings
     assert "`monthly` will start runs for the files that `file` has already handled" in warnings
-    assert "etl:night: 0 6 * * * UTC, paused" in graft("deploy", "src").err
-    assert "etl: 0 6 * * * UTC, paused" in graft("flows", "rollback", "etl").err
+    deployed, rolled_back = graft("deploy", "src").err, graft("flows", "rollback", "etl").err
+    assert "etl:night: 0 6 * * * UTC, paused" in deployed
+    assert "etl: 0 6 * * * UTC, paused" in rolled_back
+    assert all("`etl:night` does not know the runs of `etl`" in text for text in (warnings, deployed))
+    assert "`etl` does not know the runs of `etl:night`" in rolled_back
+
+
+def test_renaming_a_schedule_of_an_undeployed_flow_warns(graft, write):
+    write("src/flow.toml", VALUE + DAILY)
+    assert "does not know" not in graft("schedule", "add", "src").err
+    write("src/flow.toml", VALUE + DAILY + "name = 'night'\n")
+    for command in (("deploy", "--dry-run"), ("schedule", "add")):
+        assert "`etl:night` does not know the runs of `etl`" in graft(*command, "src").err

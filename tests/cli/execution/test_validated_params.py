@@ -330,6 +330,16 @@ def test_an_older_cluster_gets_the_plan_without_validators_and_a_warning(graft, 
     assert (outputs(ended)["flow"], "upgrade the cluster" in ended.err) == ("EU", True)
 
 
+def test_a_dry_run_previews_the_plan_that_an_older_cluster_gets(graft, define, monkeypatch, tmp_path_factory):
+    define(LOAD)
+    monkeypatch.setattr("graft.sdk.validated_params.VALIDATORS_SINCE", 1000)
+    with background_server(tmp_path_factory.mktemp("server")) as address:
+        command = "deploy", "batches.py", "--server", address, "--no-tls"
+        assert graft(*command).code == 0
+        preview = graft(*command, "--dry-run")
+    assert (preview.out, "upgrade the cluster" in preview.err) == ("load is unchanged at version 1\n", True)
+
+
 def test_a_mocked_run_sees_the_validated_param_and_only_the_declared_steps(graft, define):
     from graft.testing import plan_text, play
 

@@ -6,13 +6,13 @@ import os
 import sys
 from functools import partial
 from shlex import quote
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 from attrs import asdict, define, evolve
 
 from graft import exit_codes
-from graft.analysis.deployment_changes import VersionChange, trigger_warnings, version_changes
+from graft.analysis.deployment_changes import VersionChange, replacement_warnings, schedule_warnings, version_changes
 from graft.api.bundle_contents import BundleContents
 from graft.api.deployed_bundles import package_flow, with_bundle
 from graft.api.deployments import Deploy
@@ -25,6 +25,7 @@ from graft.cli.render.deployments import version_change_lines
 from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.cli.render.triggers import describe_trigger
+from graft.engine_driver.state.reasons import display_reason
 from graft.errors import UnknownFlow
 from graft.sdk.bundles import check_project_executors, describe_skipped
 from graft.sdk.data_directory import is_served
@@ -33,6 +34,9 @@ from graft.sdk.executors import choose_executor
 from graft.sdk.flows import compile_flow
 from graft.sdk.interrupts import Interrupts
 from graft.sdk.location import Location
+
+if TYPE_CHECKING:
+    from graft.client import Client
 
 
 @define
@@ -65,19 +69,16 @@ def command(
     Deploying an unchanged flow adds no version.
     """
     from graft.cli.session import run_detached, run_with_service
-    from graft.sdk.validated_params import plan_for_cluster
 
     request, contents = _package(flow, location, **options)
-    compare = partial(_compare, request, contents)
     if dry_run:
-        exists = location.is_remote or os.path.isdir(location.data)
-        _report(request, read(location, compare) if exists else _Comparison(None, True, []), None, as_json)
+        _report(request, _preview(request, contents, location), None, as_json)
         return exit_codes.SUCCEEDED
     comparison: _Comparison | None = None
 
     async def body(service: Service) -> int:
-        nonlocal comparison, request
-        request = evolve(request, plan=await plan_for_cluster(service, request.plan, warn))
+        nonlocal comparison, request, contents
+        request, contents = await _for_cluster(service, request, contents)
         comparison = comparison or await _compare(
             request, contents, service
         )  # a repeated call may find this version deployed
@@ -93,6 +94,8 @@ def command(
             note(f"schedule {describe_schedule(schedule)}")
         for trigger in triggers:
             note(f"trigger {describe_trigger(trigger)}")
+            if trigger.problem:
+                note(f"  {display_reason(trigger.problem)}")
         return exit_codes.SUCCEEDED
 
     with Interrupts() as interrupts:
@@ -120,14 +123,49 @@ def _package(
     return request, contents
 
 
+def _preview(request: Deploy, contents: BundleContents, location: Location) -> _Comparison:
+    """Compare without deploying. Only a server can have an older cluster version, so anything else is just read."""
+    from graft.cli.session import run_with_service
+
+    comparison = _Comparison(None, True, [])
+
+    async def body(service: Service) -> int:
+        nonlocal comparison
+        comparison = await _compare(*await _for_cluster(service, request, contents), service)
+        return exit_codes.SUCCEEDED
+
+    if location.is_remote or is_served(location.data):
+        with Interrupts() as interrupts:
+            run_with_service(location, interrupts, body)
+    elif os.path.isdir(location.data):
+        comparison = read(location, partial(_compare, request, contents))
+    return comparison
+
+
+async def _for_cluster(service: Service, request: Deploy, contents: BundleContents) -> tuple[Deploy, BundleContents]:
+    """Remove the features that the cluster's version lacks, with a warning."""
+    from graft.sdk.validated_params import plan_for_cluster
+
+    request = evolve(request, plan=await plan_for_cluster(service, request.plan, warn))
+    if not (service.is_remote and any(file.is_directory for file in contents.files)):
+        return request, contents
+    supported = contents.for_cluster((await cast("Client", service).status()).cluster_version)
+    for text in describe_skipped(supported):
+        if text not in describe_skipped(contents):
+            warn(text.strip())
+    return with_bundle(request, supported.report(supported.digest, 0)), supported
+
+
 async def _compare(request: Deploy, contents: BundleContents, reader: RunReader) -> _Comparison:
     try:
         current = await reader.deployment(request.plan.name)
     except UnknownFlow:  # it may still have schedules from `graft schedule add`
         active = {schedule.name for schedule in await reader.schedules() if schedule.flow == request.plan.name}
+        for text in schedule_warnings(active, request.schedules):
+            warn(text)
         removed = sorted(active - {schedule.name for schedule in request.schedules})
         return _Comparison(None, True, [VersionChange("schedule", name, "removed") for name in removed])
-    for text in trigger_warnings(current, request):
+    for text in replacement_warnings(current, request):
         warn(text)
     changes = await version_changes(reader, current.content, request, {file.path: file for file in contents.files})
     return _Comparison(current.number, current.content != request, changes)

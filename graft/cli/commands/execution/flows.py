@@ -9,7 +9,7 @@ from attrs import asdict
 
 from graft import exit_codes
 from graft.analysis.deployed_files import read_source
-from graft.analysis.deployment_changes import trigger_warnings, version_changes
+from graft.analysis.deployment_changes import replacement_warnings, version_changes
 from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentView
 from graft.api.json_records import schedule_record
 from graft.api.protocol import RunReader, Service
@@ -126,7 +126,7 @@ def rollback(name: str, version: int | None, reason: str, location: Location) ->
         else:
             out(f"{name} is now at version {target.number}, replacing version {current.number}")
             print_lines(version_change_lines(await version_changes(service, current.content, target.content)))
-            for text in trigger_warnings(current, target.content):
+            for text in replacement_warnings(current, target.content):
                 warn(text)
             for schedule in await service.schedules():
                 if schedule.flow == target.summary.name:

@@ -70,6 +70,7 @@ def add(flow: str, detach: bool, allow_outside: bool, no_bundle: bool, location:
     --detach starts. That process stays alive as long as any schedule is active.
     """
 
+    from graft.analysis.deployment_changes import schedule_warnings
     from graft.cli.session import run_detached, run_with_service
     from graft.sdk.validated_params import plan_for_cluster
 
@@ -81,7 +82,10 @@ def add(flow: str, detach: bool, allow_outside: bool, no_bundle: bool, location:
     async def body(engine: Service) -> int:
         base = await prepare_base(engine, compiled, location, note, no_bundle=no_bundle)
         plan = await plan_for_cluster(engine, compiled.plan, warn)
+        old_names = [schedule.name for schedule in await engine.schedules() if schedule.flow == plan.name]
         await engine.set_schedules(plan, compiled.schedules, base=base, retention=compiled.retention)
+        for text in schedule_warnings(old_names, compiled.schedules):
+            warn(text)
         names = {schedule.name for schedule in compiled.schedules}
         for schedule in await engine.schedules():
             if schedule.name in names:
