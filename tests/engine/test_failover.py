@@ -261,3 +261,11 @@ def test_under_older_rules_only_a_restore_suspends_timeouts(is_restore):
     driven.apply(ForceFailover(is_restore, **driven.stamp()))
     driven.timers(60_000)
     assert driven.ended == ({} if is_restore else {"r": "failed"})
+
+
+def test_an_upgrade_does_not_count_the_time_before_the_failover(driven):
+    lose_answer(driven, signal("gate", timeout_ms=1000))
+    driven.upgrade(flow(signal("gate", timeout_ms=2000)))
+    driven.timers(1999)
+    driven.signal("go", "1")
+    assert driven.ended == {"r": "succeeded"}
