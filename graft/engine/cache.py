@@ -107,7 +107,10 @@ def store_result(s: State, step: Step, command: AttemptSettled, before: Sequence
     node, now = s.name_of(step), s.meta.wall
     replaced, digests = [decode_result(data) for _, _, data in before], dict(command.dependencies)
     changes = (
-        (name, old.run, old.path) for old in replaced for name, was in old.dependencies if digests.get(name, was) != was
+        (name, old.run, old.path)
+        for old in replaced
+        for name, was in old.dependencies
+        if was and digests.get(name, was) != was
     )
     result = CachedResult(
         node,

@@ -116,7 +116,7 @@ def file_dependencies(results: Sequence[CachedResult], run: Run, path: str, reas
         if result.replaces and not result.replaces[0].startswith(NEEDS):
             name, earlier_run, earlier_path = result.replaces
             if (earlier_run, earlier_path) == (run.id, path) or reason.startswith(_origin(earlier_run, earlier_path)):
-                return {name: ""}  # its digest is gone, but it has changed since
+                return {name: "00"}  # its digest is gone, but it has changed since, and this one matches nothing
     return {}
 
 

@@ -1,13 +1,14 @@
 """Observation of the project files that Python steps access.
 
-An audit hook sees what Python opens, lists and imports, whichever library does it. `os.stat` has no audit event, so it
-is wrapped. Uncached steps are observed too, because they may import a module or fill a memo that a cached step uses
-(see `graft.worker.cache.retained_reads`). Forks, spawned processes and pool workers report to their step through a
-journal file.
+An audit hook sees what Python opens, lists and imports, whichever library does it. `os.stat` and its relatives have no
+audit event, so they are wrapped. Uncached steps are observed too, because they may import a module or fill a memo that
+a cached step uses (see `graft.worker.cache.retained_reads`). Forks, spawned processes and pool workers report to their
+step through a journal file.
 
 An audit hook cannot be removed, and slows every call of `id()`. So it is installed only once a flow needs it.
 
 Native code that opens a file by itself is invisible. So is a subprocess, for which its command line stands in.
+SQLite reports what it attaches and modifies to an authorizer callback.
 """
 
 from __future__ import annotations
@@ -18,24 +19,39 @@ import os
 import stat
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final, Literal
+from urllib.parse import unquote, urlsplit
 
 from attrs import define
 
 from graft.targets.source_tracking import is_project_code
-from graft.worker.cache.file_references import SYSTEM_DIRECTORIES, TOOL_DIRECTORIES, TOOL_MARKERS
+from graft.worker.cache.file_references import (
+    SYSTEM_DIRECTORIES,
+    TOOL_DIRECTORIES,
+    TOOL_MARKERS,
+    FileReference,
+    with_write_ahead_log,
+)
 from graft.worker.python.current_step import calling_step
 from graft.worker.python.import_hooks import when_imported
 
-Kind = Literal["read", "list", "probe", "use", "write", "append", "mkdir"]
-"""A `probe` is a call of `stat`. A `use` is by native code or a subprocess, which may read or write the file."""
+Kind = Literal["read", "list", "probe", "link", "tree", "use", "database", "update", "write", "append", "mkdir"]
+"""A `probe` is a call of `stat` or the like, and a `link` is one that inspects a symbolic link itself.
 
-State = tuple[int, ...] | frozenset[str] | None
-"""The names in a listing, or else the metadata of a file. It is empty unless the file is regular; None if missing."""
+A `tree` is a directory that a library probed without listing it or writing to it, so native code may have read it.
+A `use` is by a subprocess, which may read or write the file. An `update` modifies the rows of a `database`.
+"""
+
+State = tuple[int, ...] | frozenset[str] | bytes | None
+"""The names in a listing, the target of a link, the time of access to a tree, or else the metadata of a file.
+
+Metadata is empty unless the file is regular, and None if it is missing.
+"""
 
 Accesses = dict[tuple[Kind, str], State]
 """The state of each path at its first access of each kind."""
@@ -51,6 +67,12 @@ _WRAPPERS: Final = frozenset(
 """Graft's modules that wrap the functions which users call."""
 _IGNORED: Final = ("graft.", "graft_dsl.", "importlib.metadata", "importlib_metadata", "linecache")
 _IMPORT_FUNCTIONS: Final = frozenset({"_find_spec", "get_code"})
+_SUPERSEDED_BY: Final[dict[Kind, tuple[Kind, ...]]] = {
+    "read": ("write",),
+    "probe": ("write", "append", "mkdir"),
+    "tree": ("list", "mkdir"),
+}
+"""The earlier accesses to a path after which an access adds no dependency."""
 
 
 @define(eq=False)
@@ -74,6 +96,8 @@ running: Final[dict[object, Observer]] = {}
 _package_directories: tuple[str, ...] = ()  # of `modules` outside the project, such as editable installs
 _job_observers: list[Observer] = []
 _stat: Final = os.stat
+_lstat: Final = os.lstat
+_readlink: Final = os.readlink
 
 
 class Observer:
@@ -87,20 +111,29 @@ class Observer:
         self.accesses: Accesses = {}
         self.is_outdated = False  # the modules that it uses have been unloaded
         self.before_access: Callable[[], None] = lambda: None
+        self._link_targets: tuple[str, ...] = ()  # of the project's links that the step resolved; each ends in "/"
 
     def record(self, kind: Kind, name: str, importing: Holder | None = None) -> None:
         """Record an access, as that of a module if one is being imported."""
-        path = os.path.realpath(name) if os.pardir in name else os.path.abspath(name)
-        is_inside = f"{path}/".startswith(self.roots + _package_directories) or name.startswith(self.roots)
+        before, parent, after = name.rpartition(f"{os.pardir}/")  # `abspath` would skip a link before ".."
+        path = os.path.abspath(os.path.join(os.path.realpath(before + parent), f"./{after}") if parent else name)
+        watched = self.roots + _package_directories + self._link_targets
+        is_inside = f"{path}/".startswith(watched) or name.startswith(self.roots)
         if not (is_inside or not os.path.isabs(name)) or _is_excluded(path, self.roots):
+            return
+        if kind in ("probe", "tree") and any(root.startswith(os.path.join(path, "")) for root in self.roots):
             return
         is_child = os.getpid() != self.pid
         accesses = self.accesses if importing is None or is_child else importing.accesses
-        if (kind, path) in accesses or (kind in ("read", "probe") and ("write", path) in accesses):
+        if kind in ("write", "append", "mkdir", "list"):
+            accesses.pop(("tree", path if kind == "list" else os.path.dirname(path)), None)
+        if kind == "link" and (target := f"{os.path.realpath(path)}/") not in self._link_targets:
+            self._link_targets += (target,)
+        if (kind, path) in accesses or any((earlier, path) in accesses for earlier in _SUPERSEDED_BY.get(kind, ())):
             return
         if kind in ("write", "append", "mkdir"):
             accesses.pop(("probe", path), None)
-        elif kind == "probe" and (path.endswith(".py") or ("mkdir", path) in accesses or ("append", path) in accesses):
+        elif kind == "probe" and path.endswith(".py"):
             return
         if accesses is self.accesses and not is_child:
             self.before_access()
@@ -124,11 +157,28 @@ def state_of(kind: str, path: str) -> State:
     try:
         if kind == "list":
             return frozenset(os.listdir(path)) - TOOL_DIRECTORIES
+        if kind == "link":
+            return _readlink(os.fsencode(path))
+        if kind == "tree":
+            return (time.time_ns(),)
+        if kind == "database":  # without the change time, which SQLite may update even if it only reads
+            statuses = map(_stat, with_write_ahead_log(path))
+            return tuple(field for status in statuses for field in (status.st_ino, status.st_size, status.st_mtime_ns))
         status = _stat(path)
     except (OSError, ValueError):
         return frozenset() if kind == "list" else None
     is_regular = stat.S_ISREG(status.st_mode)
     return (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns) if is_regular else ()
+
+
+def has_tree_changed(directory: str, state: State) -> bool:
+    """Return whether anything in a directory has changed since the `tree` access that has `state`."""
+    tree = FileReference(Path(directory), "input")
+    try:
+        changed_ns = max(_stat(path).st_ctime_ns for path in (directory, *tree.directories(), *tree.files()))
+    except OSError:
+        return True
+    return not isinstance(state, tuple) or changed_ns >= state[0]
 
 
 def _is_excluded(path: str, roots: tuple[str, ...]) -> bool:
@@ -190,6 +240,21 @@ def _caller(start: FrameType) -> str | None:
     return ""
 
 
+def _is_standard(frame: FrameType) -> bool:
+    """Return whether a frame belongs to the standard library."""
+    package = str(frame.f_globals.get("__name__")).partition(".")[0]
+    return package in sys.stdlib_module_names and frame.f_code.co_filename not in modules
+
+
+def _is_library_call(start: FrameType) -> bool:
+    """Return whether a call comes from an installed package, directly or through the standard library."""
+    for frame in _stack(start):
+        if not _is_standard(frame):
+            module = str(frame.f_globals.get("__name__"))
+            return not (frame.f_code.co_filename in modules or module == "__main__" or module.startswith(_IGNORED))
+    return False
+
+
 def _record(frame: FrameType, kind: Kind, name: Any) -> None:
     if not isinstance(name, int) and (observers := _observers()) and _caller(frame) is not None:
         imports = (outer.f_code.co_filename for outer in _stack(frame) if outer.f_code.co_name == "<module>")
@@ -208,11 +273,30 @@ def _on_open(frame: FrameType, name: Any, _mode: object, flags: int) -> None:
         _record(frame, "append" if flags & os.O_WRONLY else "read", name)
 
 
-def _on_connect(frame: FrameType, database: Any) -> None:
+def _on_scan(frame: FrameType, name: Any) -> None:
+    """Record a listing. `DirEntry.stat` cannot be wrapped, so code that receives the entries probes them all."""
+    _record(frame, "list", name)
+    if not (isinstance(name, int) or _is_standard(frame)) and _observers() and _caller(frame) is not None:
+        for entry in os.listdir(directory := os.fsdecode(name or ".")):
+            _record(frame, "probe", os.path.join(directory, entry))
+
+
+def _on_probe(frame: FrameType, name: Any, *, follows_links: bool) -> None:
+    if not _observers() or _caller(frame) is None:
+        return
+    _record(frame, "probe", name)
+    if not follows_links:
+        if stat.S_ISLNK(_lstat(name).st_mode):
+            _record(frame, "link", name)
+    elif _is_library_call(frame) and stat.S_ISDIR(_stat(name).st_mode):
+        _record(frame, "tree", name)
+
+
+def _on_database(frame: FrameType, database: Any, kind: Kind = "database") -> None:
     name = os.fsdecode(database)
-    name = name.removeprefix("file:").partition("?")[0] if name.startswith("file:") else name
-    for suffix in ("", "-wal") if name not in ("", ":memory:") else ():
-        _record(frame, "use", name + suffix)
+    name = unquote(urlsplit(name).path) if name.startswith("file:") else name
+    if name not in ("", ":memory:"):
+        _record(frame, kind, name)
 
 
 def _on_command(frame: FrameType, _program: object, arguments: Any, directory: Any, _variables: object) -> None:
@@ -257,10 +341,10 @@ def is_project_module(file: str) -> bool:
 _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "open": _on_open,
     "os.listdir": lambda frame, name: _record(frame, "list", name),
-    "os.scandir": lambda frame, name: _record(frame, "list", name),
+    "os.scandir": _on_scan,
     "os.mkdir": lambda frame, name, *_: _record(frame, "mkdir", name),
     "os.rename": lambda frame, _source, target, *_: _record(frame, "write", target),
-    "sqlite3.connect": _on_connect,
+    "sqlite3.connect": _on_database,
     "subprocess.Popen": _on_command,
     "os.system": lambda frame, command: _on_command(frame, None, ["sh", "-c", command], None, None),
     "exec": _on_execute,
@@ -273,30 +357,67 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
             _HANDLERS[event](sys._getframe(1), *arguments)
 
 
-class _ObservedStat:
-    """A replacement for `os.stat`. Like a built-in function, it does not become a method in a class."""
+class _ObservedProbe:
+    """A replacement for a function such as `os.stat`. Like a built-in, it does not become a method in a class."""
 
-    def __call__(self, path: Any, **options: Any) -> os.stat_result:
-        if running or _job_observers:
+    def __init__(self, function: Callable[..., Any]) -> None:
+        functools.update_wrapper(self, function)
+        self.__module__, self._function = "os", function
+
+    def __call__(self, path: Any, *args: Any, **options: Any) -> Any:
+        if (running or _job_observers) and options.get("dir_fd") is None:
+            follows_links = options.get("follow_symlinks", self._function not in (_lstat, _readlink))
             with suppress(OSError, ValueError, TypeError):
-                _record(sys._getframe(1), "probe", path)
-        return _stat(path, **options)
+                _on_probe(sys._getframe(1), path, follows_links=follows_links)
+        return self._function(path, *args, **options)
 
     def __reduce__(self) -> str:
-        return "stat"
+        return self._function.__name__
 
 
 @functools.cache
 def install_hooks() -> None:
     """Start observing, for the life of this process."""
     sys.addaudithook(_audit)
-    observed = functools.update_wrapper(_ObservedStat(), _stat)
-    observed.__module__ = "os"
-    for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
-        if _stat in functions:
-            functions.add(observed)
-    os.stat = observed
+    for name in ("stat", "lstat", "readlink", "access"):
+        observed = _ObservedProbe(original := getattr(os, name))
+        for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks, os.supports_effective_ids):
+            if original in functions:
+                functions.add(observed)
+        setattr(os, name, observed)
+    when_imported("sqlite3", _patch_sqlite)
     when_imported("multiprocessing.process", _patch_process)
+
+
+def _patch_sqlite(module: Any) -> None:
+    """Give each new connection an authorizer, which tells the step's own changes from those of other processes."""
+    original = module.connect
+    updates = (module.SQLITE_INSERT, module.SQLITE_UPDATE, module.SQLITE_DELETE)
+
+    def authorize(databases: list[Any], action: int, subject: str | None, _: object, schema: object, __: object) -> int:
+        with suppress(OSError, ValueError, TypeError):
+            if action == module.SQLITE_ATTACH and subject:  # None unless the name is a literal
+                databases.append(subject)
+                _on_database(sys._getframe(1), subject)
+            # Statements that change nothing, such as CREATE TABLE IF NOT EXISTS, also report a change of the schema.
+            elif action in updates and schema != "temp" and subject != "sqlite_master":
+                for database in databases:
+                    _on_database(sys._getframe(1), database, "update")
+        return int(module.SQLITE_OK)
+
+    @functools.wraps(original)
+    def connect(database: Any, *args: Any, **kwargs: Any) -> Any:
+        with suppress(OSError, ValueError, TypeError):  # the audit event will seem to be Graft's own
+            _on_database(sys._getframe(1), database)
+        connection = original(database, *args, **kwargs)
+        # A callback needs the GIL while SQLite holds the connection's lock, so threads that share it could deadlock.
+        is_single_threaded = args[3] if len(args) > 3 else kwargs.get("check_same_thread", True)
+        if is_single_threaded and _observers() and isinstance(connection, module.Connection):
+            connection.set_authorizer(functools.partial(authorize, [database]))
+        return connection
+
+    connect.__module__ = "sqlite3"  # where `pickle` finds it
+    module.connect = module.dbapi2.connect = connect
 
 
 # Other processes

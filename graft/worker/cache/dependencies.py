@@ -9,11 +9,17 @@ kind       the result is valid while
 `file`     the file has the same content, or is still missing
 `list`     the directory has the same names, apart from the step's own files
 `exists`   the path still exists, or still does not
+`link`     the symbolic link has the same target
+`tree`     the files under the directory have the same names and contents
+`sqlite`   the database and its write-ahead log have the same content, or are still missing
 `cwd`      the working directory is the same, so relative names lead to these files
 `output`   the file that the step wrote is intact, if a later step may rely on it
 `own`      always: it only marks one of the step's own files
 `seen`     always: it only tells an observed result from one that an earlier release stored
 =========  ==========================================================================================
+
+An entry with an empty digest is never checked. One is kept for the dependency that invalidated the previous result, if
+the new result no longer has it, so that `graft explain` can name it.
 """
 
 from __future__ import annotations
@@ -30,9 +36,9 @@ import msgspec
 
 from graft.ids import KeyParts
 from graft.worker.assignment import MAX_DEPENDENCY_BYTES, CacheHit
-from graft.worker.cache.accesses import Accesses, State, running, state_of
+from graft.worker.cache.accesses import Accesses, State, has_tree_changed, running, state_of
 from graft.worker.cache.digests import DIGESTS
-from graft.worker.cache.file_references import FileReference
+from graft.worker.cache.file_references import FileReference, with_write_ahead_log
 from graft.worker.cache.keys import CacheKey, Uncacheable
 from graft.worker.cache.retained_reads import inherited_accesses
 from graft.worker.cache.values import digest_of
@@ -45,6 +51,10 @@ if TYPE_CHECKING:
 
 _CWD: Final = "cwd:"
 _SEEN: Final = "seen:"
+_INPUT_KINDS: Final = {"read": "file", "use": "file", "probe": "exists", "database": "sqlite"} | {
+    kind: kind for kind in ("list", "link", "tree")
+}
+"""The kind of dependency for each kind of access that may be an input."""
 
 
 class Dependencies:
@@ -56,6 +66,7 @@ class Dependencies:
         self._directory = digest_of(ascii(os.curdir if workspace.bundle else os.path.relpath(os.curdir, self._base)))
         self._started_ns = time.time_ns()
         self._abandoned = AbandonFlag()
+        self._changed = ""  # the dependency that invalidated the cached result
 
     async def are_current(self, cached: CacheHit) -> bool:
         """Return whether the dependencies of a cached result are known and unchanged."""
@@ -70,12 +81,20 @@ class Dependencies:
         """Return those of the step that has just run, except the files in its key. Raises Uncacheable or OSError."""
         return await in_thread(partial(self._record, function, key, staged), self._abandoned)
 
+    def with_miss_reason(self, dependencies: KeyParts) -> KeyParts:
+        """Add the dependency that caused the cache miss to those of the new result, unless it is among them."""
+        if not (dependencies and self._changed) or self._changed in dict(dependencies):
+            return dependencies
+        extended = (*dependencies, (self._changed, b""))
+        return extended if len(msgspec.msgpack.encode(extended)) <= MAX_DEPENDENCY_BYTES else dependencies
+
     # These methods run in a thread
 
     def _are_current(self, cached: CacheHit) -> bool:
-        if dict(cached.dependencies).get(_CWD, self._directory) != self._directory:
-            return False
-        return not any(changed_paths(cached.dependencies, self._base, self._abandoned, outputs=cached.has_dependents))
+        changes = _changes(cached.dependencies, self._base, self._abandoned, outputs=cached.has_dependents)
+        has_moved = dict(cached.dependencies).get(_CWD) not in (None, b"", self._directory)
+        self._changed = _CWD if has_moved else next(changes, "")
+        return not self._changed
 
     def _record(self, function: PythonFunction, key: CacheKey, staged: list[Path]) -> KeyParts:
         self._observer.read_journal()
@@ -92,13 +111,13 @@ class Dependencies:
         listed = {path for kind, path in entries if kind == "list"}
         parts = {}
         for (kind, path), state in entries.items():
-            is_covered = kind != "list" and os.path.realpath(path) in in_key
+            is_covered = kind not in ("list", "link", "sqlite") and os.path.realpath(path) in in_key
             if kind == "own" or (kind == "output" and (is_covered or not state)):
                 if os.path.dirname(path) in listed and state is not None:
                     parts[self._name("own", path)] = b""
             elif not is_covered:
                 parts[self._name(kind, path)] = _digest(kind, path, state, own, self._abandoned)
-                if kind == "file" and state_of("read", path) != state:
+                if kind in ("file", "sqlite") and state_of("read" if kind == "file" else "database", path) != state:
                     raise Uncacheable(f"{os.path.relpath(path, self._base)} changed while the step ran")
         if any(not name.endswith(".py") for name in parts):
             parts[_CWD] = self._directory
@@ -110,8 +129,8 @@ class Dependencies:
     def _inherited(self, accesses: Accesses) -> Iterator[tuple[str, str, State]]:
         for (kind, path), state in accesses.items():
             if (kind, path) not in self._observer.accesses:
-                current = state_of(kind, path) if kind == "use" else state  # an open database is read on demand
-                yield {"list": "list", "probe": "exists"}.get(kind, "file"), path, current
+                is_live = kind in ("use", "database")  # it may be read on demand
+                yield _INPUT_KINDS.get(kind, "file"), path, state_of(kind, path) if is_live else state
 
     def _passed(self, key: CacheKey) -> Iterator[tuple[str, str, State]]:
         """Yield the files in the arguments, which native code may have read or written."""
@@ -137,8 +156,19 @@ class Dependencies:
                 yield ("output", path, now) if is_own else ("file", path, state)
             elif kind in ("append", "mkdir"):
                 yield "own", path, now
-            else:
-                yield "output" if kind == "write" or now != state else "file", path, now
+            elif kind == "database":
+                is_own = ("update", path) in accesses and state_of(kind, path) != state
+                yield ("output", path, now) if is_own else ("sqlite", path, state)
+                yield "output" if is_own else "own", f"{path}-wal", state_of("read", f"{path}-wal")
+                yield "own", f"{path}-shm", state_of("read", f"{path}-shm")
+            elif kind == "link":
+                if state_of(kind, path) is not None:  # not a temporary link
+                    yield kind, path, state
+            elif kind == "tree":
+                if not has_tree_changed(path, state):  # otherwise, native code wrote it
+                    yield kind, path, state
+            elif kind != "update":
+                yield "output" if kind == "write" or _is_modified(state, now) else "file", path, now
 
     def _name(self, kind: str, path: str) -> str:
         name = os.path.relpath(path, self._base) if f"{path}/".startswith(self._observer.roots) else path
@@ -147,17 +177,33 @@ class Dependencies:
 
 def changed_paths(dependencies: KeyParts, base: str, abandoned: AbandonFlag, *, outputs: bool) -> Iterator[str]:
     """Yield the inputs, and optionally the `outputs`, that no longer have their digest. It blocks; raises OSError."""
-    entries = [(*_parse(name, base), digest) for name, digest in dependencies]
-    own = {path for kind, path, _ in entries if kind in ("output", "own")}
-    for kind, path, digest in entries:
-        is_checked = kind in ("file", "list", "exists") or (kind == "output" and outputs)
+    return (_parse(name, base)[1] for name in _changes(dependencies, base, abandoned, outputs=outputs))
+
+
+def _changes(dependencies: KeyParts, base: str, abandoned: AbandonFlag, *, outputs: bool) -> Iterator[str]:
+    entries = [(name, *_parse(name, base), digest) for name, digest in dependencies]
+    own = {path for _, kind, path, digest in entries if kind == "own" or (kind == "output" and digest)}
+    for name, kind, path, digest in entries:
+        is_checked = digest and (kind in _INPUT_KINDS.values() or (kind == "output" and outputs))
         if is_checked and _digest(kind, path, state_of(kind, path), own, abandoned) != digest:
-            yield path
+            yield name
+
+
+def _is_modified(before: State, after: State) -> bool:
+    """Compare two states of a file, ignoring the change time: SQLite may update that even if it only reads."""
+    return before[:-1] != after[:-1] if isinstance(before, tuple) and isinstance(after, tuple) else before != after
 
 
 def _digest(kind: str, path: str, state: State, own: Set[str], abandoned: AbandonFlag) -> bytes:
     if isinstance(state, frozenset):
         return digest_of(sorted(ascii(name) for name in state if os.path.join(path, name) not in own))
+    if kind == "link":
+        return digest_of(ascii(state))
+    if kind == "tree":
+        files = FileReference(Path(path), "input").files()
+        return digest_of([(ascii(os.path.relpath(file, path)), DIGESTS.digest(file, abandoned)) for file in files])
+    if kind == "sqlite" and os.path.isfile(path):
+        return digest_of([DIGESTS.digest(file, abandoned) for file in with_write_ahead_log(path)])
     if kind == "exists" or not state or not os.path.isfile(path):
         return digest_of(state is not None)
     return digest_of(DIGESTS.digest(path, abandoned))

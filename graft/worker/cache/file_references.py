@@ -43,7 +43,7 @@ class FileReference:
         """Yield the matching regular files in a stable order, as strings because `Path` is slow for large trees."""
         for path in self._paths():
             if os.path.isfile(path):
-                yield path
+                yield from with_write_ahead_log(path)
             elif self.includes_directories:
                 for _, files in _walk(path):
                     yield from files
@@ -73,6 +73,12 @@ class FileReference:
     def _paths(self) -> list[str]:
         paths = sorted(set(_matches(str(self.path), self.pattern))) if self.pattern else [str(self.path)]
         return [path for path in paths if not path.startswith(SYSTEM_DIRECTORIES)]
+
+
+def with_write_ahead_log(file: str) -> list[str]:
+    """Return a file, followed by its log if it is a SQLite database with commits that are not yet in the file."""
+    log = f"{os.path.realpath(file) if os.path.islink(file) else file}-wal"
+    return [file, log] if os.path.isfile(log) and os.path.getsize(log) else [file]
 
 
 def role_of(name: str) -> Role:

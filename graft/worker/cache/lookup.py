@@ -60,13 +60,14 @@ async def run_cached(attempt: RunningAttempt, run: Callable[[RunningAttempt], Aw
     if outcome.status != "succeeded" or outcome.state is not None:  # state updates are not cached
         return outcome
     if attempt.python_step is not None and not attempt.python_step.is_called:
-        return outcome  # it ran in a dedicated process, which computed the key from what it observed
+        return _with_miss_reason(outcome, dependencies)  # a dedicated process computed the key from what it observed
     attempt.suspend_timeout()  # the step has finished, however long its outputs take to hash
     try:
         if (changed := await key.refresh()) is not None:
             raise Uncacheable(f"{changed} changed while the step ran")
         if dependencies is not None and function is not None:
             outcome = replace(outcome, dependencies=await dependencies.record(function, key, attempt.files.staged))
+            outcome = _with_miss_reason(outcome, dependencies)
     except (OSError, Uncacheable) as error:
         return _not_cached(attempt, outcome, _describe(error) if isinstance(error, OSError) else str(error))
     return replace(outcome, cache_key=(*key.parts, *checks) if needs_checks(outcome.value or b"null") else key.parts)
@@ -78,6 +79,12 @@ def _dependencies(attempt: RunningAttempt) -> Dependencies | None:
 
     cache, step = attempt.assignment.node.cache, attempt.python_step
     return Dependencies(step, attempt.assignment.workspace) if cache and step and CODE in cache.key else None
+
+
+def _with_miss_reason(outcome: Outcome, dependencies: Dependencies | None) -> Outcome:
+    return (
+        replace(outcome, dependencies=dependencies.with_miss_reason(outcome.dependencies)) if dependencies else outcome
+    )
 
 
 def _type_checks(attempt: RunningAttempt, function: PythonFunction | None) -> tuple[KeyParts, Callable[[bytes], bool]]:

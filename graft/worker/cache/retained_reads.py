@@ -29,6 +29,7 @@ from graft.worker.cache.accesses import (
     Accesses,
     Holder,
     Observer,
+    has_tree_changed,
     install_hooks,
     is_project_module,
     modules,
@@ -155,13 +156,15 @@ def _examine() -> None:
 def _merge(target: Accesses, accesses: Accesses) -> None:
     """Add the inputs among `accesses`. The earliest state of each is kept, so that a change since then shows."""
     for (kind, path), state in accesses.copy().items():
-        if kind in ("read", "list", "probe", "use"):
+        if kind in ("read", "list", "probe", "link", "tree", "use", "database"):
             target.setdefault((kind, path), state)
 
 
 def _is_outdated(holder: Holder) -> bool:
     for (kind, path), state in holder.accesses.copy().items():
-        if kind in ("read", "list") and state_of(kind, path) != state:
+        if kind in ("read", "list", "link", "database") and state_of(kind, path) != state:
+            return True
+        if kind == "tree" and has_tree_changed(path, state):
             return True
         if kind == "probe" and (state_of(kind, path) is None) != (state is None):
             return True

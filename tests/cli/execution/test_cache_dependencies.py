@@ -99,6 +99,131 @@ def test_each_task_depends_on_the_files_that_it_used(graft, write):
     assert run(graft, "flow.toml") == (dict.fromkeys(names, "2"), {"plain"})
 
 
+PROBES = """
+    import os
+    from pathlib import Path
+
+    def resolved(): return int(Path("current/value").resolve().read_text())
+    def real(): return int(Path(os.path.realpath("current/value")).read_text())
+    def target(): return int(os.readlink("current")[-1])
+    def through_parent(): return int(Path("sizes/../current/value").read_text())
+    def outside(): return int(Path("mounted/value").resolve().read_text())
+    def scanned(): return sum(entry.stat().st_size for entry in os.scandir("sizes"))
+    def link_size(): return os.lstat("sizes/file").st_size
+    def accessible(): return 1 + os.access("flag", os.R_OK)
+    def present(): return 1 + os.path.lexists("flag")
+    def names(): return len(next(os.walk("sizes"))[2])
+    def is_directory(): return int(Path("sizes").is_dir())
+"""
+
+
+def test_links_and_every_kind_of_probe_count(graft, write, tmp_path_factory):
+    write("probes.py", PROBES)
+    write_flow("probes", names := set(re.findall(r"def (\w+)", PROBES)))
+    Path("mounted").symlink_to(tmp_path_factory.mktemp("mounted"))
+    for name, text in {"v1/value": "1", "v2/value": "2", "mounted/value": "1", "sizes/file": "x"}.items():
+        write(name, text)
+    Path("current").symlink_to("v1")
+    for hits in (set(), names):
+        assert run(graft, "flow.toml") == (dict.fromkeys(names, 1), hits)
+    Path("current").unlink()
+    Path("current").symlink_to("v2")
+    for name, text in {"mounted/value": "2", "sizes/file": "xx", "flag": ""}.items():
+        write(name, text)
+    unaffected = {"names": 1, "is_directory": 1}
+    assert run(graft, "flow.toml") == (dict.fromkeys(names, 2) | unaffected, set(unaffected))
+
+
+QUERIES = """
+    import sqlite3
+    from contextlib import closing
+    from pathlib import Path
+
+    def _count(name, setup="", **options):
+        with closing(sqlite3.connect(name, **options)) as database:
+            database.executescript(setup)
+            return database.execute("select count(*) from t").fetchone()[0]
+
+    def plain(): return _count("live db", "create table if not exists t(x)")
+    def read_only(): return _count("file:live%20db?mode=ro", uri=True)
+    def shared(): return _count("live db", check_same_thread=False)
+    def argument(path: Path = Path("live db")): return _count(path)
+    def attached(): return _count(":memory:", "attach 'live db' as live")
+    def load(): return _count("loaded", "create table if not exists t(x); insert into t values (1)")
+
+    def overtaken():
+        count = _count("live db")
+        if count == 1:  # on a connection whose statements are not observed, like those of another process
+            _count("live db", "insert into t values (1)", check_same_thread=False)
+        return count
+"""
+
+
+@pytest.fixture
+def live_database(write):
+    """Return the connection of an application, whose commits stay in the write-ahead log."""
+    write("queries.py", QUERIES)
+    with closing(sqlite3.connect("live db", isolation_level=None)) as database:
+        database.executescript("pragma journal_mode = wal; create table t(x); insert into t values (1)")
+        yield database
+
+
+def test_commits_in_a_write_ahead_log_count(graft, live_database):
+    readers = {"plain", "read_only", "shared", "argument", "attached"}
+    write_flow("queries", names := {*readers, "load"})
+    for hits in (set(), names):
+        assert run(graft, "flow.toml") == (dict.fromkeys(names, 1), hits)
+    live_database.execute("insert into t values (1)")
+    assert run(graft, "flow.toml") == (dict.fromkeys(readers, 2) | {"load": 1}, {"load"})
+    assert "it ran because `live db` changed since" in graft("explain", "last", "plain").out
+
+
+def test_a_query_that_a_commit_overtook_is_not_cached(graft, live_database):
+    write_flow("queries", ["overtaken"])
+    assert run(graft, "flow.toml")[0] == {"overtaken": 1}
+    assert "not cached: live db changed while the step ran" in graft("logs", "last").out
+    assert run(graft, "flow.toml")[0] == {"overtaken": 2}
+
+
+PARTITIONS = """
+    import pandas
+
+    def total(): return int(pandas.read_parquet("sales").amount.sum())
+    def export(): pandas.DataFrame({"amount": [1]}).to_csv("exports/amounts.csv")
+"""
+
+
+@pytest.mark.slow
+def test_a_directory_that_a_library_reads_natively_counts(graft, write):
+    import pandas
+
+    write("partitions.py", PARTITIONS)
+    write_flow("partitions", ["total", "export"])
+    Path("sales/2026").mkdir(parents=True)
+    for day, total, hits in [(1, 1, set()), (2, 2, {"export"}), (2, 2, {"export", "total"})]:
+        pandas.DataFrame({"amount": [1]}).to_parquet(f"sales/2026/{day}.parquet")
+        write(f"exports/{day}", "")
+        assert run(graft, "flow.toml") == ({"total": total, "export": None}, hits)
+
+
+def test_a_miss_is_explained_by_a_file_that_the_new_result_does_not_use(graft, write):
+    write(
+        "rates.py", "import functools, pathlib\n@functools.cache\ndef load(): return pathlib.Path('rate').read_text()"
+    )
+    write("rate_steps.py", "import rates\ndef uses(): return rates.load()\ndef other(): return 1")
+    flow = "graft = 1\nname = 'f'\nnodes.other = { python = 'rate_steps:other', cache = '1d', needs = %s }\n"
+    flow += "outputs.other = '${ other.out }'\n"
+    write("flow.toml", flow % ["uses"] + "nodes.uses.python = 'rate_steps:uses'")
+    write("rate", "1")
+    run(graft, "flow.toml")
+    write("flow.toml", flow % [])  # so `other` no longer runs after the memo was filled
+    write("rate", "2")
+    assert run(graft, "flow.toml")[1] == set()
+    assert "it ran because `rate` changed since" in graft("explain", "last", "other").out
+    write("rate", "3")
+    assert run(graft, "flow.toml")[1] == {"other"}
+
+
 CONSTANTS = """
     from pathlib import Path
 
