@@ -25,6 +25,11 @@ _DOLLAR: Final = re.compile(r"\$(?P<escape>\$)?(?:(?P<brace>\{)|(?P<name>[A-Za-z
 _BRACED: Final = re.compile(r"([A-Za-z_][\w.]*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
 _FORM: Final = re.compile(r"(\w*)(:[=?+-]?|##?|%%?|//?|\^\^?|,,?|[=!@\[])?")  # the operators of Bash
 _ESCAPED_DOLLAR: Final = "\0"  # stands for `\$` while a value is parsed and expanded; no file may contain it
+_DOUBLE_BACKSLASH: Final = re.compile(r"'(?:[^'\\]|\\[^\\])*\\\\")
+_BACKSLASH_WARNING: Final = (
+    r"`\\` in single quotes is read as one backslash, but as two by Docker Compose; "
+    r"use double quotes, with `\\` for each backslash and `\$` for each dollar sign"
+)
 _HINT: Final = "write NAME=value, and close every quote"
 _LITERAL_HINT: Final = "for a literal value, use single quotes"
 _FORMS_HINT: Final = "use ${NAME}, optionally with `:-`, `-`, `:+`, `+`, `:?` or `?` after NAME; " + _LITERAL_HINT
@@ -51,6 +56,8 @@ def read_env_files(paths: Sequence[str], warn: Callable[[str], None] = lambda _:
                 if quote == '"':  # once parsed, `\$` and `\\$` look the same
                     marked = re.sub(r"\\.", lambda match: _ESCAPED_DOLLAR if match[0] == r"\$" else match[0], text)
                     value = next(parse_stream(io.StringIO(marked))).value or ""
+                elif quote == "'" and _DOUBLE_BACKSLASH.match(text.partition("=")[2].lstrip()):
+                    warn(f"{path}:{line}: {_BACKSLASH_WARNING}")
                 value = os.fsdecode(value.encode())  # steps get the file's bytes, whatever the locale
                 values[name] = value if quote == "'" else expander.expand_value(value, f"{path}:{line}")
             expander.defined.add(name)

@@ -29,6 +29,8 @@ def read(tmp_path, monkeypatch):
         ("${T_HOST:-${T_UNSET:?unused}}", "db"),
         ('${T_UNSET:-{"a":1}}|${T_HOST:-{"a":1}}', '{"a":1}|db'),
         ("${T_UNSET:-a{b}", "a{b"),
+        (r"'a\b' # \\", r"a\b"),
+        (r'"\\\\host\\c\$"', r"\\host\c$"),
         ("postgres://$T_HOST/${T_FIRST}/${T_SHELL}", "postgres://db/first/shell"),
         ("$${T_HOST} $$T_HOST", "${T_HOST} $T_HOST"),
         (r'"\${T_HOST} \$T_HOST \\${T_HOST}\n"', "${T_HOST} $T_HOST \\db\n"),
@@ -47,6 +49,8 @@ def test_values_are_expanded(read, text, expected):
         ("pa$$word", "pa$$word", "single quotes"),
         ("$T_SHELL/bin", "$T_SHELL/bin", "${T_SHELL}"),
         ("$T_FIRST", "$T_FIRST", "${T_FIRST}"),
+        (r"'a\\b'", r"a\b", "double quotes"),
+        (r"'it\'s \\\\host'", r"it's \\host", "double quotes"),
         ("${T_UNSET}/bin", "/bin", "${T_UNSET:-}"),
     ],
 )
