@@ -51,6 +51,10 @@ ALONE = "return ran(value(1«→, join='%s'»).after(gate))"
 WITH_INPUT = "return ran(value(value(1)«→, join='%s'»).after(gate))"
 WITH_START = "return ran(value(1«→, join='none_failed'»).after(gate«→, value('start', 0)»))"
 MOVED = "done = value(ran(value(1«→, join='all_succeeded'»).after(gate)))\nreturn done"
+VALIDATED = "checked = value('checked', 1 / (n - %d)).on_failure('continue')\n"
+BACKUP = "gate = value('gate', 1).when(n > 5).after(%s)\n"
+WITH_CHECKED = "return ran(value(1«→, join='none_failed'»).after(gate«→, checked»))"
+EITHER = "return ran(value(1«→, join='none_failed'»).after(value(1).when(n == 1), value(2).when(n == 2)))"
 UNORDERED = "\nreturn ran(parse('1')«→.after(gate)»)"
 RACE = """
 fast, slow = sleep('fast', '1s'), sleep('slow', '1d')
@@ -83,6 +87,10 @@ HINTS = [  # the code, a part of its hint, the flow, and its result
     ("GR222", '`join="none_failed"`', REFUSED % 0 + WITH_INPUT % "none_failed", False),
     ("GR222", "a step that always runs", REFUSED % 5 + WITH_START, True),
     ("GR222", "a step that always runs", REFUSED % 0 + WITH_START, False),
+    ("GR222", "also depend on `checked`", VALIDATED % 0 + BACKUP % "checked" + WITH_CHECKED, True),
+    ("GR222", "also depend on `checked`", VALIDATED % 2 + BACKUP % "checked" + WITH_CHECKED, False),
+    ("GR222", "also depend on `checked`", VALIDATED % 2 + BACKUP % "value(value(checked))" + WITH_CHECKED, False),
+    ("GR222", 'at least one dependency succeeds, set `join="none_failed"`', EITHER, True),
     ("GR222", "pass the scope", f"with scope('s') as s: {SKIPPED}return ran(value(1).after(«gate→s»))", True),
     ("GR222", "move it into that scope", f"with scope('s'):\n    {SKIPPED}«→    »{MOVED}", False),
     ("GR204", "a step that always runs", HANDLED % 5 + WITH_START, True),
@@ -197,6 +205,9 @@ def test_step_that_ignores_a_skip_does_not_run_after_a_failure(tmp_path, gate):
         SKIPPED + "value(gate).after(gate)",
         SKIPPED + "value(1).when(n > 5).after(gate)",
         SKIPPED + "value(2).after(value(1, join='all_succeeded').after(gate))",
+        "value(0).after(value(1).when(n > 5), value(2).when(~(n > 5)))",
+        "value(0).after(value(value(1).when(n > 5)), value(2).when(n <= 5))",
+        "full = value(n > 5); value(0).after(value(1).when(full), value(2).when(~full))",
         "parse('1'); approval('One?'); approval('Two?')",
         "parse('1').catch(Exception, to=value(0)); parse('1').catch(KeyError, to=value(0))",
         "parse('1', retry=Retry(attempts=None, max=None))",

@@ -11,13 +11,15 @@ from __future__ import annotations
 
 from typing import Final
 
+from graft.expressions import Tree
 from graft.plan.joins import DEFAULT_JOIN, RULES
 from graft_dsl.checks.reachability import join_ignoring_skips
-from graft_dsl.declarations import BlockDecl, FlowDecl, NodeDecl
+from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
 from graft_dsl.suggest import quoted
 from graft_dsl.toml.locations import TomlSource
 
 _WAITING_KINDS: Final = frozenset({"wait", "sleep", "until"})
+_OPPOSITES: Final = {"!=": "==", ">=": "<", "<=": ">", "not in": "in"}
 _MAX_DEPTH: Final = 2  # shared sub-flows would make a full search exponential
 
 
@@ -40,17 +42,37 @@ def _report_unstated_joins(flow: FlowDecl, block: BlockDecl) -> None:
             continue
         name, is_alone = quoted(ambiguous.name), all(need.fate is ambiguous.fate for need in node.needed)
         effect = "is skipped too" if is_alone else "still runs if another dependency succeeds"
+        skip = f'to skip {quoted(node.name)} in that case, set `join = "all_succeeded"` on it'
+        if len({_condition(need.fate or need) for need in inherited}) > 1:  # they may exclude each other
+            skip = (
+                f'to run {quoted(node.name)} if at least one dependency succeeds, set `join = "none_failed"` on it; '
+                'to require all of them, set `join = "all_succeeded"`'
+            )
         flow.report.warning(
             "GR222",
             f"when {name} is skipped, {quoted(node.name)} {effect}",
             (*node.at, "needs", list(node.keys["needs"]).index(ambiguous.name)),
-            suggestion=f'to skip {quoted(node.name)} in that case, set `join = "all_succeeded"` on it; '
-            f"to run it, {join_ignoring_skips(node.needed)}",
+            suggestion=f"{skip}; to run it after any skip, {join_ignoring_skips(node.needed)}",
         )
 
 
 def _is_conditional(node: NodeDecl) -> bool:
     return "when" in node.written or (node.skips_itself and not node.is_mapped)
+
+
+def _condition(node: NodeDecl) -> tuple[Tree | None, bool]:
+    """Return what the `when` of a node tests, without negations, and the outcome for which the node runs."""
+    when = node.keys.get("when")
+    tree, expected = when.parsed.tree if isinstance(when, Expr) and when.parsed else None, True
+    while True:
+        match tree:
+            case ("unary", "not", operand) | ("call", "bit_not", (operand,), _):
+                tree = operand
+            case ("compare", left, ((operator, right),)) if operator in _OPPOSITES:
+                tree = ("compare", left, ((_OPPOSITES[operator], right),))
+            case _:
+                return tree, expected
+        expected = not expected
 
 
 def _is_ambiguous(node: NodeDecl, need: NodeDecl) -> bool:
@@ -61,6 +83,9 @@ def _is_ambiguous(node: NodeDecl, need: NodeDecl) -> bool:
     inputs = (other for other in node.needed if other.name not in ordered or f"{other.name}.out" in refs)
     if any(other.fate is need.fate for other in inputs):
         return False
+    test, expected = _condition(need.fate or need)
+    if test is not None and any(_condition(other.fate or other) == (test, not expected) for other in node.needed):
+        return False  # it joins the two branches of a condition
     if _is_conditional(need):
         return "when" not in node.written or node.written["when"] != need.written.get("when")
     return "needs" not in need.keys or any(other.fate is not need.fate for other in node.needed)  # not a plain chain

@@ -151,10 +151,18 @@ def report_unreachable(flow: FlowDecl, block: BlockDecl) -> None:
 
 def join_ignoring_skips(needs: list[NodeDecl]) -> str:
     """Return how to make a node run after skipped dependencies, but not after failed ones."""
-    if not any(need.contained for need in needs):  # a failure ends the scope
+    upstream, seen = list(needs), set(needs)
+    for node in upstream:  # a skip hides the failure that caused it
+        if node.skippable and _join_of(node) not in ("all_done", "any_failed"):
+            upstream += [need for need in node.needed if need not in seen]
+            seen.update(node.needed)
+    if not any(node.contained for node in upstream):  # a failure ends the scope
         return 'set `join = "all_done"`'
-    join = 'set `join = "none_failed"`'
-    return join if not all(need.skippable for need in needs) else f"{join} and also depend on a step that always runs"
+    hidden = [node for node in upstream[len(needs) :] if node.contained]
+    added = [quoted(node.name) for node in hidden]
+    if all(node.skippable for node in (*needs, *hidden)):
+        added.append("a step that always runs")
+    return 'set `join = "none_failed"`' + (f" and also depend on {' and '.join(added)}" if added else "")
 
 
 def _blocking(needs: list[NodeDecl], join: Join) -> list[NodeDecl]:

@@ -388,7 +388,8 @@ CODES: tuple[Code, ...] = (
         By default, a step runs if none of its dependencies failed and at least one succeeded. A skipped step in
         `.after()` therefore blocks it only if it has no other dependency, such as an argument that a task computes.
         State the meaning: `join="all_succeeded"` skips the step too, and `join="all_done"` runs it. `all_done` also
-        runs it after a failure that `catch` or `on_failure` handles; `none_failed`, the default, does not.
+        runs it after a failure that `catch` or `on_failure` handles, even one further upstream that caused the skip. To
+        prevent that, set `join="none_failed"` and also depend on each step whose failure is handled.
         """,
         """
         from graft import approval, flow, shell

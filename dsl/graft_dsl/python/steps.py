@@ -76,7 +76,7 @@ class Planned(Reference, Generic[R]):
         """Run this step after others whose results it does not use.
 
         If one of them may be skipped, state what that means: `join="all_succeeded"` skips this step too, and
-        `join="all_done"` runs it.
+        `join="all_done"` runs it, even after a handled failure upstream.
 
         Args:
             *steps: Steps of the same flow to depend on.
