@@ -6,6 +6,7 @@ import functools
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -149,9 +150,11 @@ def inspection(base: Path | None = None) -> Inspection:
     def signature(function: Callable[..., Any]) -> Signature:
         return signature_of(inspected(function))
 
-    def loss(function: Callable[..., Any], name: str, value: Any) -> str:
+    def loss(function: Callable[..., Any] | None, name: str, value: Any, is_whole: bool) -> str:
+        if function is None:  # the annotations are unknown, but none restores a time zone
+            return literal_loss(name, value, datetime, is_whole=False)
         param = inspected(function).params.get(name)
-        return literal_loss(name, value, param.annotation) if param else ""
+        return literal_loss(name, value, param.annotation, is_whole=is_whole) if param else ""
 
     validation = functools.partial(_validate_key, base)
     return Inspection(

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import inspect
 import typing
-from contextlib import suppress
+from collections.abc import Iterator
 from enum import Enum
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from graft.plan.python_classes import class_kind, field_annotations, is_model, is_zoned, unwrap_annotation
 from graft.targets.structuring import UNIONS, bound_annotations
 from graft.values.classes import qualified_name
 from graft.values.hints import ALWAYS_EXACT, SCALARS, is_lossy
+
+MAX_ANNOTATIONS: Final = 1000
+"""Bounds the parts of a generic class that contains itself with other arguments."""
 
 
 class Loss(NamedTuple):
@@ -140,14 +143,42 @@ class _Slot:
         return _Match(member if field_annotations(cls) is None else narrowed(member, cls), is_certain, {})
 
 
-def literal_loss(name: str, value: Any, annotation: Any) -> str:
-    """Describe what the parameter `name` would lose of a value in a plan, which has no hints, or return ""."""
+def literal_loss(name: str, value: Any, annotation: Any, *, is_whole: bool = True) -> str:
+    """Describe what the parameter `name` would lose of a value in a plan, which has no hints, or return "".
+
+    Unless `is_whole`, any part of the value may become any part of the argument.
+    """
     if not is_untyped(annotation):
-        with suppress(RecursionError):  # reported when the plan is written
-            for loss in find_losses(value, annotation):
-                if type(loss.value) is not tuple:  # a common way to write a constant list
-                    return f"`{name}{loss.path}` {loss.describe()}, but a value in a flow is stored in its JSON form"
+        for loss in find_losses(value, annotation) if is_whole else _part_losses(value, _nested(annotation)):
+            if type(loss.value) is not tuple:  # a common way to write a constant list
+                subject = f"`{name}{loss.path}`" if is_whole else f"a value that may reach `{name}`"
+                return f"{subject} {loss.describe()}, but a value in a flow is stored in its JSON form"
     return ""
+
+
+def _nested(annotation: Any) -> list[Any]:
+    """Return an annotation and those of all its parts, except the untyped ones."""
+    annotations = [annotation]
+    for outer in annotations:
+        for member in members_of(outer):
+            has_fields = isinstance(cls := typing.get_origin(member) or member, type) and field_annotations(cls)
+            parts = bound_annotations(member).values() if has_fields else typing.get_args(member)
+            annotations += [part for part in parts if not is_untyped(part) and part not in annotations]
+        if len(annotations) > MAX_ANNOTATIONS:
+            break
+    return annotations
+
+
+def _part_losses(value: Any, annotations: list[Any]) -> Iterator[Loss]:
+    """Yield the losses of the outermost parts of a value that one of the annotations accepts."""
+    cls: Any = type(value)
+    is_container = cls in (list, tuple) or (cls is dict and all(type(key) is str for key in value))
+    accepting = [] if is_container else [part for part in annotations if accepting_member(part, cls) is not None]
+    for annotation in accepting:
+        yield from find_losses(value, annotation)
+    for _, part in _parts(value) if cls is dict or not (accepting or is_model(cls)) else ():
+        if type(part) not in SCALARS:
+            yield from _part_losses(part, annotations)
 
 
 def key_annotation(member: Any) -> Any:

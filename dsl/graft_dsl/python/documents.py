@@ -24,7 +24,7 @@ from attrs import define, field, frozen
 from graft.errors import ExpressionError
 from graft.expressions import Tree, render
 from graft.expressions.trees import is_plain, walk
-from graft.plan.python_classes import class_kind, value_type
+from graft.plan.python_classes import class_kind, is_zoned, value_type
 from graft.plan.python_types import ANY, PythonType, part_type
 from graft.plan.quantities import render_duration
 from graft.plan.signature import Signature
@@ -57,6 +57,7 @@ from graft_dsl.python.casts import cast_tree, narrow_cast, without_cast
 from graft_dsl.python.declared_types import declared_result, declared_types, resolved_hints
 from graft_dsl.python.exceptions import error_pattern, find_missed_subclasses, with_subclasses
 from graft_dsl.python.lint import find_nondeterministic_calls, lint_flow_function
+from graft_dsl.python.literals import LiteralTracer, Source
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenPlace, WrittenProblem
 from graft_dsl.python.recording import (
     Argument,
@@ -113,12 +114,21 @@ def write_documents(root: Recording, inspection: Inspection, base: Path = _HERE)
     """Return the documents of a flow and its Python sub-flows by file name, root first."""
     flows = [root, *(flow for flow in root.flows.values() if flow is not None and flow is not root)]
     names = _file_names(flows, base)
-    documents = {}
+    documents, writers = {}, {}
     for flow in flows:
-        documents[names[id(flow)]] = _Writer(flow, inspection, names).document()
+        writer = _Writer(flow, inspection, names)
+        document = writer.document()
         if any(node.item_alias for node in iter_nodes(flow.root)):  # an item was renamed after its first use
-            documents[names[id(flow)]] = _Writer(flow, inspection, names).document()
-    return documents
+            writer = _Writer(flow, inspection, names)
+            document = writer.document()
+        documents[id(flow)], writers[id(flow)] = document, writer
+    if not any(problem.severity == "error" for writer in writers.values() for problem in writer.problems):
+        tracer = LiteralTracer(
+            root, {}, {key: call for writer in writers.values() for key, call in writer.calls.items()}
+        )
+        for traced in (tracer, *tracer.calls.values()):
+            writers[id(traced.flow)].report_losses(traced)
+    return {names[key]: attrs.evolve(documents[key], problems=tuple(writers[key].problems)) for key in documents}
 
 
 def _file_names(flows: list[Recording], base: Path) -> dict[int, str]:
@@ -137,6 +147,16 @@ def _file_names(flows: list[Recording], base: Path) -> dict[int, str]:
     return names
 
 
+@frozen(eq=False)
+class _Passed:
+    """An argument of a function, or of a flow file if `function` is None."""
+
+    node: RecordedNode | None
+    function: Callable[..., Any] | None
+    name: str
+    value: Any
+
+
 @define(eq=False)
 class _Writer:
     flow: Recording
@@ -152,6 +172,8 @@ class _Writer:
     ambiguous: dict[int, list[Misuse]] = field(factory=lambda: defaultdict(list), init=False)  # by `id` of the node
     wrapped: list[Misuse] = field(factory=list, init=False)  # warnings about the value being converted
     signatures: dict[str, Signature] = field(factory=dict, init=False)
+    calls: dict[int, dict[str, Any]] = field(factory=dict, init=False)  # see `LiteralTracer.arguments`
+    passed: dict[KeyPath, _Passed] = field(factory=dict, init=False)  # arguments not yet reported as lossy
     keeps_types: bool = field(default=False, init=False)  # whether other expressions read the value being written
     _positions: Positions = field(factory=Positions, init=False)
 
@@ -217,6 +239,21 @@ class _Writer:
             hint = "call it in a `@task`, or make it a param"
             self.problems.append(WrittenProblem("GR606", text, at, hint, severity="warning"))
 
+    def record_arguments(self, function: Any, values: Mapping[str, Any], at: KeyPath) -> None:
+        """Remember the arguments of a call for `report_losses`."""
+        function = function.function if isinstance(function, Task) else function
+        for name, value in values.items():
+            self.passed[(*at, "with", name)] = _Passed(self.current, function, name, value)
+
+    def report_losses(self, tracer: LiteralTracer) -> None:
+        """Warn about each argument that a literal reaches without its type."""
+        for at, passed in list(self.passed.items()):
+            for source in tracer.sources(passed.value, passed.node):
+                if lost := self.inspection.loss_of(passed.function, passed.name, source.literal, source.is_whole):
+                    self.report(Misuse(lost, _loss_hint(source), code="GR303"), at, "warning")
+                    del self.passed[at]
+                    break
+
     # Params
 
     def params(self, function: FlowFunction, where: WrittenPlace) -> dict[str, Any]:
@@ -239,6 +276,8 @@ class _Writer:
                 message = "`min` and `max` would limit the length of this Decimal, not its value"
                 self.report(Misuse(message, f'use `fail("…").when({name} > …)`', code="GR502"), at)
             tables[name] = table | self.inspection.validation_of(function, name, self.inspection.target_of)
+            if "default" in table and "validate" not in tables[name]:  # a validator returns the default itself
+                self.calls.setdefault(id(self.flow), {})[name] = param.default
         return tables
 
     # Steps
@@ -259,7 +298,10 @@ class _Writer:
                     argument.site, argument.argument
                 )
                 text = f"when `{step.name}` is skipped, `{node.name}` still runs: it waits for the scope `{other.name}`"
-                hint = 'to skip it, move it into that scope and set `join="all_succeeded"`; to run it, pass the scope'
+                hint = (
+                    'to skip it, move it into that scope and set `join="all_succeeded"`; '
+                    "to run it, even after a failure that is handled there, pass the scope"
+                )
                 self.report(Misuse(text, hint, code="GR222"), at, "warning")
             self.needs.setdefault(id(dependent), {})[other.name] = argument
 
@@ -289,14 +331,15 @@ class _Writer:
             for name, argument in arguments.items():
                 with self.keeping_types(name in operands and self.holds_decimal(argument[0])):
                     self.write_arguments(table, {name: argument}, node.site, at)
-                if lost := self.inspection.loss_of(node.payload.function, name, argument[0]):
-                    hint = "return the value from a task, or declare its exact type in the parameter's annotation"
-                    self.report(Misuse(lost, hint, code="GR303"), (*at, "with", name), "warning")
+            self.record_arguments(node.payload, {name: value for name, (value, _) in arguments.items()}, at)
         elif node.kind == "flow":
             table["flow"] = self.names[id(node.payload)]
             called = node.payload if isinstance(node.payload, FlowFile) else node.payload.flow
             params = tuple((name, None, False) for name in called.params or ())
             arguments, rest = self.arguments(node, Signature(params, None), at)
+            self.calls[id(node)] = {name: value for name, (value, _) in arguments.items()}
+            if isinstance(called, FlowFile):
+                self.record_arguments(None, self.calls[id(node)], at)
             typed = () if isinstance(called, FlowFile) else declared_types(called)["params"].args
             declared = {name for name, type_ in zip(called.params or (), typed, strict=False) if type_.rich_names}
             for name, argument in arguments.items():
@@ -440,6 +483,7 @@ class _Writer:
                 if name in own and own[name][0] is spec.args[0]:
                     own[name] = (_or_default(spec.args[0], function, name, type_), own[name][1])
             values = {name: self.value(TemplateText(), value, (*at, "with", name)) for name, (value, _) in own.items()}
+            self.record_arguments(function, {name: value for name, (value, _) in own.items()}, at)
             table |= {"with": values} if values else {}
             return table | self.keys({key.rstrip("_"): value for key, value in rest.items()}, at)
         if isinstance(spec, Mapping):
@@ -448,6 +492,9 @@ class _Writer:
 
     def keys(self, options: Mapping[str, Any], at: KeyPath) -> dict[str, Any]:
         """Convert a table of node keys, in which `python` may be a function object."""
+        function, values = options.get("python"), options.get("with")
+        if isinstance(values, Mapping) and function is not None:
+            self.record_arguments(function if callable(function) else None, values, at)
         return {
             key: self.target(value, (*at, key))
             if key == "python" and (isinstance(value, Task) or inspect.isfunction(value))
@@ -603,6 +650,14 @@ class _Writer:
                 raise Misuse(text, hint, code="GR604")
             tree = ("attr", tree, child.name) if is_plain(child.name) else ("index", tree, ("const", child.name))
         return tree
+
+
+def _loss_hint(source: Source) -> str:
+    if source.param:
+        fix = f"make it None, and pass `fn.default({source.param}, step)`, where a task returns the value"
+        return f"the value is the default of the param `{source.param}`: {fix}"
+    fix = "return the value from a task instead of writing it in the flow"
+    return fix if is_zoned(source.literal) else f"{fix}, or declare its exact type in the parameter's annotation"
 
 
 def _scalar_shape(shape: Shape) -> Shape:

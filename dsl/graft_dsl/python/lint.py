@@ -26,8 +26,9 @@ from graft_dsl.diagnostics import Severity
 from graft_dsl.python import references
 from graft_dsl.python.declared_types import resolved_hints
 from graft_dsl.python.locations import WHOLE, WrittenPlace
-from graft_dsl.python.references import PACKAGE, Misuse, Reference, is_internal
+from graft_dsl.python.references import Misuse, Reference, is_internal
 from graft_dsl.python.scope_variables import expression
+from graft_dsl.python.snapshots import PACKAGE
 from graft_dsl.python.sources import Position, definition_of, nodes_of, span_of
 from graft_dsl.python.steps import Task
 

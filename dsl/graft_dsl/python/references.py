@@ -29,9 +29,9 @@ from graft.expressions.trees import is_plain
 from graft.plan.python_classes import class_kind, is_model, value_type
 from graft.plan.python_types import JSON_NAMES
 from graft_dsl.python.casts import cast_tree, list_tree, without_cast
+from graft_dsl.python.snapshots import PACKAGE, snapshot
 from graft_dsl.suggest import closest, with_article
 
-PACKAGE: Final = __name__.rpartition(".")[0]
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
@@ -363,12 +363,20 @@ def with_string_keys(fields: list[tuple[Any, Any]]) -> dict[str, Any]:
     return table
 
 
+class LiteralTree(tuple[Any, ...]):
+    """The tree of a Python object, which it keeps for `graft_dsl.python.literals`."""
+
+    literal: Any
+
+
 def tree_of(value: Any) -> Tree:
     """Convert a value to an expression tree."""
     if isinstance(value, Reference):
         return value._tree
     tree = _stored_tree(value)
-    return cast_tree(tree, value_type(value)) if needs_cast(value) else tree
+    tree = LiteralTree(cast_tree(tree, value_type(value)) if needs_cast(value) else tree)
+    tree.literal = snapshot(value)
+    return tree
 
 
 def needs_cast(value: Any) -> bool:

@@ -8,8 +8,8 @@ from typing import Any, Final
 import msgspec
 
 from graft.plan.python_classes import class_kind, field_values
-from graft_dsl.python.references import PACKAGE
 
+PACKAGE: Final = __name__.rpartition(".")[0]
 MAX_DEPTH: Final = 64
 """Deeper values are rejected when the document is written."""
 
