@@ -87,7 +87,7 @@ CODES: tuple[Code, ...] = (
     code(
         "GR110",
         "invalid template",
-        "Every `${` must be followed by an expression and `}`. Write `$${` for a literal `${`.",
+        "Every `${` must be followed by an expression and `}`. Write `$${` for a literal `${`, except in `run`.",
         *_value("${ params.names", "${ params.names }"),
     ),
     code(
