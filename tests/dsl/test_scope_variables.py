@@ -78,7 +78,8 @@ def in_mapped_scope(body):
 @pytest.mark.parametrize("name", IN_A_MAPPED_SCOPE)
 def test_variable_keeps_its_scope_in_an_inner_map_or_loop(tmp_path, name):
     body, expected = IN_A_MAPPED_SCOPE[name]
-    result = play_without_warnings(write_flow(tmp_path, in_mapped_scope(body), head=HELPERS))
+    target = write_flow(tmp_path, in_mapped_scope(body), head=HELPERS)
+    result = play_without_warnings(target, allowed=("GR612",))  # about the records that `unwrap` opens
     assert unwrap(result.outputs) == expected
 
 

@@ -39,8 +39,8 @@ def diagnostics_of(target: str) -> tuple[Diagnostic, ...]:
         return error.diagnostics
 
 
-def play_without_warnings(target: str):
+def play_without_warnings(target: str, allowed: tuple[str, ...] = ()):
     """Run a flow on the simulated engine. Tasks and commands are mocked, but expressions are real."""
     compiled = compile_python(target)
-    assert compiled.warnings == ()
+    assert [warning for warning in compiled.warnings if warning.code not in allowed] == []
     return run_case(compiled.plan, compiled.simulation, Expectation())
