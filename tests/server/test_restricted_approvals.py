@@ -40,9 +40,9 @@ async def test_expired_approval_is_rejected_before_the_upgrade_is_finalized(tmp_
             run_id = await client.start(plan, {}, base=tmp_path)
             host = members["a"].member.host
             await until(lambda: any(step.awaits_answer for step in host.engine.state.steps.values()))
-            await client.pause(run_id)
             (item,) = await client.inbox()
+            await client.pause(run_id)
             monkeypatch.setattr("graft.service.runs.Runs.wall_time", lambda _: item.until + 1000)
-            assert not await client.inbox()
+            assert [item.kind for item in await client.inbox()] == ["paused"]
             with pytest.raises(RunConflict, match="too late"):
                 await client.approve(run_id, "ok")

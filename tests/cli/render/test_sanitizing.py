@@ -159,7 +159,6 @@ def test_all_output_goes_through_sanitizer() -> None:
     """`print`, `click.echo` and direct stream writes appear only at allowlisted call sites."""
     allowed = {
         ("terminal.py", "write"),
-        ("errors.py", "write"),  # applies the same sanitizing
         ("entry.py", "print"),  # a fixed message for when nothing can be imported
         ("app.py", "echo"),  # the version string
         ("explain.py", "print"),  # built-in text rendered with Rich

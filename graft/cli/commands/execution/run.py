@@ -154,8 +154,9 @@ def _warn_about_directories(compiled: Compiled, flow: str, *, is_remote: bool) -
         command = f"cd {quote(os.path.relpath(directory))} && graft run {quote(os.path.basename(flow))}"
         return "omit --no-bundle" if is_remote else f"use `{command}`"
 
-    for text in directory_warnings(compiled.plan, compiled.base, None if is_remote else Path.cwd(), fix):
-        warn(text)
+    with suppress(FileNotFoundError):  # the working directory has been deleted
+        for text in directory_warnings(compiled.plan, compiled.base, None if is_remote else Path.cwd(), fix):
+            warn(text)
 
 
 def _enable_post_mortem(*, is_attached: bool) -> None:
