@@ -578,7 +578,8 @@ def _successes(engine: Engine, command: SucceedAttempts) -> list[Section]:
 def _register(engine: Engine, command: RegisterMember) -> list[Section]:
     """Register the member first, so that its lost attempts can restart on it immediately."""
     s = engine.state
-    waiting = sorted({key[0] for key in s.blocked}) if s.meta.failovers else []
+    may_restart = s.meta.failovers and max(s.meta.rules, command.rules) >= 9
+    waiting = sorted({key[0] for key in s.blocked}) if may_restart else []
     restarts = [(run_no, partial(answers.restart_timeouts, s, run_no)) for run_no in waiting]
     return [(0, lambda: members.register(s, command)), *restarts, *_losses(engine, command.member)]
 
