@@ -88,6 +88,8 @@ def _mark_unobserved_modules() -> None:
 
 def watch_variables(step: PythonStep, function: PythonFunction) -> None:
     """Watch the variables of newly imported modules, and those of a task that was sent by value."""
+    if _unexamined and any(holder.variables is None for holder in list(modules.values())):
+        _examine()  # so that the new modules do not inherit what earlier steps read
     _find_variables()
     if is_by_value(function.target):
         with suppress(TypeError):  # it cannot be referenced weakly
