@@ -52,6 +52,7 @@ class FileCollector(MemberObserver):
     def __init__(self, host: Host, fresh: Callable[[], Awaitable[None]] = always_fresh) -> None:
         self.host, self._fresh = host, fresh
         self._wakeup = trio.Event()
+        self._collecting = trio.Lock()
         self._pauses = 0
         self._clock_offset = 0.0  # wall clock minus boot clock, at the last check
         self._clock_jumped = False  # since the last collection
@@ -97,7 +98,8 @@ class FileCollector(MemberObserver):
     async def collect(self) -> int:
         """Delete unreferenced local files and return the bytes freed. Raises Rejected or StorageError."""
         blobs = self.host.environment.blobs
-        return 0 if blobs is None else await self.collect_from(blobs)
+        async with self._collecting:  # concurrent passes would skip files while the other has the directory locked
+            return 0 if blobs is None else await self.collect_from(blobs)
 
     async def collect_from(self, blobs: BlobStore) -> int:
         """Like `collect`, for any of the cluster's blob stores."""

@@ -126,3 +126,21 @@ async def test_collection_is_throttled(autojump_clock: Any, monkeypatch: pytest.
     with trio.move_on_after(1000):
         await collector.run()
     assert len(looks) == 2
+
+
+async def test_passes_do_not_overlap(tmp_path, monkeypatch):
+    events = []
+
+    async def collect_from(blobs):
+        events.append("start")
+        for _ in range(3):
+            await trio.lowlevel.checkpoint()
+        events.append("end")
+        return 0
+
+    async with open_embedded(tmp_path / "data") as engine:
+        monkeypatch.setattr(engine.collector, "collect_from", collect_from)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(engine.collector.collect)
+            nursery.start_soon(engine.collector.collect)
+    assert events[:4] == ["start", "end"] * 2
