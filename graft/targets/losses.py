@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import typing
 from collections.abc import Iterator
-from enum import Enum
+from enum import Enum, EnumType
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -179,6 +179,23 @@ def _part_losses(value: Any, annotations: list[Any]) -> Iterator[Loss]:
     for _, part in _parts(value) if cls is dict or not (accepting or is_model(cls)) else ():
         if type(part) not in SCALARS:
             yield from _part_losses(part, annotations)
+
+
+def ambiguous_parts(annotation: Any, seen: tuple[Any, ...] = ()) -> list[str]:
+    """Return the parts of an annotation that accept several types, and so rely on hints."""
+    members = members_of(annotation)
+    if is_untyped(annotation) or not members or annotation in seen:
+        return []
+    cls = class_of(members[0])
+    is_base = isinstance(cls, typing.TypeVar) or inspect.isabstract(cls) or getattr(cls, "_is_protocol", False)
+    is_enum_base = isinstance(cls, EnumType) and not cls.__members__
+    found = [str(annotation)] if len(members) > 1 or is_base or is_enum_base else []
+    for member in members:
+        origin = typing.get_origin(member) or member
+        fields = field_annotations(origin) if isinstance(origin, type) and not is_model(origin) else None
+        for part in (fields or {}).values() or typing.get_args(member):
+            found += ambiguous_parts(part, (*seen, annotation)) if origin is not typing.Literal else ()
+    return found
 
 
 def key_annotation(member: Any) -> Any:

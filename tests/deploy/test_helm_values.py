@@ -1,4 +1,4 @@
-"""What the Helm chart renders. These tests need no API server."""
+"""Tests of the rendered Helm chart. They need no API server."""
 
 import json
 import subprocess

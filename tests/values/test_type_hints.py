@@ -253,7 +253,7 @@ def latest(sales: dict) -> int: return sales.get(2026, 0)
 def letters() -> Counter: return Counter("aab")
 @task
 def top(counts: Counter) -> str: return counts.most_common(1)[0][0]
-@task
+@task(cache="1h")
 def price() -> Decimal: return Decimal(1)
 @task
 def kind(value: Decimal | str) -> str: return type(value).__name__
@@ -283,6 +283,8 @@ def visit(shipping: Shipping):
     return NodeResult(1, next_nodes=[Next("visit", with_={"shipping": Express(0)})] * shipping.kilos)
 @flow
 def added(): return visit(Shipping(1))
+@flow(name="main")
+def plain_price(): return price()
 @flow
 def zone(): return next_day(unnamed())
 @flow
@@ -297,6 +299,7 @@ def cli(tmp_path):
 
 
 def test_tasks_receive_what_was_returned(cli):
+    assert cli("run", "hinted.py:plain_price").returncode == 0  # caches a result without the hint that `kind` needs
     for _ in range(2):  # the second run takes the shipments from the cache
         done = cli("run", "hinted.py:main", "--logs", "all")
         assert json.loads(done.stdout or "null") == {

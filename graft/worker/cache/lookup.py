@@ -91,16 +91,20 @@ def _type_checks(attempt: RunningAttempt, function: PythonFunction | None) -> tu
     """Return a key part for this flow's checks for undeclared types, and a test of whether a result depends on them.
 
     A result in which a string may have been a Decimal is cached with that part, which proves that it passed the checks.
+    So is any result for a receiver with an ambiguous annotation, since it needs type hints that others do not.
     """
     if function is None:
         return (), lambda _: False
     from graft.targets.signatures import result_type
-    from graft.worker.python.result_checks import checked_uses, hidden_decimal_use
+    from graft.worker.python.result_checks import ambiguous_receivers, checked_uses, hidden_decimal_use
 
     uses, declared = checked_uses(function, attempt.assignment.dataflow, attempt.assignment.base), result_type(function)
-    if not uses or "Any" not in str(declared):
+    receivers = ambiguous_receivers(function, attempt.assignment.dataflow, attempt.assignment.base)
+    if not receivers and (not uses or "Any" not in str(declared)):
         return (), lambda _: False
-    digest = hashlib.sha256(msgspec.json.encode([(use.path, use.operation) for use in uses])).digest()
+    digest = hashlib.sha256(msgspec.json.encode([*((use.path, use.operation) for use in uses), *receivers])).digest()
+    if receivers:
+        return (("uses", digest),), lambda _: True
     return (("uses", digest),), lambda data: hidden_decimal_use(msgspec.json.decode(data), declared, uses) is not None
 
 

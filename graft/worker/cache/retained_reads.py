@@ -1,4 +1,4 @@
-"""What the modules of a process retain of the files that were read on import, or by earlier steps.
+"""Tracking of the file reads that a process's modules retain from imports and earlier steps.
 
 A step that uses a constant or a memo reads nothing itself, yet its result depends on the files behind them. So accesses
 on import belong to the module. Those of a step belong to every module whose variables changed meanwhile. A cached step

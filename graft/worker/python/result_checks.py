@@ -27,7 +27,7 @@ from graft.plan.python_types import (
 )
 from graft.plan.signature import Signature
 from graft.targets import NodeResult, PythonFunction, resolve
-from graft.targets.losses import Loss, find_losses, is_untyped, members_of, part_annotation
+from graft.targets.losses import Loss, ambiguous_parts, find_losses, is_untyped, members_of, part_annotation
 from graft.targets.signatures import result_annotation, result_type, signature
 from graft.targets.structuring import is_reset_by_hook
 from graft.worker.failures import StepFailure
@@ -105,6 +105,19 @@ def handoff_losses(
     """
     yield from (("", loss) for loss in find_losses(result, result_annotation(function)))
     root = _Located(result, class_kind(result.__class__), ANY, "")
+    for handoff, annotation in _annotated_handoffs(function, dataflow, base):
+        for part in _follow(root, handoff.path):
+            for loss in find_losses(part.value, annotation, part.where):
+                yield f"`{handoff.position[0]}` of {handoff.target}", loss
+
+
+def ambiguous_receivers(function: PythonFunction, dataflow: StepDataflow, base: Path) -> list[tuple[ValuePath, str]]:
+    """Return the annotations of receivers for which a result gets extra hints, each with the part that it receives."""
+    handoffs = _annotated_handoffs(function, dataflow, base)
+    return [(handoff.path, part) for handoff, annotation in handoffs for part in ambiguous_parts(annotation)]
+
+
+def _annotated_handoffs(function: PythonFunction, dataflow: StepDataflow, base: Path) -> Iterator[tuple[Handoff, Any]]:
     for handoff in _visible_handoffs(function, dataflow):
         name, *steps = handoff.position
         try:
@@ -115,9 +128,7 @@ def handoff_losses(
             continue
         for step in steps:
             annotation = part_annotation(next(iter(members_of(annotation)), Any), step)
-        for part in _follow(root, handoff.path):
-            for loss in find_losses(part.value, annotation, part.where):
-                yield f"`{name}` of {handoff.target}", loss
+        yield handoff, annotation
 
 
 def _is_builtin(value: Any) -> bool:
