@@ -27,9 +27,9 @@ import click
 
 import graft
 from graft import errors
-from graft import exit_codes as exits
-from graft.analysis.causes import CAUSE_CODES as CAUSES
-from graft.analysis.time_spent import ACTIVITIES
+from graft.api import exit_codes as exits
+from graft.app.analysis.causes import CAUSE_CODES as CAUSES
+from graft.app.analysis.time_spent import ACTIVITIES
 from graft.cli import app, overview
 from graft.config import LEAVES
 from graft.config.aliases import ALIASES
@@ -37,22 +37,21 @@ from graft.config.conversion import iter_settings, type_name
 from graft.config.executors import ExecutorSettings
 from graft.config.rendering import format_value
 from graft.config.units import format_size
-from graft.discovery.kinds import KINDS as DISCOVERY_KINDS
-from graft.embedded.engine import SLOTS
 from graft.engine import lifecycle
 from graft.engine.commands import COMMANDS
+from graft.engine.driver.host import MAX_WAITING_BYTES
 from graft.engine.scopes import FINALLY_MS
-from graft.engine_driver.host import MAX_WAITING_BYTES
 from graft.expressions.budget import DEFAULT_BUDGET, MAX_VALUE_DEPTH
 from graft.expressions.functions import FUNCTIONS
 from graft.interfaces import Counter, Gauge, Histogram, Metric
+from graft.member.discovery.kinds import KINDS as DISCOVERY_KINDS
+from graft.member.embedded.engine import SLOTS
 from graft.observability.instruments import Reading
 from graft.plan import spilled
 from graft.plan.error_types import FAMILIES, GROUP, PLAIN
 from graft.plan.joins import READY, RULES, Rule
 from graft.plan.nesting import MAX_JSON_DEPTH
-from graft.plan.sim_settings import FAULT_CLASSES, FAULTS, MEASURES
-from graft.plan.world_models import MODELS
+from graft.plan.sim_settings import FAULT_CLASSES, FAULTS, MEASURES, MODELS
 from graft.security.roles import ROLE_DESCRIPTIONS
 from graft.sim.flow.invariants import RULES as SIM_RULES
 from graft.sim.raft import invariants, oracles
@@ -63,7 +62,7 @@ from graft.web.routing import PUBLIC, all_routes
 from graft.worker import WorkerSettings
 from graft.worker.failures import DETAIL_CHARS
 from graft.worker.files.access import MAX_DOWNLOAD_BYTES
-from graft.worker.kinds.capture import TAIL_LINES
+from graft.worker.kinds.commands import TAIL_LINES
 from graft.worker.logs import store
 from graft_dsl import CODES, explain
 from graft_dsl.grammar import keys
@@ -355,7 +354,10 @@ def metrics() -> str:
 
 
 def discovery_kinds() -> str:
-    about = {kind: str(import_module(f"graft.discovery.{kind}").__doc__).partition("\n")[0] for kind in DISCOVERY_KINDS}
+    about = {
+        kind: str(import_module(f"graft.member.discovery.{kind}").__doc__).partition("\n")[0]
+        for kind in DISCOVERY_KINDS
+    }
     return table(("kind", "description"), [(f"`{kind}`", text) for kind, text in about.items()])
 
 

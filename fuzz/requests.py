@@ -17,23 +17,22 @@ import trio.testing
 
 from graft.api.operations import OPERATIONS
 from graft.api.starts import Start
-from graft.blobs.memory import MemoryBlobs
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine_driver.environment import MemberEnvironment, Offer
-from graft.engine_driver.host import Host
+from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.host import Host
 from graft.errors import GraftError
 from graft.ids import LOCAL_MEMBER, StepKey
 from graft.plan import ErrorRecord, encode
-from graft.plan.schedules import encode_schedule
-from graft.plan.triggers import encode_trigger
-from graft.raft_driver import Founding
-from graft.raft_driver.syncer import Syncer
+from graft.plan.deployment import encode_schedule, encode_trigger
+from graft.raft.driver import Founding
+from graft.raft.driver.syncer import Syncer
 from graft.service.grpc_adapter import workflow_handlers
 from graft.service.local import LocalService
 from graft.service.runs import Runs
 from graft.sim.patches import patched
 from graft.sim.rng import SplitMix
 from graft.storage import MemoryStore
+from graft.storage.blobs.memory import MemoryBlobs
 from graft.transport.calls import anonymous_caller
 from graft.transport.methods import METHODS
 from graft.transport.proto import graft_pb2 as pb

@@ -18,7 +18,7 @@ from graft.api.runs import EventView
 from graft.api.wire import pack
 from graft.engine.commands import RegisterPlan, decode_command
 from graft.interfaces import LogEntry
-from graft.storage.frames import pack_frame
+from graft.storage.segment_log import pack_frame
 from graft.transport.proto.graft_pb2 import StartRequest
 
 ROOT: Final = Path(__file__).resolve().parent.parent

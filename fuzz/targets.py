@@ -21,6 +21,7 @@ from fuzz.programs import generate_program
 from fuzz.requests import send
 from graft.api.plans import decode_untrusted_plan
 from graft.api.wire import pack, unpack
+from graft.app.flows.python_flows import inspection
 from graft.config.syntax import ConfigSyntaxError, parse
 from graft.engine.commands import decode_command, encode_command
 from graft.engine.graph import plan_graph
@@ -30,9 +31,8 @@ from graft.plan import decode, encode
 from graft.plan.error_types import InvalidErrorType, canonical_pattern, matches
 from graft.plan.patterns import MatchLimitExceeded, PatternError, compile_pattern
 from graft.plan.types import assignable, parse_type, problems, render_type
-from graft.sdk.python_flows import inspection
-from graft.storage.frames import SALT_BYTES, find_frame, is_intact, read_frame
-from graft.transport import wire
+from graft.storage.segment_log import SALT_BYTES, find_frame, is_intact, read_frame
+from graft.transport import peers
 from graft.worker.inputs import trees_of
 from graft_dsl import compile_documents, compile_file, compile_text, format_text, render_graph, to_toml
 from graft_dsl import render as render_diagnostics
@@ -242,11 +242,11 @@ def _check_record(kind: type, message: Any) -> None:
 def message(data: bytes) -> None:
     """Check that a peer message raises ValueError or round-trips."""
     try:
-        decoded = wire.decode(data)
+        decoded = peers.decode_message(data)
     except ValueError:
         return
-    encoded = wire.encode(decoded)
-    assert wire.encode(wire.decode(encoded)) == encoded
+    encoded = peers.encode_message(decoded)
+    assert peers.encode_message(peers.decode_message(encoded)) == encoded
 
 
 def pattern(data: bytes) -> None:

@@ -5,8 +5,10 @@ Public names are imported lazily, which keeps `import graft` fast.
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 
+from graft.import_aliases import AliasImporter
 from graft.version import __version__ as __version__
 
 TYPE_CHECKING = False  # importing `typing` would delay the Ctrl-C handler
@@ -14,28 +16,28 @@ if TYPE_CHECKING:
     from typing import Any
 
     from graft.client.client import Client as Client
-    from graft.sdk.library.exceptions import RunBlocked as RunBlocked
-    from graft.sdk.library.exceptions import RunCancelled as RunCancelled
-    from graft.sdk.library.exceptions import RunFailed as RunFailed
-    from graft.sdk.library.functions import aget_run as aget_run
-    from graft.sdk.library.functions import aresume_runs as aresume_runs
-    from graft.sdk.library.functions import arun as arun
-    from graft.sdk.library.functions import astart as astart
-    from graft.sdk.library.functions import get_run as get_run
-    from graft.sdk.library.functions import resume_runs as resume_runs
-    from graft.sdk.library.functions import run as run
-    from graft.sdk.library.functions import shutdown as shutdown
-    from graft.sdk.library.functions import start as start
-    from graft.sdk.library.handles import AsyncRun as AsyncRun
-    from graft.sdk.library.handles import Run as Run
-    from graft.server.cluster import Cluster as Cluster
-    from graft.server.cluster import Factory as Factory
-    from graft.targets.context import Context as Context
-    from graft.targets.context import KeptFile as KeptFile
-    from graft.targets.node_result import Next as Next
-    from graft.targets.node_result import NodeResult as NodeResult
-    from graft.targets.secret import Secret as Secret
-    from graft.targets.skip import Skip as Skip
+    from graft.member.server.cluster import Cluster as Cluster
+    from graft.member.server.cluster import Factory as Factory
+    from graft.sdk.exceptions import RunBlocked as RunBlocked
+    from graft.sdk.exceptions import RunCancelled as RunCancelled
+    from graft.sdk.exceptions import RunFailed as RunFailed
+    from graft.sdk.functions import aget_run as aget_run
+    from graft.sdk.functions import aresume_runs as aresume_runs
+    from graft.sdk.functions import arun as arun
+    from graft.sdk.functions import astart as astart
+    from graft.sdk.functions import get_run as get_run
+    from graft.sdk.functions import resume_runs as resume_runs
+    from graft.sdk.functions import run as run
+    from graft.sdk.functions import shutdown as shutdown
+    from graft.sdk.functions import start as start
+    from graft.sdk.handles import AsyncRun as AsyncRun
+    from graft.sdk.handles import Run as Run
+    from graft.usercode.context import Context as Context
+    from graft.usercode.context import KeptFile as KeptFile
+    from graft.usercode.node_result import Next as Next
+    from graft.usercode.node_result import NodeResult as NodeResult
+    from graft.usercode.secret import Secret as Secret
+    from graft.usercode.skip import Skip as Skip
     from graft.values import register_codec as register_codec
     from graft_dsl.python import Param as Param
     from graft_dsl.python import Planned as Planned
@@ -66,6 +68,8 @@ if TYPE_CHECKING:
     from graft_dsl.python import until as until
     from graft_dsl.python import value as value
 
+sys.meta_path.append(AliasImporter())
+
 _FLOW_API = """
     Param Planned Retry approval error_of errors_of exec_ expression fail finally_ flow fn http index item notify repeat
     scope secret shell signal sleep state status_of task template until value
@@ -73,23 +77,23 @@ _FLOW_API = """
 _RUN_API = "aget_run aresume_runs arun astart get_run resume_runs run shutdown start"
 _MODULES = {
     "Client": "graft.client.client",
-    "Cluster": "graft.server.cluster",
-    "Context": "graft.targets.context",
-    "Factory": "graft.server.cluster",
-    "Next": "graft.targets.node_result",
-    "NodeResult": "graft.targets.node_result",
-    "KeptFile": "graft.targets.context",
-    "Secret": "graft.targets.secret",
-    "Skip": "graft.targets.skip",
+    "Cluster": "graft.member.server.cluster",
+    "Context": "graft.usercode.context",
+    "Factory": "graft.member.server.cluster",
+    "Next": "graft.usercode.node_result",
+    "NodeResult": "graft.usercode.node_result",
+    "KeptFile": "graft.usercode.context",
+    "Secret": "graft.usercode.secret",
+    "Skip": "graft.usercode.skip",
     "register_codec": "graft.values",
-    **dict.fromkeys(("RunBlocked", "RunCancelled", "RunFailed"), "graft.sdk.library.exceptions"),
-    **dict.fromkeys(("AsyncRun", "Run"), "graft.sdk.library.handles"),
-    **dict.fromkeys(_RUN_API.split(), "graft.sdk.library.functions"),
+    **dict.fromkeys(("RunBlocked", "RunCancelled", "RunFailed"), "graft.sdk.exceptions"),
+    **dict.fromkeys(("AsyncRun", "Run"), "graft.sdk.handles"),
+    **dict.fromkeys(_RUN_API.split(), "graft.sdk.functions"),
     **dict.fromkeys(_FLOW_API.split(), "graft_dsl.python"),
 }
 
 # For `from graft import *`, which must not shadow the `run` or `start` of an existing program.
-__all__ = [name for name, module in _MODULES.items() if not module.startswith("graft.sdk.library")]
+__all__ = [name for name, module in _MODULES.items() if not module.startswith("graft.sdk")]
 
 
 def __getattr__(name: str) -> Any:

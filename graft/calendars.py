@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from graft.plan.schedules import DeclaredSchedule
+from graft.plan.deployment import DeclaredSchedule
 
 if TYPE_CHECKING:  # imported lazily
     from zoneinfo import ZoneInfo

@@ -22,11 +22,9 @@ from attrs import define, evolve, field, frozen
 
 from graft.errors import InvalidFlow, UsageError
 from graft.plan import Plan
-from graft.plan.retention import RunRetention
-from graft.plan.schedules import DeclaredSchedule
+from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, RunRetention
 from graft.plan.signature import SignatureResolver
 from graft.plan.sim_settings import Simulation
-from graft.plan.triggers import DeclaredTrigger
 from graft_dsl.checks.caught_failures import report_caught_failures
 from graft_dsl.checks.dependencies import link_flow
 from graft_dsl.checks.gates import report_gates

@@ -9,7 +9,7 @@ import msgspec
 
 from graft.errors import InvalidParams
 from graft.plan import Param, Plan
-from graft.plan.limits import limit_problems
+from graft.plan.params import limit_problems
 from graft.plan.types import convert, render_type
 from graft_dsl.suggest import closest, format_names, quoted
 

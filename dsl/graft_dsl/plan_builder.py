@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from graft.plan import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
-from graft.plan.executors import LOCAL_EXECUTORS
+from graft.plan.placement import LOCAL_EXECUTORS
 from graft.plan.validators import add_validators
 from graft_dsl.checks.affinity import build_affinity
 from graft_dsl.checks.cache import build_cache

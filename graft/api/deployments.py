@@ -6,19 +6,63 @@ from typing import Final
 
 from attrs import frozen
 
-from graft.api.triggers import TriggerView
 from graft.errors import RunConflict
 from graft.plan import Plan
-from graft.plan.retention import KEEP_ALL, RunRetention
-from graft.plan.schedules import DeclaredSchedule
-from graft.plan.triggers import DeclaredTrigger
+from graft.plan.deployment import KEEP_ALL, DeclaredSchedule, DeclaredTrigger, RunRetention
+
+# The response records for triggers.
+
+
+@frozen
+class FiringView:
+    """How a trigger handled an event.
+
+    Attributes:
+        at: When, as Unix time in milliseconds.
+        event: A delivery id, a file's path, or the id of the upstream run.
+        outcome: `started`, `ignored` or `failed`.
+        run_id: The run that started, if any.
+        reason: Why none started.
+    """
+
+    at: int
+    event: str
+    outcome: str
+    run_id: str
+    reason: str
+
+
+@frozen
+class TriggerView:
+    """A trigger of a deployed flow.
+
+    Attributes:
+        name: Its name within the flow.
+        kind: `webhook`, `file` or `flow`.
+        description: The event that it waits for.
+        url_path: For a webhook, the path on any member's web listener.
+        problem: What currently keeps it from starting runs, if anything.
+        pending: The number of finished upstream runs that it has yet to handle.
+        firings: The latest events, newest first.
+    """
+
+    name: str
+    kind: str
+    description: str
+    url_path: str
+    problem: str
+    pending: int
+    firings: tuple[FiringView, ...]
+
+
+# Request and response records for deployments.
 
 MAX_VERSION_NUMBER: Final = 2**31 - 1
 
 
 @frozen
 class Deploy:
-    """A version of a flow to deploy. `graft.api.deployed_bundles.package_flow` builds one from a compiled flow.
+    """A version of a flow to deploy. `graft.api.deployed_flows.package_flow` builds one from a compiled flow.
 
     Attributes:
         plan: The compiled flow. Its name is the name of the deployment.
@@ -98,3 +142,50 @@ class DeploymentView:
             message = f"version {self.number} of {name} has no stored predecessor to roll back to"
             raise RunConflict(message, hint=f"`graft flows show {name}` lists the versions")
         return self.predecessor
+
+
+# Response records for schedules.
+
+MAX_BACKFILL_BATCH = 1000  # scheduled times per request
+
+
+@frozen
+class MomentView:
+    """The outcome of one scheduled time.
+
+    Attributes:
+        at: The scheduled time, as Unix time in milliseconds.
+        run_id: The run that was started, or "" if none was. `why` has the explanation.
+        missed: The number of scheduled times that were skipped along with it.
+    """
+
+    at: int
+    run_id: str = ""
+    why: str = ""
+    missed: int = 0
+
+
+@frozen
+class ScheduleView:
+    """A schedule and its recent history.
+
+    Attributes:
+        cron: A cron expression in the time zone `tz`. An interval schedule has `every_ms` instead.
+        paused: Who paused it and why, or "" if it is active.
+        next_at: The next scheduled time, or None while it is paused.
+        past: The most recent scheduled times, oldest first.
+        due_at: The oldest scheduled time that has not been handled. It is in the past if the schedule is late.
+    """
+
+    name: str
+    flow: str
+    cron: str
+    tz: str
+    every_ms: int
+    overlap: str
+    catch_up: str
+    jitter_ms: int
+    paused: str
+    next_at: int | None
+    past: tuple[MomentView, ...]
+    due_at: int | None = None

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from graft import exit_codes
+from graft.api import exit_codes
 from graft.api.runs import work_ms
 from graft.api.timestamps import iso
 from graft.plan import ErrorRecord
@@ -21,13 +21,12 @@ from graft.plan.tags import displayed
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from graft.api.access import TokenView
+    from graft.api.deployments import ScheduleView
     from graft.api.logs import LogLine
     from graft.api.membership import ClusterStatus, MemberView
-    from graft.api.resources import ResourceView
-    from graft.api.results import CachedView
+    from graft.api.resources import CachedView, ResourceView
     from graft.api.runs import ArtifactView, EventView, InboxItem, RunSummary, RunView, StepProgress, StepView
-    from graft.api.schedules import ScheduleView
-    from graft.api.tokens import TokenView
 
 JSON_NAMES: Final = {"run_id": "run", "time": "at", "map_total": "items", "map_done": "items_ended", "id": "member"}
 TIMESTAMPS: Final = frozenset(

@@ -7,7 +7,38 @@ from typing import Protocol
 
 from attrs import Factory, frozen
 
-from graft.api.regions import RegionReport
+# The records that report which region losses a cluster would survive.
+
+
+@frozen
+class RegionLoss:
+    """The effect of losing one region now, in addition to the members that are already down.
+
+    Attributes:
+        members: The members in the region.
+        quorum: `survives` if the other voters would continue with every acknowledged write, `lost` if they are too few,
+            or `unknown` if that depends on voters without a region.
+        blobs: `survive` if every blob has a replica elsewhere, `at_risk` if some may not, `unknown` if that is not
+            established, or `external` if they are in `storage.files`, whose location Graft does not know.
+        notes: Explanations for the operator.
+    """
+
+    region: str
+    members: tuple[str, ...]
+    quorum: str
+    blobs: str
+    notes: tuple[str, ...] = ()
+
+
+@frozen
+class RegionReport:
+    """The regions of a cluster. `leader_region` is the one that a majority of the voters prefer, or ""."""
+
+    leader_region: str = ""
+    losses: tuple[RegionLoss, ...] = ()
+
+
+# The protocol and records for cluster administration.
 
 
 @frozen
@@ -54,7 +85,7 @@ class MemberView:
         match: The highest log index known to be replicated to it, or 0 if unknown.
         unknown: True if there is no quorum, so that `live` may be out of date.
         heard_seconds: The time since the leader last heard from it, or None if no leader reported that.
-        resources: Its machine resources, in the units of `graft.plan.amounts`.
+        resources: Its machine resources, in the units of `graft.plan.quantities`.
         taken: The part of `resources` that running steps hold.
         executors: The names of its configured executors.
         lag_entries: The number of log entries that a standby lacks. Like the next two, it is None if unknown.

@@ -11,7 +11,7 @@ from graft.api.validation import read_json
 from graft.errors import ExpressionError, InvalidParams, PlanError
 from graft.expressions import free_vars
 from graft.plan import Node, Param, Plan
-from graft.plan.caching import Cache
+from graft.plan.records import Cache
 from graft.plan.references import decode_and_validate
 from graft.plan.state import StateField
 from graft.plan.types import parse_type, render_type

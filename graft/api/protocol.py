@@ -5,7 +5,7 @@ implementation                      protocol     backed by
 ==================================  ===========  ================================================================
 `graft.service.local.LocalService`  `Service`    the engine in this process; all validation happens here
 `graft.Client`                      `Service`    the `LocalService` of another process, over gRPC
-`graft.sdk.stored_runs.StoredRuns`  `RunReader`  a data directory; never suspends, so it needs no event loop
+`graft.app.stored_runs.StoredRuns`  `RunReader`  a data directory; never suspends, so it needs no event loop
 ==================================  ===========  ================================================================
 
 `graft.Client` documents the parameters and exceptions. `tests/contracts/test_service.py` runs against all three.
@@ -18,17 +18,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
-    from graft.api.audit import AuditPage
+    from graft.api.access import AuditPage, IssuedToken, Receipt, TokenView
     from graft.api.bundle_contents import BundleContents, SentBundle
-    from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView
+    from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView, ScheduleView
     from graft.api.inspection import Inspection, LogQuery, LogSlice, R
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity, MemberView
     from graft.api.operations import Operation
-    from graft.api.quotas import QuotaView
-    from graft.api.receipts import Receipt
-    from graft.api.resources import ResourceView
-    from graft.api.results import CachedView
+    from graft.api.resources import CachedView, QuotaView, ResourceView
     from graft.api.run_query import RunPage, RunQuery
     from graft.api.runs import (
         ArtifactView,
@@ -40,12 +37,9 @@ if TYPE_CHECKING:
         StepProgress,
         StepResult,
     )
-    from graft.api.schedules import ScheduleView
     from graft.api.starts import Start
-    from graft.api.tokens import IssuedToken, TokenView
     from graft.plan import Plan
-    from graft.plan.retention import RunRetention
-    from graft.plan.schedules import DeclaredSchedule
+    from graft.plan.deployment import DeclaredSchedule, RunRetention
 
 MAX_SUGGESTION_RUNS = 200  # recent runs to search for a suggestion
 

@@ -315,3 +315,11 @@ class StepResult:
     def map_total(self) -> int | None:
         """The number of items of a map, once it is known."""
         return None if self.items is None else self.items.total
+
+
+# Relations between step paths.
+
+
+def is_in_step(path: str, step: str) -> bool:
+    """Return whether `path` is `step` or one of its descendants. The empty step is the whole run."""
+    return step in ("", path) or path.startswith((f"{step}/", f"{step}["))

@@ -14,11 +14,10 @@ from graft.errors import ExpressionError, InvalidParams, PlanError, UsageError
 from graft.expressions import compile_tree, evaluate
 from graft.ids import RUN_ID
 from graft.plan import Param, Plan
-from graft.plan.limits import limit_problems
+from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, check_names
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
-from graft.plan.schedules import DeclaredSchedule, check_names
+from graft.plan.params import limit_problems
 from graft.plan.spilled import decode_stored, is_spilled
-from graft.plan.triggers import DeclaredTrigger
 from graft.plan.types import convert, render_type
 
 MAX_BASE: Final = 4095  # bytes (PATH_MAX on Linux, without the terminator)

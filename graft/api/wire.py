@@ -7,16 +7,29 @@ from typing import Any, Final
 import msgspec
 
 from graft.api import inspection
-from graft.api.audit import AuditPage
+from graft.api.access import AuditPage, Receipt, TokenView
 from graft.api.codec import Codec, Shape
-from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView, VersionView
+from graft.api.deployments import (
+    Deploy,
+    DeploymentSummary,
+    DeploymentView,
+    FiringView,
+    MomentView,
+    ScheduleView,
+    TriggerView,
+    VersionView,
+)
 from graft.api.logs import LogLine
-from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView
-from graft.api.quotas import QuotaView
-from graft.api.receipts import Receipt
-from graft.api.regions import RegionLoss, RegionReport
-from graft.api.resources import ResourceView
-from graft.api.results import CachedView
+from graft.api.membership import (
+    ChangeResult,
+    ClusterStatus,
+    FailoverProgress,
+    KeyStatus,
+    MemberView,
+    RegionLoss,
+    RegionReport,
+)
+from graft.api.resources import CachedView, QuotaView, ResourceView
 from graft.api.runs import (
     AddedNodes,
     ArtifactView,
@@ -31,15 +44,18 @@ from graft.api.runs import (
     StepResult,
     StepView,
 )
-from graft.api.schedules import MomentView, ScheduleView
-from graft.api.tokens import TokenView
-from graft.api.triggers import FiringView, TriggerView
 from graft.plan import ErrorRecord, Plan, decode
 from graft.plan.codec import encode_for_client
-from graft.plan.retention import RunRetention
-from graft.plan.schedules import DeclaredSchedule, decode_schedule, encode_schedule
+from graft.plan.deployment import (
+    DeclaredSchedule,
+    DeclaredTrigger,
+    RunRetention,
+    decode_schedule,
+    decode_trigger,
+    encode_schedule,
+    encode_trigger,
+)
 from graft.plan.spilled import decode_stored
-from graft.plan.triggers import DeclaredTrigger, decode_trigger, encode_trigger
 
 RECORDS: Final[tuple[type, ...]] = (
     *(RunSummary, RunView, AddedNodes, StepView, StepResult, StepProgress, Inputs, MapView, EventView, LogLine),

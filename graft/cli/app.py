@@ -6,7 +6,7 @@ from importlib import import_module
 
 import click
 
-from graft.analysis.suggestions import closest
+from graft.app.analysis.suggestions import closest
 from graft.cli.overview import COMMANDS, PURPOSE, SECTIONS, VERSION, overview
 from graft.errors import UsageError
 

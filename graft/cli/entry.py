@@ -13,9 +13,9 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
-from graft import exit_codes
+from graft.api import exit_codes
 from graft.cli.overview import COMPLETE_VAR
-from graft.clock import SWITCH_SECONDS
+from graft.platform.wall_clock import SWITCH_SECONDS
 
 HELP = (["--help"], ["-h"])
 STARTUP_GC_THRESHOLD = 1_000_000

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
-from graft import exit_codes
+from graft.api import exit_codes
 from graft.api.json_records import event_record, exit_code, log_record, walk_steps
 from graft.api.operations import Cancel
+from graft.app.interrupts import Interrupts
 from graft.cli.options.verbosity import ALL, Verbosity
 from graft.cli.render import styles
 from graft.cli.render.board import Board, Line
-from graft.cli.render.output_queue import OutputQueue, is_writable
 from graft.cli.render.plain import PlainLines
-from graft.cli.render.step_output import GroupedStepOutput, StepOutput, print_group
+from graft.cli.render.step_output import GroupedStepOutput, OutputQueue, StepOutput, is_writable, print_group
 from graft.cli.render.styles import Span
 from graft.cli.render.terminal import (
     Paint,
@@ -30,11 +30,10 @@ from graft.cli.render.terminal import (
     supports_unicode,
     to_json,
 )
-from graft.clock import now_ms
-from graft.engine_driver.state.reasons import display_reason
+from graft.engine.driver.state.reasons import display_reason
 from graft.errors import GraftError, RunConflict
-from graft.plan.executors import external_executors
-from graft.sdk.interrupts import Interrupts
+from graft.plan.placement import external_executors
+from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL, OUTAGE_PREFIX, PERSON
 
 if TYPE_CHECKING:

@@ -11,13 +11,13 @@ from functools import partial
 from typing import Any, TypeVar
 
 from graft.api.protocol import RunReader
+from graft.app.data_directory import require_data_directory
+from graft.app.location import Location
+from graft.app.stored_runs import StoredRuns
 from graft.cli.render.terminal import flush
-from graft.clock import now_ms
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.sdk.data_directory import require_data_directory
-from graft.sdk.location import Location
-from graft.sdk.stored_runs import StoredRuns
+from graft.platform.wall_clock import now_ms
 
 FLUSH_TIMEOUT_SECONDS = 2.0  # time to wait for recent writes, which the owner flushes four times per second
 
@@ -76,7 +76,7 @@ def stored_runs(
     data: str, patience_seconds: float = 0.0, *, namespace: str = DEFAULT_NAMESPACE, as_recorded: bool = False
 ) -> Iterator[RunReader]:
     """Open the runs of a data directory. Unless `as_recorded`, expired waits appear as timed out."""
-    from graft.queries.history import open_history
+    from graft.service.queries.history import open_history
 
     with open_history(require_data_directory(data), patience_seconds) as history:
         history.expired_by = 0 if as_recorded else now_ms()
@@ -91,7 +91,7 @@ def run_async(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
 
 def run_until_interrupted(main: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """Run `main` until SIGINT or SIGTERM, which count as a normal exit."""
-    from graft.system import tune_memory
+    from graft.platform.system import tune_memory
 
     async def guarded() -> None:
         import signal

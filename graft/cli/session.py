@@ -7,10 +7,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from graft import exit_codes
+from graft.api import exit_codes
 from graft.api.json_records import result_record
 from graft.api.operations import Resume
 from graft.api.protocol import Service
+from graft.app.connection import Body, run_in_loop, wait_for_remote_hooks, with_detached, with_service
+from graft.app.data_directory import require_data_directory
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
+from graft.app.runs import generation_started_at, last_event, last_resumed_at
 from graft.cli.approval_prompt import can_prompt, prompt_for_approvals
 from graft.cli.follow import DEFAULT, detached_text, follow
 from graft.cli.options.verbosity import Verbosity
@@ -19,12 +24,7 @@ from graft.cli.render.errors import leaves_of
 from graft.cli.render.summary import fetch_log_tails, print_summary
 from graft.cli.render.terminal import flush, note, out_json, silence_broken_pipes
 from graft.errors import GraftError, NoQuorum, Unreachable
-from graft.plan.executors import external_executors
-from graft.sdk.connection import Body, run_in_loop, wait_for_remote_hooks, with_detached, with_service
-from graft.sdk.data_directory import require_data_directory
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import Location
-from graft.sdk.runs import generation_started_at, last_event, last_resumed_at
+from graft.plan.placement import external_executors
 from graft.worker.debugging.terminal import terminal_variables
 
 if TYPE_CHECKING:

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from functools import partial
 
-from graft.api.audit import AuditPage
-from graft.api.quotas import QuotaView
+from graft.api.access import AuditPage
+from graft.api.resources import QuotaView
 from graft.api.wire import unpack
 from graft.client.asyncio_support import supports_asyncio
+from graft.client.calls import call_since
 from graft.client.cluster import ClusterClient
-from graft.client.versions import call_since
-from graft.engine.audit_records import AppendAudit
-from graft.engine.commands import SINCE
-from graft.engine.quota_records import SetQuota
+from graft.engine.commands import SINCE, AppendAudit, SetQuota
 from graft.transport.proto import graft_pb2 as pb
 
 

@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
 import trio
+from attrs import evolve
 
 from graft.api.bundle_contents import BundleContents, collect_files, read_chunks
 from graft.api.bundle_contents import SentBundle as SentBundle
-from graft.api.bundles import MIN_CLUSTER_VERSION, encode_manifest
-from graft.client.calls import ClientCalls
-from graft.client.versions import call_since
-from graft.errors import UsageError
+from graft.api.bundles import MIN_CLUSTER_VERSION, BundledFile, encode_manifest
+from graft.api.membership import ClusterStatus
+from graft.api.spilled_values import spill_start
+from graft.api.starts import Start
+from graft.api.validation import validate_params
+from graft.api.wire import unpack
+from graft.client.calls import ClientCalls, call_since
+from graft.errors import UsageError, too_old
 from graft.plan import Plan
+from graft.plan.spilled import SPILLING_SINCE
+from graft.storage.blobs import BlobDirectory
+from graft.storage.blobs.payloads import BlobPayloads
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
 
@@ -83,3 +92,26 @@ def _read_chunks(paths: Mapping[str, Path | bytes], missing: Sequence[str]) -> I
         for data in read_chunks(paths[sha256]):
             yield pb.BundlePiece(data=data)
         yield pb.BundlePiece(ends=True)
+
+
+# Uploads of large params and given results, which travel like a bundle whose files are named by their hashes.
+
+
+async def upload_values(calls: ClientCalls, directory: Path) -> None:
+    """Upload the blobs in a directory, and wait until they are durable. Raises Rejected if the cluster is too old."""
+    version = unpack(ClusterStatus, await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
+    if version < SPILLING_SINCE:
+        raise too_old(version, SPILLING_SINCE)
+    paths = {sha256: directory / sha256 for sha256 in BlobDirectory(directory).hashes()}
+    files = [BundledFile(sha256, path.stat().st_size, sha256) for sha256, path in paths.items()]
+    contents = BundleContents(files, paths, "", (), (), ())
+    await calls.link.retry(lambda channel, _: send(contents, channel), streams=True)
+
+
+async def upload_start(calls: ClientCalls, start: Start) -> Start:
+    """Upload the largest values of a start, and return it with references in their place. Raises InvalidParams."""
+    start = evolve(start, params=await trio.to_thread.run_sync(validate_params, start.plan, start.params))
+    with tempfile.TemporaryDirectory(prefix="graft-values-") as directory:
+        start = await trio.to_thread.run_sync(spill_start, start, BlobPayloads(BlobDirectory(Path(directory))).write)
+        await upload_values(calls, Path(directory))
+    return start

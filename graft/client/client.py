@@ -12,14 +12,13 @@ import msgspec
 import trio
 
 from graft.api import operations
-from graft.api.deployed_starts import deployed_start
+from graft.api.access import Receipt
+from graft.api.deployed_flows import deployed_start
+from graft.api.deployments import ScheduleView
 from graft.api.inspection import Inspection, LogQuery, LogSlice
-from graft.api.log_replays import ReplayFilter
-from graft.api.logs import LogLine
+from graft.api.logs import LogLine, ReplayFilter
 from graft.api.protocol import OnMemberLost, ignore_lost
-from graft.api.receipts import Receipt
-from graft.api.resources import ResourceView
-from graft.api.results import CachedView
+from graft.api.resources import CachedView, ResourceView
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import (
     END_CURSOR,
@@ -32,31 +31,26 @@ from graft.api.runs import (
     StepProgress,
     StepResult,
 )
-from graft.api.schedules import ScheduleView
 from graft.api.spilled_values import load_run, load_step
 from graft.api.starts import Start
 from graft.api.wire import pack, unpack
 from graft.client.accounting import AccountingClient
 from graft.client.asyncio_support import supports_asyncio
-from graft.client.bundles import SentBundle, send_bundle
+from graft.client.bundles import SentBundle, send_bundle, upload_values
+from graft.client.calls import call_since
 from graft.client.deployments import DeploymentClient
 from graft.client.files import read_file
 from graft.client.inspection import gather_log_slices
 from graft.client.link import Link
 from graft.client.logs import LogMerger, log_pump
 from graft.client.operations import submit
-from graft.client.pagination import find_page, find_runs, read_events
 from graft.client.starts import Started, generate_run_id, retention_message
+from graft.client.streams import Watch, find_page, find_runs, read_events
 from graft.client.tokens import TokenClient
-from graft.client.value_uploads import upload_values
-from graft.client.versions import call_since
-from graft.client.watches import Watch
-from graft.engine.commands import BACKFILL_SINCE, SINCE
-from graft.engine.receipt_commands import SaveReceipt
+from graft.engine.commands import BACKFILL_SINCE, SINCE, SaveReceipt
 from graft.errors import AbsentValue, GraftError, UnknownRun
 from graft.plan import Plan
-from graft.plan.retention import RunRetention
-from graft.plan.schedules import DeclaredSchedule, encode_schedule
+from graft.plan.deployment import DeclaredSchedule, RunRetention, encode_schedule
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, Self
 
 import trio
 
-from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView
-from graft.api.regions import RegionReport
+from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView, RegionReport
 from graft.api.wire import unpack
 from graft.client.addresses import parse_addresses
 from graft.client.asyncio_support import supports_asyncio

@@ -9,18 +9,16 @@ from typing import Any
 import trio
 
 from graft.api.bundle_contents import BundleContents, SentBundle
-from graft.api.deployed_bundles import CompiledFlow, package_flow, with_bundle
+from graft.api.deployed_flows import CompiledFlow, package_flow, with_bundle
 from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView
 from graft.api.wire import unpack
 from graft.client.asyncio_support import supports_asyncio
 from graft.client.bundles import send_files
+from graft.client.calls import call_since
 from graft.client.cluster import ClusterClient
 from graft.client.starts import retention_message
-from graft.client.versions import call_since
-from graft.engine.commands import SINCE
-from graft.engine.deployment_commands import DeployFlow
-from graft.plan.schedules import encode_schedule
-from graft.plan.triggers import encode_trigger
+from graft.engine.commands import SINCE, DeployFlow
+from graft.plan.deployment import encode_schedule, encode_trigger
 from graft.transport.proto import graft_pb2 as pb
 
 

@@ -6,23 +6,167 @@ Each channel lives in a dedicated task, so that whichever task finds it broken c
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
-from attrs import define
+from attrs import define, frozen
 
-from graft.client import routing
-from graft.client.address_errors import AddressErrors
-from graft.errors import Denied, GraftError, Rejected, Unreachable
+from graft.errors import Denied, GraftError, NoQuorum, NotReady, Rejected, Unreachable
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.platform.system import SystemEntropy
 from graft.statuses import TRANSIENT_REASONS
-from graft.system import SystemEntropy
 from graft.transport.channel import Channel, open_channel
+from graft.transport.health import ROUTING_SERVICE, SERVING, HealthCheckRequest
 from graft.transport.limits import Limits
 from graft.transport.lineage import SupersededClusters
 from graft.transport.rate_limits import RATE_LIMITED
+
+# Aggregation of the errors from several addresses into one.
+
+# From most to least informative.
+_RANKS: Final[tuple[type[GraftError], ...]] = (NoQuorum, NotReady, Rejected, Unreachable)
+
+
+class AddressErrors:
+    """The most informative error from each address, in the order in which they were tried."""
+
+    def __init__(self) -> None:
+        self._errors: dict[str, GraftError] = {}
+
+    @property
+    def is_quorum_lost(self) -> bool:
+        return any(isinstance(error, NoQuorum) for error in self._errors.values())
+
+    def add(self, address: str, error: GraftError) -> None:
+        """Record an error, unless the address has already produced a more informative one."""
+        before = self._errors.get(address)
+        if before is None or _rank(error) <= _rank(before):
+            self._errors[address] = error
+
+    def summary(self) -> GraftError:
+        """Return the most informative error, with the others in its hint."""
+        address = min(self._errors, key=lambda source: _rank(self._errors[source]))
+        primary = self._errors[address]
+        if len(self._errors) == 1:
+            return primary
+        others = [
+            _with_address(source, error.message) for source, error in self._errors.items() if error is not primary
+        ]
+        if _rank(primary) < _RANKS.index(Unreachable):
+            primary.hint = "\n".join([*filter(None, [primary.hint]), *others])
+            return primary
+        lines = [_with_address(source, error.message) for source, error in self._errors.items()]
+        hints = [error.hint for error in self._errors.values() if error.hint]
+        return Unreachable(
+            f"cannot reach a member at any of the {len(lines)} addresses",
+            address=address,
+            sent=any(map(_was_sent, self._errors.values())),
+            hint="\n".join([*lines, *dict.fromkeys(hints)]),
+        )
+
+
+def _with_address(address: str, text: str) -> str:
+    """Prefix `text` with the address, unless it already starts with it."""
+    return text if text.startswith(f"{address}:") else f"{address}: {text}"
+
+
+def _was_sent(error: GraftError) -> bool:
+    """Return whether the request may have reached a member."""
+    return not isinstance(error, Unreachable) or error.sent
+
+
+def _rank(error: GraftError) -> int:
+    base_rank = next((rank for rank, kind in enumerate(_RANKS) if isinstance(error, kind)), len(_RANKS))
+    return base_rank + (not _was_sent(error))
+
+
+# Selection of the nearest healthy member, by timing health checks.
+#
+# As in Happy Eyeballs (RFC 8305), the first address gets a head start, and the others are contacted only if it is slow,
+# distant or unhealthy. A client that lists a local member first therefore opens a single connection.
+#
+# Only members with a region serve the health check. Without regions, the order of the addresses decides.
+
+HEAD_START_SECONDS: Final = 0.1
+TIMEOUT_SECONDS: Final = 3.0
+NEAR_SECONDS: Final = 0.01  # smaller round trips, and smaller differences between them, are noise
+TIE_RATIO: Final = 1.25
+PROBE_ROUND_TRIPS: Final = 6  # connecting, and up to three samples
+
+
+@frozen
+class Probe:
+    """A member's response to a health check."""
+
+    is_healthy: bool
+    round_trip_seconds: float
+
+
+UNROUTED: Final = Probe(False, math.inf)
+"""The response of a member that has no region, predates regions or denies access."""
+
+
+async def probe(channel: Channel, samples: int) -> Probe | None:
+    """Return a member's health and the fastest of `samples` round trips, or None if it is unreachable."""
+    fastest = math.inf
+    try:
+        await channel.ensure_connected()
+        for _ in range(samples):
+            sent_at = trio.current_time()
+            reply = await channel.call("Health", "Check", HealthCheckRequest(service=ROUTING_SERVICE))
+            fastest = min(fastest, trio.current_time() - sent_at)
+            if fastest <= NEAR_SECONDS:
+                break
+    except Unreachable:
+        return None
+    except GraftError:
+        return UNROUTED
+    return Probe(reply.status == SERVING, fastest)
+
+
+async def survey(addresses: Sequence[str], measure: Callable[[str], Awaitable[Probe | None]]) -> dict[str, Probe]:
+    """Probe members until no better response can be expected. Return the responses in the order of `addresses`."""
+    probes: dict[str, Probe] = {}
+    first_finished = trio.Event()
+
+    async def record(address: str) -> None:
+        result = await measure(address)
+        first_finished.set()
+        if result is None:
+            return
+        probes[address] = result
+        if is_unrouted(probes) or (result.is_healthy and result.round_trip_seconds <= NEAR_SECONDS):
+            scope.cancel()
+        elif result.is_healthy:  # a nearer member needs less time than this
+            seconds = HEAD_START_SECONDS + PROBE_ROUND_TRIPS * result.round_trip_seconds
+            scope.deadline = min(scope.deadline, trio.current_time() + seconds)
+
+    with trio.move_on_after(TIMEOUT_SECONDS) as scope:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(record, addresses[0])
+            with trio.move_on_after(HEAD_START_SECONDS):
+                await first_finished.wait()
+            await trio.lowlevel.checkpoint_if_cancelled()
+            for address in addresses[1:]:
+                nursery.start_soon(record, address)
+    return {address: probes[address] for address in addresses if address in probes}
+
+
+def is_unrouted(probes: Mapping[str, Probe]) -> bool:
+    """Return whether no member with a region responded."""
+    return all(result == UNROUTED for result in probes.values())
+
+
+def nearest(probes: Mapping[str, Probe]) -> str:
+    """Return the nearest healthy address, or else the nearest one. Near-ties go to the first, to prevent flapping."""
+    eligible = {address: result for address, result in probes.items() if result.is_healthy} or probes
+    limit = min(result.round_trip_seconds for result in eligible.values()) * TIE_RATIO + NEAR_SECONDS
+    return next(address for address, result in eligible.items() if result.round_trip_seconds <= limit)
+
+
+# A connection to one member at a time: the nearest healthy one, with failover to the others.
 
 if TYPE_CHECKING:
     from graft.security.tls import ClientSecurity
@@ -166,17 +310,17 @@ class Link:
             return
         channels = {} if current is None else {current.address: current}
 
-        async def measure(address: str) -> routing.Probe | None:
+        async def measure(address: str) -> Probe | None:
             if address not in channels:
                 channels[address] = await self._nursery.start(self._run_channel, address)
-            return await routing.probe(channels[address].channel, samples)
+            return await probe(channels[address].channel, samples)
 
         try:
-            probes = await routing.survey(candidates, measure)
+            probes = await survey(candidates, measure)
             if self._current is not current:  # a request failed over in the meantime
                 return
-            self._is_routed = not routing.is_unrouted(probes)
-            best = routing.nearest(probes) if self._is_routed else first
+            self._is_routed = not is_unrouted(probes)
+            best = nearest(probes) if self._is_routed else first
             if best in probes and (current is None or probes[best].is_healthy):
                 self._use(channels[best])
         finally:

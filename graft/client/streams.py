@@ -9,12 +9,18 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
 from typing import Final, TypeVar
 
+import msgspec
 import trio
+from attrs import define
 
-from graft.api.channels import items
+from graft.api.channels import items, put
+from graft.api.run_query import RunPage, RunQuery
+from graft.api.runs import EventView, RunSummary
+from graft.api.wire import unpack
 from graft.client.link import Link, is_transient
-from graft.errors import GraftError
+from graft.errors import GraftError, Rejected, UsageError
 from graft.transport.channel import Channel
+from graft.transport.proto import graft_pb2 as pb
 
 BUFFER: Final = 256  # items
 
@@ -105,3 +111,103 @@ def _root_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
     while isinstance(leaf, BaseExceptionGroup) and (is_ours or len(leaf.exceptions) == 1):
         leaf = leaf.exceptions[0]
     return leaf or group
+
+
+# The position of a watch, which survives reconnections.
+
+
+@define
+class Watch:
+    """A reader of a run's events. `request.after` is its cursor, and `count_failovers` counts the forced failovers."""
+
+    request: pb.WatchRequest
+    count_failovers: Callable[[], int]
+    _failovers: int | None = None  # when the latest event arrived
+
+    async def pump(self, channel: Channel, send: trio.MemorySendChannel[EventView]) -> None:
+        async with channel.stream("Workflows", "Watch", self.request) as replies:
+            async for reply in replies:
+                self._check_history()
+                self._failovers = self.count_failovers()
+                if reply.seq > self.request.after:
+                    await put(send, unpack(EventView, reply))
+                    self.request.after = reply.seq
+        self._check_history()
+
+    def _check_history(self) -> None:
+        """Raise Rejected after a forced failover, which reuses the cursors of the events that it lost."""
+        if self._failovers not in (None, self.count_failovers()):
+            raise Rejected(
+                f"a forced failover may have replaced the events of run {self.request.run_id}",
+                reason="history_changed",
+                hint="watch it again from the beginning",
+            )
+
+
+# Paginated reads of runs and events.
+
+FIRST_PAGE: Final = 100  # small, so that reading the start of a long history is cheap
+PAGE: Final = 5000
+NO_LIMIT: Final = 1 << 62
+END: Final = 1  # the cursor after the last page, since runs are numbered from 1
+
+
+def _list_request(query: RunQuery, read: pb.Read) -> pb.ListRequest:
+    return pb.ListRequest(
+        prefix=query.prefix,
+        name=query.name,
+        hooks=query.hooks,
+        where=b"" if query.where is None else msgspec.json.encode(query.where),
+        search=query.search,
+        live=query.live,
+        read=read,
+    )
+
+
+async def find_page(
+    fetch: Callable[[pb.ListRequest], Awaitable[pb.ListReply]],
+    query: RunQuery,
+    limit: int,
+    below: int | None,
+    read: pb.Read,
+) -> RunPage:
+    request = _list_request(query, read)
+    request.limit, request.below = limit, below or 0
+    reply = await fetch(request)
+    if not reply.below:
+        raise UsageError("the connected member does not support cursors", hint="it runs an older version of Graft")
+    return RunPage([unpack(RunSummary, run) for run in reply.runs], None if reply.below == END else reply.below)
+
+
+async def find_runs(
+    fetch: Callable[[pb.ListRequest], Awaitable[pb.ListReply]], query: RunQuery, limit: int | None, read: pb.Read
+) -> AsyncGenerator[RunSummary, None]:
+    """Yield matching runs, newest first. Older members return no cursor, so the last run's id is sent too."""
+    request = _list_request(query, read)
+    remaining = NO_LIMIT if limit is None else limit
+    while remaining > 0 and request.below != END:
+        request.limit = min(PAGE, remaining)
+        reply = await fetch(request)
+        if query.is_search and not reply.below:
+            raise UsageError(
+                "the connected member does not support searching", hint="it runs an older version of Graft"
+            )
+        for run in reply.runs:
+            yield unpack(RunSummary, run)  # noqa: ASYNC119 - closed by its caller
+        remaining -= len(reply.runs)
+        request.below = reply.below or (END if len(reply.runs) < request.limit else 0)
+        request.before = reply.runs[-1].run_id if reply.runs else ""
+
+
+async def read_events(
+    fetch: Callable[[pb.EventsRequest], Awaitable[pb.EventsReply]], request: pb.EventsRequest
+) -> AsyncGenerator[list[EventView], None]:
+    """Yield pages of events, oldest first. Older members ignore `path`, so it is also applied here."""
+    request.limit = FIRST_PAGE
+    while True:
+        page = (await fetch(request)).events
+        events = [unpack(EventView, event) for event in page if request.path in ("", event.path)]
+        yield events  # noqa: ASYNC119 - closed by its caller
+        if len(page) < request.limit:
+            return
+        request.after, request.limit = page[-1].seq, PAGE

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from graft.api.tokens import DEFAULT_LIFETIME_SECONDS, IssuedToken, TokenView, generate_secret, token_id
+from graft.api.access import DEFAULT_LIFETIME_SECONDS, IssuedToken, TokenView, generate_secret, token_id
 from graft.api.wire import unpack
 from graft.client.asyncio_support import supports_asyncio
 from graft.client.cluster import ClusterClient

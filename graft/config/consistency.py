@@ -16,7 +16,7 @@ from graft.config.namespaces import check_namespaces, namespace_settings
 from graft.config.settings import Settings, TransportSettings
 from graft.config.units import format_size
 from graft.plan.actions import TASK_KINDS
-from graft.plan.amounts import CPU, MEMORY
+from graft.plan.quantities import CPU, MEMORY
 from graft.plan.spilled import INLINE_BYTES
 
 

@@ -25,7 +25,7 @@ from cattrs.errors import (
 from cattrs.gen import make_dict_structure_fn, override
 
 from graft.config.fields import META, Every, Seconds, SecretText, SettingSpec, Size, User
-from graft.plan import conversion
+from graft.plan import types
 
 R = TypeVar("R")
 Path = tuple[str, ...]
@@ -105,7 +105,7 @@ def convert(type_: Any, value: Any) -> Any:
         return str(value)
     if type_ is str and isinstance(value, str):
         return value  # unchanged, because a file name may contain bytes that are invalid in JSON
-    converted = conversion.convert(tree, value)
+    converted = types.convert(tree, value)
     if type_ is SecretText:
         return SecretText(converted)
     if type_ is float or type_ is Seconds:
@@ -122,7 +122,7 @@ def type_name(type_: Any) -> str:
 
 def _convert_entry(tree: Any, name: Any, value: Any) -> Any:
     try:
-        return conversion.convert(tree, value)
+        return types.convert(tree, value)
     except ValueError as error:
         raise ValueError(f"`{name}`: {error}") from None
 
@@ -130,7 +130,7 @@ def _convert_entry(tree: Any, name: Any, value: Any) -> Any:
 def _parse_table(text: str) -> Any:
     """Parse a table from `a=1,b=2` or JSON."""
     if text.lstrip()[:1] in ("{", "["):
-        return conversion.convert(("table", "any"), text)
+        return types.convert(("table", "any"), text)
     converted = {}
     for part in filter(None, (item.strip() for item in text.split(","))):
         name, equals, value = part.partition("=")

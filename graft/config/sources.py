@@ -22,10 +22,10 @@ from urllib.parse import urlsplit
 
 from attrs import evolve, frozen
 
-from graft import files
 from graft.config.problems import ConfigProblem
 from graft.config.syntax import FORMATS, MAX_BYTES, SUFFIXES, ConfigSyntaxError, parse
 from graft.errors import Unreachable
+from graft.platform import files
 
 PREFIX = "GRAFT_"
 DATA = "GRAFT_DATA"  # shorthand for GRAFT_STORAGE__DIRECTORY

@@ -9,27 +9,258 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple, dataclass_transform
 
 import msgspec
 from msgspec.structs import astuple
 
-from graft.engine.anomaly_commands import ReportAnomalies
-from graft.engine.audit_records import AppendAudit
-from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
-from graft.engine.command_base import Command as Command
-from graft.engine.cost_records import AnnounceLeader
-from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
-from graft.engine.failover_commands import FAILOVER_COMMANDS
-from graft.engine.quota_records import SetQuota
-from graft.engine.receipt_commands import SaveReceipt
-from graft.engine.records import ClusterConfig, config_from, error_from
-from graft.engine.standby_commands import SetStandbys
-from graft.engine.token_commands import AddToken, RevokeTokens
-from graft.engine.trigger_commands import TRIGGER_COMMANDS
+from graft.engine.records import ANOMALY, NONE, ClusterConfig, config_from, error_from, run_key, value_key
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
+
+# The base class of replicated commands. `graft.engine.commands` lists and encodes them.
+
+
+@dataclass_transform(frozen_default=True)
+class Command(msgspec.Struct, frozen=True, kw_only=True):
+    tag: ClassVar[int]
+
+    now: int = 0
+    wall: int = 0
+
+
+# The command that starts `anomaly` hooks, and its keys. See `graft.engine.hooks`.
+
+UNASSESSED: Final = (b"unassessed:", b"unassessed;")
+"""The range of the `keys` table that lists the finished runs awaiting their final report."""
+
+
+class ReportAnomalies(Command):
+    """Start a run's `anomaly` hook for each `(id, JSON record)` that was not reported before. Idempotent."""
+
+    tag = 92
+    run_no: int
+    generation: int
+    plan: str  # hash
+    anomalies: tuple[tuple[int, bytes], ...]
+    is_final: bool  # the run had finished when it was assessed
+
+
+def unassessed_key(run: int) -> bytes:
+    return UNASSESSED[0] + run_key(run)
+
+
+def anomaly_key(run: int, anomaly_id: int) -> bytes:
+    """Return the key of a reported anomaly in `values`, and of its deduplication marker in `keys`."""
+    return value_key(run, anomaly_id >> 32, anomaly_id & NONE, ANOMALY)
+
+
+# The commands that record which namespaces own a blob. See `graft.engine.driver.blob_owners`.
+
+
+class ClaimBlobs(Command):
+    """Write or renew timestamped rows of the `keys` table."""
+
+    tag = 64
+    claims: tuple[bytes, ...]
+
+
+class ReleaseClaims(Command):
+    """Delete claims, except those that were renewed since the wall time `before`."""
+
+    tag = 65
+    claims: tuple[bytes, ...]
+    before: int
+
+
+# The commands that change deployments.
+#
+# Each names the `Deployment.revision` that its proposer saw, so a delayed duplicate cannot undo a later change.
+
+
+class DeployFlow(Command):
+    """Add a version of a flow and activate it. The result is its number. See `DeployedVersion` for the fields."""
+
+    tag = 32
+    plan: str
+    revision: int = 0
+    base: str = ""
+    source: str = ""
+    schedules: tuple[bytes, ...] = ()
+    triggers: tuple[bytes, ...] = ()
+    retention: tuple[int, int] = (0, 0)
+    why: str = ""
+
+
+class ActivateVersion(Command):
+    """Make a stored version of a flow the current one."""
+
+    tag = 33
+    flow: str
+    revision: int
+    number: int
+    why: str = ""  # user and note
+
+
+class RemoveDeployment(Command):
+    """Remove a flow's versions, schedules and triggers. Its runs continue."""
+
+    tag = 34
+    flow: str
+    revision: int
+
+
+# The commands of `graft.engine.failover`.
+
+
+class ForceFailover(Command):
+    """Continue from a log whose tail was lost: end all incarnations, suspect all runs, pause schedules and triggers."""
+
+    tag = 74
+    is_restore: bool = False  # it is applied outside any log, so it need not follow older replay rules
+
+
+class ClearRun(Command):
+    """Record that none of a suspect run's remaining steps started before the forced failover. Idempotent."""
+
+    tag = 75
+    run: int
+    why: str = ""  # user and note
+
+
+class ResumeFirings(Command):
+    """Resume the schedules and triggers that a forced failover paused. Idempotent."""
+
+    tag = 76
+
+
+FAILOVER_COMMANDS: Final = (ForceFailover, ClearRun, ResumeFirings)
+
+
+# The command that `graft.engine.registries.receipts` applies.
+
+
+class SaveReceipt(Command):
+    """Claim an idempotency key, complete the claim with a `response`, or `release` it. Idempotent."""
+
+    tag = 90
+    key: str
+    fingerprint: str
+    request_id: str
+    response: bytes = b""
+    release: bool = False
+
+
+# The command that tells the scheduler which members are standbys. See `graft.member.cluster.failover`.
+
+
+class SetStandbys(Command):
+    """Replace the set of standby members, which are assigned no steps. Running attempts continue."""
+
+    tag = 70
+    standbys: tuple[str, ...]
+
+
+# The commands that `graft.engine.registries.tokens` applies.
+
+
+class AddToken(Command):
+    """Store the hash of an API token or a browser session, and delete expired ones. Idempotent."""
+
+    tag = 44
+    id: str
+    user: str
+    roles: tuple[str, ...]
+    created_at: int
+    expires_at: int
+    created_by: str = ""
+    is_session: bool = False
+    parent: str = ""
+
+
+class RevokeTokens(Command):
+    """Delete tokens, and the sessions that were opened with them. Idempotent."""
+
+    tag = 45
+    token_ids: tuple[str, ...]
+
+
+# The commands of `graft.engine.registries.triggers`.
+
+
+class FireTrigger(Command):
+    """Handle an event, unless it was handled before. Only the outcome `started` starts a run.
+
+    `version` and `plan` identify the deployment under which the proposer evaluated the event.
+    """
+
+    tag = 60
+    trigger: str  # `FLOW:NAME`
+    version: int
+    plan: str
+    event: str  # its identity, or "" for a delivery that has none and starts no run
+    label: str  # its name for users
+    outcome: str
+    reason: str = ""
+    run_id: str = ""
+    params: bytes = b"{}"
+    key: str = ""  # as in `StartRun`
+    audit: tuple[bytes, int] | None = None  # as in `StartRun`
+    may_repeat: bool = False  # the event may have been handled before a forced failover
+
+
+class ReportTrigger(Command):
+    """Set or clear the problem that keeps a trigger from starting runs."""
+
+    tag = 61
+    trigger: str
+    problem: str
+
+
+class UpdateReceipts(Command):
+    """Delete event receipts, or with `renew`, restart their lifetime."""
+
+    tag = 62
+    receipts: tuple[bytes, ...]  # keys
+    renew: bool
+
+
+TRIGGER_COMMANDS: Final = (FireTrigger, ReportTrigger, UpdateReceipts)
+
+
+# Commands of ranking, the audit chains and quotas.
+
+
+class AnnounceLeader(Command):
+    """Record which member leads, so that steps can prefer its region. Sent only if members have regions."""
+
+    tag = 85
+    member: str
+
+
+class AppendAudit(Command):
+    """Append records to an audit chain, which retains `capacity` entries. Idempotent by `sender` and `batch`."""
+
+    tag = 80
+    chain: str
+    records: tuple[bytes, ...]  # JSON objects
+    capacity: int
+    sender: str  # a random id of the process
+    batch: int  # increases with each of the sender's commands
+
+
+class SetQuota(Command):
+    """Set a namespace's quotas, or clear them if both are 0. Idempotent."""
+
+    tag = 81
+    name: str
+    max_active_runs: int = 0
+    max_stored_bytes: int = 0
+    is_full: bool = False
+
+
+# The commands in the replicated log, and their codec.
 
 VERSION: Final = 1
 RULES: Final = 9
@@ -115,8 +346,8 @@ class RegisterMember(Command):
     zone: str = ""
     version: int = 0  # compared with `ClusterConfig.min_version`
     rules: int = 0
-    resources: tuple[tuple[str, int], ...] = ()  # machine capacity (`graft.plan.amounts`)
-    origin: str = ""  # `DIRECTORY:TAG`: identifies its data directory and its processes (`graft.engine.orphans`)
+    resources: tuple[tuple[str, int], ...] = ()  # machine capacity (`graft.plan.quantities`)
+    origin: str = ""  # `DIRECTORY:TAG`: identifies its data directory and its processes (`graft.engine.uncertainty`)
     executors: tuple[str, ...] = ()  # see `Member.executors`
     region: str = ""
     hourly_cost: int = 0  # in millionths

@@ -15,47 +15,37 @@ from itertools import chain
 from typing import Any, Final
 
 from graft.engine import (
-    anomalies,
-    audit,
-    cache,
-    claims,
-    deployments,
     dispatch,
     expansion,
     failover,
-    failures,
     hooks,
     jobs,
-    log_chunks,
     loops,
     members,
-    orphans,
-    quotas,
-    receipts,
-    schedules,
     scopes,
     steps,
-    tokens,
-    triggers,
     uncertainty,
     write_back,
 )
-from graft.engine.anomaly_commands import ReportAnomalies
-from graft.engine.audit_records import CHANGES, AppendAudit
-from graft.engine.cache import Row
-from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
 from graft.engine.commands import (
+    ActivateVersion,
     AddLogChunks,
+    AddToken,
+    AnnounceLeader,
     AnswerWait,
+    AppendAudit,
     AttemptSettled,
     CancelRun,
+    ClaimBlobs,
     Command,
     ConfirmStopped,
     Decided,
     Decision,
+    DeployFlow,
     DrainMember,
     DropPlans,
     FireSchedule,
+    FireTrigger,
     ForgetJobs,
     ForgetMember,
     ForgetResults,
@@ -65,39 +55,54 @@ from graft.engine.commands import (
     PauseSchedule,
     RegisterMember,
     RegisterPlan,
+    ReleaseClaims,
+    RemoveDeployment,
     RemoveRuns,
     RemoveSchedules,
+    ReportAnomalies,
     ReportJobs,
+    ReportTrigger,
     ResolveStep,
     RetryRun,
+    RevokeTokens,
+    SaveReceipt,
     SetClockOffset,
     SetClusterConfig,
+    SetQuota,
     SetSchedules,
+    SetStandbys,
     StartRun,
     SucceedAttempts,
     Success,
     SweepRun,
     TimersDue,
     UnpauseRun,
+    UpdateReceipts,
     UpgradeRun,
     as_settled,
 )
-from graft.engine.cost_records import AnnounceLeader
-from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.operations import answers, pause, removal, reopen, upgrade
 from graft.engine.operations.review import pause_suspect_saga
-from graft.engine.quota_records import SetQuota
-from graft.engine.receipt_commands import SaveReceipt
-from graft.engine.records import NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
+from graft.engine.prefetch import Want, wants
+from graft.engine.records import CHANGES, NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
+from graft.engine.registries import (
+    audit,
+    cache,
+    claims,
+    deployments,
+    log_chunks,
+    quotas,
+    receipts,
+    schedules,
+    tokens,
+    triggers,
+)
+from graft.engine.registries.cache import Row
 from graft.engine.scheduler import admission, pools, queue_timeout, ranking
 from graft.engine.scheduler.placement import explain_queued
-from graft.engine.standby_commands import SetStandbys
 from graft.engine.state import HASH_KEY, REFILL_TIMER, State
-from graft.engine.token_commands import AddToken, RevokeTokens
-from graft.engine.trigger_commands import FireTrigger, ReportTrigger, UpdateReceipts
-from graft.engine.wants import Want, wants
 from graft.errors import PlanError
 from graft.ids import StepKey
 from graft.plan import Concurrency, decode, plan_hash
@@ -309,7 +314,7 @@ class Engine:
             scope = s.scopes.get((run.no, 0 if command.scope == NONE else command.scope))
             if scope is None or scope.status == "ended":
                 return "the scope has ended"
-            failures.clear_contained(s, scope)
+            scopes.clear_contained(s, scope)
             scopes.fail(s, scope, "cancelled", command.reason)
             return None
         step = s.steps.get((run.no, command.scope, command.ordinal))
@@ -591,9 +596,9 @@ def _down(engine: Engine, command: MemberDown) -> list[Section]:
 def _confirm_stopped(engine: Engine, command: ConfirmStopped) -> list[Section]:
     s, incarnation = engine.state, command.incarnation
     releases = [
-        (run_no, partial(uncertainty.release, s, run_no, incarnation)) for run_no in orphans.runs_of(s, incarnation)
+        (run_no, partial(uncertainty.release, s, run_no, incarnation)) for run_no in uncertainty.runs_of(s, incarnation)
     ]
-    return [(0, partial(orphans.confirm, s, incarnation)), *releases]
+    return [(0, partial(uncertainty.confirm, s, incarnation)), *releases]
 
 
 def _forget(engine: Engine, command: ForgetMember) -> list[Section]:
@@ -677,7 +682,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     SaveReceipt: _single_section(lambda engine, command: receipts.save(engine.state, command)),
     ForgetResults: _single_section(Engine._forget_results),
     AddLogChunks: _single_section(lambda engine, command: log_chunks.add(engine.state, command)),
-    ReportAnomalies: _single_section(lambda engine, command: anomalies.report(engine.state, command)),
+    ReportAnomalies: _single_section(lambda engine, command: hooks.report(engine.state, command)),
     DropPlans: _single_section(lambda engine, command: removal.drop_plans(engine.state, command)),
     DeployFlow: _single_section(Engine._deploy),
     ActivateVersion: _single_section(lambda engine, command: deployments.activate(engine.state, command)),

@@ -1,6 +1,6 @@
 """Errors that originate in the engine, such as timeouts and rejected approvals.
 
-The engine does not know step paths, so it writes `#SCOPE/ORDINAL` instead. `graft.engine_driver.state.paths` resolves
+The engine does not know step paths, so it writes `#SCOPE/ORDINAL` instead. `graft.engine.driver.state.paths` resolves
 these references for display. No real path starts with `#`.
 """
 

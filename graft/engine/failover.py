@@ -1,7 +1,7 @@
 """Forced failover: continuing from a log whose tail was lost. `graft.engine.suspects` has the rule for `once` steps.
 
 A restore applies the same command, since a backup lacks everything after it. The stored reasons name a forced failover
-in both cases, and `graft.engine_driver.state.reasons` rewords them for display.
+in both cases, and `graft.engine.driver.state.reasons` rewords them for display.
 
 The operator has confirmed that the old members are stopped, so their attempts leave no orphans. No member is live
 afterwards, and nothing can start until one registers.
@@ -13,13 +13,20 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from graft.engine import members, schedules, steps, suspects, uncertainty
-from graft.engine.command_base import Command
-from graft.engine.commands import MemberDown, PauseSchedule, ResolveStep
-from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFirings
+from graft.engine import members, steps, suspects, uncertainty
+from graft.engine.commands import (
+    ClearRun,
+    Command,
+    ForceFailover,
+    MemberDown,
+    PauseSchedule,
+    ResolveStep,
+    ResumeFirings,
+)
 from graft.engine.operations import answers
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.records import Step
+from graft.engine.registries import schedules
 from graft.engine.state import State
 from graft.statuses import FINAL
 

@@ -7,16 +7,15 @@ from typing import Final, Literal, NamedTuple
 
 from attrs import evolve, field, frozen
 
-from graft.engine.affinity_records import Binding, Rules, Spread
-from graft.engine.records import NONE, Member, Scope
+from graft.engine.records import NONE, Binding, Member, Rules, Scope, Spread
 from graft.namespaces import qualify
 from graft.plan import Block, Concurrency, Node, Plan, Tree, decode, plan_hash
 from graft.plan.actions import ValueAction, evaluated_fields
-from graft.plan.affinity import anchor_names
-from graft.plan.amounts import Amounts
 from graft.plan.hooks import hook_plan
 from graft.plan.joins import RULES
+from graft.plan.placement import anchor_names
 from graft.plan.pools import CLUSTER_PREFIX, key_text
+from graft.plan.quantities import Amounts
 from graft.plan.undo_blocks import undo_block, undoable
 
 NEED: Final = 0  # counts towards the join rule

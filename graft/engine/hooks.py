@@ -13,11 +13,13 @@ from functools import partial
 import msgspec
 
 from graft.engine import scopes, suspects
+from graft.engine.commands import ReportAnomalies, anomaly_key, unassessed_key
 from graft.engine.records import NONE, Run, Step
 from graft.engine.scheduler import admission
 from graft.engine.state import State
 from graft.ids import hook_id
 from graft.plan import ErrorRecord, encode
+from graft.plan.hooks import ANOMALY_EVENT
 
 _encode = msgspec.json.Encoder().encode
 
@@ -54,3 +56,29 @@ def _payload(run: Run, step: Step | None) -> dict[str, object]:
         return {"status": run.status, "error": None if run.status == "succeeded" else error}
     subject = {"scope": step.scope, "ordinal": step.ordinal, "reason": step.reason}
     return {"status": run.status, "error": step.error, "step": subject}
+
+
+# The start of `anomaly` hooks.
+#
+# Detection reads history and the clock, so the leader does it (`graft.service.anomalies`) and reports at least once.
+# The engine drops duplicates. A run with the hook is marked as unassessed in the entry that finishes it, so the next
+# leader makes the final report after a crash.
+
+
+def report(s: State, command: ReportAnomalies) -> str | None:
+    """Apply a report, or return the reason for rejecting it."""
+    run = s.runs.get(command.run_no)
+    if run is not None:
+        s.edit(run)  # if it was loaded for this command, the next drain evicts it again
+        if (run.generation, run.plan) != (command.generation, command.plan):
+            return "the run was retried or upgraded since"
+    if command.is_final:
+        s.write("keys", unassessed_key(command.run_no), None)
+    if run is None or ANOMALY_EVENT not in s.plans[run.plan].hooks:
+        return None
+    for anomaly_id, record in command.anomalies:
+        if not s.known_ids.get(key := anomaly_key(run.no, anomaly_id)):
+            s.claim_id(key, run.no)
+            s.write("values", key, record)
+            begin(s, ANOMALY_EVENT, run, {"status": run.status, "error": None, "anomaly": msgspec.Raw(record)})
+    return None

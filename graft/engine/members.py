@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine import dispatch, orphans, steps
+from graft.engine import dispatch, steps, uncertainty
 from graft.engine.commands import (
     FAIR_RULES,
     AttemptSettled,
@@ -17,10 +17,10 @@ from graft.engine.commands import (
     MemberDown,
     RegisterMember,
     SetClusterConfig,
+    SetStandbys,
 )
 from graft.engine.records import Member
 from graft.engine.scheduler import fairness, pools
-from graft.engine.standby_commands import SetStandbys
 from graft.engine.state import State
 from graft.plan import ErrorRecord
 from graft.statuses import LOST_MEMBER, MAY_STILL_RUN
@@ -57,7 +57,7 @@ def register(s: State, command: RegisterMember) -> str | None:
 
 def _begin_incarnation(s: State, member: Member, command: RegisterMember) -> None:
     assert member.incarnation != command.incarnation or not member.live, f"{member} is already live"
-    orphans.track(s, member)
+    uncertainty.track(s, member)
     if member.incarnation and (command.rules or not s.is_legacy_standalone):
         member.past = (member.incarnation, *member.past)[:MAX_PAST]
     member.incarnation, member.stopping = command.incarnation, False
@@ -74,7 +74,7 @@ def down(s: State, command: MemberDown) -> str | None:
 
 
 def _end_incarnation(s: State, member: Member) -> None:
-    orphans.track(s, member)
+    uncertainty.track(s, member)
     s.edit(member)
     member.live = False
     s.ledger.close(member.id)
@@ -135,7 +135,7 @@ def lose_attempts(s: State, member: str, run_no: int) -> str | None:
         assert step.member == member, f"{step} is not on {member}"
         if not (step.job or s.is_attached(step)):
             error = None
-            if s.node_of(step).effect == "once" and orphans.unconfirmed_member(s, step.incarnation):
+            if s.node_of(step).effect == "once" and uncertainty.unconfirmed_member(s, step.incarnation):
                 s.edit(step)
                 step.orphan, error = step.incarnation, ErrorRecord(LOST_MEMBER, f"{MAY_STILL_RUN}{member}")
             rejection = steps.settle(s, step, AttemptSettled(*key, token=step.token, status="lost", error=error))

@@ -11,27 +11,308 @@ orders struct fields differently, which would change state hashes.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
-from hashlib import blake2b
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from hashlib import blake2b, sha256
+from typing import Any, ClassVar, Final, Literal, NamedTuple, Protocol
 
 import attrs
 import msgspec
-from attrs import frozen
+from attrs import field, frozen
+from msgspec.structs import astuple
 
-from graft.engine.affinity_records import Binding
-from graft.engine.audit_records import AuditChain
-from graft.engine.cost_records import Choice, Meter, RegionBytes
-from graft.engine.deployed_versions import DeployedVersion, version_from
-from graft.engine.quota_records import Quota
-from graft.engine.record_base import NOT_STORED, meta_key
-from graft.engine.record_base import VERSION as VERSION
-from graft.engine.record_base import Record as Record
-from graft.engine.record_base import encode_record as encode_record
-from graft.engine.trigger_records import Completion, Trigger, TriggerFiring
 from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
 from graft.statuses import ANSWERS
+
+# The base class of replicated records, and their encoding. `graft.engine.records` lists and decodes them.
+
+VERSION: Final = 1
+
+
+class Record(msgspec.Struct, eq=False, kw_only=True, gc=False):
+    """The base of all records. Its fields follow those of the subclass and are not stored.
+
+    `epoch` identifies the section that last edited the record. `hash` is its term in the state hash, or 0 until it is
+    stored. Records refer to each other by number, so they have no cycles and need no GC tracking.
+    """
+
+    table: ClassVar[str]
+    type_tag: ClassVar[str] = ""  # type tag of records that share the `meta` table
+    first_fields: ClassVar[int | None] = None  # field count of the first version, if fields were added
+    added_defaults: ClassVar[tuple[Any, ...]] = ()  # defaults of the added fields, in reverse
+
+    epoch: int = 0
+    hash: int = 0
+    deleted: bool = False
+
+    def key(self) -> bytes:
+        raise NotImplementedError
+
+    def stored(self) -> bytes | None:
+        """Return the encoded record, or None if it was deleted."""
+        return None if self.deleted else encode_record(self)
+
+
+NOT_STORED: Final = len(Record.__struct_fields__)
+_pack = msgspec.msgpack.Encoder().encode
+
+
+class _NamedRecord(Protocol):
+    type_tag: ClassVar[str]
+    name: str
+
+
+def meta_key(record: _NamedRecord) -> bytes:
+    """Return a named record's key in the `meta` table. Names are hashed to fit the key size limit."""
+    return f"{record.type_tag}:".encode() + blake2b(record.name.encode(), digest_size=16).digest()
+
+
+def encode_record(record: Record) -> bytes:
+    """Encode a record. Trailing added fields are omitted at their defaults, so old logs keep their state hash."""
+    values = astuple(record)
+    end = len(values) - NOT_STORED
+    later = record.added_defaults
+    # Usually all added fields but the oldest have their defaults, so these are compared in one go.
+    if later and values[end - 1 : end - len(later) : -1] == later[:-1]:
+        end, later = end - len(later) + 1, later[-1:]
+    for default in later:
+        if values[end - 1] != default:
+            break
+        end -= 1
+    return _pack((VERSION, record.type_tag, *values[:end]) if record.type_tag else (VERSION, *values[:end]))
+
+
+# Affinity rules as resolved for one step (`graft.engine.scheduler.affinity`).
+
+
+class Located(Protocol):
+    """The fields of a member that affinity rules depend on."""
+
+    id: str
+    zone: str
+
+
+class Constraint(NamedTuple):
+    """A member or zone to use or avoid. `unknown` admits no member."""
+
+    kind: Literal["same_as", "apart_from", "zone", "unknown"]
+    value: str
+    anchor: str
+
+    def admits(self, member: Located) -> bool:
+        if self.kind == "zone":
+            return member.zone == self.value
+        return self.kind != "unknown" and (member.id == self.value) == (self.kind == "same_as")
+
+    def describe(self) -> str:
+        if self.kind == "unknown":
+            return f"to know where `{self.anchor}` ran"
+        prefix = {"same_as": "member", "apart_from": "a member other than", "zone": "zone"}[self.kind]
+        return f"{prefix} {self.value}, where `{self.anchor}` ran"
+
+
+class Spread(NamedTuple):
+    """A set of steps to distribute evenly over *domains*: members or zones. `scope` stores their counts."""
+
+    run: int
+    scope: int
+    name: str
+    over: str
+
+    def domain_of(self, member: Located) -> str:
+        return member.zone if self.over == "zones" else member.id
+
+    def describe(self) -> str:
+        return f"an even spread over {self.over}"
+
+
+class Rules(NamedTuple):
+    """The required or the preferred rules of a step."""
+
+    constraints: tuple[Constraint, ...] = ()
+    spreads: tuple[Spread, ...] = ()
+
+    def admits(self, member: Located) -> bool:
+        return all(constraint.admits(member) for constraint in self.constraints)
+
+    def describe(self) -> str:
+        return ", and ".join(
+            [rule.describe() for rule in self.constraints] + [rule.describe() for rule in self.spreads]
+        )
+
+
+class Binding(NamedTuple):
+    """A step's resolved rules. Once it starts, `domains` holds its domain in each of the `spreads`."""
+
+    required: Rules = Rules()
+    preferred: Rules = Rules()
+    domains: tuple[str, ...] = ()
+
+    @property
+    def spreads(self) -> tuple[Spread, ...]:
+        return self.required.spreads + self.preferred.spreads
+
+    def describe(self) -> str:
+        parts = (("requires", self.required), ("prefers", self.preferred))
+        return "; ".join(f"affinity {verb} {rules.describe()}" for verb, rules in parts if any(rules))
+
+
+# The versions nested in a `Deployment` record.
+
+
+@frozen
+class DeployedVersion:
+    """An immutable version of a flow. Versions with the same content are equal."""
+
+    plan: str  # hash
+    base: str  # see `Run.base`
+    source: str  # the flow file as `bundle:SHA256/PATH`, or ""
+    schedules: tuple[bytes, ...]  # encoded `DeclaredSchedule`s
+    triggers: tuple[bytes, ...]  # encoded `DeclaredTrigger`s
+    retention: tuple[int, int]  # as in `RegisterPlan`
+    number: int = field(eq=False)
+    replaced: int = field(eq=False)  # the version that was current when this one was deployed, or 0
+    deployed_at: int = field(eq=False)  # Unix ms
+    note: str = field(eq=False)  # user and reason
+
+
+def version_from(decoded: Any) -> DeployedVersion:
+    """Build a `DeployedVersion` from a decoded map."""
+    return DeployedVersion(**decoded | {name: tuple(decoded[name]) for name in ("schedules", "triggers", "retention")})
+
+
+# The replicated records of `graft.engine.registries.triggers`.
+
+
+class TriggerFiring(NamedTuple):
+    """The outcome of an event (`graft.api.deployments.FiringView`)."""
+
+    at: int
+    event: str
+    outcome: str
+    run_id: str
+    reason: str
+
+
+class Trigger(Record):
+    """A trigger of a flow. Invariant: the current version of the flow's deployment declares `rule`."""
+
+    table = "meta"
+    type_tag = "trigger"
+
+    name: str = ""  # `FLOW:NAME`
+    flow: str = ""
+    rule: bytes = b""  # a `DeclaredTrigger`, encoded
+    problem: str = ""
+    past: tuple[TriggerFiring, ...] = ()  # recent firings, oldest first
+
+    def key(self) -> bytes:
+        return meta_key(self)
+
+
+class Completion(Record):
+    """The end of a run that a trigger has yet to handle. Invariant: the trigger and the run exist."""
+
+    table = "meta"
+    type_tag = "completion"
+
+    name: str = ""  # the event's identity
+    trigger: str = ""
+    index: int = 0  # of the log entry that finished the run
+    run: int = 0
+    generation: int = 0
+    status: str = ""
+    reason: str = ""
+    chain: tuple[str, ...] = ()  # `Run.upstream` of the run to start
+
+    def key(self) -> bytes:
+        return meta_key(self)
+
+
+# The command and record of namespace quotas (`graft.engine.registries.quotas`).
+
+
+class Quota(Record):
+    """The quotas of a namespace, where 0 is no limit."""
+
+    table = "meta"
+    type_tag = "quota"
+
+    name: str = ""
+    max_active_runs: int = 0
+    max_stored_bytes: int = 0
+    is_full: bool = False  # the leader measured at least `max_stored_bytes`
+
+    def key(self) -> bytes:
+        return meta_key(self)
+
+
+# The command and nested records of ranking (`graft.engine.scheduler.ranking`) and costs (`graft.engine.steps`).
+
+MILLIONTHS: Final = 1_000_000  # the scale of `Member.hourly_cost`
+HOUR_MS: Final = 3_600_000
+
+RegionBytes = dict[str, int] | None
+"""Blob sizes by the region that produced them, sorted by region. Records share these, so they are never mutated."""
+
+
+class Meter(NamedTuple):
+    """The hourly rate of a running attempt, and its start in wall and engine time."""
+
+    rate: float
+    wall: int
+    now: int
+
+
+class Choice(NamedTuple):
+    """The reasons for an attempt's member. A criterion is set only if it ruled out a candidate."""
+
+    member: str
+    eligible: int = 0  # members that met its requirements and required affinity rules
+    free: int = 0  # those with free capacity; 0 if the member was reserved
+    input_region: str = ""
+    hourly_cost: int | None = None
+    leader_region: str = ""
+    tie_break: str = ""  # load | near | zone
+    is_preferred: bool = False  # by affinity rules
+
+
+# The command, record and row format of the audit chains (`graft.engine.registries.audit`).
+
+CHANGES: Final = "changes"
+DENIALS: Final = "denials"  # separate, so that a flood of them cannot expire the record of a change
+CHAINS: Final = (CHANGES, DENIALS)
+
+canonical_json: Final = msgspec.json.Encoder(order="sorted").encode
+
+
+class AuditChain(Record):
+    """The head of an audit chain. Invariant: the entries from `first` to `last` are stored."""
+
+    table = "meta"
+    type_tag = "audit"
+
+    name: str = ""
+    first: int = 1
+    last: int = 0
+    last_hash: str = ""
+    batches: tuple[tuple[str, int], ...] = ()  # the latest batch of each recent sender, oldest first
+
+    def key(self) -> bytes:
+        return meta_key(self)
+
+
+def entry_key(chain: str, seq: int) -> bytes:
+    """Return the key of an entry in the `keys` table."""
+    return f"audit:{chain}:".encode() + seq.to_bytes(8, "big")
+
+
+def entry_hash(entry: Mapping[str, Any]) -> str:
+    """Return the hash of an entry that has no `hash` key."""
+    return sha256(canonical_json(entry)).hexdigest()
+
+
+# The replicated records of runs, scopes, steps and members.
 
 NONE: Final = 0xFFFFFFFF  # the ordinal that means "the scope itself"
 
@@ -42,9 +323,9 @@ ITEMS: Final = 2  # items of a map's scope (ordinal NONE)
 REUSED_ITEMS: Final = 3  # reused item results of a root node, by key
 ANSWER: Final = 5  # an answer to a wait, by the digest of its id: see `answer_key`
 QUESTION: Final = 6  # prompt of an approval step
-UNDO_INPUTS: Final = 7  # of the run (scope 0, ordinal NONE): see `graft.engine_driver.state.undo_inputs`
+UNDO_INPUTS: Final = 7  # of the run (scope 0, ordinal NONE): see `graft.engine.driver.state.undo_inputs`
 LOG_CHUNK: Final = 8  # record of archived step logs (scope NONE), by the low bits of its log index
-ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `graft.engine.anomaly_commands`
+ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `graft.engine.commands`
 ADDED: Final = 31  # plan added by a step, under the scope it opened (ordinal NONE)
 ARTIFACTS: Final = 30  # artifacts of a step's latest attempt, as a JSON list
 DROPPED: Final = 4  # scope dropped by a retry (ordinal NONE), which the history still refers to
@@ -59,7 +340,7 @@ REMOVED: Final = b"removed"
 """The marker in the `live` table for a removed run with rows to sweep. Live runs have an empty value."""
 
 RESULTS: Final = (b"result:", b"result;")
-"""The key range of cached results in the `meta` table (`graft.engine.cache`)."""
+"""The key range of cached results in the `meta` table (`graft.engine.registries.cache`)."""
 
 RUN_TABLES: Final = ("steps", "scopes", "values", "events")
 """The tables other than `runs` that are keyed by run number, in sweep order."""
@@ -140,7 +421,9 @@ class Run(Record):
     id: str = ""
     name: str = ""
     plan: str = ""  # hash
-    base: str = ""  # directory that relative paths refer to, and the flow file (`graft.environments.flow_base`)
+    base: str = (
+        ""  # directory that relative paths refer to, and the flow file (`graft.usercode.environments.flow_base`)
+    )
     status: str = "running"
     generation: int = 1  # incremented by a manual retry or an upgrade
     reason: str = ""
@@ -312,7 +595,7 @@ class Step(Record):
     choice: Choice | None = None  # why its latest attempt got its member
     cost: float = 0.0  # of its settled attempts
     meter: Meter | None = None  # set during an attempt on a priced member
-    input_bytes: RegionBytes = None  # see `graft.engine.scheduler.locality`
+    input_bytes: RegionBytes = None  # see `graft.engine.scheduler.ranking`
     output_bytes: RegionBytes = None
     affinity: Binding | None = None  # its rules, as resolved when it was last queued
     key_digest: int = 0  # see `AttemptSettled`
@@ -362,7 +645,7 @@ class Member(Record):
     draining: bool = False  # set and cleared by an operator
     stopping: bool = False  # set by this incarnation, which is about to stop
     past: tuple[int, ...] = ()
-    resources: tuple[tuple[str, int], ...] = ()  # machine capacity (`graft.plan.amounts`)
+    resources: tuple[tuple[str, int], ...] = ()  # machine capacity (`graft.plan.quantities`)
     origin: str = ""  # see `RegisterMember`
     executors: tuple[str, ...] = ()  # names of external executors
     region: str = ""
@@ -389,7 +672,7 @@ class Meta(Record):
     config: ClusterConfig | None = None  # None: never set
     clock_offset: int = 0  # displayed time minus `wall`, in ms
     rules: int = 0  # see `graft.engine.commands.RULES`
-    unconfirmed: tuple[tuple[int, str, str], ...] = ()  # incarnation, member, origin: see `graft.engine.orphans`
+    unconfirmed: tuple[tuple[int, str, str], ...] = ()  # incarnation, member, origin: see `graft.engine.uncertainty`
     failovers: int = 0  # forced ones; see `graft.engine.suspects`
     suspect_below: int = 0  # `next_run` at the latest
     failover_at: int = 0  # Unix ms
@@ -474,7 +757,7 @@ class Schedule(Record):
 
 
 class Deployment(Record):
-    """A deployed flow (`graft.engine.deployments`). Invariant: `number` is that of one of `versions`."""
+    """A deployed flow (`graft.engine.registries.deployments`). Invariant: `number` is that of one of `versions`."""
 
     table = "meta"
     type_tag = "deployment"
@@ -500,7 +783,7 @@ class Deployment(Record):
 
 
 class FlowRetention(Record):
-    """A flow's retention policy (`graft.plan.retention`)."""
+    """A flow's retention policy (`graft.plan.deployment`)."""
 
     table = "meta"
     type_tag = "retention"
@@ -514,7 +797,7 @@ class FlowRetention(Record):
 
 
 class StoredReceipt(Record):
-    """The receipt for an idempotency key, whose hash is its name (`graft.engine.receipts`)."""
+    """The receipt for an idempotency key, whose hash is its name (`graft.engine.registries.receipts`)."""
 
     table = "meta"
     type_tag = "idempotency"
@@ -558,7 +841,7 @@ class JobRecord(Record):
 
 
 class Token(Record):
-    """An API token or a browser session (`graft.api.tokens.TokenView`)."""
+    """An API token or a browser session (`graft.api.access.TokenView`)."""
 
     table = "meta"
     type_tag = "token"

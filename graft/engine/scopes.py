@@ -9,33 +9,81 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from graft.engine import errors, expansion, failures, items, loops, steps, suspects, triggers, uncertainty, undo
+from attrs import evolve
+
+from graft.engine import errors, expansion, items, loops, steps, suspects, uncertainty, undo
 from graft.engine.additions import DUPLICATE, claim_keys
-from graft.engine.anomaly_commands import unassessed_key
-from graft.engine.commands import Decision
+from graft.engine.commands import Decision, unassessed_key
 from graft.engine.effects import Decide, RunEnded
 from graft.engine.graph import AFTER, CATCH
 from graft.engine.lifecycle import ENDING
 from graft.engine.operations import answers
 from graft.engine.records import ITEMS, NONE, OUT, PARAMS, Run, Scope, Step, close_pause, id_key, run_key
+from graft.engine.registries import triggers
 from graft.engine.retries import find_catch
-from graft.engine.scheduler import concurrency, fairness, locality
+from graft.engine.scheduler import concurrency, fairness, ranking
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
-from graft.plan import ErrorRecord
+from graft.engine.steps import TIMEOUT
+from graft.plan import ErrorRecord, Node
 from graft.plan.hooks import ANOMALY_EVENT
 from graft.plan.joins import READY, RULES
-from graft.statuses import (
-    BAD,
-    CAUGHT,
-    FINAL,
-    FINALLY_FAILED,
-    FINALLY_TIMEOUT,
-    LOST_RACE,
-    NOT_SELECTED,
-    NOTHING_CAUGHT,
-    TIMEOUT,
-)
+from graft.statuses import BAD, CAUGHT, FINAL, FINALLY_FAILED, FINALLY_TIMEOUT, LOST_RACE, NOT_SELECTED, NOTHING_CAUGHT
+
+# The error group of a failed scope. A `catch` must match every error in it.
+#
+# A caught failure is included only if its handler ends the scope as failed. Tolerated item failures are included only
+# if they exceed the tolerance. Failures with `on_failure = "continue"` are never included.
+#
+# Before `RULES` 3, the group held only the first errors, included contained ones, and ignored late item failures.
+
+MAX_ERRORS: Final = 16  # errors stored in full; the failure count stays exact
+
+
+def record_error(s: State, scope: Scope, error: ErrorRecord) -> None:
+    """Add an error to the group. Beyond `MAX_ERRORS`, store only new types, which `catch` needs."""
+    if len(scope.errors) < MAX_ERRORS:
+        scope.errors = (*scope.errors, error)
+    elif s.meta.rules >= 3 and not _types(error) <= {type_ for stored in scope.errors for type_ in _types(stored)}:
+        scope.errors = (*scope.errors, evolve(error, detail=""))
+
+
+def _types(error: ErrorRecord) -> set[str]:
+    return {leaf.type for leaf in error.leaves()}
+
+
+def record_late_failure(s: State, scope: Scope, step: Step) -> None:
+    """Record a step that failed on its own while its scope was being cancelled."""
+    if step.error is None or step.status == "timed_out":
+        return
+    if s.meta.rules >= 3 and scope.kind == "body" and s.node_of(step).on_failure == "continue":
+        return
+    if s.meta.rules >= 3 and scope.outcome == "timed_out" and not scope.errors:
+        scope.errors = (errors.scope_error(s, scope, "timeout", TIMEOUT),)  # the root cause comes first
+    record_error(s, scope, step.error)
+    if s.meta.rules >= 3 and scope.kind == "map":
+        scope.failed += 1
+        if scope.outcome == "failed":
+            scope.reason = describe_failed_items(scope)
+
+
+def describe_failed_items(scope: Scope) -> str:
+    return f"{scope.failed} of {scope.total} items failed"
+
+
+def fails_scope(s: State, handler: Node) -> bool:
+    """Return whether a failure caught by `handler` also fails the scope."""
+    return handler.ends == "failed" or s.meta.rules < 3
+
+
+def clear_contained(s: State, scope: Scope) -> None:
+    """Clear contained errors before a scope is cancelled or times out, since they are not the cause."""
+    if s.meta.rules >= 3 and scope.errors and scope.status in ("running", "concluding"):
+        s.edit(scope)
+        scope.errors = ()
+
+
+# Scopes: durable nurseries.
 
 HOOKS: Final = {"succeeded": "success", "failed": "failure", "timed_out": "failure"}  # by final status
 FINALLY_MS: Final = 10 * 60_000  # the deadline of a scope's `finally`
@@ -190,9 +238,9 @@ def _child_finished(s: State, step: Step) -> None:
     scope.remaining -= 1
     items.count_plain(s, scope, step, 1)
     if step.output_bytes:
-        locality.add_to_parent(s, scope, step)
+        ranking.add_to_parent(s, scope, step)
     if scope.status == "cancelling":
-        failures.record_late_failure(s, scope, step)
+        record_late_failure(s, scope, step)
     elif scope.kind == "map":
         _item_finished(s, scope, step)
     elif scope.kind == "loop":
@@ -207,9 +255,9 @@ def _item_finished(s: State, scope: Scope, step: Step) -> None:
         return
     if step.status in BAD or step.status == "cancelled":
         scope.failed += 1
-        failures.record_error(s, scope, step.error or errors.step_error(s, step, step.status, step.reason))
+        record_error(s, scope, step.error or errors.step_error(s, step, step.status, step.reason))
         if scope.failed > scope.tolerate:
-            fail(s, scope, "failed", failures.describe_failed_items(scope))
+            fail(s, scope, "failed", describe_failed_items(scope))
             return
     fill_map(s, scope)
 
@@ -260,7 +308,7 @@ def _contain(s: State, scope: Scope, step: Step) -> int | None:
         return None
     step.contained = True
     node = s.graph_of(scope).nodes[handler]
-    if step.error is not None and failures.fails_scope(s, node):
+    if step.error is not None and fails_scope(s, node):
         _record_error(scope, step.error)
     s.record_event(step.run, step.scope, step.ordinal, "caught", f"by {node.name}", step.attempt)
     return handler
@@ -273,7 +321,7 @@ def handler_of(s: State, scope: Scope, step: Step) -> int | None:
 
 
 def _record_error(scope: Scope, error: ErrorRecord) -> None:
-    if len(scope.errors) < failures.MAX_ERRORS:
+    if len(scope.errors) < MAX_ERRORS:
         scope.errors = (*scope.errors, error)
 
 
@@ -295,7 +343,7 @@ def _count(target: Step, ended: Step, kind: int) -> None:
         target.catches += 1
     elif ended.status == "succeeded":
         if ended.output_bytes or target.input_bytes:  # a retry or an upgrade counts the edges again from zero
-            target.input_bytes = locality.combine(target.input_bytes if target.ok else None, ended.output_bytes)
+            target.input_bytes = ranking.combine(target.input_bytes if target.ok else None, ended.output_bytes)
         target.ok += 1
     elif ended.status == "skipped" or ended.neutral:
         target.skipped += 1
@@ -360,7 +408,7 @@ def cancel_step(s: State, step: Step, reason: str, ending: str = "cancelled") ->
     steps.cancel(s, step, reason, ending, is_open=is_open)
     if is_open:
         child = s.scopes[step.run, step.child]
-        failures.clear_contained(s, child)
+        clear_contained(s, child)
         fail(s, child, ending, reason)
 
 
@@ -386,7 +434,7 @@ def time_out(s: State, scope: Scope) -> None:
         for step in s.live_children(scope):
             cancel_step(s, step, FINALLY_TIMEOUT, "timed_out")
     elif scope.status != "cancelling" or s.meta.rules < 3:
-        failures.clear_contained(s, scope)
+        clear_contained(s, scope)
         _record_error(scope, errors.scope_error(s, scope, "timeout", "the deadline of the scope was over"))
         fail(s, scope, "timed_out", TIMEOUT)
 

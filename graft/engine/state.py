@@ -10,24 +10,23 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import astuple
 
-from graft.engine.audit_records import AuditChain
 from graft.engine.commands import FAIR_RULES
 from graft.engine.effects import Change, Effect, Happened, HistoryEvent
 from graft.engine.graph import BlockGraph, PlanGraph, QueueLine, level_in
 from graft.engine.lifecycle import RUN, SCOPE, STEP
-from graft.engine.listeners import Listeners
-from graft.engine.quota_records import Quota
 from graft.engine.records import (
     BY_TABLE,
     DROPPED,
     NONE,
     UNDO,
+    AuditChain,
+    Completion,
     Deployment,
     Flow,
     FlowRetention,
@@ -35,6 +34,7 @@ from graft.engine.records import (
     Member,
     Meta,
     Pool,
+    Quota,
     Record,
     Run,
     Schedule,
@@ -42,6 +42,7 @@ from graft.engine.records import (
     Step,
     StoredReceipt,
     Token,
+    Trigger,
     decode_record,
     digest,
     encode_record,
@@ -57,11 +58,45 @@ from graft.engine.scheduler.placement import Placement
 from graft.engine.scheduler.pool_ledger import PoolLedger, wait_ms
 from graft.engine.scheduler.slot_ledger import SlotLedger
 from graft.engine.scheduler.type_limits import has_type_pools, with_type_claims
-from graft.engine.trigger_records import Completion, Trigger
 from graft.ids import ScopeKey, StepKey
 from graft.plan import Node, Retry
 from graft.plan.actions import GroupAction
 from graft.statuses import FINAL, SIGNAL, UNPLACEABLE
+
+# An index of the steps waiting for each signal, in arrival order. Stale entries are removed lazily.
+
+
+class Listeners:
+    """Signal waiters by run. The callback reports whether the step queued at a position is still waiting."""
+
+    def __init__(self, is_waiting: Callable[[int, StepKey], bool]) -> None:
+        self._is_waiting = is_waiting
+        self._heaps: dict[int, dict[str, list[tuple[int, StepKey]]]] = {}  # run -> signal -> a heap
+
+    def _heap(self, run: int, signal: str) -> list[tuple[int, StepKey]]:
+        """Return the heap of waiters after dropping stale entries from its head."""
+        heap = self._heaps.setdefault(run, {}).setdefault(signal, [])
+        while heap and not self._is_waiting(*heap[0]):
+            heapq.heappop(heap)
+        return heap
+
+    def add(self, signal: str, position: int, key: StepKey) -> None:
+        heapq.heappush(self._heap(key[0], signal), (position, key))
+
+    def first(self, run: int, signal: str) -> StepKey | None:
+        """Return the step that has waited longest for a signal."""
+        heap = self._heap(run, signal)
+        return heap[0][1] if heap else None
+
+    def waiting(self, run: int, signal: str) -> list[tuple[int, StepKey]]:
+        """Return all waiters in order."""
+        return sorted(entry for entry in self._heap(run, signal) if self._is_waiting(*entry))
+
+    def forget(self, run: int) -> None:
+        self._heaps.pop(run, None)
+
+
+# The engine's in-memory state: records, indexes and the changes of the current command.
 
 _pack = msgspec.msgpack.Encoder().encode
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from graft.engine import costs, errors, items, jobs, shared_state, suspects
+from graft.engine import errors, items, jobs, shared_state, suspects
 from graft.engine.additions import check_limits, decode_added
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.effects import CancelAttempt, Decide, StartAttempt
@@ -18,6 +18,7 @@ from graft.engine.graph import (
     JOB,
     PlanGraph,
     QueueLine,
+    Requirements,
     constant_key,
     constant_priority,
     is_item,
@@ -25,14 +26,16 @@ from graft.engine.graph import (
     needs_decision,
 )
 from graft.engine.lifecycle import ENDING
-from graft.engine.records import ARTIFACTS, NONE, OUT, Scope, Step, value_key
+from graft.engine.records import ARTIFACTS, HOUR_MS, MILLIONTHS, NONE, OUT, Member, Meter, Scope, Step, value_key
 from graft.engine.retries import DEFERRAL_BACKOFF, SHORTAGE, delay_ms, may_have_happened, may_park, may_retry
-from graft.engine.scheduler import affinity, fairness, locality, pools, queue_timeout
+from graft.engine.scheduler import affinity, fairness, pools, queue_timeout, ranking
+from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.error_types import PREEMPTED
 from graft.statuses import (
+    CACHED,
     EARLIER_GENERATION,
     FINAL,
     GAVE_UP,
@@ -44,6 +47,48 @@ from graft.statuses import (
     STOPPED_OUTSIDE,
     UNCERTAIN_PREFIX,
 )
+
+# The cost of attempts, and of the runs that they belong to.
+#
+# An attempt pays for the share of its member that it occupies, at the price when it started. Dividing the price among
+# the attempts that happen to overlap was rejected, because a run's cost would then depend on other runs. External jobs
+# are priced by the member that tracks them, since only it has the executor's settings.
+#
+# Costs are floats. They use only IEEE 754 basic operations, which give the same result on every member.
+
+
+def dominant_share(member: Member, requirements: Requirements) -> float:
+    """Return the largest fraction of a member's slots or resources that one attempt occupies."""
+    capacity = dict(member.resources)
+    slots = [1 / limit for kind, limit in member.slots if kind in (TOTAL, requirements.kind)]
+    resources = [amount / capacity[name] for name, amount in requirements.needs if amount]
+    return max((*slots, *resources), default=1.0)
+
+
+def start_meter(s: State, step: Step, requirements: Requirements) -> None:
+    """Fix the rate of an attempt that has just started on a priced member."""
+    if requirements.kind[0] != JOB:
+        member = s.members[step.member]
+        rate = member.hourly_cost / MILLIONTHS * dominant_share(member, requirements)
+        step.meter = Meter(rate, s.meta.wall, s.meta.now)
+
+
+def charge(s: State, step: Step, command: AttemptSettled) -> None:
+    """Add the cost of a settled attempt to its step and run, before its slot is released."""
+    cost, run = command.cost or 0.0, s.run_of(step)
+    if (meter := step.meter) is not None and not command.reason.startswith(CACHED):
+        # The end of a lost attempt is unknown. Engine time leaves out an outage of the whole cluster.
+        elapsed_ms = s.meta.wall - meter.wall if s.is_attached(step) else s.meta.now - meter.now
+        cost += meter.rate * elapsed_ms / HOUR_MS
+    s.edit(step)
+    s.edit(run)
+    step.meter = None
+    step.cost += cost
+    run.cost += cost
+    s.charges[run.no] = s.charges.get(run.no, 0.0) + cost
+
+
+# The lifecycle of a step, from creation to its final status.
 
 # Kinds of agenda items.
 ENDED: Final = "ended"  # propagate a finished step
@@ -227,7 +272,7 @@ def apply_decision(s: State, step: Step, decision: Decision) -> None:
         case "fail":
             finish(s, step, "failed", decision.reason, error=decision.error)
         case "value":
-            locality.forward_inputs(s, step, decision.data)
+            ranking.forward_inputs(s, step, decision.data)
             finish(s, step, "succeeded", value=decision.data)
         case "sleep":
             _sleep(s, step, s.meta.wall + decision.number)
@@ -308,7 +353,7 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
     if line.requirements.kind[0] == JOB:
         jobs.begin(s, step, line.requirements.kind[1:])
     if s.members[member].hourly_cost:
-        costs.start_meter(s, step, line.requirements)
+        start_meter(s, step, line.requirements)
     s.attempts[member][key] = None
     s.effects.append(StartAttempt(key, step.token, step.attempt, member, step.incarnation))
     if items.ends_batch(s, step):
@@ -342,7 +387,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
             return None
         jobs.clear_doubt(s, step)
     if step.meter or command.cost:
-        costs.charge(s, step, command)
+        charge(s, step, command)
     ran_on = step.member
     release(s, step)
     _store_artifacts(s, step, command.artifacts)
@@ -363,7 +408,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     step.key_digest = command.key_digest
     if len(s.members) > 1:
         _record_locality(s, step, ran_on)
-        locality.record_result(s, step, ran_on, command)
+        ranking.record_result(s, step, ran_on, command)
     if graph is None:
         finish(s, step, "succeeded", command.reason, value=command.value)
     else:

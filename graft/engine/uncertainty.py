@@ -4,18 +4,63 @@ Such a step is not retried until its `check` or a user resolves it. The check ru
 the step's, except for `false` (no effect) and `null` (inconclusive). A skipped check or HTTP 404 or 410 also means no
 effect.
 
-A negative check proves nothing while the attempt may still be running (`graft.engine.orphans`). It counts only if it
-started after the attempt was confirmed stopped, and is repeated otherwise. The step's undo also waits for that.
+A negative check proves nothing while the attempt may still be running (`graft.engine.uncertainty`). It counts only if
+it started after the attempt was confirmed stopped, and is repeated otherwise. The step's undo also waits for that.
 """
 
 from __future__ import annotations
 
-from graft.engine import jobs, orphans, steps, suspects
+from graft.engine import jobs, steps, suspects
 from graft.engine.commands import ResolveStep
 from graft.engine.effects import CancelAttempt
-from graft.engine.records import NONE, Scope, Step, digest
+from graft.engine.records import NONE, Member, Scope, Step, digest
 from graft.engine.state import State
 from graft.statuses import CHECK_INCONCLUSIVE, CHECK_VERDICT_PREFIX, MAY_STILL_RUN, ORPHAN_STOPPED, RESOLVED
+
+# Orphans: attempts of `once` steps that were lost with their member, and may still be running.
+#
+# An expired lease does not prove that an attempt is dead. A frozen machine enforces no lease, and when it thaws, its
+# attempts race with whatever kills them. So an incarnation that ends with such attempts stays in `Meta.unconfirmed`
+# until its member reports that they have stopped (`ConfirmStopped`), and each step names it in `Step.orphan`. The list
+# is not part of a run or a member, because it has to outlast both: a cancelled run can be retried after the member was
+# removed.
+#
+# Incarnations that registered without an `origin` could never be confirmed, and are not tracked.
+
+
+def track(s: State, member: Member) -> None:
+    """Record that the live incarnation of `member` ends, if it leaves orphans."""
+    attempts = (s.steps[key] for key in s.attempts.get(member.id, ()))
+    if member.live and member.origin and any(s.node_of(step).effect == "once" and not step.job for step in attempts):
+        s.meta.unconfirmed = (*s.meta.unconfirmed, (member.incarnation, member.id, member.origin))
+
+
+def confirm(s: State, incarnation: int) -> None:
+    """Record that no attempt of `incarnation` runs any more."""
+    s.meta.unconfirmed = tuple(entry for entry in s.meta.unconfirmed if entry[0] != incarnation)
+    for member in s.members.values():
+        if member.incarnation == incarnation:  # its successor has not registered yet
+            s.edit(member)
+            member.origin = ""
+
+
+def unconfirmed_member(s: State, incarnation: int) -> str | None:
+    """Return the member on which attempts of an ended incarnation may still be running, if any."""
+    return next((member for ended, member, _ in s.meta.unconfirmed if ended == incarnation), None)
+
+
+def blocking_member(s: State, step: Step) -> str | None:
+    """Return the member whose confirmation is needed before `step` may be repeated or undone, if any."""
+    return None if not step.orphan or s.node_of(step).trust_check else unconfirmed_member(s, step.orphan)
+
+
+def runs_of(s: State, incarnation: int) -> list[int]:
+    """Return the live runs in which `incarnation` left orphans."""
+    affected = {step.run for step in s.steps.values() if step.orphan == incarnation}
+    return [run.no for run in s.live_runs() if run.no in affected]
+
+
+# Uncertain steps: `once` steps whose attempt was lost or interrupted, and may have had its effect.
 
 NO, UNKNOWN = digest(b"false"), digest(b"null")  # results of a check
 NOT_FOUND = ("http.404", "http.410")
@@ -27,7 +72,7 @@ def start_check(s: State, step: Step) -> None:
     """Run an uncertain step's check, or trigger the `waiting` hook if it has none."""
     if step.status != "uncertain":
         return  # cancelled by something earlier on the agenda
-    if step.orphan and not orphans.unconfirmed_member(s, step.orphan):
+    if step.orphan and not unconfirmed_member(s, step.orphan):
         s.edit(step)
         step.orphan = 0
     block = s.graph_of(s.scope_of(step)).checks.get(s.node_number(step))
@@ -58,7 +103,7 @@ def _handle_negative_check(s: State, step: Step) -> None:
         s.call_hook("waiting", s.run_of(step), step)
     elif not step.orphan or s.node_of(step).trust_check:
         _rerun(s, step, f"{CHECK_VERDICT_PREFIX}that it did not happen")
-    elif member := orphans.blocking_member(s, step):
+    elif member := blocking_member(s, step):
         remedy = f"it is checked again when {member} is back; if {member} is gone for good, use `graft resolve`"
         s.move(step, "doubt", f"{MAY_STILL_RUN}{member}, so the negative check does not count: {remedy}")
         s.call_hook("waiting", s.run_of(step), step)
@@ -75,7 +120,7 @@ def _check_again(s: State, step: Step) -> None:
 
 def hold_undo(s: State, undo: Step, step: Step) -> bool:
     """Park the undo of `step` if a lost attempt could have its effect afterwards. Return whether it was parked."""
-    member = orphans.blocking_member(s, step)
+    member = blocking_member(s, step)
     if member is None:
         return False
     remedy = f"the undo starts when {member} is back; if {member} is gone for good, use `graft retry`"

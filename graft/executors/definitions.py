@@ -28,7 +28,7 @@ from graft.executors.context import ExecutorContext
 from graft.executors.interface import Executor
 from graft.executors.registry import BUILT_IN, load_type, type_names
 from graft.plan import Plan
-from graft.plan.executors import EXECUTOR_NAME, LOCAL_EXECUTORS, external_executors, misspelled_local
+from graft.plan.placement import EXECUTOR_NAME, LOCAL_EXECUTORS, external_executors, misspelled_local
 
 _COMMON_KEYS: Final = tuple(attrs.fields_dict(ExecutorSettings))
 

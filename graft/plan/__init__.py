@@ -7,11 +7,10 @@ Plans are immutable and identified by the SHA-256 of their canonical JSON.
 """
 
 from graft.plan.actions import ACTIONS, Action
-from graft.plan.caching import Cache
 from graft.plan.codec import FORMAT, decode, encode, needed_version, plan_hash
 from graft.plan.params import Param
 from graft.plan.pools import Concurrency, DeclaredPool
-from graft.plan.records import Block, Catch, DeclaredSecret, ErrorRecord, ForEach, Node, Plan, Repeat, Retry
+from graft.plan.records import Block, Cache, Catch, DeclaredSecret, ErrorRecord, ForEach, Node, Plan, Repeat, Retry
 from graft.plan.state import StateField
 from graft.plan.trees import Tree
 

@@ -15,8 +15,8 @@ import msgspec
 from attrs import evolve, field, frozen
 
 from graft.plan.actions import SleepAction
-from graft.plan.affinity import required_anchors
 from graft.plan.joins import DEFAULT_JOIN
+from graft.plan.placement import required_anchors
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.records import Block, Node, Plan
 from graft.plan.references import decode_and_validate

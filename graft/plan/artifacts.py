@@ -1,7 +1,7 @@
 """References to stored files in step results.
 
-The content is in the blob store (`graft.blobs`), addressed by SHA-256. A step that receives a reference gets a local
-copy of the file (`graft.worker.files.artifacts`).
+The content is in the blob store (`graft.storage.blobs`), addressed by SHA-256. A step that receives a reference gets a
+local copy of the file (`graft.worker.files.artifacts`).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from graft.plan.type_trees import Type
+from graft.plan.types import Type
 
 FILE: Final[Type] = ("record", (("path", "string"), ("size", "int"), ("sha256", "string")))
 """The result type of `output = "file"`."""

@@ -21,12 +21,11 @@ import msgspec
 from graft.errors import PlanError, PlanFormatUnknown
 from graft.plan.actions import ACTIONS, Action, ExecAction, PythonAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE, WORKSPACES_SINCE
-from graft.plan.caching import Cache
 from graft.plan.hooks import ANOMALY_EVENT, ANOMALY_SINCE
 from graft.plan.joins import RULES
 from graft.plan.params import Param
 from graft.plan.pools import Concurrency, DeclaredPool
-from graft.plan.records import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
+from graft.plan.records import Block, Cache, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
 from graft.plan.state import StateField
 from graft.plan.validators import VALIDATORS_SINCE, has_validators
 

@@ -17,7 +17,7 @@ from attrs import evolve
 from graft.errors import PlanError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.codec import plan_hash
-from graft.plan.executors import with_executor
+from graft.plan.placement import with_executor
 from graft.plan.records import Block, Node, Plan
 from graft.plan.validators import is_validator, retain_validators, validated_params
 

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
 from attrs import frozen
 
+from graft.plan.patterns import MatchLimitExceeded, PatternError, compile_pattern
+from graft.plan.quantities import render_measure
 from graft.plan.trees import Type
 
 
@@ -22,3 +26,59 @@ class Param:
     max: float | int | None = None
     values: tuple[Any, ...] = ()
     secret: bool = False
+
+
+# Param constraints: `values`, `pattern`, `min` and `max`.
+
+
+def limit_problems(param: Param, value: Any) -> list[str]:
+    """Return a message for each constraint that a well-typed value violates."""
+    if value is None:
+        return []
+    errors = []
+    if param.values and not any(_is_same(option, value) for option in param.values):
+        *allowed, got = (_as_written(param.type, option) for option in (*param.values, value))
+        errors.append(f"it must be {_join_options(allowed)}, not {_quote(got)}")
+    if param.pattern is not None and isinstance(value, str) and (mismatch := _check_pattern(param.pattern, value)):
+        errors.append(mismatch)
+    sized = isinstance(value, (str, list, dict))
+    measure = len(value) if sized else value
+    subject = "its length" if sized else "it"
+    render = partial(render_measure, None if sized else param.type)
+    if isinstance(measure, (int, float)):
+        if param.min is not None and not measure >= param.min:  # NaN is outside all bounds
+            errors.append(f"{subject} must be at least {render(param.min)}, got {render(measure)}")
+        if param.max is not None and not measure <= param.max:
+            errors.append(f"{subject} must be at most {render(param.max)}, got {render(measure)}")
+    return errors
+
+
+def _is_same(one: Any, other: Any) -> bool:
+    """Compare two values, treating 1 and 1.0 as equal but `true` as distinct."""
+    return bool(one == other) and isinstance(one, bool) is isinstance(other, bool)
+
+
+def _as_written(type_: Any, value: Any) -> Any:
+    return render_measure(type_, value) if type(value) in (int, float) else value
+
+
+def _check_pattern(pattern: str, value: str) -> str | None:
+    """Return an error message unless the whole value matches."""
+    try:
+        if compile_pattern(pattern).matches(value):
+            return None
+    except PatternError as error:  # the plan predates the restrictions on patterns
+        return f"its pattern {_quote(pattern)} cannot be used: {error}"
+    except MatchLimitExceeded:
+        return f"a string of {len(value)} characters is too long for the pattern {_quote(pattern)}"
+    return f"{_quote(value)} does not match the pattern {_quote(pattern)}"
+
+
+def _quote(value: Any) -> str:
+    text = "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in str(value)[:61])
+    return f"`{text if len(text) <= 60 else text[:59] + '…'}`"
+
+
+def _join_options(values: Iterable[Any]) -> str:
+    *first, last = map(_quote, values)
+    return f"{', '.join(first)} or {last}" if first else last

@@ -7,20 +7,53 @@ a single `"dict"` tree. Durations are integer milliseconds and sizes are integer
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from attrs import field, frozen
 
 from graft.namespaces import DEFAULT_NAMESPACE, qualify
 from graft.plan.actions import Action
-from graft.plan.amounts import Amounts
-from graft.plan.caching import Cache
 from graft.plan.error_types import GROUP
 from graft.plan.joins import DEFAULT_JOIN, Join
 from graft.plan.params import Param
 from graft.plan.pools import Concurrency, DeclaredPool
+from graft.plan.quantities import Amounts
 from graft.plan.state import StateField
 from graft.plan.trees import Tree, Type
+
+# A node's `cache` settings.
+
+INPUTS: Final = "inputs"
+CODE: Final = "code"
+DEFAULT_PARTS: Final = (INPUTS, CODE)
+FILES: Final = "file:"
+"""The prefix of a key part that hashes files by a glob, relative to the flow's directory."""
+
+
+@frozen
+class Cache:
+    """A policy that reuses a node's result for `ttl_ms` while its key is unchanged.
+
+    Each key part is `inputs` (the evaluated action), `code`, `file:PATTERN` or an expression.
+    """
+
+    ttl_ms: int
+    key: tuple[str | Tree, ...] = DEFAULT_PARTS
+
+
+def part_problem(text: str) -> str | None:
+    """Return why a string is an invalid key part, as a predicate to follow it in a message, or None."""
+    if not text.startswith(FILES):
+        return None if text in DEFAULT_PARTS else "is not a valid cache key part"
+    names = text.removeprefix(FILES).split("/")
+    if {*names} <= {"", "."} or "\0" in text:
+        return "names no files"
+    if names[0] in ("", "~") or ".." in names:
+        return "is outside the flow's directory"
+    return None
+
+
+# The immutable, hashable records that make up a plan.
 
 Effect = Literal["pure", "idempotent", "once"]
 """The consequence of running a step twice: no effect, the same effect, or a duplicate effect."""
@@ -157,7 +190,7 @@ class Node:
     key: str = ""  # custom idempotency key of an added node
     resources: Amounts = ()  # machine resources per attempt
     trust_check: bool = False  # a negative `check` counts even while a lost attempt may still be running
-    executor: str = ""  # the external executor that runs its attempts as jobs (`graft.plan.executors`)
+    executor: str = ""  # the external executor that runs its attempts as jobs (`graft.plan.placement`)
     executor_options: tuple[tuple[str, str | int], ...] = ()  # sorted; `time` is in seconds
     local_executor: str = ""  # `thread` or `process` from `--executor`, which overrides the action's `isolation`
     affinity: tuple[AffinityRule, ...] = ()

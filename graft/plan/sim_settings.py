@@ -14,9 +14,37 @@ from attrs import evolve, field, frozen
 
 from graft.errors import UsageError
 from graft.plan.python_types import PythonType
-from graft.plan.sim_environment import TaskEnvironment
 from graft.plan.trees import Tree, Type
 from graft.statuses import STATUSES
+
+# The `[sim]` settings that describe the surroundings of real tasks (`real = true`).
+
+
+class HttpRoute(msgspec.Struct, frozen=True):
+    """The stand-in for the URLs below `prefix`. Exactly one of the other fields is set."""
+
+    prefix: str
+    model: str = ""
+    recording: str = ""
+    app: str = ""
+
+
+class TaskEnvironment(msgspec.Struct, frozen=True):
+    """The services and state of real tasks.
+
+    Attributes:
+        setup: The function that prepares each run, as `module:name`.
+        snapshot: The function that returns additional state to compare.
+        ignore: Glob patterns for the state that a retry may change.
+    """
+
+    routes: tuple[HttpRoute, ...] = ()
+    setup: str = ""
+    snapshot: str = ""
+    ignore: tuple[str, ...] = ()
+
+
+# A flow's `[sim]` settings, which are not part of the plan or its hash.
 
 InvariantKind = Literal["always", "at_end", "eventually", "sometimes"]
 
@@ -116,7 +144,7 @@ class Mock(msgspec.Struct, frozen=True):
         recorded: Its results in a recorded run, by path. `recorded_state` and `recorded_ms` hold the state updates
             and durations. Explicit settings take precedence.
         may_stay: Allow its effect to remain after the run fails.
-        model: The service it acts on: a name from `graft.plan.world_models`, or `package.module:Class`.
+        model: The service it acts on: a name from `graft.plan.sim_settings`, or `package.module:Class`.
         real: Call the real function in the full tier.
     """
 
@@ -247,3 +275,67 @@ class Expectation:
     error: str = ""
     outputs: Mapping[str, Any] = field(factory=dict, hash=False)
     steps: Mapping[str, str] = field(factory=dict, hash=False)
+
+
+# Declarations of the external service models that mocks can use, implemented in `graft.sim.flow.models`.
+#
+# Invariants read their fields, as in `world.payments.charges`.
+
+
+@frozen
+class ModelField:
+    type: Type
+    doc: str
+
+
+@frozen
+class WorldModel:
+    """A service model and its readable fields.
+
+    Attributes:
+        is_idempotent: It deduplicates requests by idempotency key.
+        checks_undos: An undo must identify the effect that it compensates.
+    """
+
+    doc: str
+    fields: Mapping[str, ModelField] = field(hash=False)
+    is_idempotent: bool = False
+    checks_undos: bool = True
+
+
+_SENT: Any = ("list", ("record", (("step", "string"), ("data", "any"))))
+_CHARGES: Any = ("list", ("record", (("id", "string"), ("step", "string"), ("data", "any"))))
+
+MODELS: Final[dict[str, WorldModel]] = {
+    "payments": WorldModel(
+        "a payment service with idempotency keys. An undo refunds the charge that it identifies, as does any request "
+        "that names the charge's `id` or its step's key",
+        {
+            "charges": ModelField(_CHARGES, "charges that were not refunded"),
+            "refunds": ModelField(_CHARGES, "refunded charges"),
+        },
+        is_idempotent=True,
+    ),
+    "mail": WorldModel(
+        "a mail server without idempotency keys: duplicates are delivered",
+        {"sent": ModelField(_SENT, "sent messages, in order")},
+        checks_undos=False,
+    ),
+    "queue": WorldModel(
+        "a queue without idempotency keys. An undo removes the messages that it identifies",
+        {"messages": ModelField(_SENT, "queued messages, in order")},
+    ),
+    "store": WorldModel(
+        "an object store, keyed by the request's `name` or URL. Writes overwrite, `GET` reads, and `DELETE` or an "
+        "undo removes the object that it identifies",
+        {
+            "objects": ModelField(("table", "any"), "stored objects, by name"),
+            "replaced": ModelField(("list", "string"), "names of objects that one step wrote and another overwrote"),
+        },
+    ),
+}
+
+
+def world_name(model: str) -> str:
+    """Return a model's name under `world`, such as `Class` for `package.module:Class`."""
+    return model.rpartition(":")[2].rpartition(".")[2]

@@ -18,7 +18,7 @@ from attrs import evolve
 from graft.plan.actions import PythonAction
 from graft.plan.records import Block, Node, Plan
 from graft.plan.trees import Tree, Type
-from graft.plan.type_text import parse_type, render_type
+from graft.plan.types import parse_type, render_type
 
 VALIDATORS_SINCE: Final = 12  # the cluster version
 _PREFIX: Final = "params@"  # not valid in a user's node name

@@ -44,3 +44,8 @@ def peer_credentials(sock: socket.socket) -> tuple[int, int]:
         uid = _XUCRED.unpack(sock.getsockopt(_SOL_LOCAL, _LOCAL_PEERCRED, _XUCRED.size))[1]
         return uid, sock.getsockopt(_SOL_LOCAL, _LOCAL_PEERPID)
     return os.getuid(), 0
+
+
+def join_host_port(host: str, port: int) -> str:
+    """Format `host:port`, bracketing an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -34,7 +34,7 @@ Number = Annotated[int, msgspec.Meta(ge=0)]
 
 @dataclass_transform(frozen_default=True)
 class RaftRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An immutable value, encoded on the wire as an array of its fields (`graft.transport.wire`)."""
+    """An immutable value, encoded on the wire as an array of its fields (`graft.transport.peers`)."""
 
 
 R = TypeVar("R", bound=RaftRecord)

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from graft.errors import Denied, GraftError, UsageError
-from graft.files import read_file
+from graft.platform.files import read_file
 from graft.security.identity import Identity, identify
 from graft.security.tls import TlsFiles
 

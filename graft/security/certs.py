@@ -21,8 +21,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from graft.errors import UsageError
-from graft.files import read_file
 from graft.namespaces import validate_namespace
+from graft.platform.files import read_file
 from graft.security.identity import san_uri
 from graft.security.tls import TlsFiles
 

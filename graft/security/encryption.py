@@ -19,8 +19,8 @@ from typing import Any, Final
 import msgspec
 
 from graft.errors import ExpressionError, StorageError, UsageError
-from graft.files import sync_directory
 from graft.platform.disks import sync_file
+from graft.platform.files import sync_directory
 
 KEY_FILE: Final = "secrets.key"  # in a data directory
 ENCRYPTED_KEY: Final = "$sealed"

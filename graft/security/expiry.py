@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from graft.files import read_file
+from graft.platform.files import read_file
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate

@@ -22,7 +22,7 @@ from typing import Any, Literal
 from attrs import define, field, frozen
 
 from graft.errors import UsageError
-from graft.files import check_regular, read_file
+from graft.platform.files import check_regular, read_file
 
 log = logging.getLogger(__name__)
 

@@ -16,15 +16,15 @@ import msgspec
 import trio
 from attrs import asdict
 
-from graft.api.anomalies import Anomaly
-from graft.engine.anomaly_commands import UNASSESSED, ReportAnomalies, anomaly_key
+from graft.api.inspection import Anomaly
+from graft.engine.commands import UNASSESSED, ReportAnomalies, anomaly_key
+from graft.engine.driver.host import Host
+from graft.engine.driver.observer import MemberObserver
+from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.records import Run, digest
-from graft.engine_driver.host import Host
-from graft.engine_driver.observer import MemberObserver
-from graft.engine_driver.state.bounded_cache import LruCache
 from graft.errors import Rejected
 from graft.plan.hooks import ANOMALY_EVENT
-from graft.queries.history import RunReader
+from graft.service.queries.history import RunReader
 from graft.statuses import FINAL
 
 log = logging.getLogger("graft.cluster")

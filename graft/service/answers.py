@@ -6,11 +6,11 @@ from typing import Any
 
 import msgspec
 
+from graft.engine.driver.state.answers import check_data, check_may_answer, check_signal, form_answer
+from graft.engine.driver.state.paths import Paths
+from graft.engine.driver.state.values import Values
 from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run
-from graft.engine_driver.state.answers import check_data, check_may_answer, check_signal, form_answer
-from graft.engine_driver.state.paths import Paths
-from graft.engine_driver.state.values import Values
 from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.ids import StepKey
 from graft.plan.actions import WaitAction

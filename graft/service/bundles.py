@@ -1,7 +1,7 @@
 """The receiving side of bundle uploads.
 
 1. The client sends the manifest, and the member replies with the files that the cluster lacks or the namespace does
-   not own (`graft.engine_driver.blob_owners`).
+   not own (`graft.engine.driver.blob_owners`).
 2. The client sends those files, and the member stores them by hash.
 3. The member stores the manifest, and replicates everything to a majority of the voters.
 4. The client starts a run whose base directory is `bundle:SHA256`.
@@ -23,13 +23,13 @@ import trio
 from graft.api.blob_fetch import Fetch, fetch_all, no_fetch, read_bundle
 from graft.api.bundles import DIRECTORIES_SINCE, BundledFile, decode_manifest, encode_manifest, split_base
 from graft.api.channels import items_in_thread
-from graft.blobs import BlobDirectory
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.ids import short_hash
 from graft.interfaces import BlobStore
-from graft.maintenance.blob_collector import always_fresh
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.service.maintenance.blob_collector import always_fresh
 from graft.service.runs import Runs
+from graft.storage.blobs import BlobDirectory
 
 if TYPE_CHECKING:
     from graft.api.bundle_contents import BundleContents, SentBundle

@@ -6,15 +6,13 @@ from typing import TYPE_CHECKING, Final
 
 from graft.api.bundles import absolute_base, split_base
 from graft.api.validation import validate_base, validate_schedules, validate_triggers
-from graft.engine.commands import SINCE
-from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
-from graft.engine.deployments import STALE
+from graft.engine.commands import SINCE, ActivateVersion, DeployFlow, RemoveDeployment
+from graft.engine.driver.host import Host
 from graft.engine.effects import Applied
-from graft.engine_driver.host import Host
+from graft.engine.registries.deployments import STALE
 from graft.errors import UsageError, too_old
+from graft.plan.deployment import encode_schedule, encode_trigger
 from graft.plan.quantities import render_size
-from graft.plan.schedules import encode_schedule
-from graft.plan.triggers import encode_trigger
 from graft.service.plan_registry import PlanRegistry
 
 if TYPE_CHECKING:
@@ -60,7 +58,7 @@ class DeploymentOperations:
 
     async def activate(self, name: str, number: int, note: str) -> None:
         """Make a stored version the current one. Raises UnknownFlow."""
-        from graft.queries.deployment_views import find_deployment, find_version
+        from graft.service.queries.deployment_views import find_deployment, find_version
 
         while True:
             deployment = find_deployment(self._host.view, name)

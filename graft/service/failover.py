@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from graft.api.membership import FailoverProgress
+from graft.engine.commands import ResumeFirings
+from graft.engine.driver.host import Host
 from graft.engine.failover import paused_names
-from graft.engine.failover_commands import ResumeFirings
-from graft.engine_driver.host import Host
 from graft.formatting import counted
 from graft.namespaces import namespace_of
-from graft.queries.history import RunReader
+from graft.service.queries.history import RunReader
 
 DECISIONS: Final = {"paused": "paused run", "doubt": "uncertain step"}  # by `InboxItem.kind`
 

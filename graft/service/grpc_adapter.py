@@ -16,29 +16,27 @@ from typing import Any, Final
 import attrs
 from google.protobuf.message import Message
 
+from graft.api.access import Receipt
 from graft.api.deployments import Deploy
 from graft.api.inspection import INSPECTIONS, LogQuery, LogSlice
 from graft.api.membership import Membership
 from graft.api.operations import OPERATIONS, Cancel, Operation, Resume, Retry
 from graft.api.plans import decode_untrusted_plan
-from graft.api.receipts import Receipt
 from graft.api.run_query import RunQuery
 from graft.api.runs import RunView, StepResult
 from graft.api.spilled_values import limit_to_response, load_run, load_step
 from graft.api.starts import Start
 from graft.api.validation import decode_params, read_json
 from graft.api.wire import pack, unpack
-from graft.blobs import PIECE
 from graft.errors import GraftError, Rejected, UsageError
 from graft.ids import short_hash
 from graft.plan import Plan, plan_hash
 from graft.plan.codec import encode_for_client, hash_of_encoded
-from graft.plan.retention import RunRetention
-from graft.plan.schedules import decode_schedule
-from graft.plan.triggers import decode_trigger
+from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
 from graft.plan.validators import has_validators
 from graft.security.grants import roles_in
 from graft.service.local import LocalService
+from graft.storage.blobs import PIECE
 from graft.transport.calls import Caller
 from graft.transport.compatibility import check_get_request
 from graft.transport.methods import METHODS

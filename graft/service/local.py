@@ -24,9 +24,8 @@ from graft.api.bundles import reads_files, split_base
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.spilled_values import is_oversized, spill_start
 from graft.api.validation import check_nodes, validate_base, validate_params, validate_run_id, validate_schedules
-from graft.blobs import BlobDirectory
-from graft.engine_driver.blob_owners import not_owned
-from graft.engine_driver.state.paths import split_item
+from graft.engine.driver.blob_owners import not_owned
+from graft.engine.driver.state.paths import split_item
 from graft.errors import RunConflict, UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, unqualified, validate_namespace
 from graft.plan.spilled import MAX_ENTRY_BYTES, spill
@@ -37,18 +36,19 @@ from graft.service.bundles import Bundles, Replicate, no_replication
 from graft.service.confinement import localize_stream
 from graft.service.reader import StateReader
 from graft.service.runs import Runs
+from graft.storage.blobs import BlobDirectory
 from graft.worker.logs.archive import LogChunk, archived_lines, blob_hashes, decode_chunks
 from graft.worker.logs.store import LogStore
 
 if TYPE_CHECKING:
+    from graft.api.access import IssuedToken, Receipt, TokenView
     from graft.api.bundle_contents import BundleContents, SentBundle
     from graft.api.deployments import Deploy
     from graft.api.inspection import LogQuery, LogSlice
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity
     from graft.api.operations import Operation
-    from graft.api.quotas import QuotaView
-    from graft.api.receipts import Receipt
+    from graft.api.resources import QuotaView
     from graft.api.runs import (
         EventView,
         InboxItem,
@@ -57,10 +57,8 @@ if TYPE_CHECKING:
         StepResult,
     )
     from graft.api.starts import Start
-    from graft.api.tokens import IssuedToken, TokenView
     from graft.plan import Plan
-    from graft.plan.retention import RunRetention
-    from graft.plan.schedules import DeclaredSchedule
+    from graft.plan.deployment import DeclaredSchedule, RunRetention
     from graft.service.tokens import TokenOperations
     from graft.service.triggers.firing import Firing
     from graft.service.triggers.webhooks import Delivery
@@ -363,7 +361,7 @@ class LocalService(StateReader):
         return [token for token in await super().tokens() if are_within(token.roles, self._token_scope)]
 
     async def create_token(self, name: str, roles: Sequence[str], lifetime_seconds: float) -> IssuedToken:
-        from graft.api.tokens import IssuedToken, generate_secret, token_id
+        from graft.api.access import IssuedToken, generate_secret, token_id
 
         secret = generate_secret()
         return IssuedToken(await self.store_token(token_id(secret), name, roles, lifetime_seconds), secret)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from graft import raft
-from graft.engine_driver.host import Host
+from graft.engine.driver.host import Host
 from graft.interfaces import Counter, Gauge
 from graft.observability.instruments import Reading, measure
 

@@ -6,17 +6,16 @@ from typing import Final
 
 from attrs import evolve
 
-from graft.engine.commands import RegisterPlan, SetSchedules, StartRun, UpgradeRun
-from graft.engine.deployment_commands import DeployFlow
+from graft.engine.commands import DeployFlow, RegisterPlan, SetSchedules, StartRun, UpgradeRun
+from graft.engine.driver.host import Host
+from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.effects import Applied
 from graft.engine.engine import NO_PLAN
 from graft.engine.graph import plan_graph
-from graft.engine_driver.host import Host
-from graft.engine_driver.state.bounded_cache import LruCache
 from graft.plan import Plan, encode
 from graft.plan.codec import hash_of_encoded
-from graft.plan.retention import KEEP_ALL, RunRetention
-from graft.queries.waits import WaitInspector
+from graft.plan.deployment import KEEP_ALL, RunRetention
+from graft.service.queries.waits import WaitInspector
 
 PLAN_CACHE_SIZE: Final = 16
 

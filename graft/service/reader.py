@@ -18,12 +18,11 @@ from graft.service.confinement import localize
 from graft.statuses import FINAL, INTERRUPTED
 
 if TYPE_CHECKING:
-    from graft.api.audit import AuditPage
-    from graft.api.deployments import DeploymentSummary, DeploymentView
+    from graft.api.access import AuditPage, TokenView
+    from graft.api.deployments import DeploymentSummary, DeploymentView, ScheduleView
     from graft.api.inspection import Inspection
     from graft.api.membership import MemberView
-    from graft.api.resources import ResourceView
-    from graft.api.results import CachedView
+    from graft.api.resources import CachedView, ResourceView
     from graft.api.runs import (
         ArtifactView,
         EventView,
@@ -33,9 +32,7 @@ if TYPE_CHECKING:
         RunView,
         StepResult,
     )
-    from graft.api.schedules import ScheduleView
-    from graft.api.tokens import TokenView
-    from graft.queries.history import RunReader
+    from graft.service.queries.history import RunReader
 
 SEARCH_PAGE_SECONDS = 2.0  # a slow search returns a partial page after this long
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import Final
 
-from graft.api.receipts import MAX_RESPONSE_BYTES, Receipt
-from graft.engine.receipt_commands import SaveReceipt
-from graft.engine_driver.host import Host
+from graft.api.access import MAX_RESPONSE_BYTES, Receipt
+from graft.engine.commands import SaveReceipt
+from graft.engine.driver.host import Host
 from graft.errors import Rejected, UsageError
 from graft.namespaces import qualify
 

@@ -14,18 +14,19 @@ from msgspec.structs import replace
 
 from graft.api.bundles import MIN_CLUSTER_VERSION as BUNDLES_SINCE
 from graft.api.bundles import absolute_base
-from graft.api.run_ids import new_run_id
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
-from graft.api.starts import Start
-from graft.engine.audit_records import AppendAudit
+from graft.api.starts import Start, new_run_id
+from graft.dispatch.blob_claims import enable_namespaces
 from graft.engine.commands import (
     DECIDED_SINCE,
     LEADER_SINCE,
     SINCE,
     WHY_SINCE,
     AnswerWait,
+    AppendAudit,
     CancelRun,
+    ClearRun,
     ForgetResults,
     PauseRun,
     ResolveStep,
@@ -33,48 +34,44 @@ from graft.engine.commands import (
     StartRun,
     UnpauseRun,
 )
+from graft.engine.driver.environment import Offer
+from graft.engine.driver.host import Host
+from graft.engine.driver.state.cached_results import DELETE_BATCH_SIZE, results_of
+from graft.engine.driver.state.evaluation import concurrency_key
+from graft.engine.driver.state.paths import split_item
+from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.driver.state.undo_inputs import UndoInputs
 from graft.engine.effects import Happened
 from graft.engine.engine import request_digest
-from graft.engine.failover_commands import ClearRun
 from graft.engine.graph import plan_graph
 from graft.engine.operations.answers import TOO_LATE, waiting_step
 from graft.engine.records import NONE, Run, Step, answer_key, digest
+from graft.engine.registries.triggers import pinned_runs
 from graft.engine.scheduler.admission import EXISTS
 from graft.engine.state import State
 from graft.engine.steps import RESTART
-from graft.engine.triggers import pinned_runs
-from graft.engine_driver.environment import Offer
-from graft.engine_driver.host import Host
-from graft.engine_driver.state.cached_results import DELETE_BATCH_SIZE, results_of
-from graft.engine_driver.state.evaluation import concurrency_key
-from graft.engine_driver.state.paths import split_item
-from graft.engine_driver.state.reasons import plain_reason
-from graft.engine_driver.state.undo_inputs import UndoInputs
 from graft.errors import RunConflict, UnknownRun, UsageError, too_old
-from graft.maintenance.blob_claims import enable_namespaces
-from graft.maintenance.quotas import Quotas
-from graft.maintenance.removals import removal_batches, removal_command
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import Plan, plan_hash
 from graft.plan.migration import names_of
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.undo_blocks import undone_path
 from graft.plan.validators import has_validators, without_validators
-from graft.queries.brief_events import brief_events
-from graft.queries.history import RunReader
-from graft.queries.run_views import index_before
-from graft.queries.waits import WaitInspector
 from graft.service.answers import AnswerValidator, WaitAnswer
-from graft.service.approval_guard import check_approvals
 from graft.service.attribution import format_attribution
 from graft.service.audit.context import START_RECORDER
 from graft.service.deployments import DeploymentOperations
+from graft.service.maintenance.quotas import Quotas
+from graft.service.maintenance.retention import removal_batches, removal_command
 from graft.service.plan_registry import PlanRegistry
+from graft.service.queries.brief_events import brief_events
+from graft.service.queries.history import RunReader
+from graft.service.queries.run_views import index_before
+from graft.service.queries.waits import WaitInspector
 from graft.service.receipts import Receipts
 from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS, validate_resolution
-from graft.service.reused_results import check_reused_results
 from graft.service.schedules import ScheduleOperations
-from graft.service.upgrades import plan_upgrade
+from graft.service.upgrades import check_approvals, check_reused_results, plan_upgrade
 from graft.statuses import FINAL, INTERRUPTED, PERSON, STORE_FULL
 
 if TYPE_CHECKING:

@@ -1,4 +1,4 @@
-"""Operations on schedules. `graft.engine_driver.scheduler` fires them."""
+"""Operations on schedules. `graft.engine.driver.scheduler` fires them."""
 
 from __future__ import annotations
 
@@ -8,17 +8,16 @@ from pathlib import Path
 import trio
 
 from graft.api.bundles import absolute_base
-from graft.api.schedules import MAX_BACKFILL_BATCH
+from graft.api.deployments import MAX_BACKFILL_BATCH
 from graft.api.starts import Start
 from graft.api.validation import scheduled_params
 from graft.calendars import scheduled_times
 from graft.engine.commands import PauseSchedule, RemoveSchedules, SetSchedules
+from graft.engine.driver.host import Host
 from graft.engine.records import Schedule
-from graft.engine_driver.host import Host
 from graft.errors import RunConflict, UsageError
 from graft.plan import Plan, plan_hash
-from graft.plan.retention import RunRetention
-from graft.plan.schedules import DeclaredSchedule, decode_schedule, encode_schedule, scheduled_run_id
+from graft.plan.deployment import DeclaredSchedule, RunRetention, decode_schedule, encode_schedule, scheduled_run_id
 from graft.service.attribution import format_attribution
 from graft.service.plan_registry import PlanRegistry
 

@@ -2,14 +2,63 @@
 
 from __future__ import annotations
 
+import logging
+from typing import Final
+
 import trio
 
 from graft.api.membership import ClusterStatus
-from graft.engine_driver.host import Host
-from graft.maintenance.store_space import SpaceMonitor
-from graft.service import starvation
+from graft.engine.driver.host import Host
+from graft.interfaces import Clock
+from graft.raft.driver import RaftDriver
+from graft.service.maintenance.store_space import SpaceMonitor
 from graft.service.metrics import collect_metrics
 from graft.version import __version__
+
+# Warnings about a stalled event loop, which can make a member look dead to its peers.
+
+log = logging.getLogger("graft.cluster")
+
+LOG_INTERVAL_SECONDS: Final = 30.0  # minimum interval between log messages
+
+
+def warnings(driver: RaftDriver) -> tuple[str, ...]:
+    """Return the warnings for `graft status`. A sole voter has none, since it holds no elections."""
+    worst = driver.lateness.max_lag()
+    if not worst or driver.is_alone:
+        return ()
+    member = driver.identity.member
+    return (f"{member} got no CPU time for up to {worst:.2f} s in the last minute; other members may consider it dead",)
+
+
+class StarvationLog:
+    """A rate-limited logger for event loop stalls."""
+
+    def __init__(self, driver: RaftDriver, clock: Clock) -> None:
+        self._driver, self._clock = driver, clock
+        self._quiet_until = float("-inf")
+        self._times = 0
+        driver.on_starved = self._report
+
+    def _report(self, seconds: float) -> None:
+        if self._driver.is_alone:
+            return
+        self._times += 1
+        now = self._clock.monotonic()
+        if now < self._quiet_until:
+            return
+        self._quiet_until = now + LOG_INTERVAL_SECONDS
+        times = f" ({self._times} times since the last warning)" if self._times > 1 else ""
+        self._times = 0
+        log.warning(
+            "this member got no CPU time for %.2f s%s, so it ignores missed heartbeats and does not start an "
+            "election; see docs/how-to/elections-under-load.md",
+            seconds,
+            times,
+        )
+
+
+# The status report that all `Membership` implementations share.
 
 
 async def cluster_status(host: Host, space: SpaceMonitor, *, cluster: str, has_quorum: bool) -> ClusterStatus:
@@ -34,5 +83,5 @@ async def cluster_status(host: Host, space: SpaceMonitor, *, cluster: str, has_q
         graft_version=__version__,
         live_runs=len(host.engine.state.live_runs()),
         metrics=collect_metrics(host).summarize(),
-        warnings=(*space.warnings(), *starvation.warnings(host.driver)),
+        warnings=(*space.warnings(), *warnings(host.driver)),
     )

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
-from graft.api.tokens import (
+from graft.api.access import (
     ID_LENGTH,
     MAX_LIFETIME_SECONDS,
     USER_PREFIX,
@@ -15,12 +15,12 @@ from graft.api.tokens import (
     generate_secret,
     token_id,
 )
-from graft.engine.token_commands import AddToken, RevokeTokens
-from graft.engine_driver.host import Host
+from graft.engine.commands import AddToken, RevokeTokens
+from graft.engine.driver.host import Host
 from graft.errors import Denied, UsageError
-from graft.queries.tokens import token_view
 from graft.security.grants import are_within, grant_in, is_grant
 from graft.security.roles import USER_ROLES
+from graft.service.queries.tokens import token_view
 
 NAME: Final = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 MAX_NAMESPACE_TOKENS: Final = 100  # so that one namespace cannot use up the cluster's limit

@@ -2,21 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import aclosing, suppress
+from graphlib import TopologicalSorter
+from typing import Any, Final
 
 import msgspec
+import trio
 
+from graft.api.run_query import RunQuery
+from graft.api.runs import RunView
+from graft.api.undone_results import ReuseCheck
 from graft.api.validation import validate_values
 from graft.engine.commands import UpgradeRun
+from graft.engine.driver.state.answers import may_answer
+from graft.engine.driver.state.secret_params import decrypt
+from graft.engine.driver.state.values import Values
+from graft.engine.graph import BlockGraph
 from graft.engine.records import Run
-from graft.engine_driver.state.secret_params import decrypt
-from graft.engine_driver.state.values import Values
-from graft.environments.flow_base import is_same_base
-from graft.errors import InvalidParams, RunConflict, UsageError
-from graft.plan import Plan, plan_hash
-from graft.plan.migration import align_plan, compare_plans, nodes_to_rerun, short_hash
+from graft.errors import Denied, InvalidParams, RunConflict, UnknownRun, UsageError
+from graft.expressions.trees import free_vars
+from graft.plan import Block, Node, Plan, Tree, plan_hash
+from graft.plan.actions import FlowAction, WaitAction
+from graft.plan.added_nodes import GROUP
+from graft.plan.joins import DEFAULT_JOIN, READY, RULES
+from graft.plan.migration import align_plan, compare_plans, definition, nodes_of, nodes_to_rerun, short_hash
 from graft.plan.spilled import is_spilled, with_json_forms
+from graft.service.queries.history import RunReader
+from graft.statuses import FINAL, REUSED
+from graft.usercode.environments.flow_base import is_same_base
 
 
 def plan_upgrade(
@@ -64,3 +78,209 @@ def _migrate_params(values: Values, run: Run, old: Plan, new: Plan) -> dict[str,
         if is_spilled(retained.get(param.name)) and not param.secret and migrated[param.name] == forms[param.name]:
             migrated[param.name] = retained[param.name]
     return values.encrypt_params(run.id, new.root, migrated)
+
+
+# A check that stops an upgrade from bypassing an approval whose `by` excludes the caller.
+#
+# The approval is a gate in its block, and so is each group or sub-flow around it. Every gate has to stay, open under
+# the same conditions, and hold back the same nodes. The check compares plans and ignores how far the run is, because a
+# retry can bring it back to any gate.
+#
+# This protects one run. It is not a sandbox: an author can still start another flow, or change what a step's code does.
+
+_CONTROL_KEYS: Final = ("for_each", "repeat", "join", "on_failure", "catch")
+
+
+class _Bypass(Exception):
+    """A change that weakens a gate. The message completes "may not …"."""
+
+
+def check_approvals(view: RunView, new: Plan, person: str, roles: frozenset[str] | None) -> None:
+    """Raise Denied if `new` weakens an approval of the run that `person` may not answer."""
+    old = view.plan
+    gates = list(_restricted(old, old.root, ()))
+    for added in view.added:
+        prefix = tuple(part.partition("[")[0] for part in added.path.split("/"))
+        gates += _restricted(added.plan, added.plan.blocks[GROUP], prefix)
+    for path, wait in gates:
+        if may_answer(wait, person, roles):
+            continue
+        try:
+            _check_gate(_Graph(old, 0), _Graph(new, 0), path)
+        except _Bypass as bypass:
+            raise Denied(
+                f"{person or 'the caller'} may not answer {'/'.join(path)}, and so may not {bypass}",
+                reason="role",
+                hint=f"leave that unchanged, or let an approver upgrade the run: {', '.join(wait.by)}",
+            ) from None
+
+
+def _restricted(plan: Plan, block: Block, prefix: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], WaitAction]]:
+    for node in nodes_of(block):
+        if isinstance(node.action, WaitAction) and node.action.by:
+            yield (*prefix, node.name), node.action
+        elif (inner := node.action.opens()) is not None:
+            yield from _restricted(plan, plan.blocks[inner], (*prefix, node.name))
+
+
+class _Graph:
+    """The nodes of one block by name, with their dependencies."""
+
+    def __init__(self, plan: Plan, number: int) -> None:
+        self.plan, self.block = plan, plan.blocks[number]
+        self.nodes = {node.name: node for node in nodes_of(self.block)}
+        self._sources = {name: {*node.needs, *node.after} & self.nodes.keys() for name, node in self.nodes.items()}
+        self.handlers: set[str] = set()
+        self.raced = {need for node in self.nodes.values() if RULES[node.join].is_race for need in node.needs}
+        for node in self.nodes.values():
+            for catch in node.catch:
+                self._sources[catch.to].add(node.name)
+                self.handlers.add(catch.to)
+        self._order = list(TopologicalSorter(self._sources).static_order())
+
+    def definition(self, name: str) -> object:
+        return definition(self.plan, self.nodes[name]) if name in self.nodes else None
+
+    def with_ancestors(self, names: set[str]) -> set[str]:
+        closure = names & self.nodes.keys()
+        for name in reversed(self._order):
+            if name in closure:
+                closure |= self._sources[name]
+        return closure
+
+    def skip_causes(self, gate: str) -> set[object]:
+        """Return the keys of `gate` and its ancestors that can get it skipped, with the edges that pass a skip on."""
+        nodes = [self.nodes[name] for name in self.with_ancestors({gate})]
+        causes: set[object] = set()
+        for node in nodes:
+            skips = getattr(node.action, "skip_on", ()) or getattr(node.action, "on_timeout", "") == "skip"
+            is_unusual = node.join != DEFAULT_JOIN or node.on_failure != "fail" or node.name in self.handlers
+            if node.when or node.catch or skips or is_unusual:
+                causes.add((node.name, node.when, node.catch, skips, node.join, node.on_failure))
+        return causes and causes | {(node.name, node.needs) for node in nodes}
+
+    def held_back(self, gate: str, status: str) -> set[str]:
+        """Return the nodes that cannot run when `gate` is `waiting`, `failed` (or cancelled) or `skipped`."""
+        held = {gate: status}
+        for name in self._order:
+            node = self.nodes[name]
+            if name == gate or self._sources[name].isdisjoint(held):
+                continue
+            needs = [held.get(need) for need in node.needs]
+            free, failed, skipped = needs.count(None), needs.count("failed"), needs.count("skipped")
+            verdicts = {RULES[node.join].decide(len(needs), ok, failed + free - ok, skipped) for ok in (0, free)}
+            if status == "waiting" and (READY not in verdicts or not held.keys().isdisjoint(node.after)):
+                held[name] = "waiting"
+            elif READY not in verdicts:
+                held[name] = "skipped"
+        return held.keys() - {gate}
+
+
+def _check_gate(old: _Graph, new: _Graph, path: tuple[str, ...]) -> set[str]:
+    """Check the gate `path[0]` and those inside it. Return the names that their conditions read."""
+    name = path[0]
+    if name not in old.nodes:
+        return set()  # it added nodes under an even earlier plan
+    before, after = old.nodes[name], new.nodes.get(name)
+    if after is None or after.kind != before.kind or (before in old.block.finals) != (after in new.block.finals):
+        raise _Bypass(f"remove, rename or replace {name}")
+    for key in (*_CONTROL_KEYS, *(["when"] if after.when else [])):
+        if _control(before, key) != _control(after, key):
+            raise _Bypass(f"change `{key}` of {name}")
+    if name in new.raced - old.raced or name in new.handlers - old.handlers:
+        raise _Bypass(f"put {name} into a race or behind a `catch`")
+    reads = _check_inside(old, new, path) if path[1:] else _check_wait(before, after)
+    for tree in (after.when, after.for_each.items if after.for_each else None):
+        reads |= _names_in(tree)
+    for source in sorted(old.with_ancestors({name} if "state" in reads else reads) - {name}):
+        if old.definition(source) != new.definition(source):
+            raise _Bypass(f"change {source}, which decides whether the approval is needed")
+    _check_dependents(old, new, name)
+    return reads
+
+
+def _control(node: Node, key: str) -> object:
+    if key == "for_each" and node.for_each is not None:  # `max_parallel` is free
+        return node.for_each.items, node.for_each.name, node.for_each.tolerate, node.for_each.tolerate_percent
+    return getattr(node, key)
+
+
+def _names_in(tree: Tree | None) -> set[str]:
+    return set() if tree is None else {variable.partition(".")[0] for variable in free_vars(tree)}
+
+
+def _check_wait(before: Node, after: Node) -> set[str]:
+    old, new = before.action, after.action
+    assert isinstance(old, WaitAction)
+    assert isinstance(new, WaitAction)
+    if new.signal or not new.by or not set(new.by) <= set(old.by):
+        raise _Bypass("widen or remove its `by`")
+    is_fatal = new.on_timeout == "fail" and after.on_failure == "fail" and not after.catch
+    is_same = (old.on_timeout, old.default, before.timeout_ms) == (new.on_timeout, new.default, after.timeout_ms)
+    if not (is_fatal or is_same):
+        raise _Bypass("change its `timeout` or `on_timeout`")
+    return _names_in(new.default)
+
+
+def _check_inside(old: _Graph, new: _Graph, path: tuple[str, ...]) -> set[str]:
+    before, after = old.nodes[path[0]].action, new.nodes[path[0]].action
+    if (old_block := before.opens()) is None or (new_block := after.opens()) is None:
+        if old.definition(path[0]) != new.definition(path[0]):
+            raise _Bypass(f"change {path[0]}, which added the approval")
+        return set()
+    old, new = _Graph(old.plan, old_block), _Graph(new.plan, new_block)
+    reads = _check_gate(old, new, path[1:])
+    if not (isinstance(before, FlowAction) and isinstance(after, FlowAction)):
+        return reads
+    if not reads:
+        return set()
+    if (before.with_, old.block.params) != (after.with_, new.block.params):
+        raise _Bypass(f"change the params of {path[0]}, which decide whether the approval is needed")
+    return _names_in(after.with_)
+
+
+def _check_dependents(old: _Graph, new: _Graph, gate: str) -> None:
+    causes, dependents = new.skip_causes(gate), old.held_back(gate, "waiting")
+    for status in ("waiting", "failed", *(["skipped"] if causes else [])):
+        held, free = old.held_back(gate, status), new.nodes.keys() - new.held_back(gate, status) - {gate}
+        if escaped := held & free:
+            raise _Bypass(f"let {min(escaped)} run without it")
+        gone = held - new.nodes.keys()
+        if gone and (changed := {name for name in free if old.definition(name) != new.definition(name)}):
+            raise _Bypass(f"remove {min(gone)} while adding or changing {min(changed)}, which runs without it")
+    is_skip_harmless = new.block is new.plan.root and new.held_back(gate, "waiting") <= new.held_back(gate, "skipped")
+    if not (is_skip_harmless or causes <= old.skip_causes(gate)):
+        raise _Bypass(f"change the conditions under which {gate} is skipped")
+    for name in sorted(dependents & new.nodes.keys()):
+        when = old.nodes[name].when
+        if gate in _names_in(when) and when != new.nodes[name].when:
+            raise _Bypass(f"change `when` of {name}, which reads the answer")
+
+
+# A check that stops a retry or an upgrade from keeping a result that was copied from another run and then undone.
+
+
+async def check_reused_results(runs: RunReader, run_id: str, root: BlockGraph, rerun: Iterable[str]) -> None:
+    """Raise RunConflict if the run would keep an undone result. `rerun` has the paths that run again anyway."""
+    if not root.undoable:
+        return
+    view, paths = runs.run_view(run_id), set(rerun)
+    if view.status in FINAL:
+        paths.update(step.path for step in view.steps if step.status != "succeeded" and not step.children)
+    followers = root.descendants({root.ordinals[path] for path in paths if path in root.ordinals})
+    paths.update(root.nodes[ordinal].name for ordinal in followers)
+    retained = (step for top in view.steps if top.path not in paths for step in (top, *top.children))
+    check = ReuseCheck(view.plan, (step for step in retained if step.reason == REUSED and step.path not in paths))
+    if not check.is_needed:
+        return
+    async with aclosing(runs.found(RunQuery(name=view.name), now=0)) as candidates:
+        async for _, other in candidates:
+            await trio.lowlevel.checkpoint()
+            with suppress(UnknownRun):  # removed meanwhile
+                if other and check.concerns(other) and runs.run_view(other.run_id, brief=True).params == view.params:
+                    check.read(runs.events(other.run_id))
+    for path, undoer in check.undone():
+        raise RunConflict(
+            f"run {run_id} reuses the result of {path}, but {path} was undone in run {undoer}",
+            hint=f"run it again with `graft retry {run_id} --from {path.partition('[')[0]}`, or start a new run",
+        )

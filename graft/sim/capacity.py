@@ -31,17 +31,16 @@ from graft.engine.commands import (
     StartRun,
     TimersDue,
 )
-from graft.engine.cost_records import HOUR_MS, MILLIONTHS
+from graft.engine.driver.state.loader import Loader
+from graft.engine.driver.state.map_items import encode_items
+from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
 from graft.engine.graph import constant_key, constant_priority
-from graft.engine.records import NONE
-from graft.engine_driver.state.loader import Loader
-from graft.engine_driver.state.map_items import encode_items
-from graft.engine_driver.state.values import Values
-from graft.engine_driver.state.view import StateView
+from graft.engine.records import HOUR_MS, MILLIONTHS, NONE
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node, Plan, encode, plan_hash
 from graft.plan.actions import WaitAction
-from graft.raft_driver.overlay import Overlay
+from graft.raft.driver.overlay import Overlay
 from graft.sim.flow.cluster import ClusterSetup, required_capacities
 from graft.statuses import BAD, NO_ANSWER, UNPLACEABLE, OutcomeStatus
 from graft.storage.memory import MemoryStore

@@ -23,8 +23,8 @@ from attrs import Factory, define
 
 from graft.errors import StorageError, StoreFull
 from graft.interfaces import Dump, Turn
+from graft.raft.driver.hard_state import decode_hard_state
 from graft.raft.records import HardState
-from graft.raft_driver.hard_state import decode_hard_state
 from graft.sim.rng import SplitMix
 from graft.sim.store import SimulatedStore
 from graft.storage.batches import DEFAULT_QUOTA_BYTES

@@ -1,4 +1,4 @@
-"""The simulators' driver for the decisions of `graft.cluster.failover`."""
+"""The simulators' driver for the decisions of `graft.member.cluster.failover`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import evolve
 
-from graft.cluster.failover import Done, Participant, Swap, Wait, next_action
+from graft.member.cluster.failover import Done, Participant, Swap, Wait, next_action
 from graft.raft.core import Status
 
 POLL_US: Final = 100_000

@@ -10,7 +10,7 @@ from itertools import islice
 from multiprocessing import get_context
 from typing import TypeVar
 
-from graft.system import tune_memory
+from graft.platform.system import tune_memory
 
 T = TypeVar("T")
 

@@ -15,8 +15,8 @@ from typing import Final
 import lmdb
 from attrs import frozen
 
-from graft.files import sync_directory
 from graft.platform.disks import sync_file
+from graft.platform.files import sync_directory
 from graft.storage.check import walk_file
 from graft.storage.directory import Layout
 from graft.storage.environment import open_environment

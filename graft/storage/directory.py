@@ -6,7 +6,7 @@
       lock          flock, and a description of the owner (`lock.py`)
       store/        the log (*.log) and the LMDB state (data.mdb, lock.mdb)
       logs/         step output (`graft.worker.logs.store`)
-      files/        artifacts (`graft.blobs`)
+      files/        artifacts (`graft.storage.blobs`)
 
 `format` is a separate file so that a newer layout is rejected before anything else is read. Older formats are upgraded
 by `migration.py`.
@@ -24,9 +24,9 @@ from typing import Any
 import msgspec
 
 from graft.errors import StorageError, StoreCorrupt, StoreFormatUnknown
-from graft.files import sync_directory
-from graft.keys import KEYRING_FILE
 from graft.platform.disks import sync_file
+from graft.platform.files import sync_directory
+from graft.security.keys import KEYRING_FILE
 from graft.storage.failures import RECOVERY_HINT, corruption_error, stat_or_none, translate
 from graft.storage.lock import LOCK, lock_anonymously
 from graft.version import __version__

@@ -16,7 +16,7 @@ from graft.interfaces import Change, LogEntry, Store, Switch, Turn
 from graft.storage.directory import ENCRYPTED_FORMAT, Layout, read_format
 
 if TYPE_CHECKING:
-    from graft.keys.keyring import Keyring
+    from graft.security.keys.keyring import Keyring
 
 COPY_BATCH_BYTES = 8 << 20
 _position = Struct(">QQ").pack
@@ -60,7 +60,7 @@ def store_cipher(layout: Layout) -> StoreCipher | None:
     """Return the cipher of an encrypted store, or None for a plaintext one. Raises KeyUnavailable."""
     if read_format(layout) != ENCRYPTED_FORMAT:
         return None
-    from graft.keys.keyring import unlocked_keyring
+    from graft.security.keys.keyring import unlocked_keyring
 
     return StoreCipher(unlocked_keyring(layout.root))
 

@@ -16,8 +16,8 @@ from pathlib import Path
 import lmdb
 
 from graft.errors import StorageError, StoreCorrupt, StoreFull, StoreReadOnly, SyncFailed
-from graft.files import DISK_FULL_ERRNOS
 from graft.platform.disks import sync_file
+from graft.platform.files import DISK_FULL_ERRNOS
 
 READ_ONLY = frozenset({errno.EROFS, errno.EACCES, errno.EPERM})
 CORRUPTION_ERRORS = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.VersionMismatchError)

@@ -9,8 +9,8 @@ import os
 from pathlib import Path
 from typing import Protocol
 
-from graft.files import sync_directory
 from graft.platform.disks import sync_data
+from graft.platform.files import sync_directory
 
 
 class File(Protocol):

@@ -12,24 +12,97 @@ after a restart. In an encrypted data directory, neither survives one (`snapshot
 from __future__ import annotations
 
 import os
+from array import array
 from collections.abc import Callable, Generator
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Final
 from zlib import crc32
 
 import msgspec
 
-from graft.files import sync_directory
 from graft.interfaces import Change, Dump
-from graft.keys import KEYRING_FILE
 from graft.platform.disks import sync_data, sync_file
+from graft.platform.files import sync_directory
 from graft.raft.records import SnapshotMeta, StagedSnapshot, from_table, to_table
-from graft.storage.block_checksums import BlockChecksums
+from graft.security.keys import KEYRING_FILE
 from graft.storage.failures import translate
-from graft.storage.snapshot_cipher import SnapshotCipher
 from graft.storage.snapshot_format import decode, encode, invalid_snapshot_error
+
+# Per-block checksums of an exported snapshot.
+#
+# Without these, on-disk corruption would be detected only by the receiver after a full transfer, and the same file
+# would be resent forever.
+
+CHECKSUM_BLOCK_BYTES: Final = 64 << 10
+"""The unit of verification. Reads are widened to block boundaries."""
+
+
+class BlockChecksums:
+    """The CRC-32 of each block of a file. The last block may be short."""
+
+    def __init__(self) -> None:
+        self._sums = array("L")
+        self._partial = 0  # CRC of the incomplete last block
+        self._size = 0
+
+    def add(self, data: bytes) -> None:
+        """Update the checksums with data appended to the file."""
+        view = memoryview(data)
+        while view:
+            remaining = CHECKSUM_BLOCK_BYTES - self._size % CHECKSUM_BLOCK_BYTES
+            self._partial = crc32(view[:remaining], self._partial)
+            self._size += min(remaining, len(view))
+            if self._size % CHECKSUM_BLOCK_BYTES == 0:
+                self._sums.append(self._partial)
+                self._partial = 0
+            view = view[remaining:]
+
+    def read(self, read: Callable[[int, int], bytes], offset: int, max_bytes: int) -> bytes | None:
+        """Read a chunk with `read(size, offset)`, or return None if any of its blocks is corrupt."""
+        first = offset // CHECKSUM_BLOCK_BYTES
+        start, stop = first * CHECKSUM_BLOCK_BYTES, min(offset + max_bytes, self._size)
+        stop = min(-(-stop // CHECKSUM_BLOCK_BYTES) * CHECKSUM_BLOCK_BYTES, self._size)
+        data = read(max(0, stop - start), start)
+        if len(data) != max(0, stop - start):
+            return None
+        for number in range(first, -(-stop // CHECKSUM_BLOCK_BYTES)):
+            position = (number - first) * CHECKSUM_BLOCK_BYTES
+            expected = self._sums[number] if number < len(self._sums) else self._partial
+            if crc32(data[position : position + CHECKSUM_BLOCK_BYTES]) != expected:
+                return None
+        return data[offset - start : offset - start + max_bytes]
+
+
+# Encryption of snapshot files, which members exchange as plaintext over TLS.
+#
+# Transfers read and resume at arbitrary offsets, so this uses AES-CTR, which preserves them. Integrity comes from the
+# plaintext's SHA-256, which the receiver checks. Each file has a random key that only this process knows, so a restart
+# makes the file unreadable, and an incoming transfer starts over.
+
+_BLOCK_BYTES = 16
+
+
+class SnapshotCipher:
+    """The keystream of one file. If not `enabled`, data passes through unchanged."""
+
+    def __init__(self, enabled: bool) -> None:
+        self._key = os.urandom(32) if enabled else None
+
+    def apply(self, data: bytes, offset: int) -> bytes:
+        """Encrypt or decrypt the bytes at `offset`."""
+        if self._key is None:
+            return data
+        from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+
+        block, skip = divmod(offset, _BLOCK_BYTES)
+        stream = Cipher(algorithms.AES(self._key), modes.CTR(block.to_bytes(_BLOCK_BYTES))).encryptor()
+        stream.update(bytes(skip))
+        return stream.update(data)
+
+
+# On-disk storage of exported and incoming snapshots::.
 
 RETAIN = 1
 

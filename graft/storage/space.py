@@ -9,11 +9,15 @@ The quota limits new work only. `graft.storage.batches.Quota` sets the store's h
 
 from __future__ import annotations
 
+import os
 from enum import IntEnum
+from pathlib import Path
 from typing import Final
 
+from graft.errors import StorageError
 from graft.interfaces import Usage
 from graft.storage.batches import mebibytes
+from graft.storage.directory import Layout
 
 
 class Level(IntEnum):
@@ -51,3 +55,24 @@ def describe(usage: Usage) -> str:
         assert usage.free_bytes is not None
         return f"its disk has {mebibytes(usage.free_bytes)} left"
     return f"{mebibytes(usage.used_bytes)} of its quota of {mebibytes(usage.quota_bytes)} are used"
+
+
+# The minimum file system size for a new store.
+
+
+def check_disk(directory: Path) -> None:
+    """Raise StorageError if the file system is so small that a new data directory would reject every run."""
+    try:
+        path = directory.absolute()
+        if Layout(path).data.exists():
+            return
+        stats = os.statvfs(next(parent for parent in (path, *path.parents) if parent.exists()))
+    except OSError:
+        return  # creating the store reports the error
+    total, needed = stats.f_blocks * stats.f_frsize, dict(DISK_THRESHOLDS)[Level.REFUSING]
+    if 0 < total <= needed:
+        raise StorageError(
+            f"the file system for {directory} is only {mebibytes(total)}, but runs need more than {mebibytes(needed)} "
+            "of free space",
+            hint="choose a directory on a larger disk",
+        )

@@ -11,27 +11,30 @@ no faster. Nor are its no-sync modes, which can leave an inconsistent state afte
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext
 from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING
+from zlib import crc32
 
 import lmdb
 import msgspec
 
 from graft.errors import StorageError, StoreCorrupt, StoreFull, SyncFailed
-from graft.files import sync_directory
-from graft.interfaces import Dump, LogBounds, LogEntry, Switch, Turn, Usage
-from graft.keys import KEYRING_FILE, settings_from_environment
-from graft.storage.address_space import fit_to_limit
+from graft.interfaces import TABLES, Change, Dump, LogBounds, LogEntry, Switch, Turn, Usage
+from graft.platform.files import sync_directory
+from graft.security.keys import KEYRING_FILE, settings_from_environment
 from graft.storage.batches import (
     DEFAULT_QUOTA_BYTES,
+    SWEEP_STEP,
     Quota,
     bounds_after,
     changes_log,
     changes_state,
     check_batch,
+    check_key,
     is_empty,
     purge_end,
 )
@@ -48,19 +51,92 @@ from graft.storage.directory import (
     write_format,
 )
 from graft.storage.encryption import StoreCipher, copy_store, store_cipher
-from graft.storage.environment import create_store, open_environment, read_meta, wait_for_write_lock
+from graft.storage.environment import create_store, fit_to_limit, open_environment, read_meta, wait_for_write_lock
 from graft.storage.failures import corruption_error, free_bytes, translate, translate_commit
 from graft.storage.files import DiskFiles
-from graft.storage.generations import count_rows, sweep, write_rows
 from graft.storage.lock import DirectoryLock
 from graft.storage.migration import MIGRATIONS, migrate
 from graft.storage.reads import TableReader
-from graft.storage.records import HEAD, HEAD_KEY, ODD_TABLES, SWITCH_KEY, Head, add_checksum
+from graft.storage.records import (
+    HEAD,
+    HEAD_KEY,
+    ODD_TABLES,
+    SWITCH_KEY,
+    Head,
+    add_checksum,
+    checksum_seed,
+    database_name,
+    pack_checksum,
+)
 from graft.storage.segment_log import SegmentLog, Watermark
+
+# Double-buffered state tables, for atomic snapshot installation.
+#
+# A snapshot is staged in the spare tables over many transactions. One small transaction then increments the generation
+# in the head record, so a crash leaves either the old state or the new one. The old rows are swept incrementally. Spare
+# rows found at start-up are harmless, because staging always sweeps first.
+
+if TYPE_CHECKING:
+    from graft.storage.reads import TableReader, Transaction
+
+
+def write_rows(
+    transaction: Transaction, reads: TableReader, generation: int, changes: Sequence[Change]
+) -> Iterable[str]:
+    """Write `changes` and return the names of the modified databases.
+
+    Only the last change to each key is written, in key order for page locality.
+    """
+    tables: defaultdict[str, dict[bytes, bytes | None]] = defaultdict(dict)
+    for table, key, value in changes:
+        tables[table][key] = value
+    names: list[str] = []
+    for table, group in tables.items():
+        if table not in TABLES:
+            raise KeyError(table)
+        name = database_name(table, generation)
+        database, start = reads.database(name), checksum_seed(table)
+        rows: list[tuple[bytes, bytes]] = []
+        for key in sorted(group):
+            value = group[key]
+            if value is None:
+                check_key(key)  # LMDB validates only the keys that it stores
+                transaction.delete(key, db=database)
+            else:
+                rows.append((key, pack_checksum(crc32(key + value, start)) + value))
+        transaction.cursor(database).putmulti(rows)
+        names.append(name)
+    return names
+
+
+def count_rows(transaction: Transaction, reads: TableReader, generation: int) -> int:
+    return sum(transaction.stat(reads.database(name))["entries"] for name in database_names(reads, generation))
+
+
+def sweep(transaction: Transaction, reads: TableReader, generation: int) -> Iterable[str]:
+    """Remove up to SWEEP_STEP rows from a generation, and return the names of the modified databases."""
+    remaining, names = SWEEP_STEP, []
+    for name in database_names(reads, generation):
+        cursor = transaction.cursor(reads.database(name))
+        has_row = cursor.first()
+        if has_row:
+            names.append(name)
+        while has_row and remaining:
+            has_row = cursor.delete()
+            remaining -= 1
+    return names
+
+
+def database_names(reads: TableReader, generation: int) -> list[str]:
+    """Return the names of a generation's existing databases."""
+    return [name for name in (database_name(table, generation) for table in TABLES) if reads.has(name)]
+
+
+# A member's disk store: a segmented log (`segment_log.py`) and the state in LMDB.
 
 if TYPE_CHECKING:
     from graft.config.encryption import EncryptionSettings
-    from graft.keys.keyring import Keyring
+    from graft.security.keys.keyring import Keyring
     from graft.storage.reads import Transaction
 
 DEFAULT_MAP_BYTES = 64 << 30
@@ -108,7 +184,7 @@ def _prepare_keyring(root: Path, settings: EncryptionSettings | None) -> Keyring
         settings = settings_from_environment()
     if settings is None and not os.path.exists(root / KEYRING_FILE):
         return None
-    from graft.keys.keyring import prepare_keyring
+    from graft.security.keys.keyring import prepare_keyring
 
     return prepare_keyring(root, settings)
 

@@ -8,13 +8,12 @@ from typing import Any
 
 from attrs import field, frozen
 
-from graft.analysis.suggestions import closest
+from graft.app.analysis.suggestions import closest
+from graft.app.simulation.mocked_flows import CallingLine, NamedFlow, compile_mocked, run_mocked
 from graft.errors import UsageError
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.sim_settings import Expectation
-from graft.sdk.mocked_flows import CallingLine, NamedFlow, compile_mocked, run_mocked
-from graft.sim.flow.invariants import planned_steps
-from graft.sim.flow.measures import StepMeasures
+from graft.sim.flow.invariants import StepMeasures, planned_steps
 
 
 @frozen

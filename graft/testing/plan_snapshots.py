@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from graft.analysis.plan_diff import plan_lines
+from graft.app.analysis.plan_diff import plan_lines
+from graft.app.flows.loading import compile_flow
+from graft.app.simulation.mocked_flows import NamedFlow
 from graft.plan.validators import without_validators
-from graft.sdk.flows import compile_flow
-from graft.sdk.mocked_flows import NamedFlow
 
 
 def plan_text(flow: NamedFlow) -> str:

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from attrs import define, evolve, field, frozen
 
+from graft.app.flows.loading import compile_flow
+from graft.app.simulation.advice import advise, explain_errors, explain_finding
+from graft.app.simulation.mocked_flows import NamedFlow
+from graft.app.simulation.recorded_mocks import apply_mocks, load_mocks
 from graft.errors import UsageError
-from graft.sdk.flows import compile_flow
-from graft.sdk.mocked_flows import NamedFlow
-from graft.sdk.recorded_mocks import apply_mocks, load_mocks
-from graft.sdk.simulation_advice import advise, explain_errors, explain_finding
 from graft.sim.flow.counterexamples import format_counterexample, replay_command
 from graft.sim.flow.exploration import explore
 from graft.sim.flow.invariants import Finding
@@ -28,7 +28,7 @@ from graft.sim.full.scratch import shared_view
 from graft.sim.tiers import CORE, choose_tier, make_tier
 
 if TYPE_CHECKING:
-    from graft.sdk.simulation_advice import FlowDecl
+    from graft.app.simulation.advice import FlowDecl
 
 
 @frozen(eq=False)

@@ -13,7 +13,7 @@ import trio
 from attrs import Factory, define
 
 from graft.raft.messages import Message
-from graft.transport.rpc_messages import RpcMessage
+from graft.transport.rpc_endpoint import RpcMessage
 
 MAX_QUEUED = 1024  # messages per link; the oldest is dropped
 

@@ -21,6 +21,7 @@ from collections.abc import Callable
 from contextvars import copy_context
 from typing import Any, Protocol
 
+import msgspec
 import trio
 from attrs import Factory, define, frozen
 from google.protobuf.message import DecodeError
@@ -34,7 +35,6 @@ from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audi
 from graft.raft.messages import InstallSnapshot, Message, SnapshotReply
 from graft.security.identity import Identity, identify
 from graft.security.tls import ClientSecurity
-from graft.transport import wire
 from graft.transport.breaker import CircuitBreaker
 from graft.transport.calls import Caller
 from graft.transport.compatibility import INCOMPATIBLE, member_conflict
@@ -43,8 +43,30 @@ from graft.transport.http2 import GraftProtocol
 from graft.transport.limits import Limits
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.proto import graft_pb2
-from graft.transport.rpc_messages import RpcMessage
+from graft.transport.rpc_endpoint import RpcMessage
 from graft.transport.sockets import SocketTransport, Tls, dial, parse_address
+
+# Serialization of peer messages as msgpack arrays, `[tag, field, ...]`.
+#
+# The records in `graft.raft.messages` define the layout, and tests/transport/test_wire.py pins their bytes.
+
+_ENCODER = msgspec.msgpack.Encoder()
+_DECODER: msgspec.msgpack.Decoder[Message | RpcMessage] = msgspec.msgpack.Decoder(Message | RpcMessage)
+
+
+def encode_message(message: Message | RpcMessage) -> bytes:
+    return _ENCODER.encode(message)
+
+
+def decode_message(data: bytes | memoryview) -> Message | RpcMessage:
+    """Decode a message. Malformed input only ever raises ValueError."""
+    try:
+        return _DECODER.decode(data)
+    except (ValueError, RecursionError, OverflowError) as error:
+        raise ValueError(f"invalid peer message: {error}") from None
+
+
+# Peer messaging over one connection per pair of members.
 
 log = logging.getLogger(__name__)
 
@@ -189,7 +211,7 @@ class PeerHub:
                 lane.clear()  # the queued messages are stale
                 lane.dropped += 1
                 continue
-            lane.put(wire.encode(message), self._limits)
+            lane.put(encode_message(message), self._limits)
             filled[id(lane)] = lane
         for lane in filled.values():
             self._flush(lane)
@@ -507,11 +529,11 @@ class PeerHub:
                 peer.disconnected_at = trio.current_time()
 
     def _receiver(self, peer: str, stream: PeerStream) -> Callable[[bytes], None]:
-        receive, me, decode = self._receive, self._me, wire.decode
+        receive, me = self._receive, self._me
 
         def take(payload: bytes) -> None:
             try:
-                messages = [decode(data) for data in graft_pb2.Batch.FromString(payload).messages]
+                messages = [decode_message(data) for data in graft_pb2.Batch.FromString(payload).messages]
                 for message in messages:
                     if message.source != peer or message.target != me:
                         raise ValueError(f"a message from {message.source} to {message.target} came from {peer}")

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from graft.transport.rpc_endpoint import RpcEndpoint
-from graft.transport.rpc_messages import RpcReply
+from graft.transport.rpc_endpoint import RpcEndpoint, RpcReply
 
 
 class PeerRpc(RpcEndpoint):

@@ -6,6 +6,7 @@ deadline, and a sweep each second closes idle and stalled connections and incomp
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import logging
 import os
@@ -30,6 +31,7 @@ from h2.exceptions import H2Error
 from graft.errors import Denied, GraftError, UsageError
 from graft.namespaces import NAMESPACE
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
+from graft.platform.asyncio_bridge import trio_asyncio
 from graft.platform.sockets import MAX_SOCKET_PATH
 from graft.security.identity import identify
 from graft.security.tls import FILES, ServerSecurity
@@ -52,7 +54,6 @@ from graft.transport.grpclib_adapter import ServerHandler, reflection_handlers
 from graft.transport.health import Health
 from graft.transport.http2 import GraftProtocol, Headers
 from graft.transport.limits import Limits
-from graft.transport.loop import open_loop, set_current_loop
 from graft.transport.methods import LARGE_FILE, METHODS, PACKAGE
 from graft.transport.peers import LANES, PeerHub
 from graft.transport.sockets import (
@@ -66,7 +67,48 @@ from graft.transport.sockets import (
     set_no_delay,
 )
 
+# The private asyncio loop of a server.
+#
+# The loop runs in a dedicated task so that it never leaks into the caller's context. It is shielded and closed last,
+# which lets a cancelled server shut down its connections cleanly.
+
 log = logging.getLogger(__name__)
+
+
+def _log_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log an unhandled task error, which would otherwise stop trio-asyncio's loop."""
+    log.error("%s", context.get("message", "error in the event loop"), exc_info=context.get("exception"))
+
+
+@asynccontextmanager
+async def open_loop() -> AsyncIterator[asyncio.AbstractEventLoop]:
+    """Run an asyncio loop for the duration of the block."""
+    ready, stop = trio.Event(), trio.Event()
+    loops: list[asyncio.AbstractEventLoop] = []
+
+    async def run() -> None:
+        with trio.CancelScope(shield=True):
+            async with trio_asyncio.open_loop() as loop:
+                loop.set_exception_handler(_log_exception)
+                loops.append(loop)
+                ready.set()
+                await stop.wait()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(run)  # noqa: ASYNC113  # `ready` is awaited below
+        try:
+            await ready.wait()
+            yield loops[0]
+        finally:
+            stop.set()
+
+
+def set_current_loop(loop: asyncio.AbstractEventLoop) -> None:
+    """Make `loop` the current asyncio loop of this Trio task."""
+    trio_asyncio._loop.current_loop.set(loop)
+
+
+# The gRPC server: listeners, TLS, connection limits and graceful shutdown.
 
 BACKLOG = 512
 SWEEP_SECONDS = 1.0

@@ -22,7 +22,7 @@ import trio
 from attrs import frozen
 
 from graft.platform.sockets import peer_credentials
-from graft.system import user_name
+from graft.platform.system import user_name
 from graft.transport.limits import Limits
 
 READ_BYTES = 256 * 1024

@@ -10,20 +10,43 @@ from __future__ import annotations
 import math
 import re
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import timedelta
 from pathlib import PurePath
 from typing import Any, BinaryIO, Final, cast
 
 import msgspec
 
-from graft.plan.python_classes import field_values, is_array
-from graft.plan.python_types import ValuePath
-from graft.plan.tags import MAX_ARRAY_ITEMS, TAG, make_tag, wrap
-from graft.values.arrays import tags_at
+from graft.plan.python_types import ITERATED, ValuePath, field_values, is_array
+from graft.plan.tags import MAX_ARRAY_ITEMS, TAG, Body, make_tag, tag_body, view, wrap
 from graft.values.classes import class_name, class_reference, sent_with
 from graft.values.payloads import PayloadStore, PayloadWriter
 from graft.values.registry import NO_CODEC_HINT, CodecError, builtin_codecs, registered
+
+# Maps over arrays, series and indexes.
+#
+# The engine cannot read a payload, so the producer lists the items in the tag. To keep other tags small, it does that
+# only for the parts of a value that the plan maps over (`graft.expressions.dataflow`).
+
+
+def tags_at(stored: Any, path: ValuePath) -> Iterator[Body]:
+    """Yield the bodies of the tags that `path` selects in a stored value."""
+    body = tag_body(stored)
+    if not path:
+        yield from [body] if body else ()
+        return
+    container = view(stored, lambda opaque: opaque.get("items"))
+    if isinstance(container, dict):
+        parts = [part for key, part in container.items() if path[0] is None or str(path[0]) == key]
+    elif isinstance(container, list):
+        parts = [part for n, part in enumerate(container) if path[0] in (None, ITERATED, n, n - len(container))]
+    else:
+        return
+    for part in parts:
+        yield from tags_at(part, path[1:])
+
+
+# Conversion of Python values to their stored form.
 
 JSON_SCALARS: Final = frozenset({str, int, bool, type(None)})
 MAX_SUMMARY_CHARS: Final = 120

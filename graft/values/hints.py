@@ -2,7 +2,7 @@
 
 `Shipping` does not say that a value was an `Express`, nor `datetime` its time zone. Storing every result exactly was
 rejected: it is far slower, and unannotated parameters must keep receiving the JSON form. A hint is a tag whose view is
-that form, so only an annotated parameter notices it (`graft.targets.typed_arguments`). Its body has one of::
+that form, so only an annotated parameter notices it (`graft.usercode.typed_arguments`). Its body has one of::
 
     state           the exact stored form of a value that is restored as a whole
     type            the class of a container or record, whose parts follow their annotations
@@ -25,7 +25,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from graft.plan.python_classes import field_annotations
+from graft.plan.python_types import field_annotations
 from graft.plan.tags import HINT, make_tag, tag_body
 from graft.values.classes import class_name, class_reference
 from graft.values.encoding import Encoder, path_as_string

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from graft.errors import ExpressionError
-from graft.plan.python_classes import is_model
+from graft.plan.python_types import is_model
 from graft.plan.tags import (
     CONTENT,
     PARAM,

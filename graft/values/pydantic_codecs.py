@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import pydantic
 
-from graft.plan.python_classes import is_model
+from graft.plan.python_types import is_model
 from graft.plan.tags import Body, escape, make_tag
 from graft.values.classes import class_reference, subclasses
 

@@ -18,7 +18,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from graft.plan.python_classes import field_annotations
+from graft.plan.python_types import field_annotations
 from graft.plan.tags import Body, make_tag
 from graft.values.classes import class_reference
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Any
 
+import attrs
 import trio
 from attrs import Factory, evolve, frozen
 from starlette.middleware import Middleware
@@ -17,15 +18,46 @@ from starlette.routing import Router
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from graft.errors import GraftError, UsageError
-from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
+from graft.observability.audit import CALLED, Audit, AuditRecord, RepeatFilter, log_audit_record
+from graft.service.audit.requests import AUDITED, AuditedRequest
+from graft.service.audit.trail import AuditTrail
 from graft.transport.methods import describe_requirement, may_call
 from graft.web import idempotency
-from graft.web.auditing import call_handler, is_audited
 from graft.web.backend import ANONYMOUS, Backend, Caller
 from graft.web.decoding import decode_body, decode_namespace, decode_parameters, read_body
 from graft.web.problems import HttpError, not_found, problem_response
 from graft.web.responses import json_response
 from graft.web.routing import PREFIX, PUBLIC, Call, Route, WebhookLimit, all_routes
+
+# Auditing of HTTP requests, by the gRPC method whose roles apply to their route.
+
+
+def is_audited(route: Route) -> bool:
+    return route.method != "GET" and route.rule in AUDITED
+
+
+async def call_handler(route: Route, call: Call, arguments: Mapping[str, Any]) -> Any:
+    """Call a route's handler, and record that on a member. `graft ui` leaves it to the member that it calls."""
+    if not (isinstance(call.audit, AuditTrail) and is_audited(route)):
+        return await route.handler(**arguments)
+    caller, text = call.caller, f"{route.method} {route.path}"
+    roles = tuple(sorted(caller.roles))
+    record = AuditRecord(CALLED, text, call.address, caller.user, roles, route.rule, namespace=caller.namespace)
+    audited = AuditedRequest(call.audit, record)
+    audited.describe(arguments)
+    audited.describe(_fields(arguments.get("body")))
+    async with audited:
+        result = await route.handler(**arguments)
+        audited.describe(fields := _fields(result))
+        audited.failed_targets = [failure.run_id for failure in fields.get("failed", ())]
+        return result
+
+
+def _fields(record: Any) -> Mapping[str, Any]:
+    return attrs.asdict(record, recurse=False) if attrs.has(type(record)) else {}
+
+
+# The ASGI application: it authenticates, authorizes, decodes and dispatches each request of the route table.
 
 log = logging.getLogger("graft.web")
 

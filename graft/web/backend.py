@@ -8,9 +8,8 @@ from typing import Protocol
 
 from attrs import frozen
 
-from graft.api.membership import ClusterStatus, MemberView
+from graft.api.membership import ClusterStatus, MemberView, RegionReport
 from graft.api.protocol import RunReader, Service
-from graft.api.regions import RegionReport
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.security.grants import roles_in
 

@@ -22,11 +22,11 @@ import msgspec
 from attrs import evolve
 from starlette.responses import Response
 
+from graft.api.access import MAX_RESPONSE_BYTES, Receipt
 from graft.api.protocol import Service
-from graft.api.receipts import MAX_RESPONSE_BYTES, Receipt
-from graft.api.run_ids import new_run_id
-from graft.clock import now_ms
+from graft.api.starts import new_run_id
 from graft.errors import GraftError, UsageError
+from graft.platform.wall_clock import now_ms
 from graft.web.problems import HttpError, problem_response, to_problem
 from graft.web.routing import Call, Route
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from graft.server.rate_limits import request_rates, sign_in_rates
-from graft.server.web import WebHost, load_https
+from graft.member.server.configuration import request_rates, sign_in_rates
+from graft.member.server.web import WebHost, load_https
 from graft.transport.rate_limits import RateLimiter
 from graft.web.auth.gate import Limiters
 from graft.web.auth.member import MemberAccess

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -14,8 +14,8 @@ from graft.errors import ExpressionError
 from graft.plan import ErrorRecord, Node, Tree
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.error_types import UNUSABLE_RESULT, matches
-from graft.plan.state import MAX_STATE_BYTES, validate_update
-from graft.plan.tags import exported
+from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
+from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
 from graft.statuses import OutcomeStatus
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.failures import (
@@ -35,7 +35,32 @@ from graft.worker.python.current_step import INIT_LOCK
 from graft.worker.results import encode_result
 from graft.worker.secrets import PREFIX
 from graft.worker.spilled_inputs import InputLoader
-from graft.worker.state_updates import reducible
+
+# Preparation of state updates for the reducers, which compute with plain JSON.
+
+
+def reducible(fields: Sequence[StateField], data: bytes) -> bytes:
+    """Open the tags in an update as far as its reducers read them. Raises StepFailure."""
+    if not may_hold_tags(data) or type(update := view(msgspec.json.decode(data), str)) is not dict:
+        return data
+    for field in fields:
+        if field.name in update and field.reduce not in ("replace", "append"):
+            try:
+                update[field.name] = _operand(field.reduce, update[field.name])
+            except ExpressionError as error:
+                title = f"`state.{field.name}` cannot be updated with `{field.reduce}`: {error.message}"
+                raise StepFailure("output_schema", title, error.hint or "") from None
+    return msgspec.json.encode(update)
+
+
+def _operand(reducer: str, value: Any) -> Any:
+    opened = view(value) if reducer == "merge" else escape(exported(value))
+    if type(opened) is dict and TAG in opened:
+        raise ExpressionError(f"the key `{TAG}` is reserved")
+    return opened
+
+
+# The state of a running attempt.
 
 if TYPE_CHECKING:
     from graft.worker.files.output_claim import OutputClaim

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import trio
 
-from graft.blobs import BlobDirectory
-from graft.worker.attempt_slots import AttemptSlots
+from graft.storage.blobs import BlobDirectory
 from graft.worker.files.file_systems import FileSystems
 from graft.worker.files.output_locks import OutputLocks
 from graft.worker.hosts.run_directory import RunDirectory
@@ -17,11 +16,48 @@ from graft.worker.logs.store import LogStore
 from graft.worker.logs.streams import OutputCapture, report_blocking_step
 from graft.worker.pools.ownership import close_pools
 from graft.worker.processes.supervisor_client import SupervisorClient
-from graft.worker.python.gil_contention import GilContention
-from graft.worker.python.loop_watchdog import LoopWatchdog
 from graft.worker.python.process_state import ProcessState
+from graft.worker.python.watchdogs import GilContention, LoopWatchdog
 from graft.worker.secrets import SecretResolver
 from graft.worker.settings import WorkerSettings
+
+# An adjustable concurrency limit for attempts.
+
+
+class AttemptSlots:
+    """A FIFO semaphore with an adjustable limit, which does not yield while a slot is free.
+
+    Waiters are admitted one event loop iteration apart, so an immediate result can lower the limit before the next
+    attempt starts.
+    """
+
+    def __init__(self, maximum: float) -> None:
+        self._limit = self._maximum = maximum
+        self._running = 0
+        self._queue = trio.StrictFIFOLock()  # held by the first waiter
+        self._next = trio.lowlevel.ParkingLot()
+
+    def limit(self, count: float) -> None:
+        self._limit = min(count, self._maximum)
+        self._wake_next()
+
+    async def __aenter__(self) -> None:
+        if self._running >= self._limit or self._queue.locked():
+            async with self._queue:
+                while self._running >= self._limit:
+                    await self._next.park()
+        self._running += 1
+
+    async def __aexit__(self, *_: object) -> None:
+        self._running -= 1
+        self._wake_next()
+
+    def _wake_next(self) -> None:
+        if self._queue.locked():
+            self._next.unpark()
+
+
+# The resources that all attempts of a worker share.
 
 if TYPE_CHECKING:
     from graft.worker.hosts.isolation import IsolatedHosts

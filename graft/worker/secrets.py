@@ -7,8 +7,8 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from graft.files import read_file
 from graft.plan import DeclaredSecret
+from graft.platform.files import read_file
 from graft.worker.failures import StepFailure
 from graft.worker.logs.redaction import Redactor, is_too_short, unredacted_warning
 

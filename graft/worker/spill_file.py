@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from graft.errors import StoreCorrupt
-from graft.keys.file_keys import file_cipher
+from graft.security.keys.file_keys import file_cipher
 
 MIN_SPILL_BYTES: Final = 16 << 10  # smaller values are not worth spilling
 

@@ -19,10 +19,9 @@ from msgspec.structs import replace
 from graft.ids import StepKey
 from graft.plan.actions import Action, PythonAction
 from graft.plan.validators import is_validator
-from graft.targets import Skip
+from graft.usercode import Skip
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
-from graft.worker.attempt_slots import AttemptSlots
 from graft.worker.cache.lookup import run_cached
 from graft.worker.failures import AttemptLost, StepDeferred, StepFailure, StepSkipped
 from graft.worker.heartbeat import ProgressNote
@@ -33,7 +32,7 @@ from graft.worker.processes.open_files import file_slots, raise_file_limit
 from graft.worker.processes.supervisor_client import open_supervisor
 from graft.worker.python.current_step import current
 from graft.worker.python.exceptions import classify_exception, unwrap_group
-from graft.worker.resources import WorkerResources
+from graft.worker.resources import AttemptSlots, WorkerResources
 from graft.worker.results import encode_result
 from graft.worker.settings import WorkerSettings
 

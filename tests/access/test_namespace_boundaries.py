@@ -18,8 +18,7 @@ from graft.plan import encode
 from graft.transport.channel import open_channel
 from graft.transport.methods import METHODS
 from graft.transport.proto import graft_pb2 as pb
-from graft.web.coalescing import Coalescer
-from graft.web.live import EVENT_STREAM, Watchers
+from graft.web.live import EVENT_STREAM, Coalescer, Watchers
 from graft.web.routing import PUBLIC, all_routes
 from graft_dsl import compile_text
 from tests.support.teams import open_teams

@@ -5,14 +5,14 @@ import json
 from graft.api.inspection import AssessmentQuery
 from graft.api.starts import Start
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine_driver.environment import MemberEnvironment, Offer
-from graft.engine_driver.host import Host
+from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.host import Host
 from graft.plan import ErrorRecord
-from graft.raft_driver import Founding
+from graft.platform.system import SystemEntropy
+from graft.raft.driver import Founding
 from graft.service.local import LocalService
 from graft.service.runs import Runs
 from graft.storage import MemoryStore
-from graft.system import SystemEntropy
 from graft.worker import Outcome
 from tests.support.servers import plan_of
 from tests.support.waiting import until

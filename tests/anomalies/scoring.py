@@ -3,9 +3,8 @@
 from collections import defaultdict
 from statistics import median
 
-from graft.api.anomalies import SLOW_STEP
-from graft.queries.anomalies.baselines import BASELINE_RUNS, Baseline, Extremes, Sample, Series
-from graft.queries.anomalies.outliers import MIN_SAMPLES
+from graft.api.inspection import SLOW_STEP
+from graft.service.queries.anomalies.baselines import BASELINE_RUNS, MIN_SAMPLES, Baseline, Extremes, Sample, Series
 
 FACTOR = 5
 LONG_MS = 1000

@@ -5,8 +5,7 @@ import random
 from pathlib import Path
 from statistics import mean
 
-from graft.queries.anomalies.baselines import TOLERANCES
-from graft.queries.anomalies.outliers import OUTCOMES_NEEDED, failure_jump, usual_range
+from graft.service.queries.anomalies.baselines import OUTCOMES_NEEDED, TOLERANCES, failure_jump, usual_range
 from tests.anomalies.scoring import score
 
 

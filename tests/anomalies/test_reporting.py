@@ -1,16 +1,16 @@
 """The `anomaly` hook and the metric."""
 
-from graft.analysis.assessments import fetch_assessment
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
-from graft.engine.anomaly_commands import ReportAnomalies
+from graft.app.analysis.assessments import fetch_assessment
+from graft.engine.commands import ReportAnomalies
 from graft.errors import StoreCorrupt
-from graft.maintenance.sweeper import Sweeper
+from graft.member.embedded.engine import open_embedded
+from graft.member.server.monitoring.flow_metrics import ANOMALIES, FlowMetrics
 from graft.observability.instruments import Registry
-from graft.server.monitoring.flow_metrics import ANOMALIES, FlowMetrics
 from graft.service import anomalies
 from graft.service.anomalies import AnomalyCounter, AnomalyHooks, unassessed_runs
 from graft.service.local import LocalService
+from graft.service.maintenance.sweeper import Sweeper
 from graft.worker.hosts.caller import CallerEnvironment
 from tests.anomalies.member import STEP
 from tests.cluster.members import open_cluster

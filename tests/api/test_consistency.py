@@ -15,11 +15,11 @@ from graft.api.operations import OPERATIONS
 from graft.api.runs import RunSummary, RunView, StepView
 from graft.cli.render.run_details import run_lines
 from graft.client import Client
-from graft.embedded.single_member import SingleMember
-from graft.queries import history, run_views
+from graft.member.embedded.socket_server import SingleMember
 from graft.security.roles import CALLERS
 from graft.service.grpc_adapter import cluster_handlers, workflow_handlers
 from graft.service.local import LocalService
+from graft.service.queries import history, run_views
 from graft.transport.methods import METHODS
 from graft.transport.proto import graft_pb2 as pb
 from tests.support.plans import START, plan_of, run_of

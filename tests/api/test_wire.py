@@ -15,8 +15,7 @@ from graft.api.runs import Idle, RunView, StepView
 from graft.api.schema import render
 from graft.api.wire import CODEC, RECORDS, pack, unpack
 from graft.plan import ErrorRecord, Plan
-from graft.plan.schedules import DeclaredSchedule
-from graft.plan.triggers import DeclaredTrigger
+from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger
 from graft.transport.proto import graft_pb2, records_pb2
 from tests.support.servers import plan_of
 

@@ -13,16 +13,17 @@ import pytest
 from graft.api.bundles import decode_manifest
 from graft.api.runs import RunView
 from graft.api.wire import unpack
-from graft.discovery import kubernetes, kubernetes_api
+from graft.app.cluster import dev_cluster
+from graft.app.simulation.workloads import read_workload
 from graft.engine.commands import decode_command
 from graft.errors import DiscoveryError, StoreCorrupt, UsageError
 from graft.lsp.frames import FrameDecoder
-from graft.maintenance.backup_format import MAGIC
-from graft.raft_driver.hard_state import decode_hard_state
-from graft.sdk import dev_cluster
-from graft.sdk.workloads import read_workload
-from graft.server import identity
-from graft.server.restore import restore
+from graft.member.discovery import kubernetes
+from graft.member.server import identity
+from graft.member.server.restore import restore
+from graft.platform import kubernetes_api
+from graft.raft.driver.hard_state import decode_hard_state
+from graft.service.maintenance.backup_format import MAGIC
 from graft.storage.directory import Layout, read_format
 from graft.storage.lock import read_holder
 from graft.transport.proto import records_pb2

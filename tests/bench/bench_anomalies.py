@@ -14,7 +14,7 @@ from pathlib import Path
 
 import trio
 
-from graft.queries.history import open_history
+from graft.service.queries.history import open_history
 from tests.anomalies.scoring import FACTOR, score
 
 EXAMPLES = Path(__file__).parents[2] / "examples"

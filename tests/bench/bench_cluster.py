@@ -22,8 +22,8 @@ from attrs import evolve, frozen
 from graft.client import Client, Start
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import SleepAction
-from graft.plan.schedules import DeclaredSchedule
-from graft.queries.run_views import SEQUENCE_BITS
+from graft.plan.deployment import DeclaredSchedule
+from graft.service.queries.run_views import SEQUENCE_BITS
 from tests.bench import etcd
 from tests.bench.bench_engine import MODULE, chain, fan, plan
 from tests.bench.floor import row, sync_seconds

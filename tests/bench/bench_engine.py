@@ -13,10 +13,10 @@ from pathlib import Path
 import trio
 
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded, open_embedded
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import Block, ForEach, Node, Plan
 from graft.plan.actions import PythonAction
-from graft.system import tune_memory
+from graft.platform.system import tune_memory
 from tests.bench.floor import row, sync_seconds, trio_task_seconds
 
 PAYLOAD = 100  # bytes that each step returns

@@ -18,14 +18,14 @@ from typing import Any
 import msgspec
 import trio
 
-from graft.analysis.run_filter import parse_filter
 from graft.api.run_query import RunQuery
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
+from graft.app.analysis.run_filter import parse_filter
 from graft.engine.records import BY_TABLE, NONE, PARAMS, RUN_TABLES, decode_record, encode_record, id_key, run_key
 from graft.interfaces import Change, Turn
-from graft.maintenance.indexer import Indexer
-from graft.queries.history import open_history
+from graft.member.embedded.engine import open_embedded
+from graft.service.maintenance.indexer import Indexer
+from graft.service.queries.history import open_history
 from graft.storage import DiskStore, compact, open_store
 from graft_dsl import compile_text
 from tests.support.waiting import until

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import trio
 
-from graft import exit_codes
-from graft.embedded.engine import open_embedded
+from graft.api import exit_codes
+from graft.member.embedded.engine import open_embedded
 from tests.bench.bench_engine import MODULE
 from tests.bench.bench_finding import fill, two_runs
 from tests.bench.bench_map import TRIO

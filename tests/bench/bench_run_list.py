@@ -13,7 +13,7 @@ from pathlib import Path
 
 import trio
 
-from graft.web.paging import encode_cursor
+from graft.web.records import encode_cursor
 from tests.bench.bench_finding import fill, two_runs
 from tests.support.waiting import until
 from tests.support.web_api import open_api

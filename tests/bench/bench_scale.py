@@ -20,10 +20,10 @@ from pathlib import Path
 import trio
 
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded, open_embedded
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import ForEach, Node
 from graft.plan.actions import SleepAction
-from graft.system import tune_memory
+from graft.platform.system import tune_memory
 from tests.bench.bench_engine import MODULE, fan, plan
 from tests.bench.floor import row
 

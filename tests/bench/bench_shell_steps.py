@@ -19,7 +19,7 @@ from pathlib import Path
 
 import trio
 
-from graft.worker.kinds.shells import default_shell
+from graft.worker.kinds.commands import default_shell
 from tests.bench.floor import row
 
 ITEMS, AT_ONCE = 1000, 8

@@ -24,9 +24,9 @@ from typing import Any
 
 import trio
 
-from graft.embedded.engine import Embedded, open_embedded
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import Plan
-from graft.system import tune_memory
+from graft.platform.system import tune_memory
 from tests.bench.bench_engine import FAN, MODULE, chain
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -22,10 +22,10 @@ from typing import Any, Final
 import trio
 
 from graft.cli import main
-from graft.cluster.member import ClusterMember
 from graft.engine import Applied
 from graft.engine.commands import Command, PauseSchedule, encode_command
-from graft.engine_driver.host import Host
+from graft.engine.driver.host import Host
+from graft.member.cluster.member import ClusterMember
 
 BYTES: Final = 256
 SOCKET: Final = "BENCH_SOCKET"

@@ -21,7 +21,7 @@ from graft.calendars import (
     scheduled_times,
     starts_at,
 )
-from graft.plan.schedules import DeclaredSchedule
+from graft.plan.deployment import DeclaredSchedule
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
 RANGES = ((0, 59), (0, 23), (1, 31), (1, 12), (0, 6))

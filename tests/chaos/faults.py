@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from graft.errors import GraftError
-from graft.server.recovery import preview_recovery
+from graft.member.server.recovery import preview_recovery
 from tests.chaos.fleet import Fleet, limit_file_size, poll
 from tests.support.waiting import PATIENCE_SECONDS, until
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from graft import Client
-from graft.server.lifecycle import MemberProcess
+from graft.member.server.lifecycle import MemberProcess
 from tests.server.harness import Field, lazy_hosts, steady_members  # noqa: F401
 from tests.support.servers import plan_of
 from tests.support.steady_clock import steady_clock  # noqa: F401

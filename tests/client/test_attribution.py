@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from graft.client import Client
-from graft.embedded.engine import Embedded
 from graft.errors import Denied, RunConflict, UsageError
+from graft.member.embedded.engine import Embedded
 from graft.security.certs import generate_dev_certificates
 from graft.security.tls import ClientSecurity, ServerSecurity
 from tests.support.servers import open_engine, open_services, plan_of

@@ -17,11 +17,10 @@ import graft
 from graft.api.bundles import SCHEME
 from graft.api.membership import ChangeResult
 from graft.api.runs import MapView
-from graft.client import Client, Start, start_stream
-from graft.client.pagination import FIRST_PAGE, read_events
-from graft.client.start_stream import StartStream
-from graft.embedded.engine import Embedded
-from graft.embedded.socket import open_socket, short_path
+from graft.client import Client, Start
+from graft.client import starts as start_stream
+from graft.client.starts import StartStream
+from graft.client.streams import FIRST_PAGE, read_events
 from graft.errors import (
     GraftError,
     InvalidParams,
@@ -33,10 +32,12 @@ from graft.errors import (
     Unreachable,
     UsageError,
 )
-from graft.maintenance.backup_format import MAGIC
+from graft.member.embedded.engine import Embedded
+from graft.member.embedded.socket import open_socket, short_path
 from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.actions import GroupAction
 from graft.platform.sockets import MAX_SOCKET_PATH
+from graft.service.maintenance.backup_format import MAGIC
 from graft.service.plan_registry import PlanRegistry
 from graft.service.runs import Runs
 from graft.transport.proto import graft_pb2 as pb
@@ -210,7 +211,7 @@ async def test_streamed_starts_fail_independently(client: Client) -> None:
 
 
 async def test_an_idle_start_stream_closes(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("graft.client.start_stream.IDLE_SECONDS", 0.05)
+    monkeypatch.setattr("graft.client.starts.IDLE_SECONDS", 0.05)
     for _ in range(3):
         await client.start(TINY)
     stream = client._starts._stream
@@ -267,8 +268,8 @@ async def test_an_unknown_step(client: Client) -> None:
 
 
 async def test_runs_are_paginated_newest_first(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("graft.client.pagination.PAGE", 3)
-    monkeypatch.setattr("graft.client.pagination.FIRST_PAGE", 3)
+    monkeypatch.setattr("graft.client.streams.PAGE", 3)
+    monkeypatch.setattr("graft.client.streams.FIRST_PAGE", 3)
     ids = [await client.start(TINY, run_id=f"{'ab'[i % 2]}{i}") for i in range(8)]
     assert [each.run_id for each in await client.list()] == ids[::-1]
     assert [each.run_id for each in await client.list(4)] == ids[::-1][:4]

@@ -14,8 +14,8 @@ import trio.testing
 
 from graft.api.membership import ChangeResult, MemberView
 from graft.client import Client, Start
-from graft.embedded.engine import Embedded
 from graft.errors import NoQuorum, Rejected, RunConflict, Unreachable, UsageError
+from graft.member.embedded.engine import Embedded
 from graft.security.certs import generate_dev_certificates
 from graft.security.tls import ClientSecurity, ServerSecurity
 from graft.transport.channel import Channel

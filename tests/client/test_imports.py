@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-OF_MEMBERS = ("graft.engine_driver", "graft.cluster", "graft.server", "graft.raft_driver", "graft_dsl")
+OF_MEMBERS = ("graft.engine.driver", "graft.member.cluster", "graft.member.server", "graft.raft.driver", "graft_dsl")
 
 
 def test_using_the_client_imports_no_server_code(tmp_path) -> None:

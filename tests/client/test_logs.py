@@ -14,8 +14,8 @@ from graft.api.membership import ClusterStatus, MemberView
 from graft.api.starts import Start
 from graft.client import Client
 from graft.client import logs as logs_module
-from graft.embedded.engine import Embedded
 from graft.errors import NoQuorum, UnknownRun, Unreachable
+from graft.member.embedded.engine import Embedded
 from tests.support.servers import open_engine, open_services, plan_of
 from tests.support.waiting import until
 

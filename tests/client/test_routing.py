@@ -11,7 +11,7 @@ from attrs import define
 from grpclib.exceptions import GRPCError
 
 from graft.client import link as link_module
-from graft.client import routing
+from graft.client import link as routing
 from graft.client.link import QUARANTINE_SECONDS, REROUTE_SECONDS, Link
 from graft.errors import GraftError, Unreachable
 from graft.transport.channel import open_channel

@@ -11,8 +11,7 @@ import trio
 import trio.testing
 
 from graft.api.starts import Start
-from graft.client.start_stream import StartStream
-from graft.client.starts import Started, StartQueue, StartRequests
+from graft.client.starts import Started, StartQueue, StartRequests, StartStream
 from graft.errors import Unreachable
 from graft.transport.peer_stream import StreamClosed
 from graft.transport.proto import graft_pb2 as pb

@@ -13,22 +13,22 @@ from attrs import evolve
 from graft import raft
 from graft.api.runs import RunView
 from graft.api.starts import Start
-from graft.blobs import BlobDirectory
-from graft.blobs.objects import ObjectBlobs
-from graft.cluster.files import FileExchange, ReplicatingWorker
-from graft.cluster.lease_times import LeaseTimes
-from graft.cluster.member import ClusterMember
-from graft.cluster.shared_files import SharedFiles
-from graft.cluster.standby import Standbys
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine_driver.environment import MemberEnvironment, Offer
-from graft.engine_driver.host import AttemptRunner
+from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.host import AttemptRunner
 from graft.errors import Unreachable
 from graft.interfaces import Snapshots, Store
-from graft.maintenance.blob_collector import FileCollector
-from graft.raft_driver import Founding
+from graft.member.cluster.files import FileExchange, ReplicatingWorker
+from graft.member.cluster.lease_times import LeaseTimes
+from graft.member.cluster.member import ClusterMember
+from graft.member.cluster.shared_files import SharedFiles
+from graft.member.cluster.standby import Standbys
+from graft.raft.driver import Founding
+from graft.service.maintenance.blob_collector import FileCollector
 from graft.statuses import FINAL
 from graft.storage import MemorySnapshots, MemoryStore, SnapshotDirectory, open_store
+from graft.storage.blobs import BlobDirectory
+from graft.storage.blobs.objects import ObjectBlobs
 from graft.transport.memory import MemoryNetwork
 from graft.worker import WorkerSettings, open_worker
 from graft_dsl import compile_text

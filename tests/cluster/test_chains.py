@@ -10,9 +10,9 @@ import trio
 
 from graft.api.runs import END_CURSOR
 from graft.engine.commands import LEADER_SINCE
-from graft.engine_driver.watchers import Watchers
+from graft.engine.driver.host import Watchers
+from graft.raft.driver import driver
 from graft.raft.messages import Heartbeat
-from graft.raft_driver import commit_notices
 from graft.transport.memory import MemoryTransport
 from tests.cluster.members import led_by_c
 from tests.support.waiting import until
@@ -33,7 +33,7 @@ def bare_news(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         send(transport, *messages)
 
     monkeypatch.setattr(MemoryTransport, "send", noted)
-    monkeypatch.setattr(commit_notices, "HOLD_SECONDS", 3600.0)
+    monkeypatch.setattr(driver, "HOLD_SECONDS", 3600.0)
     return told
 
 
@@ -64,16 +64,16 @@ async def test_chain_on_the_leader_sends_few_standalone_commit_notices(tmp_path:
 async def test_commit_notice_is_expedited_for_waiting_members(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flow: str, asked: str, hurried: set[str]
 ) -> None:
-    found, hurry = set[str](), commit_notices.CommitNotices.expedite
+    found, hurry = set[str](), driver.CommitNotices.expedite
 
-    def noted(news: commit_notices.CommitNotices, follower: str, index: int) -> Any:
+    def noted(news: driver.CommitNotices, follower: str, index: int) -> Any:
         found.add(follower)
         return hurry(news, follower, index)
 
     async with led_by_c(tmp_path) as cluster:
         await cluster.start(flow, cluster[asked])  # store the plan before the second start
         await cluster.settled()
-        monkeypatch.setattr(commit_notices.CommitNotices, "expedite", noted)
+        monkeypatch.setattr(driver.CommitNotices, "expedite", noted)
         await cluster.start(flow, cluster[asked])
         await until(lambda: found >= hurried)  # a start returns before its later decisions are applied
         assert found == hurried
@@ -82,7 +82,7 @@ async def test_commit_notice_is_expedited_for_waiting_members(
 async def test_held_commit_notice_is_sent_when_idle(tmp_path: Path, bare_news: list[str]) -> None:
     async with led_by_c(tmp_path) as cluster:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(commit_notices, "HOLD_SECONDS", 0.001)
+            patch.setattr(driver, "HOLD_SECONDS", 0.001)
             await cluster.settled()
             bare_news.clear()
             with trio.fail_after(60):

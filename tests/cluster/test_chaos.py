@@ -19,11 +19,11 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.cluster.lease_times import LeaseTimes
 from graft.engine import Applied, invariants
 from graft.engine.commands import AttemptSettled
-from graft.engine_driver.host import Host
+from graft.engine.driver.host import Host
 from graft.errors import GraftError, NoQuorum, Rejected, UnknownRun, UsageError
+from graft.member.cluster.lease_times import LeaseTimes
 from graft.sim.flow.cluster import accepted_results
 from graft.statuses import FINAL
 from tests.cluster.dump import describe

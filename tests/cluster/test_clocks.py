@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from graft.system import SystemClock
+from graft.platform.system import SystemClock
 from tests.cluster.members import open_cluster
 from tests.raft_driver.members import Clock
 from tests.support.waiting import PATIENCE_SECONDS, until

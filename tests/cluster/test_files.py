@@ -17,19 +17,19 @@ import trio.testing
 from attrs import evolve
 from obstore.store import MemoryStore
 
-from graft.blobs import BlobDirectory, MemoryBlobs
-from graft.blobs.objects import ObjectBlobs
-from graft.cluster.files import KIND, FileConnections, FileExchange, ReplicatingWorker
-from graft.cluster.shared_files import SharedFiles
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine_driver.host import Host
+from graft.engine.driver.host import Host
 from graft.errors import StoreCorrupt, StoreFull
 from graft.interfaces import Blob
-from graft.maintenance.blob_collector import FileCollector
+from graft.member.cluster.files import KIND, FileConnections, FileExchange, ReplicatingWorker
+from graft.member.cluster.shared_files import SharedFiles
 from graft.plan import Node as PlanNode
 from graft.plan.actions import SleepAction
 from graft.security.certs import generate_dev_certificates
 from graft.security.tls import ClientSecurity, ServerSecurity
+from graft.service.maintenance.blob_collector import FileCollector
+from graft.storage.blobs import BlobDirectory, MemoryBlobs
+from graft.storage.blobs.objects import ObjectBlobs
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.server import open_server
 from graft.worker import Assignment, Outcome, Settle
@@ -256,7 +256,7 @@ async def test_large_file_uses_a_dedicated_connection_if_supported(tmp_path: Pat
 
 async def test_idle_file_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise connections would accumulate as workers come and go."""
-    monkeypatch.setattr("graft.cluster.files.UNUSED_SECONDS", 0.1)
+    monkeypatch.setattr("graft.member.cluster.files.UNUSED_SECONDS", 0.1)
 
     async def file(request: pb.FileRequest, _caller: object) -> AsyncGenerator[pb.FileChunk, None]:
         yield pb.FileChunk(data=b"content")
@@ -343,7 +343,7 @@ async def test_existing_files_are_uploaded_to_shared_storage(base: Path) -> None
 
 async def test_large_file_is_replicated_sequentially(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """This reaches a majority in half the time of parallel transfers."""
-    monkeypatch.setattr("graft.cluster.files.LARGE", 1)
+    monkeypatch.setattr("graft.member.cluster.files.LARGE", 1)
     at_once, copy = [0], Cluster.copy
 
     @asynccontextmanager

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 from attrs import evolve
 
-from graft.cluster.leader_region import BACKOFF_RESET, LeaderPreference, preferred_region
-from graft.cluster.region_survey import region_warnings
 from graft.engine.records import Member
+from graft.member.cluster.leader_region import BACKOFF_RESET, LeaderPreference, preferred_region
+from graft.member.cluster.region_survey import region_warnings
 from graft.raft.records import Configuration, RaftMember
 from tests.cluster.members import CONFIG, open_cluster
 from tests.support.waiting import until

@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from graft.cluster.lease_times import LeaseTimes
-from graft.cluster.leases import UNKNOWN, Lease
+from graft.member.cluster.lease_times import LeaseTimes
+from graft.member.cluster.leases import UNKNOWN, Lease
 
 
 def ignore(*arguments):

@@ -14,12 +14,12 @@ import trio.testing
 from attrs import define, evolve
 
 from graft import raft
-from graft.cluster.drivers import GrantorDriver
-from graft.cluster.lease_times import LeaseTimes
 from graft.engine.commands import MemberDown
-from graft.engine_driver.observer import MemberObserver
+from graft.engine.driver.observer import MemberObserver
+from graft.member.cluster.drivers import GrantorDriver
+from graft.member.cluster.lease_times import LeaseTimes
 from graft.transport.rpc import PeerRpc
-from graft.transport.rpc_messages import RpcReply, RpcRequest
+from graft.transport.rpc_endpoint import RpcReply, RpcRequest
 from tests.cluster.members import CONFIG, TIMES, open_cluster
 from tests.support.waiting import never, until
 

@@ -10,10 +10,10 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from graft.cluster.lease_times import LeaseTimes
 from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import NoQuorum, Rejected, UsageError
-from graft.transport.rpc_messages import RpcReply
+from graft.member.cluster.lease_times import LeaseTimes
+from graft.transport.rpc_endpoint import RpcReply
 from tests.cluster.members import CONFIG, open_cluster
 from tests.support.waiting import never, pause, until
 
@@ -161,8 +161,8 @@ async def test_minority_rejects_cluster_changes_promptly(
     base: Path, operation: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Regression test: changes were retried for 30 seconds, and transfers for as long as there was no leader."""
-    monkeypatch.setattr("graft.cluster.changes.QUORUM_SECONDS", 0.5)
-    monkeypatch.setattr("graft.cluster.changes.CHANGE_SECONDS", 3600)
+    monkeypatch.setattr("graft.member.cluster.changes.QUORUM_SECONDS", 0.5)
+    monkeypatch.setattr("graft.member.cluster.changes.CHANGE_SECONDS", 3600)
     async with open_cluster(base) as cluster:
         leader = await cluster.leader()
         dead = [node for node in cluster.running if node is not leader]

@@ -4,7 +4,7 @@ import obstore
 from obstore.exceptions import PermissionDeniedError
 from obstore.store import MemoryStore
 
-from graft.blobs.objects import ObjectBlobs
+from graft.storage.blobs.objects import ObjectBlobs
 from tests.cluster.test_files import MAKE, members
 from tests.support.waiting import until
 
@@ -15,7 +15,7 @@ async def test_a_rejected_upload_fails_the_step_and_undoes_it(tmp_path, monkeypa
 
     shared = ObjectBlobs(MemoryStore(), "memory")
     monkeypatch.setattr(obstore, "put", deny)
-    monkeypatch.setattr("graft.cluster.shared_files.RETRY_SECONDS", 0.01)
+    monkeypatch.setattr("graft.member.cluster.shared_files.RETRY_SECONDS", 0.01)
     async with members(tmp_path, shared) as cluster:
         flow = MAKE + f"undo = {{ run = 'touch {tmp_path}/undone' }}"
         run_id = await cluster.start(flow, cluster["b"], then="true")

@@ -6,11 +6,11 @@ from random import Random
 import pytest
 from attrs import evolve
 
-from graft.api.regions import RegionReport
-from graft.cluster import region_survey
-from graft.cluster.region_loss import ReplicaHealth, Topology
+from graft.api.membership import RegionReport
 from graft.engine.records import Member
 from graft.errors import StoreFull
+from graft.member.cluster import region_survey
+from graft.member.cluster.region_loss import ReplicaHealth, Topology
 from graft.raft.records import Configuration, RaftMember
 from tests.cluster.test_files import MAKE, kept, members
 from tests.support.waiting import until

@@ -8,14 +8,14 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.blobs import BlobDirectory
-from graft.cluster import mirror, standby
-from graft.cluster.failover import Done, Participant, Wait, next_action, summarize
-from graft.cluster.lease_times import LeaseTimes
-from graft.cluster.log_archiver import LogArchiver
 from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import Rejected, UsageError
-from graft.maintenance import store_space
+from graft.member.cluster import mirror, standby
+from graft.member.cluster.failover import Done, Participant, Wait, next_action, summarize
+from graft.member.cluster.lease_times import LeaseTimes
+from graft.member.cluster.log_archiver import LogArchiver
+from graft.service.maintenance import store_space
+from graft.storage.blobs import BlobDirectory
 from graft.worker.logs.store import LogStore
 from tests.cluster.members import CONFIG, open_cluster
 from tests.support.waiting import until

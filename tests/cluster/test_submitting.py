@@ -13,14 +13,13 @@ import trio
 import trio.testing
 
 from graft.api.starts import Start
-from graft.cluster.drivers import ClusterSubmitter
-from graft.embedded.engine import open_embedded
 from graft.engine import Applied
-from graft.engine.commands import CLUSTER_VERSION, Command, DrainMember, PauseRun, decode_command
-from graft.engine.token_commands import RevokeTokens
+from graft.engine.commands import CLUSTER_VERSION, Command, DrainMember, PauseRun, RevokeTokens, decode_command
 from graft.errors import NoQuorum, Rejected, RunConflict
+from graft.member.cluster.drivers import ClusterSubmitter
+from graft.member.embedded.engine import open_embedded
 from graft.transport.rpc import PeerRpc
-from graft.transport.rpc_messages import RpcReply, RpcRequest
+from graft.transport.rpc_endpoint import RpcReply, RpcRequest
 from graft_dsl import compile_text
 from tests.support.waiting import pause, until
 

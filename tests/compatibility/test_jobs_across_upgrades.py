@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from graft.embedded.jobs.runner import _outcome_of
+from graft.dispatch.jobs.runner import _outcome_of
 from graft.executors.jobs.command import WRONG_VERSION
 from graft.executors.tracking.records import Verdict
 from graft.plan import ErrorRecord

@@ -1,7 +1,7 @@
 """A standalone data directory gets the current rules as soon as it is opened for writing."""
 
-from graft.embedded.engine import open_embedded
 from graft.engine.commands import CLUSTER_VERSION, RULES
+from graft.member.embedded.engine import open_embedded
 from tests.compatibility.releases import unpack_fixture
 
 

@@ -6,9 +6,9 @@ from threading import Thread
 
 import pytest
 
-from graft.blobs import credentials
-from graft.blobs.objects import PermanentStorageError, open_objects
 from graft.errors import UsageError
+from graft.storage.blobs import objects
+from graft.storage.blobs.objects import PermanentStorageError, open_objects
 
 KEYS = "aws_access_key_id = a\naws_secret_access_key = hunter2\n"
 
@@ -38,7 +38,7 @@ def configure(tmp_path):
 )
 def test_a_selected_profile_that_cannot_be_honoured_is_an_error(configure, config, keys, problem):
     with pytest.raises(UsageError, match=problem) as raised:
-        credentials.aws_credentials(configure(config, keys, AWS_PROFILE="prod"))
+        objects.aws_credentials(configure(config, keys, AWS_PROFILE="prod"))
     assert "hunter2" not in str(raised.value)
 
 
@@ -51,24 +51,24 @@ def test_a_selected_profile_that_cannot_be_honoured_is_an_error(configure, confi
     ],
 )
 def test_other_unusable_settings_are_ignored_with_a_warning(configure, caplog, config, keys, problem):
-    assert bool(credentials.aws_options(configure(config, keys))) == bool(keys)
+    assert bool(objects.aws_options(configure(config, keys))) == bool(keys)
     assert problem in caplog.text
 
 
 def test_a_profile_may_only_set_the_region_for_the_machines_role(configure):
     config = "[default]\nregion = a\n[profile prod]\nregion = b\nendpoint_url = http://127.0.0.1:1\n"
-    assert credentials.aws_options(configure(config, AWS_PROFILE="prod")) == {"region": "b"}
-    assert credentials.aws_options(configure(config)) == {"region": "a"}
+    assert objects.aws_options(configure(config, AWS_PROFILE="prod")) == {"region": "b"}
+    assert objects.aws_options(configure(config)) == {"region": "a"}
     for name in ("AWS_REGION", "AWS_DEFAULT_REGION"):
-        assert credentials.aws_options(configure(config, **{name: "c"})) == {}
+        assert objects.aws_options(configure(config, **{name: "c"})) == {}
 
 
 def test_keys_come_with_their_endpoint(configure):
     variables = configure(f'[profile "my store"]\n{KEYS}endpoint_url = http://127.0.0.1:1\n', AWS_PROFILE="my store")
-    options = credentials.aws_options(variables)
+    options = objects.aws_options(variables)
     assert options["credential_provider"]()["secret_access_key"] == "hunter2"
     assert options["endpoint"] == "http://127.0.0.1:1"
-    assert "endpoint" not in credentials.aws_options(variables | {"AWS_ENDPOINT_URL": "http://127.0.0.1:2"})
+    assert "endpoint" not in objects.aws_options(variables | {"AWS_ENDPOINT_URL": "http://127.0.0.1:2"})
 
 
 def test_requests_are_signed_for_the_profiles_region_and_a_wrong_one_is_permanent(configure, monkeypatch):

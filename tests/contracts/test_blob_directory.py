@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from graft.blobs import BlobDirectory
-from graft.blobs import directory as room
 from graft.errors import StorageError, StoreCorrupt, StoreFull
+from graft.storage.blobs import BlobDirectory
+from graft.storage.blobs import directory as room
 
 
 @pytest.fixture

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 from obstore.store import MemoryStore
 
-from graft.blobs import PIECE, BlobDirectory, MemoryBlobs
-from graft.blobs.common import Pins
-from graft.blobs.objects import ObjectBlobs, open_objects
 from graft.errors import StoreCorrupt
 from graft.interfaces import Blob, BlobStore
+from graft.storage.blobs import PIECE, BlobDirectory, MemoryBlobs
+from graft.storage.blobs.common import Pins
+from graft.storage.blobs.objects import ObjectBlobs, open_objects
 from tests.support.s3 import s3_bucket
 from tests.support.waiting import pause_sync
 

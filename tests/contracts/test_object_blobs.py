@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 from obstore.store import MemoryStore
 
-from graft.blobs.credentials import aws_credentials
-from graft.blobs.objects import MIN_AGE_SECONDS, ObjectBlobs, open_objects
 from graft.errors import StorageError, StoreCorrupt, UsageError
+from graft.storage.blobs.objects import MIN_AGE_SECONDS, ObjectBlobs, aws_credentials, open_objects
 from tests.support.s3 import SECRET, s3_bucket
 
 HASH = sha256(b"one").hexdigest()
@@ -49,7 +48,7 @@ def test_blob_pinned_during_collection_survives(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_read_survives_a_concurrent_rename(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("graft.blobs.objects.RANGE_BYTES", 2)
+    monkeypatch.setattr("graft.storage.blobs.objects.RANGE_BYTES", 2)
     members = Members()
     members.one.put([b"one"])
     pieces = members.one.read(HASH)

@@ -8,9 +8,8 @@ import pytest
 from werkzeug.serving import WSGIRequestHandler
 
 from graft import errors
-from graft.blobs import MemoryBlobs
-from graft.blobs.credentials import aws_credentials
-from graft.blobs.objects import PART_BYTES, open_objects
+from graft.storage.blobs import MemoryBlobs
+from graft.storage.blobs.objects import PART_BYTES, aws_credentials, open_objects
 from tests.support.s3 import s3_bucket
 
 
@@ -47,7 +46,7 @@ def test_holding_files_does_not_list_the_whole_prefix(bucket, requests):
 
 @pytest.mark.slow
 def test_parts_grow_with_the_file(bucket, requests, monkeypatch):
-    monkeypatch.setattr("graft.blobs.objects.MAX_PARTS", 2)
+    monkeypatch.setattr("graft.storage.blobs.objects.MAX_PARTS", 2)
     content, local, remote = bytes(2 * PART_BYTES + 1), MemoryBlobs(), open_objects(bucket)
     digest = local.put([content]).sha256
     remote.upload(local, digest)

@@ -9,20 +9,20 @@ import trio
 from attrs import evolve
 
 from graft.api import operations
-from graft.api.deployed_bundles import package_flow
+from graft.api.access import Receipt
+from graft.api.deployed_flows import package_flow
 from graft.api.inspection import AssessmentQuery, EventQuery, ItemQuery, LogQuery, OutlineQuery, SampleQuery
 from graft.api.protocol import RunReader, Service
-from graft.api.receipts import Receipt
 from graft.api.run_query import RunQuery
-from graft.blobs import BlobDirectory
+from graft.app.stored_runs import StoredRuns
 from graft.client import Client, Start
-from graft.embedded.socket import open_socket, short_path
-from graft.engine.audit_records import AppendAudit
+from graft.engine.commands import AppendAudit
 from graft.errors import AbsentValue, InvalidParams, RunConflict, UnknownFlow, UnknownRun, UsageError
-from graft.queries.history import open_history
-from graft.sdk.stored_runs import StoredRuns
+from graft.member.embedded.socket import open_socket, short_path
+from graft.platform.system import user_name
 from graft.service.local import LocalService
-from graft.system import user_name
+from graft.service.queries.history import open_history
+from graft.storage.blobs import BlobDirectory
 from graft_dsl import compile_text
 from tests.support.servers import open_engine
 

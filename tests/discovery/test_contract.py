@@ -11,9 +11,9 @@ import pytest
 import trio
 
 from graft import interfaces
-from graft.discovery import GROUP, PeerChange, RunningDiscovery, open_discovery
-from graft.discovery.kinds import KINDS
 from graft.errors import DiscoveryError
+from graft.member.discovery import GROUP, PeerChange, RunningDiscovery, open_discovery
+from graft.member.discovery.kinds import KINDS
 from tests.support.discovery import WORLDS, MdnsWorld, PluginWorld, World, has_multicast, settings
 from tests.support.waiting import PATIENCE_SECONDS
 

@@ -10,9 +10,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from graft.discovery import DiscoveryContext, Peer, open_discovery
-from graft.discovery.dns import LOOKUP_TIMEOUT_SECONDS, Dns, SystemResolver, make
 from graft.errors import DiscoveryError
+from graft.member.discovery import DiscoveryContext, Peer, open_discovery
+from graft.member.discovery.dns import LOOKUP_TIMEOUT_SECONDS, Dns, SystemResolver, make
 from tests.support.discovery import FakeResolver, settings
 from tests.support.waiting import PATIENCE_SECONDS
 

@@ -10,24 +10,26 @@ from typing import Any
 import pytest
 import trio
 
-import graft.discovery
+import graft.member.discovery
 from graft.config import Settings, load
-from graft.discovery import DiscoveryContext, Peer, choose, make_source, open_discovery
-from graft.discovery.kinds import KINDS
-from graft.discovery.mdns import Announcement, Mdns, _run_in_asyncio, parse_peer
-from graft.discovery.mdns import make as make_mdns
-from graft.discovery.static import parse
 from graft.errors import DiscoveryError
+from graft.member.discovery import DiscoveryContext, Peer, choose, make_source, open_discovery
+from graft.member.discovery.kinds import KINDS
+from graft.member.discovery.mdns import Announcement, Mdns, _run_in_asyncio, parse_peer
+from graft.member.discovery.mdns import make as make_mdns
+from graft.member.discovery.static import parse
 from tests.support.discovery import WORLDS, settings
 
-DISCOVERY = Path(graft.discovery.__file__).parent
+DISCOVERY = Path(graft.member.discovery.__file__).parent
 POD = {"KUBERNETES_SERVICE_HOST": "10.96.0.1"}
 
 
 def test_every_kind_has_a_module_settings_and_a_world() -> None:
     modules = {path.stem for path in DISCOVERY.glob("*.py") if "\ndef make(" in path.read_text()}
     assert modules - {*KINDS} == set(), "without a section in DiscoverySettings nobody can choose them"
-    assert {*KINDS} - modules == set(), "settings of a kind without graft/discovery/KIND.py with a function `make`"
+    assert {*KINDS} - modules == set(), (
+        "settings of a kind without graft/member/discovery/KIND.py with a function `make`"
+    )
     assert {*KINDS, "plugin"} == WORLDS.keys(), "a world in tests/support/discovery.py lets the contract test a kind"
 
 

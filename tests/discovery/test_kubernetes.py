@@ -16,9 +16,9 @@ from attrs import evolve
 from trio.testing import MockClock
 
 from graft.config import load
-from graft.discovery import DiscoveryContext, Peer, RunningDiscovery, kubernetes
-from graft.discovery.kubernetes import REWATCH_DELAY_SECONDS, make
 from graft.errors import DiscoveryError
+from graft.member.discovery import DiscoveryContext, Peer, RunningDiscovery, kubernetes
+from graft.member.discovery.kubernetes import REWATCH_DELAY_SECONDS, make
 from graft.security.certs import generate_dev_certificates
 from tests.support.discovery import KubernetesWorld, endpoint_slice, settings
 from tests.support.steady_clock import steady_clock  # noqa: F401

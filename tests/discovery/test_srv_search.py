@@ -4,7 +4,7 @@ import pytest
 import trio
 from dns import asyncresolver, message, rcode, rrset
 
-from graft.discovery.dns import SystemResolver
+from graft.member.discovery.dns import SystemResolver
 from tests.support.waiting import PATIENCE_SECONDS
 
 RECORDS = {"_graft._tcp.graft.svc.test.": "0 0 7400 a.test.", "_off._tcp.test.": "0 0 0 ."}

@@ -10,7 +10,7 @@ from graft.errors import InvalidFlow, PlanError
 from graft.plan import decode, encode
 from graft.plan.added_nodes import InvalidAddition, NextNode, plan_of_next
 from graft.plan.codec import needed_version
-from graft.plan.executors import with_executor
+from graft.plan.placement import with_executor
 from graft.plan.records import AffinityRule
 from graft_dsl import compile_text
 from tests.support.python_flows import compile_python, forget

@@ -13,7 +13,7 @@ import pytest
 from graft.plan import plan_hash
 from graft.plan.joins import DEFAULT_JOIN, JOINS
 from graft.plan.state import REDUCERS
-from graft.targets import signature
+from graft.usercode import signature
 from graft_dsl import compile_file
 from graft_dsl.grammar.keys import MODIFIERS, TOP_LEVEL_KEYS
 from graft_dsl.kinds import KINDS

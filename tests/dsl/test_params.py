@@ -10,7 +10,7 @@ from attrs import evolve
 
 from graft.errors import InvalidFlow, InvalidParams
 from graft.plan import Param, Plan
-from graft.plan.limits import limit_problems
+from graft.plan.params import limit_problems
 from graft_dsl import coerce_params, compile_text
 
 PARAMS = """

@@ -23,8 +23,8 @@ from graft.errors import ExpressionError, InvalidFlow
 from graft.expressions import evaluate
 from graft.expressions.dataflow import PlanDataflow
 from graft.plan.codec import decode, encode
-from graft.targets.functions import inspect_function
-from graft.targets.signatures import signature_of
+from graft.usercode.functions import inspect_function
+from graft.usercode.signatures import signature_of
 from graft.worker.failures import StepFailure
 from graft.worker.python.result_checks import check_uses
 from graft.worker.results import encode_result

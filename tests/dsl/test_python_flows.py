@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from graft import Param, expression, flow, fn, item, scope, shell, signal, sleep, state, task, template, value
 from graft.errors import InvalidFlow
 from graft.plan import plan_hash
-from graft.targets.functions import inspect_function
+from graft.usercode.functions import inspect_function
 from graft_dsl import Diagnostic, compile_documents, compile_file, to_toml
 from graft_dsl.python.documents import write_documents
 from graft_dsl.python.references import Misuse

@@ -4,7 +4,7 @@ import pytest
 
 from graft.errors import InvalidFlow
 from graft.plan import plan_hash
-from graft.plan.triggers import decode_trigger, encode_trigger
+from graft.plan.deployment import decode_trigger, encode_trigger
 from graft_dsl import compile_file
 from tests.support.python_flows import compile_python
 

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from graft.errors import StorageError, UnknownRun
-from graft.queries.history import open_history
+from graft.service.queries.history import open_history
 from tests.support.waiting import pause_sync, until_sync
 
 KILLS = int(os.environ.get("GRAFT_KILLS", "12"))

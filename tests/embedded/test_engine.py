@@ -13,12 +13,12 @@ import trio
 
 from graft.api.runs import RunView, StepView
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded, open_embedded
-from graft.embedded.socket import SOCKET_NAME, listen, open_socket
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine_driver.state.loader import Loader
+from graft.engine.driver.state.loader import Loader
 from graft.errors import AbsentValue, RunConflict, StorageError, StoreFormatUnknown, UnknownRun
-from graft.queries.history import open_history
+from graft.member.embedded.engine import Embedded, open_embedded
+from graft.member.embedded.socket import SOCKET_NAME, listen, open_socket
+from graft.service.queries.history import open_history
 from graft_dsl import coerce_params, compile_text
 from tests.support.cancelling import cancelled_everywhere
 from tests.support.waiting import never
@@ -629,7 +629,7 @@ async def test_an_older_release_rejects_newer_data(desk: Desk, monkeypatch: pyte
     def load(*_: object) -> None:
         pytest.fail("it read the state")
 
-    monkeypatch.setattr("graft.raft_driver.driver.CLUSTER_VERSION", CLUSTER_VERSION - 1)
+    monkeypatch.setattr("graft.raft.driver.driver.CLUSTER_VERSION", CLUSTER_VERSION - 1)
     monkeypatch.setattr(Loader, "load", load)
     with pytest.raises(StoreFormatUnknown, match=f"runs at version {CLUSTER_VERSION}, this program understands 1 to"):
         async with desk.graft():
@@ -653,7 +653,7 @@ async def test_polling_for_active_runs_loads_no_run_views(desk: Desk, monkeypatc
 async def test_a_flow_that_ran_here_before_is_not_decoded_again(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     flow = "[nodes.a]\nvalue = 1\n"
     await desk.run(flow)
-    monkeypatch.setattr("graft.engine_driver.state.view.decode", None)
+    monkeypatch.setattr("graft.engine.driver.state.view.decode", None)
     assert (await desk.run(flow)).status == "succeeded"
 
 

@@ -20,25 +20,35 @@ import msgspec
 import pytest
 import trio
 
-from graft.api.receipts import Receipt
+from graft.api.access import Receipt
 from graft.api.starts import Start
 from graft.api.validation import parse_params
 from graft.cli import main as graft
-from graft.embedded.engine import Embedded, open_embedded
 from graft.engine import Engine
-from graft.engine.anomaly_commands import ReportAnomalies
-from graft.engine.audit_records import CHANGES, AppendAudit
-from graft.engine.claim_commands import ClaimBlobs, ReleaseClaims
-from graft.engine.commands import AddLogChunks, ForgetJobs, StartRun, encode_command
-from graft.engine.cost_records import AnnounceLeader
-from graft.engine.deployment_commands import RemoveDeployment
-from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFirings
-from graft.engine.quota_records import SetQuota
-from graft.engine.standby_commands import SetStandbys
-from graft.engine.token_commands import AddToken, RevokeTokens
+from graft.engine.commands import (
+    AddLogChunks,
+    AddToken,
+    AnnounceLeader,
+    AppendAudit,
+    ClaimBlobs,
+    ClearRun,
+    ForceFailover,
+    ForgetJobs,
+    ReleaseClaims,
+    RemoveDeployment,
+    ReportAnomalies,
+    ResumeFirings,
+    RevokeTokens,
+    SetQuota,
+    SetStandbys,
+    StartRun,
+    encode_command,
+)
+from graft.engine.records import CHANGES
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import Block, Plan
+from graft.platform.system import SystemClock
 from graft.statuses import MAY_STILL_RUN
-from graft.system import SystemClock
 from graft_dsl import Compiled, compile_file, compile_text
 from tests.cluster.members import led_by_c, open_cluster
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision

@@ -7,11 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from graft.analysis.selection import Selection, check_anchors
-from graft.analysis.unschedulable import unschedulable_nodes
-from graft.engine.commands import RegisterPlan, StartRun
-from graft.engine.standby_commands import SetStandbys
-from graft.engine_driver.environment import Offer
+from graft.app.analysis.selection import Selection, check_anchors
+from graft.app.analysis.unschedulable import unschedulable_nodes
+from graft.engine.commands import RegisterPlan, SetStandbys, StartRun
+from graft.engine.driver.environment import Offer
 from graft.errors import UsageError
 from graft.plan import encode
 from graft.sim.engine.affinity_trials import draw_with_affinity

@@ -4,10 +4,9 @@ import json
 
 import pytest
 
-from graft.analysis.audit import Head, Verifier, parse_checkpoint
-from graft.engine.audit_records import CHANGES, DENIALS, AppendAudit, canonical_json, entry_hash
-from graft.engine.commands import StartRun, decode_command, encode_command, needed_version
-from graft.engine.quota_records import SetQuota
+from graft.app.analysis.audit import Head, Verifier, parse_checkpoint
+from graft.engine.commands import AppendAudit, SetQuota, StartRun, decode_command, encode_command, needed_version
+from graft.engine.records import CHANGES, DENIALS, canonical_json, entry_hash
 from graft.sim.engine.harness import EngineHarness
 
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from graft.engine.cache import decode_result, is_result, result_key, value_key_of
 from graft.engine.commands import AttemptSettled, RegisterPlan, RemoveRuns, SweepRun, needed_version
 from graft.engine.records import Run, decode_record
+from graft.engine.registries.cache import decode_result, is_result, result_key, value_key_of
 from graft.ids import KeyParts
 from graft.plan import Cache, encode
-from graft.plan.caching import part_problem
+from graft.plan.records import part_problem
 from tests.support.engines import EngineHarness, flow, task
 
 TTL_MS = 1000

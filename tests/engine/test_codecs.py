@@ -27,7 +27,6 @@ from graft.engine.commands import (
     decode_command,
     encode_command,
 )
-from graft.engine.defaults import with_defaults
 from graft.engine.engine import request_digest
 from graft.engine.records import (
     ClusterConfig,
@@ -47,6 +46,7 @@ from graft.engine.records import (
     error_from,
     record_hash,
 )
+from graft.engine.registries.defaults import with_defaults
 from graft.errors import StoreFormatUnknown
 from graft.plan import DeclaredPool, ErrorRecord, Node
 from graft.plan.actions import SleepAction

@@ -4,7 +4,7 @@ import pytest
 
 from graft import formatting
 from graft.engine.commands import RULES, RegisterMember
-from graft.engine.cost_records import HOUR_MS
+from graft.engine.records import HOUR_MS
 from graft.plan import Retry
 from graft.sim.capacity import CapacitySimulation, WorkloadAttempt, WorkloadRun, WorkloadStep
 from graft.sim.flow.cluster import ClusterSetup

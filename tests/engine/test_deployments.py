@@ -6,21 +6,23 @@ from attrs import evolve
 from graft.engine.commands import (
     BY_TAG,
     COMMANDS,
+    ActivateVersion,
+    DeployFlow,
     DropPlans,
+    ForceFailover,
     PauseSchedule,
     RegisterPlan,
+    RemoveDeployment,
+    ResumeFirings,
     decode_command,
     encode_command,
     needed_version,
 )
-from graft.engine.deployment_commands import ActivateVersion, DeployFlow, RemoveDeployment
-from graft.engine.deployments import MAX_VERSIONS, OWNS_SCHEDULES, STALE, UNKNOWN_VERSION
-from graft.engine.failover_commands import ForceFailover, ResumeFirings
-from graft.engine.schedules import BY_FILE
+from graft.engine.registries.deployments import MAX_VERSIONS, OWNS_SCHEDULES, STALE, UNKNOWN_VERSION
+from graft.engine.registries.schedules import BY_FILE
 from graft.engine.suspects import PAUSED
 from graft.plan import DeclaredPool, encode, plan_hash
-from graft.plan.schedules import DeclaredSchedule, encode_schedule
-from graft.plan.triggers import DeclaredTrigger, encode_trigger
+from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, encode_schedule, encode_trigger
 from tests.support.engines import EngineHarness, flow, task
 
 

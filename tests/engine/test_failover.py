@@ -3,11 +3,10 @@
 import pytest
 
 from graft.engine import StartAttempt, suspects
-from graft.engine.commands import RegisterPlan, StartRun
+from graft.engine.commands import ClearRun, ForceFailover, RegisterPlan, ResumeFirings, StartRun
 from graft.engine.failover import NOT_SUSPECT
-from graft.engine.failover_commands import ClearRun, ForceFailover, ResumeFirings
 from graft.plan import Concurrency, ForEach, Retry, encode
-from graft.plan.schedules import decode_schedule
+from graft.plan.deployment import decode_schedule
 from graft.statuses import NOT_UNDONE
 from tests.engine import test_deployments
 from tests.engine.test_answers import approval, put, signal

@@ -3,14 +3,14 @@
 import pytest
 
 from graft.engine.commands import RULES, RegisterMember, needed_version
+from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.invariants import check
-from graft.engine_driver.environment import MemberEnvironment, Offer
-from graft.engine_driver.orchestrator import Orchestrator
 from graft.plan import Retry
-from graft.raft_driver import Founding
-from graft.raft_driver.overlay import Overlay
+from graft.platform.system import SystemClock, SystemEntropy
+from graft.raft.driver import Founding
+from graft.raft.driver.overlay import Overlay
 from graft.storage import MemoryStore
-from graft.system import SystemClock, SystemEntropy
 from tests.support.engines import EngineHarness, flow, task
 
 KEY = (1, 0, 0)

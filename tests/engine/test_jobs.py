@@ -18,18 +18,18 @@ from graft.engine.commands import (
     decode_command,
     encode_command,
 )
+from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.orchestrator import Orchestrator
+from graft.engine.driver.orders import DetachJob
 from graft.engine.jobs import DETACHED, MAX_DETACHMENTS
 from graft.engine.records import MOCK_EXECUTOR, NONE
-from graft.engine_driver.environment import MemberEnvironment, Offer
-from graft.engine_driver.orchestrator import Orchestrator
-from graft.engine_driver.orders import DetachJob
 from graft.plan import Catch, DeclaredPool, ErrorRecord, Node, Retry
 from graft.plan.actions import PythonAction
-from graft.raft_driver import Founding
-from graft.raft_driver.overlay import Overlay
+from graft.platform.system import SystemClock, SystemEntropy
+from graft.raft.driver import Founding
+from graft.raft.driver.overlay import Overlay
 from graft.sim.engine.harness import load, load_and_apply
 from graft.storage import MemoryStore
-from graft.system import SystemClock, SystemEntropy
 from graft.worker import Outcome
 from tests.support.engines import EngineHarness, GroupAction, flow, group
 

@@ -10,7 +10,7 @@ from graft.engine.commands import PauseRun, RegisterMember, UnpauseRun, needed_v
 from graft.engine.invariants import check
 from graft.engine.scheduler import machines
 from graft.engine.scheduler.fair_queue import STARVATION_THRESHOLD
-from graft.plan.amounts import CPU, MEMORY, ONE_CPU, parse_amount, render_amount
+from graft.plan.quantities import CPU, MEMORY, ONE_CPU, parse_amount, render_amount
 from graft.sim.engine.runner import run_trial
 from graft.sim.engine.trial import draw
 from tests.support.engines import EngineHarness, flow, task

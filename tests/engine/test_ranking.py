@@ -3,14 +3,14 @@
 import msgspec
 import pytest
 
-from graft.engine import costs
-from graft.engine.cost_records import AnnounceLeader
+from graft.engine import steps
+from graft.engine.commands import AnnounceLeader
 from graft.engine.records import MOCK_EXECUTOR
 from graft.engine.scheduler import ranking
 from graft.plan import Node
 from graft.plan.actions import ValueAction
 from graft.plan.spilled import blob_reference
-from graft.queries.placement import describe_placement
+from graft.service.queries.run_views import describe_placement
 from graft.sim.engine.affinity_trials import draw_with_affinity
 from graft.sim.engine.ranking_world import RankingWorld
 from graft.sim.engine.runner import check_replay, run_world
@@ -160,7 +160,7 @@ def test_generated_plans_satisfy_the_invariants(seeds):
     [
         (ranking, "large_inputs", lambda *_: {}, "closer to the inputs"),
         (ranking, "applies", lambda *_: False, "is cheaper"),
-        (costs, "dominant_share", lambda *_: 1, "charged"),
+        (steps, "dominant_share", lambda *_: 1, "charged"),
     ],
 )
 def test_the_invariants_find_planted_bugs(monkeypatch, module, name, bug, message):

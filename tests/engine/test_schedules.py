@@ -18,7 +18,7 @@ from graft.engine.commands import (
     needed_version,
 )
 from graft.engine.records import NONE, ScheduleFiring
-from graft.engine.schedules import (
+from graft.engine.registries.schedules import (
     ALREADY_FIRED,
     CHANGED,
     FULL,
@@ -29,7 +29,7 @@ from graft.engine.schedules import (
     UNKNOWN_SCHEDULE,
 )
 from graft.plan import Concurrency, encode
-from graft.plan.schedules import DeclaredSchedule, encode_schedule, scheduled_run_id
+from graft.plan.deployment import DeclaredSchedule, encode_schedule, scheduled_run_id
 from tests.support.engines import EngineHarness, flow, task
 
 PLAN = flow(task("a"))

@@ -1,7 +1,7 @@
 """Engine time across leader changes, and restoring from snapshots.
 
 Engine time is the stored time at the start of the term plus the leader's elapsed monotonic time. `Leader` models this
-rule, and `graft.engine_driver.host` implements it.
+rule, and `graft.engine.driver.host` implements it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The replicated API tokens and browser sessions."""
 
-from graft.engine import tokens
-from graft.engine.commands import decode_command, encode_command, needed_version
-from graft.engine.token_commands import AddToken, RevokeTokens
+from graft.engine.commands import AddToken, RevokeTokens, decode_command, encode_command, needed_version
+from graft.engine.registries import tokens
 
 
 def add(driven, id, user="ann", at=0, **options):

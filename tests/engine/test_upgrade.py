@@ -8,7 +8,7 @@ from attrs import evolve
 from graft.engine.records import OUT, value_key
 from graft.plan import Block, Concurrency, DeclaredPool, ForEach, Node, Plan, Repeat, StateField, encode
 from graft.plan.actions import FlowAction, GroupAction, PythonAction, RunAction, SleepAction, WaitAction
-from graft.plan.amounts import CPU, ONE_CPU
+from graft.plan.quantities import CPU, ONE_CPU
 from tests.support.engines import EngineHarness, flow, group, task
 
 

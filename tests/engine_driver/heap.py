@@ -1,7 +1,7 @@
 """A cluster driven by an event heap: the sans-I/O parts of both drivers in virtual time, without Trio.
 
-Steps are simulated. A minimal substitute for `graft.cluster` resubmits commands until the leader applies them, and
-declares a crashed member down after one second.
+Steps are simulated. A minimal substitute for `graft.member.cluster` resubmits commands until the leader applies them,
+and declares a crashed member down after one second.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from graft import raft
 from graft.engine import Applied, Change, Happened, LazyChange, RunEnded, RunRemoved
 from graft.engine.commands import CLUSTER_VERSION, Command, MemberDown, decode_command, encode_command
-from graft.engine_driver.environment import MemberEnvironment, Offer
-from graft.engine_driver.orchestrator import Orchestrator
-from graft.engine_driver.orders import (
+from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.orchestrator import Orchestrator
+from graft.engine.driver.orders import (
     BeginAttempt,
     Order,
     ProposeCommand,
@@ -28,12 +28,12 @@ from graft.engine_driver.orders import (
     SubmitCommand,
 )
 from graft.raft import effects as fx
-from graft.raft_driver import Founding
-from graft.raft_driver.actions import Action as RaftOrder
-from graft.raft_driver.actions import SendMessages
-from graft.raft_driver.bootstrap import open_member
-from graft.raft_driver.replica import Replica
-from graft.raft_driver.requests import StateRead
+from graft.raft.driver import Founding
+from graft.raft.driver.actions import Action as RaftOrder
+from graft.raft.driver.actions import SendMessages
+from graft.raft.driver.bootstrap import open_member
+from graft.raft.driver.replica import Replica
+from graft.raft.driver.requests import StateRead
 from graft.storage import MemoryStore
 from graft.worker import Assignment, Outcome
 from tests.raft_driver.members import Dice
@@ -81,7 +81,7 @@ class World:
             assert self.now < limit, "it takes too long"
             call()
 
-    # Minimal substitute for `graft.cluster`
+    # Minimal substitute for `graft.member.cluster`
 
     @property
     def leader(self) -> Process | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded
+from graft.member.embedded.engine import Embedded
 from graft_dsl import compile_text
 
 MAKE = """

@@ -10,10 +10,10 @@ import pytest
 from attrs import evolve
 
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
 from graft.engine import Applied
 from graft.engine.commands import SINCE, Command, SucceedAttempts, decode_command
-from graft.engine_driver import attempts
+from graft.engine.driver import attempts
+from graft.member.embedded.engine import open_embedded
 from graft.sim.flow.cluster import accepted_results
 from graft.sim.flow.scenarios import draw_trial
 from graft.sim.flow.sweep import FlowSimulator

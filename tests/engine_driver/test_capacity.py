@@ -8,8 +8,8 @@ import pytest
 
 from graft.config import Settings
 from graft.config.settings import ResourcesSettings
-from graft.engine_driver.environment import machine_capacity
-from graft.server.configuration import member_capacity
+from graft.engine.driver.environment import machine_capacity
+from graft.member.server.configuration import member_capacity
 
 
 def test_machine_capacity_is_detected() -> None:

@@ -9,13 +9,13 @@ import trio
 from attrs import evolve
 
 from graft.api.starts import Start
-from graft.cluster.lease_times import LeaseTimes
 from graft.engine import Decide
 from graft.engine.commands import Decision
+from graft.engine.driver import decisions
+from graft.engine.driver.decisions import Decisions
+from graft.engine.driver.orders import ProposeCommand
 from graft.engine.graph import plan_graph
-from graft.engine_driver import decisions
-from graft.engine_driver.decisions import Decisions
-from graft.engine_driver.orders import ProposeCommand
+from graft.member.cluster.lease_times import LeaseTimes
 from graft.plan import plan_hash
 from tests.cluster.dump import describe
 from tests.cluster.members import CONFIG, Cluster, Node, is_final, open_cluster

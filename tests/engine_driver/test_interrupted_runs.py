@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 
 from graft.api.runs import active_ms, work_ms
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
 from graft.engine.commands import CancelRun, PauseRun, UnpauseRun, encode_command
 from graft.engine.records import NONE
 from graft.interfaces import LogEntry, Turn
-from graft.queries.history import open_history
-from graft.queries.run_views import summary
+from graft.member.embedded.engine import open_embedded
 from graft.raft import EntryKind
+from graft.service.queries.history import open_history
+from graft.service.queries.run_views import summary
 from graft.statuses import STORE_FULL
 from graft.storage import open_store
 from graft_dsl import compile_text

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from graft.embedded.engine import open_embedded
 from graft.errors import GraftError, InvalidParams, PlanError, UnknownRun, UsageError
+from graft.member.embedded.engine import open_embedded
 from graft.plan import encode
 from graft.service.grpc_adapter import workflow_handlers
 from graft.service.local import LocalService

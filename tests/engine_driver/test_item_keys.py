@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from graft.engine_driver.state.item_keys import item_keys
+from graft.engine.driver.state.evaluation import item_keys
 from graft.errors import AbsentValue, ExpressionError
 from graft.expressions import compile_tree
 

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from graft.api.starts import Start
-from graft.embedded import engine as embedded
-from graft.embedded.engine import Embedded, open_embedded
-from graft.engine_driver import attempts, host
+from graft.engine.driver import attempts, host
+from graft.member.embedded import engine as embedded
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft.worker import Worker, WorkerSettings, spill_file
 from graft_dsl import compile_text
 from tests.support.waiting import until

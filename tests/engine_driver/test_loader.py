@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from graft.engine_driver.state.loader import MAX_RANGE, consecutive_ranges
+from graft.engine.driver.state.loader import MAX_RANGE, consecutive_ranges
 
 
 def test_consecutive_runs_form_one_range() -> None:

@@ -9,12 +9,12 @@ import pytest
 import trio
 
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded, open_embedded
 from graft.engine import state
 from graft.engine.commands import StartRun
+from graft.engine.driver.state import evaluation, view
+from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.engine import NO_PLAN
-from graft.engine_driver.state import evaluation, view
-from graft.engine_driver.state.bounded_cache import LruCache
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.actions import ValueAction
 from tests.support.waiting import until

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from graft.engine import invariants
-from graft.queries.history import RunReader
+from graft.service.queries.history import RunReader
 from graft.sim.faults import Fault
 from graft.sim.flow.runs import FIRST
 from graft.sim.flow.sweep import FlowSimulator

@@ -12,9 +12,9 @@ from graft.api.runs import RunView, StepView
 from graft.api.starts import Start
 from graft.cli.follow import _Follower
 from graft.cli.render.board import Board, render_row
-from graft.embedded.engine import open_embedded
 from graft.engine.commands import DrainMember, SetClusterConfig
 from graft.engine.records import ClusterConfig
+from graft.member.embedded.engine import open_embedded
 from graft_dsl import compile_text
 from tests.support.waiting import until
 

@@ -10,7 +10,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
 from graft.engine import Engine, write_back
 from graft.engine.commands import (
     CancelRun,
@@ -23,14 +22,15 @@ from graft.engine.commands import (
     UpgradeRun,
     decode_command,
 )
+from graft.engine.driver.state.loader import Loader
+from graft.engine.driver.state.view import StateView
 from graft.engine.records import NONE
-from graft.engine_driver.state.loader import Loader
-from graft.engine_driver.state.view import StateView
 from graft.interfaces import TABLES
+from graft.member.embedded.engine import open_embedded
 from graft.plan import Block, Node, Plan, encode, plan_hash
 from graft.plan.actions import ValueAction
-from graft.raft_driver import driver
-from graft.raft_driver.overlay import Overlay
+from graft.raft.driver import driver
+from graft.raft.driver.overlay import Overlay
 from graft.sim.engine.runner import run_world
 from graft.sim.engine.trial import draw
 from graft.sim.engine.world import EngineWorld

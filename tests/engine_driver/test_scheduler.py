@@ -12,16 +12,16 @@ import pytest
 
 from graft.calendars import scheduled_times
 from graft.engine.commands import Command, PauseRun, RegisterPlan, SetSchedules
+from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.orchestrator import Orchestrator
+from graft.engine.driver.orders import ProposeCommand, SubmitCommand
+from graft.engine.driver.scheduler import MISSED
 from graft.engine.records import ScheduleFiring
-from graft.engine.schedules import SKIPPED
-from graft.engine_driver.environment import MemberEnvironment, Offer
-from graft.engine_driver.orchestrator import Orchestrator
-from graft.engine_driver.orders import ProposeCommand, SubmitCommand
-from graft.engine_driver.scheduler import MISSED
+from graft.engine.registries.schedules import SKIPPED
 from graft.plan import encode, plan_hash
-from graft.plan.schedules import encode_schedule
-from graft.queries.history import RunReader
-from graft.raft_driver import Founding, Overlay
+from graft.plan.deployment import encode_schedule
+from graft.raft.driver import Founding, Overlay
+from graft.service.queries.history import RunReader
 from graft.statuses import INTERRUPTED, PERSON
 from graft.storage import MemoryStore
 from graft_dsl import compile_text

@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
-from graft.engine_driver.state.secret_params import decrypt, encrypt, mask, stored_secrets
+from graft.engine.driver.state.secret_params import decrypt, encrypt, mask, stored_secrets
 from graft.errors import UsageError
+from graft.member.embedded.engine import open_embedded
 from graft.security.encryption import SecretCipher
 from graft_dsl import compile_text
 

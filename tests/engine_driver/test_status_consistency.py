@@ -3,7 +3,7 @@
 import trio
 
 from graft.api.starts import Start
-from graft.embedded.single_member import SingleMember
+from graft.member.embedded.socket_server import SingleMember
 from tests.support.servers import open_engine, plan_of
 
 

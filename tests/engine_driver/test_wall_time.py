@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 
 from graft.api.runs import RunView
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded, open_embedded
 from graft.engine import Engine
 from graft.engine.commands import SetClockOffset
-from graft.engine_driver.wall_time import STEP_MS, WallTime
-from graft.system import SystemClock
+from graft.engine.driver.engine_time import STEP_MS, WallTime
+from graft.member.embedded.engine import Embedded, open_embedded
+from graft.platform.system import SystemClock
 from graft_dsl import compile_text
 
 DAY_MS = 86_400_000

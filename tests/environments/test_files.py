@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from graft.app.env_files import read_env_files
 from graft.cli.options.yaml_params import parse_yaml_params
-from graft.environments.flow_base import base_directory, base_file, is_same_base, with_flow_file
-from graft.environments.header import Header, read_header
-from graft.environments.installed import Installation, Unsatisfied
-from graft.environments.store import DIRECTORY_VARIABLE, READY, get_or_build
 from graft.errors import UsageError
-from graft.sdk.env_files import read_env_files
+from graft.usercode.environments.flow_base import base_directory, base_file, is_same_base, with_flow_file
+from graft.usercode.environments.header import Header, read_header
+from graft.usercode.environments.installed import Installation, Unsatisfied
+from graft.usercode.environments.store import DIRECTORY_VARIABLE, READY, get_or_build
 from graft_dsl import coerce_params, compile_text
 
 HEADER = '# /// script\n# dependencies = ["a>1"]\n# ///\n'

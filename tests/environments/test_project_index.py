@@ -8,15 +8,15 @@ import pytest
 from msgspec.structs import replace
 
 from graft.api.bundle_contents import collect_files, read_chunks
-from graft.environments.builder import build_environment, build_inputs
-from graft.environments.declarations import find_declaration, find_in_bundle
-from graft.environments.flow_base import with_flow_file
 from graft.errors import UsageError
-from graft.executors.jobs.mirror import Mirror
 from graft.executors.jobs.records import decode_manifest, input_name
 from graft.executors.jobs.run_files import RunFiles, RunOrigin
+from graft.executors.jobs.session import Mirror
 from graft.executors.jobs.shared_inputs import SharedInputs
 from graft.executors.jobs.stores import open_store
+from graft.usercode.environments.builder import build_environment, build_inputs
+from graft.usercode.environments.declarations import find_declaration, find_in_bundle
+from graft.usercode.environments.flow_base import with_flow_file
 from graft.worker.workspace import Workspace
 from graft_dsl import compile_text
 

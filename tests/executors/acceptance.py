@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from attrs import Factory, frozen
 
-from graft.exit_codes import CANCELLED, FAILED
+from graft.api.exit_codes import CANCELLED, FAILED
 from tests.examples.test_etl import OUTPUTS
 from tests.support.plugins import EXAMPLE, install_plugins
 from tests.support.processes import marked, state

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 import trio
 
+from graft.api.exit_codes import CANCELLED, FAILED, INTERRUPTED, UNCERTAIN
 from graft.client import Client
-from graft.exit_codes import CANCELLED, FAILED, INTERRUPTED, UNCERTAIN
 from tests.chaos.fleet import free_port
 from tests.executors.acceptance import HELD, TIMEOUT_SECONDS, WITH_CHILD, Engine, Project, is_alive
 from tests.support.plugins import install_plugins
@@ -45,7 +45,7 @@ def engine_jobs(project):
 def graft_and_clean_up(project, *arguments):
     """Run a command that waits for the jobs of earlier processes to be removed, instead of giving up after seconds."""
     program = (
-        "import sys; from graft.cli import main; from graft.embedded.jobs import reaper; "
+        "import sys; from graft.cli import main; from graft.dispatch.jobs import reaper; "
         f"reaper.EXIT_SECONDS = reaper.SHORT_EXIT_SECONDS = {TIMEOUT_SECONDS}; sys.exit(main())"
     )
     options = {"cwd": project.directory, "env": environment() | project.variables, "stdin": subprocess.DEVNULL}

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from graft.config import Settings, load, unfit_for_serving
+from graft.member.server.lifecycle import ARCHIVE_SECONDS, DEREGISTER_SECONDS, HAND_OVER_SECONDS, RELEASE_SECONDS
 from graft.platform.privileges import CAPABILITIES
-from graft.server.lifecycle import ARCHIVE_SECONDS, DEREGISTER_SECONDS, HAND_OVER_SECONDS, RELEASE_SECONDS
 from tests.support.programs import find_program
 
 yaml = pytest.importorskip("yaml")

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from graft.environments.declarations import SWITCH
+from graft.app.flows.loading import compile_flow
 from graft.errors import InvalidFlow
-from graft.sdk.flows import compile_flow
+from graft.usercode.environments.declarations import SWITCH
 from graft_dsl import render
 
 pytestmark = pytest.mark.slow  # imports the libraries that the flows use

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from graft.exit_codes import CANCELLED
+from graft.api.exit_codes import CANCELLED
 from graft.platform.processes import initial_variables, start_time
 from tests.support.forking import SCRIPT, GraftProcess, graft_command
 from tests.support.waiting import until_sync

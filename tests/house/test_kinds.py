@@ -20,7 +20,7 @@ from graft.plan.trees import Tree
 
 ROOT = Path(__file__).resolve().parents[2]
 MODULES = ROOT / "dsl" / "graft_dsl" / "kinds"
-DECIDING = ROOT / "graft" / "engine_driver" / "state" / "evaluation.py"
+DECIDING = ROOT / "graft" / "engine" / "driver" / "state" / "evaluation.py"
 MODULE_NAMES = sorted(path.stem for path in MODULES.glob("*.py") if "NodeKind(" in path.read_text())
 
 

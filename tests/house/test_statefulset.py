@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from graft.config import Settings, load, unfit_for_serving
+from graft.member.server.identity import DirectoryIdentity
+from graft.member.server.prober import FoundCluster, PeerState, Wait, decide
 from graft.platform.privileges import CAPABILITIES
 from graft.raft import RaftMember
-from graft.server.bootstrap import FoundCluster, PeerState, Wait, decide
-from graft.server.identity import DirectoryIdentity
 
 yaml = pytest.importorskip("yaml")
 FILE = Path(__file__).resolve().parents[2] / "examples" / "deploy" / "kubernetes" / "graft.yaml"

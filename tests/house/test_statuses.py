@@ -6,7 +6,7 @@ import ast
 from pathlib import Path
 from typing import get_args
 
-from graft import exit_codes
+from graft.api import exit_codes
 from graft.cli.render import styles
 from graft.engine.lifecycle import ENDING, RUN, STEP
 from graft.statuses import FINAL, PAUSES, REJECTION_REASONS, STATUSES, Pause

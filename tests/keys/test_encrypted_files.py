@@ -9,17 +9,17 @@ from random import Random
 
 import pytest
 
-from graft.blobs import BlobDirectory
-from graft.blobs.directory import FIXED_MTIME_NS
-from graft.blobs.objects import open_objects
 from graft.config.encryption import EncryptionSettings
 from graft.config.fields import SecretText
 from graft.errors import KeyUnavailable, StorageError, StoreCorrupt
-from graft.keys.keyring import open_keyring
-from graft.keys.streams import CHUNK_BYTES, STORED_CHUNK_BYTES
-from graft.keys.variables import hide_master_key, without_master_key
-from graft.maintenance import file_encryption
-from graft.queries.run_index import IndexedRun, RunIndex
+from graft.security.keys.keyring import open_keyring
+from graft.security.keys.streams import CHUNK_BYTES, STORED_CHUNK_BYTES
+from graft.security.keys.variables import hide_master_key, without_master_key
+from graft.service.maintenance import file_encryption
+from graft.service.queries.run_index import IndexedRun, RunIndex
+from graft.storage.blobs import BlobDirectory
+from graft.storage.blobs.directory import FIXED_MTIME_NS
+from graft.storage.blobs.objects import open_objects
 from graft.worker.logs.store import LogStore
 from graft.worker.spill_file import SpillFile
 from tests.keys.markers import KEY, MARKER, files_with_marker

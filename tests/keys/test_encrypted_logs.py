@@ -6,8 +6,7 @@ from random import Random
 import pytest
 
 from graft.worker.logs.encryption import BLOCK_BYTES, FOREIGN_NOTICE, FRAME_OVERHEAD_BYTES, LogEncryptor
-from graft.worker.logs.files import open_log
-from graft.worker.logs.store import StepLog
+from graft.worker.logs.store import StepLog, open_log
 
 KEY = bytes(32)
 

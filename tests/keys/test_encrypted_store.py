@@ -7,16 +7,16 @@ from itertools import count
 
 import pytest
 
+from graft.app.connection import CallerEnvironment, open_as_owner, with_detached
+from graft.app.location import Location
 from graft.errors import KeyUnavailable, StorageError, StoreCorrupt
 from graft.interfaces import Dump, LogBounds, LogEntry, Turn
-from graft.keys import keyring, keyring_of
-from graft.keys.cipher import Cipher
-from graft.keys.streams import CHUNK_BYTES, decrypt_stream, encrypt_stream
-from graft.maintenance.backup_encryption import BackupEncoder, open_backup
-from graft.maintenance.key_rotation import key_status, rotate_offline
 from graft.raft.records import Configuration, SnapshotMeta
-from graft.sdk.connection import CallerEnvironment, open_as_owner, with_detached
-from graft.sdk.location import Location
+from graft.security.keys import keyring, keyring_of
+from graft.security.keys.cipher import Cipher
+from graft.security.keys.streams import CHUNK_BYTES, decrypt_stream, encrypt_stream
+from graft.service.maintenance.backup_format import BackupEncoder, open_backup
+from graft.service.maintenance.key_rotation import key_status, rotate_offline
 from graft.storage import SnapshotDirectory, compact, open_reader, open_store, verify
 from graft.storage.encryption import StoreCipher
 

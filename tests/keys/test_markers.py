@@ -10,8 +10,8 @@ import subprocess
 
 import pytest
 
-from graft.blobs.objects import connect, open_objects
-from graft.keys import keyring_of
+from graft.security.keys import keyring_of
+from graft.storage.blobs.objects import connect, open_objects
 from graft_dsl import compile_file
 from tests.keys.markers import KEY, MARKER, files_with_marker
 from tests.server.harness import Field, steady_members  # noqa: F401

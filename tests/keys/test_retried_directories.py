@@ -2,7 +2,7 @@
 
 import pytest
 
-from graft.maintenance import run_directories
+from graft.dispatch import run_directories
 from graft_dsl import compile_file
 from tests.keys.markers import KEY, MARKER, files_with_marker
 from tests.server.harness import Field, steady_members  # noqa: F401

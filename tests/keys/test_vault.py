@@ -13,8 +13,8 @@ from graft import Client
 from graft.config import SecretText
 from graft.config.encryption import EncryptionSettings
 from graft.errors import GraftError, KeyUnavailable
-from graft.keys.master import unwrap, wrap
-from graft.server.restore import restore
+from graft.member.server.restore import restore
+from graft.security.keys.master import unwrap, wrap
 from graft_dsl import compile_text
 from tests.chaos.fleet import free_port
 from tests.keys.markers import MARKER, files_with_marker

@@ -14,7 +14,7 @@ from graft.config.encryption import EncryptionSettings
 from graft.config.oidc import OidcSettings
 from graft.config.sources import _fetch
 from graft.errors import Denied, KeyUnavailable, Unreachable
-from graft.keys.vault import unwrap
+from graft.security.keys.vault import unwrap
 from graft.web.auth.oidc import Login, OidcProvider
 from graft.worker.kinds.http_client import HttpClient
 

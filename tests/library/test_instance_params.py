@@ -14,15 +14,15 @@ from hypothesis import Phase, assume, given, settings
 from hypothesis import strategies as st
 
 import graft
+from graft.app.flows.python_flows import inspection
+from graft.app.flows.values import load_params
 from graft.errors import InvalidParams, RunConflict
 from graft.plan.spilled import is_spilled
 from graft.plan.tags import TAG, escape_input
 from graft.plan.validators import has_validators
-from graft.sdk.library.loading import LoadedFlow
-from graft.sdk.library.params import prepare_params
-from graft.sdk.python_flows import inspection
-from graft.sdk.values import load_params
-from graft.targets.typed_arguments import convert_typed
+from graft.sdk.loading import LoadedFlow
+from graft.sdk.params import prepare_params
+from graft.usercode.typed_arguments import convert_typed
 from graft.values import Decoder
 from graft_dsl import compile_documents
 from graft_dsl.python.builder import build_object
@@ -159,7 +159,7 @@ def test_a_run_gets_the_instances_and_can_be_repeated(tmp_path, monkeypatch, cap
     def order(price: Price, at: datetime, undeclared):
         return look(price, at, undeclared, [price, at])
 
-    monkeypatch.setattr("graft.sdk.flow_objects.base_of", lambda _: tmp_path)
+    monkeypatch.setattr("graft.app.flows.flow_objects.base_of", lambda _: tmp_path)
     params = {
         "price": Offer(amount=5, remark="rush"),
         "at": datetime(2026, 3, 28, tzinfo=BERLIN),

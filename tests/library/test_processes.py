@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import graft
+from graft.app.data_directory import has_owner
 from graft.errors import GraftError, InvalidFlow
-from graft.sdk.data_directory import has_owner
 from graft.storage import LOCK, read_holder
 from tests.support.waiting import until_sync
 

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from graft.blobs import BlobDirectory, MemoryBlobs
-from graft.embedded.engine import open_embedded
 from graft.errors import StoreCorrupt
-from graft.maintenance.backup import Backups
-from graft.maintenance.backup_format import FileWriter, read_files
-from graft.maintenance.blob_collector import MTIME_LAG_SECONDS
-from graft.server.restore import restore
+from graft.member.embedded.engine import open_embedded
+from graft.member.server.restore import restore
+from graft.service.maintenance.backup import Backups
+from graft.service.maintenance.backup_format import FileWriter, read_files
+from graft.service.maintenance.blob_collector import MTIME_LAG_SECONDS
+from graft.storage.blobs import BlobDirectory, MemoryBlobs
 from tests.engine_driver.keeping import finish
 from tests.support.waiting import pause, until
 

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 import trio
 
-from graft.blobs import BlobDirectory
-from graft.embedded.engine import open_embedded
-from graft.engine_driver.host import Host
+from graft.engine.driver.host import Host
 from graft.errors import StorageError
-from graft.maintenance.blob_collector import MTIME_LAG_SECONDS, FileCollector
-from graft.system import SystemClock
+from graft.member.embedded.engine import open_embedded
+from graft.platform.system import SystemClock
+from graft.service.maintenance.blob_collector import MTIME_LAG_SECONDS, FileCollector
+from graft.storage.blobs import BlobDirectory
 from tests.engine_driver.keeping import finish, start
 from tests.support.waiting import pause, until
 

@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 import trio
 
-from graft.analysis.run_filter import parse_filter
 from graft.api.run_query import RunQuery
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded, open_embedded
-from graft.maintenance import indexer as indexing
-from graft.maintenance.indexer import Indexer
-from graft.queries.history import RunReader, open_history
-from graft.queries.run_index import DIRECTORY, FILE, IndexedRun, RunIndex, compact_index
+from graft.app.analysis.run_filter import parse_filter
+from graft.member.embedded.engine import Embedded, open_embedded
+from graft.service.maintenance import indexer as indexing
+from graft.service.maintenance.indexer import Indexer
+from graft.service.queries.history import RunReader, open_history
+from graft.service.queries.run_index import DIRECTORY, FILE, IndexedRun, RunIndex, compact_index
 from graft_dsl import compile_text
 from tests.cluster.members import open_cluster
 from tests.support.steady_clock import steady_clock  # noqa: F401
@@ -66,8 +66,8 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"MIN_RUNS": 0, "BATCH": 3, "POLL_SECONDS": 0.01, "RETRY_SECONDS": 0.01}.items():
         monkeypatch.setattr(indexing, name, value)
     monkeypatch.setattr(indexing, "FLUSH_SECONDS", 60)
-    monkeypatch.setattr("graft.queries.run_index.BUSY_SECONDS", 60)
-    monkeypatch.setattr("graft.queries.run_index.PAGE_SIZE", 2)
+    monkeypatch.setattr("graft.service.queries.run_index.BUSY_SECONDS", 60)
+    monkeypatch.setattr("graft.service.queries.run_index.PAGE_SIZE", 2)
 
 
 async def start(engine: Embedded, base: Path, name: str, **params: Any) -> str:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from attrs import evolve
 from msgspec.structs import replace
 
+from graft.engine.driver.state.view import StateView
 from graft.engine.engine import HASH_KEY
 from graft.engine.records import Run, decode_record, encode_record, events_key
-from graft.engine_driver.state.view import StateView
 from graft.interfaces import Turn
-from graft.maintenance.log_replay import LogReplay, replay_log
+from graft.service.maintenance.log_replay import LogReplay, replay_log
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.process import FlowProcess
 from graft.sim.flow.runs import FIRST

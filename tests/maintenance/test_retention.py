@@ -8,12 +8,12 @@ import pytest
 import trio
 
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded, open_embedded
 from graft.engine.commands import CLUSTER_VERSION
-from graft.maintenance.retention import Pruner
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft.observability.audit import AUDIT_FILE
 from graft.plan import Plan
-from graft.plan.retention import RunRetention
+from graft.plan.deployment import RunRetention
+from graft.service.maintenance.retention import Pruner
 from graft.worker.logs.store import LogStore
 from graft_dsl import compile_text
 from tests.cluster.members import open_cluster
@@ -111,7 +111,7 @@ async def test_expired_runs_and_logs_are_pruned_after_a_restart(tmp_path: Path) 
 
 @pytest.mark.slow
 async def test_pruning_during_starts_and_snapshot_installation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("graft.maintenance.retention.INTERVAL_SECONDS", 3600)  # only the test prunes
+    monkeypatch.setattr("graft.service.maintenance.retention.INTERVAL_SECONDS", 3600)  # only the test prunes
     flow, keep = plan(tmp_path), RunRetention(keep=3)
     async with open_cluster(tmp_path, "abc") as cluster:
         leader = await cluster.leader()

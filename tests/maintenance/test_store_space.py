@@ -14,17 +14,17 @@ import trio
 from attrs import evolve
 
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
 from graft.engine.commands import PauseRun
 from graft.errors import NoRoom, StoreFull
 from graft.interfaces import Turn
-from graft.maintenance.store_space import SpaceMonitor
+from graft.member.embedded.engine import open_embedded
+from graft.platform.system import SystemClock
 from graft.raft import Configuration
+from graft.service.maintenance.store_space import SpaceMonitor
 from graft.statuses import STORE_FULL
 from graft.storage import MemoryStore
 from graft.storage.batches import Quota
 from graft.storage.space import Level
-from graft.system import SystemClock
 from graft_dsl import compile_text
 from tests.cluster.members import CONFIG, Cluster, Node, is_final, open_cluster
 from tests.support.steady_clock import steady_clock  # noqa: F401
@@ -313,7 +313,7 @@ class FakeClock(SystemClock):
 
 async def test_full_store_in_embedded_mode(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[str] = []
-    monkeypatch.setattr("graft.embedded.engine.QUOTA", 4 << 20)  # far more than is written between polls
+    monkeypatch.setattr("graft.member.embedded.engine.QUOTA", 4 << 20)  # far more than is written between polls
     plan = compile_text("graft = 1\nname = 'f'\n" + FILL, filename="flow.toml", base=base).plan
     with trio.fail_after(60):
         async with open_embedded(base / ".graft", notify=told.append) as engine:

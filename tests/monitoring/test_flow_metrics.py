@@ -3,10 +3,10 @@
 import pytest
 
 from graft.client import Client
+from graft.member.server.monitoring import flow_metrics as metrics
+from graft.member.server.monitoring.flow_metrics import OTHER, FlowMetrics
 from graft.observability.instruments import Registry
-from graft.server.monitoring import flow_metrics as metrics
-from graft.server.monitoring.flow_metrics import OTHER, FlowMetrics
-from graft.system import SystemClock
+from graft.platform.system import SystemClock
 from graft_dsl import compile_text
 from tests.support.servers import open_engine, open_services, plan_of
 from tests.support.waiting import until

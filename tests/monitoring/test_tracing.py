@@ -7,9 +7,9 @@ import pytest
 
 from graft.config import load
 from graft.errors import InvalidConfig, UsageError
-from graft.server.monitoring import tracing
-from graft.server.monitoring.monitor import Monitor
-from graft.server.monitoring.tracing import DROPPED
+from graft.member.server.monitoring import tracing
+from graft.member.server.monitoring.monitor import Monitor
+from graft.member.server.monitoring.tracing import DROPPED
 from tests.server.harness import Field, steady_members  # noqa: F401
 from tests.support.http_server import answer, open_server
 from tests.support.plugins import install_plugins
@@ -135,7 +135,7 @@ async def test_unsampled_run_is_not_exported(tmp_path, collector):
 
 
 def test_missing_extra_is_named(monkeypatch, collector):
-    monkeypatch.setitem(sys.modules, "graft.server.monitoring.otlp", None)
+    monkeypatch.setitem(sys.modules, "graft.member.server.monitoring.otlp", None)
     with pytest.raises(UsageError, match="needs OpenTelemetry"):
         Monitor(load(flags={"tracing.endpoint": collector.url}).settings)
 

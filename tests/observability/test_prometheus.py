@@ -70,6 +70,6 @@ def test_a_reading_returns_one_value_or_one_per_label():
 
 @pytest.mark.slow
 def test_the_embedded_engine_and_the_simulator_do_not_import_prometheus_client():
-    modules = "graft.embedded.engine, graft.service.status, graft.sim.flow.process, graft.sim.full.process"
+    modules = "graft.member.embedded.engine, graft.service.status, graft.sim.flow.process, graft.sim.full.process"
     code = f"import sys, {modules}; assert 'prometheus_client' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)

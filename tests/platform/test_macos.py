@@ -7,9 +7,9 @@ import sys
 import psutil
 import pytest
 
+from graft.app.stored_runs import StoredRuns
 from graft.errors import StorageError
 from graft.platform import processes
-from graft.sdk.stored_runs import StoredRuns
 from graft.storage import open_store
 from graft.storage.lock import DirectoryLock
 
@@ -42,7 +42,7 @@ def test_a_write_lock_that_outlives_its_owner_is_reported_and_not_waited_for(tmp
 
 
 def test_a_follower_stops_when_the_owner_dies_although_another_took_over(tmp_path, monkeypatch):
-    monkeypatch.setattr("graft.sdk.stored_runs.LINUX", False)
+    monkeypatch.setattr("graft.app.stored_runs.LINUX", False)
     monkeypatch.setattr(StoredRuns, "is_finished", lambda self, run_id: False)
     store = open_store(tmp_path)
     try:

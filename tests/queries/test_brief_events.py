@@ -14,10 +14,10 @@ import trio
 from graft.api.runs import EventView, ItemsSucceeded
 from graft.api.starts import Start
 from graft.cli.render import board
-from graft.embedded.engine import open_embedded
-from graft.queries import brief_events
-from graft.queries.run_views import SEQUENCE_BITS
+from graft.member.embedded.engine import open_embedded
 from graft.service import runs
+from graft.service.queries import brief_events
+from graft.service.queries.run_views import SEQUENCE_BITS
 from graft_dsl import compile_text
 
 STEPS = """

@@ -10,14 +10,14 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from graft.blobs.memory import MemoryBlobs
 from graft.engine.records import run_key
 from graft.interfaces import Turn
-from graft.maintenance import blob_collector
-from graft.maintenance.blob_collector import CHUNK_BYTES, THROTTLE_FACTOR, missing_files
 from graft.plan.artifacts import stored_file, stored_hashes
-from graft.raft_driver.overlay import Overlay
+from graft.raft.driver.overlay import Overlay
+from graft.service.maintenance import blob_collector
+from graft.service.maintenance.blob_collector import CHUNK_BYTES, THROTTLE_FACTOR, missing_files
 from graft.storage import MemoryStore
+from graft.storage.blobs.memory import MemoryBlobs
 
 SIZES = [0] * 70 + [CHUNK_BYTES // 4] * 20 + [0] * 70
 

@@ -4,12 +4,12 @@ import pytest
 
 from graft.engine import Engine
 from graft.engine.commands import PauseRun
-from graft.engine_driver.state.values import Values
-from graft.engine_driver.state.view import StateView
+from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
 from graft.interfaces import Turn
 from graft.plan import Node
 from graft.plan.actions import PythonAction
-from graft.queries.history import RunReader
+from graft.service.queries.history import RunReader
 from graft.storage import MemoryStore
 from tests.engine.test_orphans import REFUND, deny, lost, started
 from tests.support.engines import EngineHarness, flow

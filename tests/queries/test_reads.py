@@ -15,10 +15,10 @@ import trio
 
 from graft.api.deployments import Deploy
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded, open_embedded
 from graft.engine.graph import Requirements
 from graft.engine.state import State
 from graft.errors import GraftError, UnknownRun
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft_dsl import compile_text
 from tests.support.images import image
 from tests.support.waiting import until

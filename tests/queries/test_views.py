@@ -14,13 +14,13 @@ from hypothesis import strategies as st
 from graft.api.runs import StepView
 from graft.api.starts import Start
 from graft.cli.render.run_details import run_lines
-from graft.embedded.engine import open_embedded
+from graft.engine.driver.state.view import StateView
 from graft.engine.records import Step
-from graft.engine_driver.state.view import StateView
 from graft.interfaces import Turn
-from graft.queries import run_views
-from graft.queries.history import RunReader, open_history
-from graft.raft_driver import Overlay
+from graft.member.embedded.engine import open_embedded
+from graft.raft.driver import Overlay
+from graft.service.queries import run_views
+from graft.service.queries.history import RunReader, open_history
 from graft.statuses import FINAL
 from graft.storage import MemoryStore
 from graft_dsl import compile_text

@@ -11,8 +11,8 @@ import trio
 
 from graft.api.resources import ResourceView
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded, open_embedded
 from graft.errors import RunConflict
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft_dsl import compile_text
 from tests.support.waiting import until
 
@@ -82,7 +82,7 @@ async def test_step_reports_its_pool_and_queue_position(tmp_path: Path) -> None:
 
 
 async def test_step_reports_its_queue_position_for_a_slot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("graft.embedded.engine.SLOTS", (("*", 2),))
+    monkeypatch.setattr("graft.member.embedded.engine.SLOTS", (("*", 2),))
     with trio.fail_after(60):
         async with open_embedded(tmp_path / ".graft") as graft:
             text = f'name = "slots"\n[nodes.load]\nfor_each = "${{ range(5) }}"\n{WAIT}\n'

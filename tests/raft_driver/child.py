@@ -13,7 +13,7 @@ from typing import Any
 
 import trio
 
-from graft.raft_driver import Founding, RaftDriver
+from graft.raft.driver import Founding, RaftDriver
 from graft.storage import open_store
 from tests.raft_driver.members import Clock, Dice, KeyValues
 

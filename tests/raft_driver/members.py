@@ -15,7 +15,7 @@ from graft import raft
 from graft.engine import Applied, Change, LazyChange
 from graft.errors import GraftError
 from graft.interfaces import Snapshots, Store, Turn
-from graft.raft_driver import Founding, RaftDriver
+from graft.raft.driver import Founding, RaftDriver
 from graft.storage import MemorySnapshots, MemoryStore, SnapshotDirectory, open_store
 from graft.transport.memory import MemoryNetwork
 from tests.support.waiting import until

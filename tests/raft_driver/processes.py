@@ -25,8 +25,8 @@ from attrs import evolve
 from graft import raft
 from graft.errors import Rejected
 from graft.interfaces import Store
+from graft.raft.driver import Founding, RaftDriver
 from graft.raft.messages import Message
-from graft.raft_driver import Founding, RaftDriver
 from graft.storage import SnapshotDirectory, open_store
 from tests.raft_driver.members import HASTY, Clock, Dice, KeyValues
 from tests.support.waiting import PATIENCE_SECONDS, until

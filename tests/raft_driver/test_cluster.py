@@ -13,8 +13,8 @@ from attrs import evolve
 from graft import raft
 from graft.errors import Rejected, StorageError, SyncFailed
 from graft.interfaces import LogEntry, Store, Turn
+from graft.raft.driver.hard_state import to_stored
 from graft.raft.events import MembershipChange
-from graft.raft_driver.hard_state import to_stored
 from tests.raft_driver.members import HASTY, QUIET, Cluster, KeyValues, Member, open_cluster, stored
 from tests.support.waiting import PATIENCE_SECONDS, pause, until
 

@@ -7,8 +7,8 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 
+from graft.raft.driver.driver import HOLD_SECONDS, CommitNotices
 from graft.raft.messages import AppendEntries, Heartbeat, Message, ReadIndexReply, StaleTerm
-from graft.raft_driver.commit_notices import HOLD_SECONDS, CommitNotices
 
 FOLLOWERS = ("b", "c")
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from graft import raft
+from graft.raft.driver.hard_state import decode_hard_state, encode_hard_state
 from graft.raft.records import from_table, to_table
-from graft.raft_driver.hard_state import decode_hard_state, encode_hard_state
 
 MEMBERS = raft.Configuration(
     (raft.RaftMember("a", 7), raft.RaftMember("b", 8, "learner")), (raft.RaftMember("a", 7),), (("c", 9),)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.raft_driver import Founding, RaftDriver
+from graft.raft.driver import Founding, RaftDriver
 from graft.storage import open_store, verify
 from tests.raft_driver import child
 from tests.raft_driver.members import Clock, Dice, KeyValues

@@ -6,7 +6,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.raft_driver.loop_lag import TIMEOUT_FRACTION, WINDOW_SECONDS, LagMonitor
+from graft.raft.driver.loop_lag import TIMEOUT_FRACTION, WINDOW_SECONDS, LagMonitor
 from tests.raft_driver.members import HASTY, QUIET, Clock, Member, open_cluster
 
 pytestmark = pytest.mark.usefixtures("skip_idle_time")

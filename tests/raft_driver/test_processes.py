@@ -15,7 +15,7 @@ import trio
 from attrs import evolve
 
 from graft.errors import Rejected
-from graft.raft_driver.hard_state import decode_hard_state
+from graft.raft.driver.hard_state import decode_hard_state
 from graft.storage import open_store, verify
 from tests.raft_driver.processes import CONFIG, Gone, Process, Processes, open_processes
 from tests.support.waiting import PATIENCE_SECONDS, pause, until

@@ -13,12 +13,12 @@ from graft.interfaces import Turn
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft import messages as ms
-from graft.raft_driver.actions import Action, BlockingCall, SendMessages
-from graft.raft_driver.applier import MAX_SLICE_SECONDS
-from graft.raft_driver.bootstrap import Founding, open_member
-from graft.raft_driver.hard_state import to_stored
-from graft.raft_driver.replica import Replica
-from graft.raft_driver.requests import Requests, StateRead
+from graft.raft.driver.actions import Action, BlockingCall, SendMessages
+from graft.raft.driver.applier import MAX_SLICE_SECONDS
+from graft.raft.driver.bootstrap import Founding, open_member
+from graft.raft.driver.hard_state import to_stored
+from graft.raft.driver.replica import Replica
+from graft.raft.driver.requests import Requests, StateRead
 from graft.storage import MemorySnapshots, MemoryStore
 from tests.raft_driver.members import Clock, Dice, KeyValues
 

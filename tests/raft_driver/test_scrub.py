@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 from graft.interfaces import LogEntry, Turn
-from graft.raft_driver.scrub import SCRUB_BYTES, Scrubber
+from graft.raft.driver.driver import SCRUB_BYTES, Scrubber
 from graft.storage import MemoryStore
 
 COUNT = 1100

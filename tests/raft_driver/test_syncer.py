@@ -10,13 +10,13 @@ import pytest
 import trio
 
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
 from graft.engine.commands import AttemptSettled, decode_command
 from graft.errors import SyncFailed
 from graft.interfaces import Turn
+from graft.member.embedded.engine import open_embedded
 from graft.raft import EntryKind
-from graft.raft_driver.hard_state import from_stored
-from graft.raft_driver.syncer import FAST_SECONDS, MAX_SAMPLES, MIN_SAMPLES, SLOW_SECONDS, Syncer
+from graft.raft.driver.hard_state import from_stored
+from graft.raft.driver.syncer import FAST_SECONDS, MAX_SAMPLES, MIN_SAMPLES, SLOW_SECONDS, Syncer
 from graft_dsl import compile_text
 
 

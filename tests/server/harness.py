@@ -11,17 +11,17 @@ from typing import Any
 import pytest
 import trio
 
+from graft.app.cluster.server_process import root_cause
 from graft.client import Client
 from graft.config import Settings, load
 from graft.errors import UsageError
+from graft.member.server.lifecycle import MemberProcess
+from graft.member.server.process import open_member_process
 from graft.observability.audit import AuditRecord
 from graft.platform.clocks import boottime
-from graft.sdk.server_process import root_cause
+from graft.platform.system import SystemClock
 from graft.security.certs import generate_dev_certificates
 from graft.security.tls import ClientSecurity, TlsFiles
-from graft.server.lifecycle import MemberProcess
-from graft.server.process import open_member_process
-from graft.system import SystemClock
 from graft.worker.hosts.pool import HostedWorker
 from tests.chaos.fleet import free_port
 from tests.support.waiting import PATIENCE_SECONDS, until
@@ -62,8 +62,8 @@ class MemberClock(SystemClock):
 @pytest.fixture(autouse=True)
 def steady_members(steady_clock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Put the elections and leases of in-process members on `steady_clock`. Import both fixtures to apply them."""
-    monkeypatch.setattr("graft.server.process.SystemClock", MemberClock)
-    monkeypatch.setattr("graft.server.process.boottime", MemberClock.boottime)
+    monkeypatch.setattr("graft.member.server.process.SystemClock", MemberClock)
+    monkeypatch.setattr("graft.member.server.process.boottime", MemberClock.boottime)
 
 
 @pytest.fixture(autouse=True)

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 import trio
 
+from graft.app.data_directory import has_owner
 from graft.errors import UsageError
-from graft.sdk.data_directory import has_owner
-from graft.server import process
+from graft.member.server import process
 from tests.server.harness import Field
 from tests.support.waiting import pause, until
 

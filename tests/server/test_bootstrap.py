@@ -15,8 +15,7 @@ from msgspec.structs import replace
 from graft import raft
 from graft.config import DiscoverySettings
 from graft.errors import StorageError, StoreCorrupt, UsageError
-from graft.server.bootstrap import FoundCluster, JoinCluster, PeerState, Wait, decide, propose
-from graft.server.identity import (
+from graft.member.server.identity import (
     DirectoryIdentity,
     assign_cluster,
     check_name,
@@ -24,6 +23,7 @@ from graft.server.identity import (
     load_identity,
     save_identity,
 )
+from graft.member.server.prober import FoundCluster, JoinCluster, PeerState, Wait, decide, propose
 
 NAMES = ("a", "b", "c")
 

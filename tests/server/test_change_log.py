@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from graft.server.change_log import BACKOFF_RESET_SECONDS, ChangeLog, ClusterSample, Registration
+from graft.member.server.background import BACKOFF_RESET_SECONDS, ChangeLog, ClusterSample, Registration
 
 CALM = ClusterSample(
     "a",

@@ -9,14 +9,14 @@ from typing import Any
 import attrs
 import pytest
 
-from graft.cluster.submission import MAX_BATCH_BYTES
 from graft.config import load
 from graft.config.settings import EngineSettings, Settings
 from graft.errors import InvalidConfig
+from graft.member.cluster.submission import MAX_BATCH_BYTES
+from graft.member.server import configuration
+from graft.member.server.configuration import cluster_pools
 from graft.plan import DeclaredPool
 from graft.raft.log import OVERHEAD_BYTES
-from graft.server import configuration
-from graft.server.configuration import cluster_pools
 
 MACHINE = {
     "HostSettings.hosts": "one a processor",

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from graft import formatting
-from graft.analysis.explanation import explain_step
+from graft.app.analysis.explanation import explain_step
 from graft.cli.render.run_details import extra_fields
 from graft_dsl import compile_text
 from tests.server.harness import Field

@@ -12,7 +12,7 @@ from graft import Factory
 from graft.client import Client, Start
 from graft.config import load
 from graft.errors import Denied, Unreachable, UsageError
-from graft.server.transports import GROUP, load_transport
+from graft.member.server.transports import GROUP, load_transport
 from graft.transport.custom import use_transport
 from tests.server.harness import Field
 from tests.support.servers import plan_of

@@ -7,21 +7,19 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.analysis.deployed_files import read_source
-from graft.analysis.flow_list import known_flows
-from graft.api.deployed_bundles import package_flow
-from graft.api.deployed_starts import deployed_start
+from graft.api.deployed_flows import deployed_start, package_flow
+from graft.app.analysis.deployment_changes import read_source
+from graft.app.analysis.health import known_flows
+from graft.app.stored_runs import StoredRuns
 from graft.client import Client
-from graft.engine.commands import SINCE
-from graft.engine.deployment_commands import DeployFlow
+from graft.engine.commands import SINCE, DeployFlow
 from graft.errors import Rejected, UsageError
-from graft.maintenance.blob_collector import filter_referenced
-from graft.plan.schedules import DeclaredSchedule
-from graft.queries.history import open_history
-from graft.raft_driver.driver import RaftDriver
-from graft.sdk.stored_runs import StoredRuns
-from graft.server.restore import restore
+from graft.member.server.restore import restore
+from graft.plan.deployment import DeclaredSchedule
+from graft.raft.driver.driver import RaftDriver
 from graft.service.local import LocalService
+from graft.service.maintenance.blob_collector import filter_referenced
+from graft.service.queries.history import open_history
 from graft.transport.compatibility import missing_method
 from graft_dsl import compile_file
 from tests.server.harness import Field

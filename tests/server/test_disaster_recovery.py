@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 import trio
 
-from graft.embedded.engine import open_embedded
+from graft.app.cluster.server_process import root_cause
+from graft.app.data_directory import has_owner
 from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import StorageError, StoreCorrupt, UsageError
-from graft.sdk.data_directory import has_owner
-from graft.sdk.server_process import root_cause
-from graft.server import background, configuration
-from graft.server.recovery import preview_recovery, recover
-from graft.server.restore import Protection, restore
+from graft.member.embedded.engine import open_embedded
+from graft.member.server import background, configuration
+from graft.member.server.recovery import preview_recovery, recover
+from graft.member.server.restore import Protection, restore
 from graft_dsl import compile_text
 from tests.server.harness import Field
 from tests.server.test_forced_failover import assert_cannot_start
@@ -153,9 +153,9 @@ async def test_interrupted_recovery_cannot_cause_split_brain(
 
         with monkeypatch.context() as patch:
             if step == "save":
-                patch.setattr("graft.server.recovery.save_identity", killed_here)
+                patch.setattr("graft.member.server.recovery.save_identity", killed_here)
             else:
-                patch.setattr(f"graft.raft_driver.RaftDriver.{step}", killed)
+                patch.setattr(f"graft.raft.driver.RaftDriver.{step}", killed)
             with pytest.RaisesGroup(KeyError, flatten_subgroups=True, allow_unwrapped=True):
                 await recover(tmp_path / "a")
         if step == "save":

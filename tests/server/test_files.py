@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from graft.blobs import BlobDirectory
-from graft.cluster import member
 from graft.engine.commands import CLUSTER_VERSION
-from graft.raft_driver.driver import RaftDriver
-from graft.server.lifecycle import MemberProcess
-from graft.server.restore import restore
+from graft.member.cluster import member
+from graft.member.server.lifecycle import MemberProcess
+from graft.member.server.restore import restore
+from graft.raft.driver.driver import RaftDriver
+from graft.storage.blobs import BlobDirectory
 from graft_dsl import compile_file, compile_text
 from tests.server.harness import Field
 from tests.support.waiting import PATIENCE_SECONDS, until

@@ -5,10 +5,10 @@ import secrets
 import pytest
 import trio
 
-from graft.embedded.engine import open_embedded
 from graft.errors import UsageError
-from graft.server.fencing import prepare_rejoin
-from graft.server.forced_failover import force_failover
+from graft.member.embedded.engine import open_embedded
+from graft.member.server.fencing import prepare_rejoin
+from graft.member.server.forced_failover import force_failover
 from tests.server.test_lifecycle import double, field  # noqa: F401
 
 # ruff: noqa: F811
@@ -47,7 +47,7 @@ async def test_interrupted_failover_of_an_encrypted_cluster(field, tmp_path, mon
 
     for target in ("RaftDriver.recover_quorum", "Host.propose", "RaftDriver.change_members"):
         with monkeypatch.context() as patch, pytest.RaisesGroup(KeyError, flatten_subgroups=True):
-            patch.setattr(f"graft.engine_driver.host.{target}", crash)
+            patch.setattr(f"graft.engine.driver.host.{target}", crash)
             await force_failover(standby, ["west"], is_confirmed=True)
         await assert_cannot_start(field, "b", west, "was interrupted")
         with pytest.raises(UsageError, match="member of a cluster"):

@@ -18,20 +18,20 @@ from attrs import evolve
 
 from graft.api.json_records import member_record
 from graft.api.starts import Start
+from graft.app.cluster.members import member_health, wait_until_ready
+from graft.app.cluster.server_process import root_cause
+from graft.app.data_directory import has_owner
 from graft.client import Client
 from graft.config import Settings
-from graft.embedded.engine import open_embedded
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine_driver.host import MAX_WAITING_BYTES
+from graft.engine.driver.host import MAX_WAITING_BYTES
 from graft.errors import GraftError, NotReady, Rejected, StorageError, Unreachable, UsageError
-from graft.raft_driver import RaftDriver, sole_member
-from graft.sdk.data_directory import has_owner
-from graft.sdk.members import member_health, wait_until_ready
-from graft.sdk.server_process import root_cause
-from graft.server import configuration, process
-from graft.server import identity as identity_module
-from graft.server.identity import ensure_identity, load_identity
-from graft.server.process import open_member_process
+from graft.member.embedded.engine import open_embedded
+from graft.member.server import configuration, process
+from graft.member.server import identity as identity_module
+from graft.member.server.identity import ensure_identity, load_identity
+from graft.member.server.process import open_member_process
+from graft.raft.driver import RaftDriver, sole_member
 from graft.storage import open_store
 from graft.worker import open_hosted_worker
 from graft_dsl import compile_text

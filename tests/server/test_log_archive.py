@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from graft.engine.commands import AddLogChunks
-from graft.maintenance.blob_collector import filter_referenced
-from graft.server.restore import restore
+from graft.member.server.restore import restore
+from graft.service.maintenance.blob_collector import filter_referenced
 from graft.worker.logs.archive import blob_hashes, decode_chunks
 from tests.server.harness import Field
 from tests.support.servers import plan_of

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from graft.errors import UsageError
-from graft.plan.executors import with_executor
+from graft.plan.placement import with_executor
 from graft_dsl import compile_file
 from tests.server.harness import Field
 from tests.support.plugins import install_plugins

@@ -12,12 +12,12 @@ import trio
 from graft import raft
 from graft.config import load
 from graft.errors import StorageError, UsageError
-from graft.server.background import REMOVAL_GRACE_SECONDS, announce, describe_wait, track_addresses
-from graft.server.configuration import host_settings
-from graft.server.identity import DirectoryIdentity
-from graft.server.join_handler import JoinHandler
-from graft.server.prober import Prober, Profile
-from graft.server.process import open_member_process
+from graft.member.server.background import REMOVAL_GRACE_SECONDS, announce, describe_wait, track_addresses
+from graft.member.server.configuration import host_settings
+from graft.member.server.identity import DirectoryIdentity
+from graft.member.server.join_handler import JoinHandler
+from graft.member.server.prober import Prober, Profile
+from graft.member.server.process import open_member_process
 from graft.transport.calls import anonymous_caller
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.server import open_server

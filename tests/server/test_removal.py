@@ -2,8 +2,8 @@
 
 import pytest
 
-from graft.cluster.changes import MembershipChanges
-from graft.server import background
+from graft.member.cluster.changes import MembershipChanges
+from graft.member.server import background
 from tests.server.harness import Field
 from tests.support.waiting import pause, until
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from graft.embedded.engine import open_embedded
 from graft.errors import StoreCorrupt
-from graft.maintenance.backup import Backups
-from graft.server.restore import restore
+from graft.member.embedded.engine import open_embedded
+from graft.member.server.restore import restore
+from graft.service.maintenance.backup import Backups
 from tests.engine_driver.keeping import finish
 
 

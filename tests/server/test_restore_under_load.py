@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from graft.server.restore import restore
+from graft.member.server.restore import restore
 from graft_dsl import compile_text
 from tests.server.harness import Field
 from tests.support.waiting import until

@@ -31,7 +31,7 @@ async def test_only_an_approver_lifts_a_restriction(tmp_path):
 
 @pytest.mark.slow
 async def test_expired_approval_is_rejected_before_the_upgrade_is_finalized(tmp_path, monkeypatch):
-    monkeypatch.setattr("graft.server.configuration.VERSION", 10)
+    monkeypatch.setattr("graft.member.server.configuration.VERSION", 10)
     field = Field(tmp_path, "ab")
     plan = compile_text(FLOW + 'timeout = "1h"', filename="flow.toml", base=tmp_path).plan
     with trio.fail_after(90):

@@ -7,7 +7,7 @@ from textwrap import dedent
 
 import pytest
 
-from graft.maintenance import run_directories
+from graft.dispatch import run_directories
 from graft.worker.hosts import run_hosts
 from graft_dsl import compile_file
 from tests.server.harness import Field

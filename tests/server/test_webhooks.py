@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from graft.errors import InvalidConfig
-from graft.server.webhooks import MAX_BODY_BYTES
+from graft.member.server.webhooks import MAX_BODY_BYTES
 from graft_dsl import compile_text
 from tests.server.harness import Field
 from tests.support.waiting import until

@@ -12,8 +12,8 @@ import pytest
 import trio
 
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded, open_embedded
 from graft.errors import Denied, GraftError, InvalidParams, RunConflict, UnknownRun, UsageError
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft.service.grpc_adapter import workflow_handlers
 from graft.service.local import LocalService
 from graft.transport.calls import Caller, anonymous_caller

@@ -7,9 +7,9 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.analysis.audit import latest_entries
-from graft.embedded.engine import open_embedded
+from graft.app.analysis.audit import latest_entries
 from graft.errors import NoQuorum, Rejected
+from graft.member.embedded.engine import open_embedded
 from graft.observability.audit import CALLED, SIGNED_IN, AuditRecord, file_audit_sink
 from graft.service.audit import trail as trail_module
 from graft.service.audit.requests import AuditedRequest

@@ -16,15 +16,15 @@ import trio.testing
 
 from graft.api import bundle_contents
 from graft.api.bundles import BundledFile, bundle_base, encode_manifest
-from graft.blobs import BlobDirectory
 from graft.client import Client
 from graft.client import bundles as sending
-from graft.embedded.engine import Embedded
+from graft.dispatch.workspaces import unpack
 from graft.errors import GraftError, StorageError, StoreCorrupt, UsageError
 from graft.interfaces import Blob
-from graft.maintenance.workspaces import unpack
+from graft.member.embedded.engine import Embedded
 from graft.plan import Plan
 from graft.service.bundles import Bundles
+from graft.storage.blobs import BlobDirectory
 from graft.transport.proto import graft_pb2 as pb
 from graft_dsl import compile_file
 from tests.support.servers import open_engine, open_services
@@ -241,7 +241,7 @@ def test_steps_of_another_user_can_write_files(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("no_python_step")
 async def test_a_failure_to_unpack_is_retried(tmp_path: Path, flow: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    from graft.maintenance import workspaces
+    from graft.dispatch import workspaces
 
     asked = []
 
@@ -259,7 +259,7 @@ async def test_a_failure_to_unpack_is_retried(tmp_path: Path, flow: Path, monkey
 async def test_a_step_cancelled_during_unpacking_never_starts(
     tmp_path: Path, flow: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from graft.maintenance import workspaces
+    from graft.dispatch import workspaces
 
     began, may_go_on = threading.Event(), threading.Event()
 

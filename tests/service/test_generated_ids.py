@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
+from graft.member.embedded.engine import open_embedded
 from graft_dsl import compile_text
 
 

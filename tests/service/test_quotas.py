@@ -8,8 +8,8 @@ import trio
 from graft.api.deployments import Deploy
 from graft.api.operations import Cancel, Retry, Upgrade
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
 from graft.errors import RunConflict
+from graft.member.embedded.engine import open_embedded
 from graft.security.roles import ROLES
 from graft.service.local import LocalService
 from graft_dsl import compile_text

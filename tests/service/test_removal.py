@@ -10,15 +10,15 @@ import trio
 from attrs import evolve
 
 from graft.api.starts import Start
-from graft.embedded.engine import Embedded, open_embedded
 from graft.engine.commands import CLUSTER_VERSION
+from graft.engine.driver.state.view import RunHead, StateView
 from graft.engine.records import RUN_TABLES, run_key
-from graft.engine_driver.state.view import RunHead, StateView
 from graft.errors import Rejected, RunConflict, UnknownRun
 from graft.interfaces import Store
-from graft.maintenance.sweeper import Sweeper
+from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import Plan, plan_hash
-from graft.queries.history import open_history
+from graft.service.maintenance.sweeper import Sweeper
+from graft.service.queries.history import open_history
 from graft.worker.logs.store import LogStore
 from graft_dsl import compile_text
 from tests.cluster.members import CONFIG, open_cluster

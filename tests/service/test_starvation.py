@@ -9,7 +9,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.service.starvation import LOG_INTERVAL_SECONDS, StarvationLog, warnings
+from graft.service.status import LOG_INTERVAL_SECONDS, StarvationLog, warnings
 from tests.raft_driver.members import HASTY, Clock, open_cluster
 
 

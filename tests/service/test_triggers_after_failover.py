@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from graft.engine.failover_commands import ForceFailover, ResumeFirings
+from graft.engine.commands import ForceFailover, ResumeFirings
 from graft.engine.suspects import PAUSED, is_suspect
 from graft.errors import RunConflict
 from graft.service.triggers.firing import ActiveTrigger, Event

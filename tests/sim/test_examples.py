@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from graft.sim.flow.mock_values import MAX_LEVELS, example_value
+from graft.sim.flow.mock_values import MAX_LEVELS, ValueUsage, example_value
 from graft.sim.flow.sweep import FlowSimulator
-from graft.sim.flow.value_usage import ValueUsage
 from graft_dsl import compile_text
 
 STEP = "[nodes.a]\nrun = 'a'\noutput = 'json'\n"

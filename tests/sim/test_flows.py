@@ -278,7 +278,7 @@ def test_decorated_test_failure_is_shrunk() -> None:
 
 
 def test_no_lease_is_renewed_while_its_member_is_declared_dead() -> None:
-    """Mirrors `graft.cluster.leases`. Regression: a renewal let a step run on two members."""
+    """Mirrors `graft.member.cluster.leases`. Regression: a renewal let a step run on two members."""
     fixed = TestedFlow.of(GALLERY / "two-schedules.fixed.toml", 3, (), "core")
     assert fixed.simulator.run_seed(2375).findings == ()
 

@@ -308,7 +308,7 @@ def test_graft_code_that_bypasses_the_adapters_is_reported(call: str, said: str)
     real = edit("cluster.leases:Lease.may_start", "self._clock.monotonic()", f"(__import__('{module}').{rest} or 0)")
     result = first_found(synthetic("real", "a lease by what is real", real), 1)
     assert result is not None
-    assert f"graft.cluster.leases, line 3, {said}" in result.findings[0].text
+    assert f"graft.member.cluster.leases, line 3, {said}" in result.findings[0].text
     before = time.monotonic()
     assert time.monotonic() >= before  # the fences are gone
 
@@ -319,7 +319,7 @@ def test_livelock_is_reported() -> None:
     )
     result = first_found(synthetic("spins", "a loop without a rest", spins), 1)
     assert result is not None
-    assert "livelock in these tasks: graft.raft_driver.driver.RaftDriver._run_timer" in result.findings[0].text
+    assert "livelock in these tasks: graft.raft.driver.driver.RaftDriver._run_timer" in result.findings[0].text
 
 
 def test_in_flight_write_may_or_may_not_survive_a_crash() -> None:

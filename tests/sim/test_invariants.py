@@ -7,11 +7,11 @@ from collections.abc import Callable
 import pytest
 
 from graft.interfaces import Turn
+from graft.raft.driver.bootstrap import Founding, open_member
+from graft.raft.driver.hard_state import encode_hard_state, to_stored
 from graft.raft.effects import Persist, SwitchToSnapshot
 from graft.raft.messages import AppendReply, SnapshotReply, VoteReply
 from graft.raft.records import Configuration, Entry, EntryKind, HardState, RaftMember, SnapshotMeta
-from graft.raft_driver.bootstrap import Founding, open_member
-from graft.raft_driver.hard_state import encode_hard_state, to_stored
 from graft.sim.disk import DiskImage
 from graft.sim.raft.invariants import ShadowState, SharedLedger, Violation, is_quorum, voter_sets
 from graft.sim.rng import SplitMix

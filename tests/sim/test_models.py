@@ -8,9 +8,8 @@ from typing import Any
 import pytest
 
 from graft.errors import UsageError
-from graft.plan.sim_settings import Mock, Simulation
+from graft.plan.sim_settings import MODELS, Mock, Simulation
 from graft.plan.types import problems
-from graft.plan.world_models import MODELS
 from graft.sim.flow.models import BUILTIN_MODELS, Declined, ServiceModels, StepEffect, load_models
 from graft.sim.flow.sweep import FlowSimulator, run_seeds
 from graft.sim.tiers import CORE, FULL, TIERS, make_tier

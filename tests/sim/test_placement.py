@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from graft.engine import costs
+from graft.engine import steps
 from graft.sim.engine.affinity_trials import draw_with_placement
 from graft.sim.engine.command import main
 from graft.sim.engine.trial import loads
@@ -28,7 +28,7 @@ def test_workload_does_not_count_unplaceable_runs_as_fast():
 
 
 def test_default_sweep_checks_placement_and_its_failures_replay(monkeypatch, capsys):
-    monkeypatch.setattr(costs, "dominant_share", lambda *_: 7)
+    monkeypatch.setattr(steps, "dominant_share", lambda *_: 7)
     assert main(["--seeds", "4:17", "--jobs", "1"]) == 1
     seed, flag = capsys.readouterr().out.partition("--shrink")[2].split()[:2]
     assert main(["--replay", seed, flag]) == 1

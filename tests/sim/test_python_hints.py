@@ -2,8 +2,8 @@
 
 import pytest
 
+from graft.app.simulation.advice import hint_for_file
 from graft.errors import UsageError
-from graft.sdk.simulation_hints import hint_for_file
 from graft.testing import play, simulate
 
 SITE = """

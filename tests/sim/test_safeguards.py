@@ -2,7 +2,7 @@
 
 import pytest
 
-from graft.sim.flow.ignored_waits import ignored_waits
+from graft.sim.flow.advice_rules import ignored_waits
 from graft.sim.flow.invariants import planned_steps
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowTrial

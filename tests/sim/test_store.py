@@ -7,7 +7,7 @@ import pytest
 from graft.errors import StorageError, StoreCorrupt, SyncFailed
 from graft.interfaces import LogEntry, Switch, Turn
 from graft.raft import Configuration, Entry, EntryKind, HardState
-from graft.raft_driver.hard_state import encode_hard_state, to_stored
+from graft.raft.driver.hard_state import encode_hard_state, to_stored
 from graft.sim.disk import DiskImage
 from graft.sim.raft.registers import ANSWERS, REGISTERS, RegisterCommand, Registers
 from graft.sim.store import SimulatedStore

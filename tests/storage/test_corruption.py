@@ -22,9 +22,9 @@ from graft.errors import StorageError, StoreCorrupt
 from graft.interfaces import LogBounds, LogEntry, Switch, Turn
 from graft.storage import SnapshotDirectory, open_reader, open_store, verify
 from graft.storage.batches import SWEEP_STEP
-from graft.storage.frames import SEGMENT_HEADER_BYTES, Frame, read_frame, read_segment_header
 from graft.storage.meta_pages import HEADER, read_newest
 from graft.storage.records import CHECKSUM_BYTES, HEAD_KEY
+from graft.storage.segment_log import SEGMENT_HEADER_BYTES, Frame, read_frame, read_segment_header
 from graft.storage.walk import LEAF, Walk
 from tests.storage import children
 

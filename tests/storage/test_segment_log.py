@@ -17,9 +17,8 @@ from graft.interfaces import LogBounds, LogEntry, Turn
 from graft.storage import DiskStore, open_reader, open_store, segment_log
 from graft.storage.directory import open_layout
 from graft.storage.files import DiskFile
-from graft.storage.frames import SEGMENT_HEADER_BYTES
 from graft.storage.reader import read_log
-from graft.storage.segment_log import SegmentLog, Watermark
+from graft.storage.segment_log import SEGMENT_HEADER_BYTES, SegmentLog, Watermark
 from tests.storage.simulated_disk import SimulatedFiles
 from tests.storage.test_corruption import frames
 

@@ -12,8 +12,7 @@ import pytest
 from graft.errors import StorageError
 from graft.interfaces import LogEntry, Turn, Usage
 from graft.storage import open_store
-from graft.storage.disk import check_disk
-from graft.storage.space import DISK_THRESHOLDS, QUOTA_THRESHOLDS, Level, describe, level_of
+from graft.storage.space import DISK_THRESHOLDS, QUOTA_THRESHOLDS, Level, check_disk, describe, level_of
 
 MIB = 1 << 20
 

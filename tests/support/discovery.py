@@ -15,11 +15,11 @@ import trio
 from attrs import evolve
 
 from graft.config import Settings, load
-from graft.discovery import DiscoveryContext, Peer, ReportPeers, RunningDiscovery, open_discovery
-from graft.discovery.dns import Dns
-from graft.discovery.kubernetes import Kubernetes, make
-from graft.discovery.static import Static
 from graft.errors import DiscoveryError
+from graft.member.discovery import DiscoveryContext, Peer, ReportPeers, RunningDiscovery, open_discovery
+from graft.member.discovery.dns import Dns
+from graft.member.discovery.kubernetes import Kubernetes, make
+from graft.member.discovery.static import Static
 
 
 def settings(**flags: Any) -> Settings:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from graft.raft.messages import Message
 from graft.raft.records import Configuration, Entry, RaftMember, RaftRecord, SnapshotMeta
-from graft.transport.rpc_messages import RpcMessage
+from graft.transport.rpc_endpoint import RpcMessage
 
 KINDS: tuple[type[RaftRecord], ...] = (*typing.get_args(Message), *typing.get_args(RpcMessage))
 numbers = st.one_of(st.integers(0, 300), st.integers(0, 2**64 - 1))

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from graft.embedded.engine import Embedded, open_embedded
-from graft.embedded.single_member import SingleMember
+from graft.member.embedded.engine import Embedded, open_embedded
+from graft.member.embedded.socket_server import SingleMember
 from graft.security.tls import ServerSecurity
 from graft.service.grpc_adapter import cluster_handlers, workflow_handlers
 from graft.service.local import LocalService

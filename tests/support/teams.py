@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 import httpx2
 
 from graft.client import Client
+from graft.member.server.process import open_member_process
 from graft.security.certs import generate_dev_certificates
 from graft.security.tls import ClientSecurity
-from graft.server.process import open_member_process
 from graft.web.member import open_member_web
 from tests.server.harness import NAME, Field
 

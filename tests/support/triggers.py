@@ -3,10 +3,9 @@
 from contextlib import asynccontextmanager
 
 from graft.api.deployments import Deploy
-from graft.service.triggers.completions import CompletionSource
 from graft.service.triggers.files import FileSource
 from graft.service.triggers.firing import ActiveTrigger
-from graft.service.triggers.polling import poll
+from graft.service.triggers.polling import CompletionSource, poll
 from tests.support.web_api import open_api
 
 ECHO = """

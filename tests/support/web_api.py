@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import httpx2
 import trio
 
-from graft.api.regions import RegionReport
+from graft.api.membership import RegionReport
 from graft.api.starts import Start
 from graft.service.local import LocalService
 from graft.web.app import create_app

@@ -16,8 +16,8 @@ import msgspec
 import pytest
 
 from graft.plan.types import problems
-from graft.targets.annotations import type_tree
-from graft.targets.functions import converter
+from graft.usercode.annotations import type_tree
+from graft.usercode.functions import converter
 from graft.worker.results import encode_result
 
 

@@ -9,11 +9,11 @@ import weakref
 import pytest
 
 from graft.errors import UsageError
-from graft.targets import TargetProblem, resolve
-from graft.targets.by_value import run_copies
-from graft.targets.by_value.files import task_file
-from graft.targets.by_value.pickling import store_task
-from graft.targets.signatures import signature_of
+from graft.usercode import TargetProblem, resolve
+from graft.usercode.by_value import run_copies
+from graft.usercode.by_value.files import task_file
+from graft.usercode.by_value.pickling import store_task
+from graft.usercode.signatures import signature_of
 
 SCRIPT = """
 from __future__ import annotations
@@ -23,7 +23,7 @@ from os import environ
 from pathlib import Path
 import attrs, duckdb, msgspec, numpy, pandas, pydantic
 from graft import task
-from graft.targets.by_value.pickling import store_task
+from graft.usercode.by_value.pickling import store_task
 
 T, Id = typing.TypeVar("T"), typing.NewType("Id", int)
 NAMES, LIMIT, PATTERN, log = {"ab", "cd", "ef"}, 1, re.compile("a"), logging.getLogger("x")

@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from graft.targets import resolve
-from graft.targets.loaded_modules import unload_if_changed
+from graft.usercode import resolve
+from graft.usercode.loaded_modules import unload_if_changed
 
 COUNTER = "calls = []\ndef f():\n    calls.append(1)\n    return len(calls)\n"
 

@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
-from graft.targets.importer import import_target, source_of
-from graft.targets.loaded_modules import unload_directory
+from graft.usercode.importer import import_target, source_of
+from graft.usercode.loaded_modules import unload_directory
 
 
 @pytest.mark.parametrize("other", [["twin.py"], ["twin/steps.py"], ["twin/steps.py", "twin/__init__.py"]])

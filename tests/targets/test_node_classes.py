@@ -11,11 +11,11 @@ import pytest
 
 from graft.plan.python_types import parse_python_type
 from graft.plan.signature import Signature
-from graft.targets import ArgumentProblem, CannotStart, TargetProblem, resolve, signature
-from graft.targets.functions import PythonFunction, inspect_function
-from graft.targets.registry import registered_nodes
-from graft.targets.secret import Secret
-from graft.targets.signatures import signature_of
+from graft.usercode import ArgumentProblem, CannotStart, TargetProblem, resolve, signature
+from graft.usercode.functions import PythonFunction, inspect_function
+from graft.usercode.registry import registered_nodes
+from graft.usercode.secret import Secret
+from graft.usercode.signatures import signature_of
 
 
 @attrs.frozen

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from graft import Context
-from graft.targets.functions import inspect_function
-from graft.targets.path_prediction import predict_returned_paths, predict_stored_paths
+from graft.usercode.functions import inspect_function
+from graft.usercode.path_prediction import predict_returned_paths, predict_stored_paths
 
 OUT = Path("out")
 

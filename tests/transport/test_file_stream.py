@@ -9,10 +9,10 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.blobs import MemoryBlobs
 from graft.observability.audit import AuditRecord
 from graft.security.certs import DevCertificates
 from graft.security.tls import FILES, ClientSecurity, ServerSecurity, TlsFiles
+from graft.storage.blobs import MemoryBlobs
 from graft.transport import Limits
 from graft.transport.file_stream import open_file
 from graft.transport.server import open_server

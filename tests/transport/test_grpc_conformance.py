@@ -99,7 +99,7 @@ import asyncio
 class Policy(asyncio.DefaultEventLoopPolicy): pass
 asyncio.set_event_loop_policy(policy := Policy())
 asyncio.set_event_loop(loop := asyncio.new_event_loop())
-import graft.asyncio_bridge
+import graft.platform.asyncio_bridge
 assert asyncio.get_event_loop_policy() is policy
 assert asyncio.get_event_loop() is loop
 asyncio.run(asyncio.sleep(0))

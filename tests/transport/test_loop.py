@@ -11,7 +11,7 @@ import pytest
 import sniffio
 import trio
 
-from graft.transport.loop import open_loop
+from graft.transport.server import open_loop
 from tests.support.waiting import until
 
 

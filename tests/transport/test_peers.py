@@ -13,11 +13,11 @@ import trio
 from graft.raft.messages import Heartbeat, InstallSnapshot, TimeoutNow
 from graft.raft.records import Configuration, SnapshotMeta
 from graft.security.certs import DevCertificates
-from graft.transport import wire
+from graft.transport import peers
 from graft.transport.framing import frame
 from graft.transport.peers import PeerHub
 from graft.transport.proto import graft_pb2
-from graft.transport.rpc_messages import RpcRequest
+from graft.transport.rpc_endpoint import RpcRequest
 from tests.chaos.fleet import free_port
 from tests.support.network import QUICK, Node, connected, introduce, make_node, open_proxy, serving
 from tests.support.waiting import never, until
@@ -385,9 +385,9 @@ async def test_probe_detects_a_duplicate_of_the_accepting_side() -> None:
 
 LIES = {
     "no message": b"\xc1rubbish",
-    "truncated": wire.encode(RpcRequest("a", "b", 1, 2, "propose", b"body"))[:-3],
-    "of somebody else": wire.encode(message(1, "c", "b")),
-    "for somebody else": wire.encode(message(1, "a", "c")),
+    "truncated": peers.encode_message(RpcRequest("a", "b", 1, 2, "propose", b"body"))[:-3],
+    "of somebody else": peers.encode_message(message(1, "c", "b")),
+    "for somebody else": peers.encode_message(message(1, "a", "c")),
 }
 
 
@@ -397,7 +397,7 @@ async def test_invalid_message_closes_the_connection(
 ) -> None:
     async with connected(certificates) as (a, b):
         with monkeypatch.context() as patch:
-            patch.setattr(wire, "encode", lambda message: lie)
+            patch.setattr(peers, "encode", lambda message: lie)
             a.hub.send(message())
         await until(lambda: b.refused)
         assert b.reasons == ["message"]

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from graft.raft.messages import Heartbeat, HeartbeatReply, TimeoutNow
 from graft.raft.records import RaftRecord
-from graft.transport import wire
+from graft.transport import peers
 from tests.support.messages import KINDS, example, messages
 
 GOLDEN = Path(__file__).parent / "wire.txt"
@@ -21,36 +21,36 @@ GOLDEN = Path(__file__).parent / "wire.txt"
 
 @given(messages)
 def test_message_round_trip(message: Any) -> None:
-    assert wire.decode(wire.encode(message)) == message
+    assert peers.decode_message(peers.encode_message(message)) == message
 
 
 @given(messages, st.lists(st.none() | st.integers(-(2**63), 2**64 - 1) | st.text(), min_size=1, max_size=3))
 def test_fields_of_a_newer_member_are_ignored(message: Any, more: list[Any]) -> None:
-    row = msgspec.msgpack.decode(wire.encode(message))
-    assert wire.decode(msgspec.msgpack.encode([*row, *more])) == message
+    row = msgspec.msgpack.decode(peers.encode_message(message))
+    assert peers.decode_message(msgspec.msgpack.encode([*row, *more])) == message
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
 def test_fields_missing_from_an_older_member_use_defaults(kind: type[RaftRecord]) -> None:
-    row = msgspec.msgpack.decode(wire.encode(example(kind)))
+    row = msgspec.msgpack.decode(peers.encode_message(example(kind)))
     fields = msgspec.structs.fields(kind)
     required = [field for field in fields if field.required]
-    found = wire.decode(msgspec.msgpack.encode(row[: 1 + len(required)]))
+    found = peers.decode_message(msgspec.msgpack.encode(row[: 1 + len(required)]))
     for field in fields[len(required) :]:
         assert getattr(found, field.name) == field.default
     with pytest.raises(ValueError, match="at least length"):
-        wire.decode(msgspec.msgpack.encode(row[: len(required)]))
+        peers.decode_message(msgspec.msgpack.encode(row[: len(required)]))
 
 
 @given(messages, st.data())
 def test_corrupt_bytes_are_rejected_or_decode_to_a_message(message: Any, data: st.DataObject) -> None:
-    good = wire.encode(message)
+    good = peers.encode_message(message)
     at = data.draw(st.integers(0, len(good) - 1))
     with pytest.raises(ValueError, match="invalid peer message"):
-        wire.decode(good[:at])
+        peers.decode_message(good[:at])
     bad = good[:at] + bytes([data.draw(st.integers(0, 255))]) + good[at + 1 :]
     try:
-        found = wire.decode(bad)
+        found = peers.decode_message(bad)
     except ValueError:
         return
     assert type(found) in KINDS
@@ -59,7 +59,7 @@ def test_corrupt_bytes_are_rejected_or_decode_to_a_message(message: Any, data: s
 @given(st.binary(max_size=100))
 def test_arbitrary_bytes_raise_only_value_error(data: bytes) -> None:
     with contextlib.suppress(ValueError):
-        wire.decode(data)
+        peers.decode_message(data)
 
 
 @pytest.mark.parametrize(
@@ -77,22 +77,22 @@ def test_arbitrary_bytes_raise_only_value_error(data: bytes) -> None:
 )
 def test_malformed_messages(row: Any) -> None:
     with pytest.raises(ValueError, match="invalid peer message"):
-        wire.decode(msgspec.msgpack.encode(row))
+        peers.decode_message(msgspec.msgpack.encode(row))
 
 
 def test_deep_nesting_is_rejected() -> None:
     deep = b"\x96\x0a\xa1a\xa1b\x01\x02" + b"\x91" * 200_000 + b"\x01"
     with pytest.raises(ValueError, match="invalid peer message"):
-        wire.decode(deep)
+        peers.decode_message(deep)
 
 
 def test_encoding_matches_the_golden_file() -> None:
     """Changing a line breaks compatibility between releases. Append a field instead."""
-    lines = [f"{kind.__name__} {wire.encode(example(kind)).hex()}" for kind in KINDS]
+    lines = [f"{kind.__name__} {peers.encode_message(example(kind)).hex()}" for kind in KINDS]
     assert GOLDEN.read_text().splitlines() == lines
 
 
 def test_small_messages_are_small() -> None:
-    assert len(wire.encode(Heartbeat("a", "b", 1, 2, 3, 4))) < 16
-    assert len(wire.encode(HeartbeatReply("a", "b", 1, 2, 3))) < 16
-    assert len(wire.encode(TimeoutNow("a", "b", 2**63, 2))) < 24
+    assert len(peers.encode_message(Heartbeat("a", "b", 1, 2, 3, 4))) < 16
+    assert len(peers.encode_message(HeartbeatReply("a", "b", 1, 2, 3))) < 16
+    assert len(peers.encode_message(TimeoutNow("a", "b", 2**63, 2))) < 24

@@ -17,8 +17,8 @@ import pydantic
 import pytest
 
 from graft import KeptFile, NodeResult, Secret
-from graft.targets.passable import unpassable_class
-from graft.targets.typed_arguments import convert_typed
+from graft.usercode.signatures import unpassable_class
+from graft.usercode.typed_arguments import convert_typed
 from graft.values import Decoder, encode
 
 ARRAY, NAN, DAY = np.arange(2), float("nan"), date(2026, 1, 2)

@@ -24,8 +24,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from graft.plan.tags import displayed, make_tag
-from graft.targets.losses import find_losses
-from graft.targets.typed_arguments import convert_typed
+from graft.usercode.losses import find_losses
+from graft.usercode.typed_arguments import convert_typed
 from graft.values import Decoder, decode, encode
 from graft.values.hints import Hinter
 from graft.worker.results import encode_result

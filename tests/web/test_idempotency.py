@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from graft.api.receipts import Receipt
-from graft.engine import receipts
+from graft.api.access import Receipt
+from graft.engine.registries import receipts
 from graft.errors import NoQuorum
 from graft.service.local import LocalService
 from tests.support.web_api import as_user, open_api

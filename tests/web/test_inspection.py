@@ -7,7 +7,7 @@ import pytest
 
 from graft.api.json_records import walk_steps
 from graft.api.operations import Approve, Cancel, Pause, Retry, Upgrade
-from graft.queries.inspection.states import Pacer
+from graft.service.queries.inspection.states import Pacer
 
 PIPELINE = """
 [nodes.fetch]

@@ -2,10 +2,9 @@
 
 from attrs import evolve
 
-from graft.api.membership import ClusterStatus, MemberView
-from graft.api.regions import RegionLoss, RegionReport
+from graft.api.membership import ClusterStatus, MemberView, RegionLoss, RegionReport
 from graft.api.starts import Start
-from graft.clock import now_ms
+from graft.platform.wall_clock import now_ms
 
 VALUE, FAILING = "nodes.a.value = 1\n", "nodes.a.fail = 'no'\n"
 

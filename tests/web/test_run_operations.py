@@ -62,7 +62,7 @@ async def test_a_retry_runs_what_its_preview_shows(api):
 
 
 async def test_the_preview_of_a_rerun_from_an_old_iteration(api, monkeypatch):
-    monkeypatch.setattr("graft.queries.run_views.MAX_ITERATIONS", 2)
+    monkeypatch.setattr("graft.service.queries.run_views.MAX_ITERATIONS", 2)
     await api.run("[nodes.a]\nrun = 'true'\nrepeat = { until = 'index == 4', max = 9 }\n")
     preview = await api.read("/runs/r/retry-preview", path="a[1]")
     assert (preview["rerun"], preview["kept"]) == (["a[1]", "a[3]", "a[4]"], [])

@@ -5,7 +5,7 @@ import re
 import msgspec
 
 from graft.api.inspection import LogQuery
-from graft.blobs import BlobDirectory
+from graft.storage.blobs import BlobDirectory
 from graft.worker.logs.archive import LogChunk, new_segments
 from graft.worker.logs.slices import read_slice
 from graft.worker.logs.store import LogStore

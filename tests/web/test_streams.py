@@ -8,8 +8,7 @@ import trio
 
 from graft.api.operations import Approve, Reject, Retry
 from graft.web import live
-from graft.web.coalescing import Coalescer
-from graft.web.live import Update, Watchers
+from graft.web.live import Coalescer, Update, Watchers
 from tests.support.waiting import pause
 from tests.support.web_api import open_api
 

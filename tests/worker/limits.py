@@ -31,7 +31,7 @@ WORKER_LIMITS = {
     "graft.worker.kinds.commands.CLOSE_SECONDS": LONG_SECONDS,
     "graft.worker.processes.shortage.IDLE_SECONDS": LONG_SECONDS,
     "graft.worker.processes.step_processes.KILLED_SECONDS": LONG_SECONDS,
-    "graft.worker.python.loop_watchdog.BLOCKED_SECONDS": LONG_SECONDS,
+    "graft.worker.python.watchdogs.BLOCKED_SECONDS": LONG_SECONDS,
 }
 """Limits that are lifted both in the test's process and in the host of a `bench`."""
 

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from graft.blobs import BlobDirectory
 from graft.plan import Node
 from graft.plan.actions import ExecAction, PythonAction, RunAction
+from graft.storage.blobs import BlobDirectory
 from graft.worker.files.artifacts import StepFiles
 from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci, value
 from tests.support.waiting import until
@@ -91,7 +91,7 @@ async def test_full_disk_loses_the_attempt(bench: Bench, monkeypatch: pytest.Mon
     def full(descriptor: int, piece: bytes) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr("graft.blobs.directory._write", full)
+    monkeypatch.setattr("graft.storage.blobs.directory._write", full)
     for more in ({"output": "file", "output_path": "out"}, {}):
         action = RunAction("echo data > out", **more)  # type: ignore[arg-type]
         outcome = await bench.do(action, artifacts=("out",))

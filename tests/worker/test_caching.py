@@ -14,10 +14,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from graft.blobs import BlobDirectory
 from graft.ids import KeyParts
 from graft.plan import Cache, ForEach, Repeat, StateField
 from graft.plan.actions import ExecAction, PythonAction, RunAction
+from graft.storage.blobs import BlobDirectory
 from graft.worker import Outcome
 from graft.worker.assignment import CacheHit
 from graft.worker.cache.digests import FileDigests

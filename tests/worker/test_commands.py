@@ -16,7 +16,7 @@ import trio
 from graft.plan import ErrorRecord
 from graft.plan.actions import ExecAction, RunAction
 from graft.worker import Outcome
-from graft.worker.kinds.shells import default_shell
+from graft.worker.kinds.commands import default_shell
 from graft.worker.logs.store import MAX_BYTES
 from graft.worker.processes.supervisor_client import INHERITED_FILES_LIMIT
 from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci, for_release
@@ -212,7 +212,7 @@ async def test_shell_falls_back_to_strict_sh_without_bash(
 ) -> None:
     default_shell.cache_clear()
     with monkeypatch.context() as patch:
-        patch.setattr("graft.worker.kinds.shells.BASH_PATHS", ())
+        patch.setattr("graft.worker.kinds.commands.BASH_PATHS", ())
         patch.setattr("shutil.which", lambda _: None)
         assert default_shell() == ("/bin/sh", "-eu", "-c")
     error(await bench.run(script))

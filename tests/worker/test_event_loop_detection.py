@@ -3,9 +3,9 @@
 import re
 import sys
 
-from graft.targets import resolve
-from graft.targets.event_loops import uses_asyncio
-from graft.targets.loaded_modules import unload_directory
+from graft.usercode import resolve
+from graft.usercode.event_loops import uses_asyncio
+from graft.usercode.loaded_modules import unload_directory
 
 HELPERS = """
 import asyncio, trio

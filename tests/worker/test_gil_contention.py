@@ -3,7 +3,7 @@
 import pytest
 
 from graft.plan.actions import PythonAction
-from graft.worker.python import gil_contention
+from graft.worker.python import watchdogs
 from tests.support.attempts import const
 from tests.support.waiting import never, until
 
@@ -26,8 +26,8 @@ def work(ctx, kind):
 
 
 async def test_only_competing_python_code_is_reported_and_only_once(bench, monkeypatch):
-    monkeypatch.setattr(gil_contention, "processors", lambda: 2)
-    monkeypatch.setattr(gil_contention, "SAMPLE_SECONDS", 0.005)
+    monkeypatch.setattr(watchdogs, "processors", lambda: 2)
+    monkeypatch.setattr(watchdogs, "SAMPLE_SECONDS", 0.005)
     (bench.base / "steps.py").write_text(STEPS)
 
     def start(kind):
@@ -39,4 +39,4 @@ async def test_only_competing_python_code_is_reported_and_only_once(bench, monke
     start("python")
     await until(lambda: bench.log("python"))
     start("python")
-    await never(lambda: bench.log("python") != [f"graft {gil_contention.SUGGESTION}"], 1)
+    await never(lambda: bench.log("python") != [f"graft {watchdogs.SUGGESTION}"], 1)

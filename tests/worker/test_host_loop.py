@@ -20,8 +20,7 @@ from graft.plan.codec import encode_node
 from graft.worker import Assignment, Outcome
 from graft.worker.hosts import loop as host_loop
 from graft.worker.hosts import wire
-from graft.worker.hosts.loop import HostLoop
-from graft.worker.hosts.send_buffer import FULL_BYTES
+from graft.worker.hosts.loop import FULL_BYTES, HostLoop
 
 LEASE_SECONDS = 5.0
 ROUNDS = 30  # Trio runs tasks that are due together in any order

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
 from graft.errors import StorageError
+from graft.member.embedded.engine import open_embedded
 from graft.plan import ErrorRecord
 from graft.worker import Outcome
 from graft.worker.kinds.functions import FORK_EXIT_CODE

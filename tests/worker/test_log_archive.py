@@ -3,10 +3,9 @@
 import msgspec
 from attrs import evolve
 
-from graft.api.log_replays import ReplayFilter
-from graft.api.logs import LogLine
-from graft.blobs import MemoryBlobs
+from graft.api.logs import LogLine, ReplayFilter
 from graft.plan.artifacts import stored_file
+from graft.storage.blobs import MemoryBlobs
 from graft.worker.logs.archive import LogChunk, archived_lines, archived_offsets, new_segments
 from graft.worker.logs.store import LogStore
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from graft.plan.actions import PythonAction
-from graft.worker.python.loop_watchdog import BLOCKED_SECONDS
+from graft.worker.python.watchdogs import BLOCKED_SECONDS
 from tests.support.attempts import Bench, const, everywhere
 
 # The real limit applies only while the step is on line 8, so that a stall of the machine is not reported elsewhere.

@@ -19,9 +19,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from graft.files import SHORTAGE_ERRNOS
 from graft.plan.actions import RunAction
 from graft.platform import LINUX
+from graft.platform.files import SHORTAGE_ERRNOS
 from graft.platform.processes import processes
 from graft.worker import Outcome
 from graft.worker.processes.open_files import AMPLE_FILES, file_slots

@@ -15,8 +15,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from graft.worker.hosts import send_buffer
-from graft.worker.hosts.send_buffer import FULL_BYTES, SendBuffer
+from graft.worker.hosts import loop
+from graft.worker.hosts.loop import FULL_BYTES, SendBuffer
 from graft.worker.spill_file import MIN_SPILL_BYTES
 
 MIB = 1 << 20
@@ -57,7 +57,7 @@ def test_frames_arrive_whole_and_in_order(turns: list[tuple[int, bool, int]], pl
         tempfile.TemporaryDirectory() as base,
         connected(None if place is None else Path(base, place)) as (buffer, member),
     ):
-        patch.setattr(send_buffer, "FULL_BYTES", 2 * MIN_SPILL_BYTES)
+        patch.setattr(loop, "FULL_BYTES", 2 * MIN_SPILL_BYTES)
         sent, received = bytearray(), bytearray()
         for number, (size, pushes, reads) in enumerate(turns):
             buffer.put(frame := bytes([number]) * size)

@@ -8,7 +8,7 @@ from random import Random
 import msgspec
 import pytest
 
-from graft.engine_driver.state.map_items import MapItems, encode_items, spill_items
+from graft.engine.driver.state.map_items import MapItems, encode_items, spill_items
 from graft.expressions import compile_tree
 from graft.plan.artifacts import stored_file, stored_hashes
 from graft.plan.spilled import decode_stored, spill

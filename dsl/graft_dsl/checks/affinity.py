@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from graft.plan.actions import TASK_KINDS
-from graft.plan.executors import LOCAL_EXECUTORS
+from graft.plan.placement import LOCAL_EXECUTORS
 from graft.plan.records import AffinityRule
 from graft_dsl.checks.dependencies import resolve_node
 from graft_dsl.declarations import BROKEN, BlockDecl, FlowDecl, NodeDecl

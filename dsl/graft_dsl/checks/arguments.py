@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from graft.errors import ExpressionError
 from graft.expressions import evaluate, free_vars
-from graft.plan.limits import limit_problems
+from graft.plan.params import limit_problems
 from graft.plan.types import problems, render_type
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl, ParamDecl
 from graft_dsl.grammar.node_kind import CheckContext

@@ -7,7 +7,7 @@ from typing import Any
 
 from graft.expressions import walk
 from graft.plan import Cache, Tree
-from graft.plan.caching import DEFAULT_PARTS, INPUTS
+from graft.plan.records import DEFAULT_PARTS, INPUTS
 from graft_dsl.checks.expression_types import ExpressionTyper
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
 from graft_dsl.grammar.keys import MODIFIERS

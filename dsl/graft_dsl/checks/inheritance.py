@@ -12,7 +12,7 @@ from pathlib import Path
 from graft.expressions import walk
 from graft.expressions.trees import free_vars
 from graft.plan.actions import ACTIONS
-from graft.plan.executors import LOCAL_EXECUTORS
+from graft.plan.placement import LOCAL_EXECUTORS
 from graft.plan.types import assignable, render_type
 from graft_dsl.declarations import Expr, FlowDecl, NodeDecl
 from graft_dsl.kinds.commands import LINES, is_json

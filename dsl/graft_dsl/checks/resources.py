@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from graft.plan import Concurrency, DeclaredPool
-from graft.plan.amounts import CPU, MEMORY
 from graft.plan.pools import CLUSTER_PREFIX
+from graft.plan.quantities import CPU, MEMORY
 from graft_dsl.checks.expression_types import ExpressionTyper
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
 from graft_dsl.diagnostics import At

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from graft.plan.executors import LOCAL_EXECUTORS
+from graft.plan.placement import LOCAL_EXECUTORS
 from graft_dsl.grammar.modifiers import Modifier
 from graft_dsl.grammar.shapes import Duration, Fields, KeySpec, OneOf, Text
 

@@ -9,9 +9,8 @@ from attrs import evolve
 
 from graft.plan.actions import SCOPE_KINDS, TASK_KINDS
 from graft.plan.hooks import EVENTS
-from graft.plan.sim_settings import FAULT_CLASSES, FAULTS, INVARIANT_KINDS
+from graft.plan.sim_settings import FAULT_CLASSES, FAULTS, INVARIANT_KINDS, MODELS
 from graft.plan.state import REDUCERS
-from graft.plan.world_models import MODELS
 from graft_dsl.grammar.modifiers import COMMON, CONCURRENCY, LAYERS, Modifier
 from graft_dsl.grammar.node_kind import NodeKind
 from graft_dsl.grammar.shapes import (

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from graft.plan.sim_settings import FAULT_CLASSES, FAULTS, MEASURES
-from graft.plan.world_models import MODELS
+from graft.plan.sim_settings import FAULT_CLASSES, FAULTS, MEASURES, MODELS
 from graft_dsl.grammar.keys import (
     HOOKS,
     INVARIANT,

@@ -10,9 +10,8 @@ import json
 from collections.abc import Callable
 from typing import Any, Final
 
-from graft.plan.amounts import CPU, MEMORY
-from graft.plan.executors import EXECUTOR_NAME
-from graft.plan.quantities import DURATION_TEXT
+from graft.plan.placement import EXECUTOR_NAME
+from graft.plan.quantities import CPU, DURATION_TEXT, MEMORY
 from graft_dsl.declarations import MAPPING
 from graft_dsl.grammar.keys import MODIFIERS, PARAM, SCHEDULE, SECRET, TASKS, TOP_LEVEL_KEYS, is_inner_key, keys_of
 from graft_dsl.grammar.modifiers import Modifier

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from graft.plan.executors import EXECUTOR_NAME, misspelled_local
+from graft.plan.placement import EXECUTOR_NAME, misspelled_local
 from graft_dsl.grammar.names import TARGET
 
 
@@ -78,7 +78,7 @@ class PoolUnits(msgspec.Struct, frozen=True):
 
 
 class MachineResources(msgspec.Struct, frozen=True):
-    """Machine resources by name, converted by `graft.plan.amounts`."""
+    """Machine resources by name, converted by `graft.plan.quantities`."""
 
 
 class Tolerance(msgspec.Struct, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from graft.plan.triggers import TriggerKind
+from graft.plan.deployment import TriggerKind
 from graft_dsl.grammar.shapes import (
     Anything,
     Condition,

@@ -9,8 +9,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from graft.plan.python_classes import annotated_type, value_type
-from graft.plan.python_types import ANY, PythonType, generic, record
+from graft.plan.python_types import ANY, PythonType, annotated_type, generic, record, value_type
 from graft_dsl.declarations import MAPPING
 from graft_dsl.python.recording import RecordedNode
 from graft_dsl.python.references import Reference

@@ -24,8 +24,7 @@ from attrs import define, field, frozen
 from graft.errors import ExpressionError
 from graft.expressions import Tree, render
 from graft.expressions.trees import is_plain, walk
-from graft.plan.python_classes import class_kind, is_zoned, value_type
-from graft.plan.python_types import ANY, PythonType, part_type
+from graft.plan.python_types import ANY, PythonType, class_kind, is_zoned, part_type, value_type
 from graft.plan.quantities import render_duration
 from graft.plan.signature import Signature
 from graft.plan.types import problems, render_type

@@ -20,8 +20,7 @@ from typing import Any, Final, NamedTuple
 
 from attrs import define, evolve, field
 
-from graft.plan.python_classes import annotated_type
-from graft.plan.python_types import ANY, BOOL, NONE, PythonType, either, part_type
+from graft.plan.python_types import ANY, BOOL, NONE, PythonType, annotated_type, either, part_type
 from graft_dsl.diagnostics import Severity
 from graft_dsl.python import references
 from graft_dsl.python.declared_types import resolved_hints

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from attrs import define, field
 
-from graft.plan.python_classes import field_values, is_model
+from graft.plan.python_types import field_values, is_model
 from graft_dsl.declarations import MAPPING
 from graft_dsl.python.recording import NodeField, RecordedNode, Recording, enclosing_scopes, iter_nodes
 from graft_dsl.python.references import LiteralTree, Reference

@@ -26,8 +26,7 @@ import msgspec
 from graft.expressions import FUNCTIONS, Tree
 from graft.expressions.dates import is_date_format
 from graft.expressions.trees import is_plain
-from graft.plan.python_classes import class_kind, is_model, value_type
-from graft.plan.python_types import JSON_NAMES
+from graft.plan.python_types import JSON_NAMES, class_kind, is_model, value_type
 from graft_dsl.python.casts import cast_tree, list_tree, without_cast
 from graft_dsl.python.snapshots import PACKAGE, snapshot
 from graft_dsl.suggest import closest, with_article

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from graft.plan.python_classes import class_kind, field_values
+from graft.plan.python_types import class_kind, field_values
 
 PACKAGE: Final = __name__.rpartition(".")[0]
 MAX_DEPTH: Final = 64

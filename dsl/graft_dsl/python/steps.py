@@ -19,7 +19,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
-from graft.plan.python_classes import is_array
+from graft.plan.python_types import is_array
 from graft_dsl.python.carried_variables import ScopeWatch, reject_carried, reject_self_feeding
 from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.recording import (
@@ -447,11 +447,11 @@ class FlowFunction:
     @functools.cached_property
     def validators(self) -> Any:
         """The targets of the steps that validate the params, as attributes. They belong to a higher layer."""
-        return importlib.import_module("graft.sdk.validated_params").validators_of(self)
+        return importlib.import_module("graft.app.flows.validated_params").validators_of(self)
 
     def _repr_mimebundle_(self, **_: Any) -> Any:
         """Display the flow as its graph in a notebook. Compiling it belongs to a higher layer."""
-        return importlib.import_module("graft.sdk.flow_objects").display_data(self)
+        return importlib.import_module("graft.app.flows.flow_objects").display_data(self)
 
     def __str__(self) -> str:
         """Return the flow's name on the command line."""

@@ -6,8 +6,7 @@ import inspect
 import typing
 
 from graft.expressions import Tree
-from graft.plan.python_classes import annotated_type
-from graft.plan.python_types import ANY, PythonType, generic, part_type, record
+from graft.plan.python_types import ANY, PythonType, annotated_type, generic, part_type, record
 from graft_dsl.declarations import MAPPING
 from graft_dsl.python.casts import without_cast
 from graft_dsl.python.declared_types import declared_result, declared_types, resolved_hints

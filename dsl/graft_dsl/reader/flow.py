@@ -12,7 +12,7 @@ from typing import Any
 
 from attrs import define, field
 
-from graft.plan.executors import LOCAL_EXECUTORS
+from graft.plan.placement import LOCAL_EXECUTORS
 from graft_dsl.checks.resources import read_concurrency, read_pools
 from graft_dsl.declarations import BROKEN, MAPPING, BlockDecl, Expr, FlowDecl, NodeDecl, ParamDecl, SecretDecl
 from graft_dsl.diagnostics import At, DiagnosticReport, Part

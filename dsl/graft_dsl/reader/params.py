@@ -6,7 +6,7 @@ import math
 import re
 from typing import Any
 
-from graft.plan.limits import limit_problems
+from graft.plan.params import limit_problems
 from graft.plan.patterns import PatternError, compile_pattern
 from graft.plan.types import convert, head, infer, is_number, members_of, render_type, required
 from graft_dsl.declarations import MISSING, ParamDecl

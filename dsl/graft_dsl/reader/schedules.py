@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from graft.calendars import MIN_INTERVAL_MS, check_cron, check_zone
-from graft.plan.schedules import LOCAL_NAME, DeclaredSchedule
+from graft.plan.deployment import LOCAL_NAME, DeclaredSchedule
 from graft_dsl.checks.expression_types import ExpressionTyper
 from graft_dsl.declarations import FlowDecl, StartRuleDecl
 from graft_dsl.diagnostics import At

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from graft.plan.sim_environment import HttpRoute, TaskEnvironment
+from graft.plan.sim_settings import HttpRoute, TaskEnvironment
 from graft_dsl.declarations import FlowDecl
 from graft_dsl.diagnostics import At
 from graft_dsl.suggest import quoted

@@ -16,12 +16,13 @@ from graft.expressions.trees import walk
 from graft.plan.actions import TASK_KINDS
 from graft.plan.error_types import InvalidErrorType, canonical_type
 from graft.plan.hooks import step_name as hook_name
-from graft.plan.limits import limit_problems
+from graft.plan.params import limit_problems
 from graft.plan.sim_settings import (
     INVARIANT_KINDS,
     LOST_REPLY,
     MAX_STEPS,
     MEASURES,
+    MODELS,
     NO_ANSWER,
     FlowInvariant,
     Mock,
@@ -29,11 +30,11 @@ from graft.plan.sim_settings import (
     RunSpec,
     Simulation,
     too_many_steps,
+    world_name,
 )
 from graft.plan.state import update_type
 from graft.plan.trees import Tree
 from graft.plan.types import convert, optional, render_type
-from graft.plan.world_models import MODELS, world_name
 from graft_dsl.checks.dependencies import ref_span
 from graft_dsl.checks.expression_types import RUN, RUN_STATUS, ExpressionTyper
 from graft_dsl.declarations import BROKEN, BlockDecl, Expr, FlowDecl, NodeDecl

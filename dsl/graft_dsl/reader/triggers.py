@@ -8,8 +8,7 @@ import re
 from typing import Any, Final
 
 from graft.plan import DeclaredSecret
-from graft.plan.schedules import LOCAL_NAME
-from graft.plan.triggers import MAX_TRIGGERS, DeclaredTrigger, TriggerKind
+from graft.plan.deployment import LOCAL_NAME, MAX_TRIGGERS, DeclaredTrigger, TriggerKind
 from graft_dsl.checks.expression_types import ExpressionTyper
 from graft_dsl.declarations import FlowDecl, StartRuleDecl
 from graft_dsl.diagnostics import At

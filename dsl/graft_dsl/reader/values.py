@@ -16,10 +16,10 @@ from typing import Any
 from attrs import define, field
 
 from graft.plan.actions import ACTIONS
-from graft.plan.amounts import CPU, MEMORY, parse_amount
-from graft.plan.caching import DEFAULT_PARTS, FILES, part_problem
 from graft.plan.error_types import FAMILIES, PLAIN, InvalidErrorType, canonical_pattern
 from graft.plan.pools import parse_rate
+from graft.plan.quantities import CPU, MEMORY, parse_amount
+from graft.plan.records import DEFAULT_PARTS, FILES, part_problem
 from graft.plan.types import parse_timestamp, parse_type
 from graft_dsl.declarations import Expr
 from graft_dsl.diagnostics import At, DiagnosticReport

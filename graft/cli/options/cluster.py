@@ -6,11 +6,11 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+from graft.app.location import Location
 from graft.cli.read_session import run_async
 from graft.cli.render.terminal import out, out_json
 from graft.errors import Unreachable
 from graft.safe_text import plain_text
-from graft.sdk.location import Location
 
 if TYPE_CHECKING:
     from graft.api.membership import ChangeResult
@@ -30,7 +30,7 @@ def call_cluster(location: Location, body: Callable[[Client], Awaitable[T]]) -> 
             async with location.client() as client:
                 return await body(client)
         from graft.client import Client
-        from graft.embedded.socket import SOCKET_NAME, has_socket, short_path
+        from graft.member.embedded.socket import SOCKET_NAME, has_socket, short_path
 
         data = Path(location.data)
         if not has_socket(data):

@@ -13,20 +13,20 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from attrs import evolve
 
-from graft.api.deployed_starts import deployed_start
+from graft.api.deployed_flows import deployed_start
+from graft.app.current_namespace import NAMESPACE_VARIABLE, current_namespace
+from graft.app.flows.loading import find_flow
+from graft.app.location import Location
 from graft.cli.options.location import NAMES, parse_location
 from graft.cli.read_session import read
 from graft.cli.render.terminal import warn
-from graft.current_namespace import NAMESPACE_VARIABLE, current_namespace
 from graft.errors import TOO_OLD, Denied, Rejected, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.namespaces import validate_namespace
-from graft.sdk.flows import find_flow
-from graft.sdk.location import Location
 
 if TYPE_CHECKING:
-    from graft.analysis.selection import Selection
     from graft.api.protocol import RunReader
     from graft.api.starts import Start
+    from graft.app.analysis.selection import Selection
     from graft_dsl import Compiled
 
 T = TypeVar("T")
@@ -88,7 +88,7 @@ def read_deployed(location: Location, name: str, body: Callable[[RunReader], Cor
 
 async def check_new_run(reader: RunReader, start: Start, run_id: str, params: dict[str, Any]) -> None:
     """If the run is new, check that `start` is still the current version, and its path params. Raises UsageError."""
-    from graft.sdk.deployments import check_path_params
+    from graft.app.flows.deployments import check_path_params
 
     with suppress(UnknownRun):
         await reader.summary(run_id)
@@ -102,8 +102,8 @@ async def check_new_run(reader: RunReader, start: Start, run_id: str, params: di
 
 async def select_deployed(reader: RunReader, flow: Compiled, params: dict[str, Any], **options: Any) -> Selection:
     """Select the nodes for --from or --only, comparing the earlier run with the deployed files."""
-    from graft.analysis.selection import select
-    from graft.sdk.deployments import flow_directory
+    from graft.app.analysis.selection import select
+    from graft.app.flows.deployments import flow_directory
 
     with TemporaryDirectory(prefix="graft-") as scratch:
         base = await flow_directory(reader, str(flow.base), Path(scratch))

@@ -9,11 +9,11 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from graft.app.current_namespace import NAMESPACE_VARIABLE
+from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.cli.options.env_file import env_file_option
-from graft.current_namespace import NAMESPACE_VARIABLE
 from graft.errors import Unreachable, UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
-from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
 
 FROM_ENVIRONMENT = "this address comes from GRAFT_SERVER; run `unset GRAFT_SERVER` to work locally"
 

@@ -9,14 +9,17 @@ from typing import TYPE_CHECKING, Final
 from attrs import frozen
 
 from graft import formatting
+from graft.api.membership import RegionReport
 from graft.api.run_query import RunQuery
+from graft.app.cluster.members import member_health
 from graft.cli.read_session import collect
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
-from graft.engine_driver.state.reasons import display_reason
-from graft.plan.amounts import render_amount
+from graft.cli.render.table import print_table
+from graft.cli.render.terminal import out
+from graft.engine.driver.state.reasons import display_reason
+from graft.plan.quantities import render_amount
 from graft.safe_text import plain_text
-from graft.sdk.members import member_health
 from graft.statuses import FINAL, PERSON
 
 if TYPE_CHECKING:
@@ -160,3 +163,27 @@ def run_row(summary: RunSummary, now: int, *, waiting: bool, unicode: bool, reas
         (formatting.duration(summary.took_ms(now)), "dim"),
         *([(display_reason(waits_for), "yellow")] if waiting else []),
     ]
+
+
+# The region table of `graft status`.
+
+COLUMNS: Final = ("REGION", "MEMBERS", "QUORUM IF LOST", "BLOBS IF LOST")
+STYLES: Final = {"survives": "green", "survive": "green", "lost": "red", "at_risk": "red"}
+
+
+def print_regions(report: RegionReport) -> None:
+    rows = [
+        [
+            (plain_text(loss.region) + (", preferred" if loss.region == report.leader_region else ""), ""),
+            (plain_text(", ".join(loss.members)), "dim"),
+            *(
+                (plain_text(verdict.replace("_", " ")), STYLES.get(verdict, "yellow"))
+                for verdict in (loss.quorum, loss.blobs)
+            ),
+        ]
+        for loss in report.losses
+    ]
+    print_table(COLUMNS, rows, shrink_column=1)
+    for loss in report.losses:
+        if loss.notes:
+            out(plain_text(f"without {loss.region}: {'; '.join(loss.notes)}"))

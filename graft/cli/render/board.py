@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from graft import formatting
-from graft.analysis.failures import error_title
-from graft.analysis.outline import layer_depth
 from graft.api.runs import WIDE_MAP, EventView, Idle, ItemsSucceeded, work_ms
+from graft.app.analysis.failures import error_title
+from graft.app.analysis.outline import layer_depth
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
-from graft.engine_driver.state.reasons import display_reason
+from graft.engine.driver.state.reasons import display_reason
 from graft.plan.undo_blocks import SUFFIX
 from graft.statuses import ACTIVE, BAD, BETWEEN_ITERATIONS, FINAL, INTERRUPTED, PERSON, SLEEPING, STATUSES, UNPLACEABLE
 

@@ -11,8 +11,7 @@ from attrs import frozen
 from graft.cli.render.simulation_summary import labelled_lines
 from graft.cli.render.terminal import Paint, out, supports_unicode, width
 from graft.formatting import join_names
-from graft.sim.flow.causes import cause_lines, is_operator_action, suggest_fix
-from graft.sim.flow.counterexamples import relevant_lines
+from graft.sim.flow.counterexamples import cause_lines, is_operator_action, relevant_lines, suggest_fix
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.world import FlowResult, TraceLine
 

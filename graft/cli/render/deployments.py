@@ -9,14 +9,46 @@ from typing import Any, Final
 from attrs import asdict
 
 from graft import formatting
-from graft.analysis.deployment_changes import VersionChange
-from graft.analysis.plan_diff import PlanChange
-from graft.api.deployments import DeploymentSummary, DeploymentView
+from graft.api.deployments import DeploymentSummary, DeploymentView, TriggerView
 from graft.api.params import ParamView, param_view
 from graft.api.timestamps import iso
+from graft.app.analysis.deployment_changes import VersionChange
+from graft.app.analysis.plan_diff import PlanChange
 from graft.cli.render.plans import change_lines
 from graft.cli.render.styles import Span
-from graft.cli.render.triggers import trigger_lines, trigger_record
+from graft.engine.driver.state.reasons import display_reason
+
+# Text and JSON output for triggers.
+
+MAX_LISTED_FIRINGS: Final = 5
+
+
+def trigger_record(trigger: TriggerView) -> dict[str, Any]:
+    return asdict(trigger) | {"firings": [asdict(firing) | {"at": iso(firing.at)} for firing in trigger.firings]}
+
+
+def trigger_lines(deployment: DeploymentView) -> list[str]:
+    """Describe the triggers of the shown version. Only the current version has a status."""
+    if deployment.number != deployment.summary.version:
+        return [f"{trigger.name}: {trigger.describe()}" for trigger in deployment.content.triggers]
+    return [line.replace("\n", "\\n") for trigger in deployment.triggers for line in _status_lines(trigger)]
+
+
+def describe_trigger(trigger: TriggerView) -> str:
+    return f"{trigger.name}: {trigger.description}" + (f"  POST {trigger.url_path}" if trigger.url_path else "")
+
+
+def _status_lines(trigger: TriggerView) -> Iterator[str]:
+    yield describe_trigger(trigger)
+    if trigger.problem:
+        yield f"  problem: {display_reason(trigger.problem)}"
+    if trigger.pending:
+        yield f"  pending events: {trigger.pending}"
+    for firing in trigger.firings[:MAX_LISTED_FIRINGS]:
+        yield f"  {formatting.timestamp(firing.at)}  {firing.event}  {firing.outcome}: {firing.run_id or firing.reason}"
+
+
+# Text and JSON output for deployed flows.
 
 MAX_LISTED_FILES: Final = 20
 HEAD: Final = ("NAME", "VERSION", "SCHEDULES", "TRIGGERS", "SINCE", "NOTE")

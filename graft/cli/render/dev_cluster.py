@@ -12,8 +12,7 @@ from rich.console import Console
 from rich.live import Live
 from rich.table import Table
 
-from graft.cli.render.terminal import flush, is_terminal, out
-from graft.sdk.dev_cluster import (
+from graft.app.cluster.dev_cluster import (
     ELECTION_POLL_SECONDS,
     LEADER,
     POLL_SECONDS,
@@ -21,6 +20,7 @@ from graft.sdk.dev_cluster import (
     find_leader,
     write_leader_pid,
 )
+from graft.cli.render.terminal import flush, is_terminal, out
 
 
 async def show_cluster(processes: list[MemberProcess], environment: Path, sign_in_url: str) -> None:

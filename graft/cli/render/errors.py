@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
 from graft.cli.render.terminal import OUTPUT, OutputClosed, Paint, note, redirect_to_devnull
 from graft.errors import GraftError, InvalidFlow, RunConflict, UsageError
 from graft.safe_text import plain_text
@@ -114,7 +114,7 @@ _BOOLEANS = frozenset({"true", "false", "yes", "no", "on", "off", "0", "1"})
 def _message(error: GraftError) -> str:
     if not isinstance(error, RunConflict):
         return error.message
-    from graft.engine_driver.state.reasons import display_reason
+    from graft.engine.driver.state.reasons import display_reason
 
     return display_reason(error.message)  # it quotes the engine's rejection
 

@@ -7,13 +7,13 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from graft import formatting
-from graft.analysis.causes import Cause
-from graft.analysis.explanation import RunExplanation, StepExplanation
-from graft.analysis.failures import error_title
-from graft.analysis.time_spent import ACTIVITIES
+from graft.app.analysis.causes import Cause
+from graft.app.analysis.explanation import RunExplanation, StepExplanation
+from graft.app.analysis.failures import error_title
+from graft.app.analysis.time_spent import ACTIVITIES
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
-from graft.engine_driver.state.reasons import display_reason
+from graft.engine.driver.state.reasons import display_reason
 from graft.statuses import FINAL, PERSON
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
-from graft.analysis.failures import error_title
+from graft.app.analysis.failures import error_title
 from graft.safe_text import one_line
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from graft.api.runs import WIDE_MAP, Idle, work_ms
 from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, label_of
 from graft.cli.render.styles import Span
-from graft.engine_driver.state.reasons import display_reason
+from graft.engine.driver.state.reasons import display_reason
 from graft.statuses import BETWEEN_ITERATIONS, FINAL
 
 if TYPE_CHECKING:

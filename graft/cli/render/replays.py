@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import asdict
 
 from graft import formatting
-from graft.analysis.replay_diff import DIFFERENT_RESULT, Comparison, Difference, collapse_items
 from graft.api.json_records import run_record, step_records
 from graft.api.runs import RunView
+from graft.app.analysis.replay_diff import DIFFERENT_RESULT, Comparison, Difference, collapse_items
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
-from graft.engine_driver.state.reasons import display_reason
+from graft.engine.driver.state.reasons import display_reason
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import FINAL
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from graft.api.runs import EventView
-    from graft.maintenance.log_replay import LogReplay
+    from graft.service.maintenance.log_replay import LogReplay
     from graft.sim.flow.replay import ReplayedRun
 
 MAX_STEPS: Final = 40  # longer traces are abbreviated

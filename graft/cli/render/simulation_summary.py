@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 
 from attrs import frozen
 
+from graft.app.simulation.driver import SweepSummary
 from graft.cli.render.styles import paint_line, status_counts
 from graft.cli.render.terminal import Paint, wrap_text
 from graft.formatting import counted, join_names
 from graft.plan.sim_settings import FAULTS
-from graft.sdk.simulation import SweepSummary
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.coverage import CoverageReport, Gap
 from graft.sim.flow.sweep import Coverage, FlowSweep

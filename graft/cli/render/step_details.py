@@ -8,13 +8,13 @@ from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from graft import formatting
-from graft.analysis.failures import error_title
-from graft.analysis.step_details import AttemptView, StepDetails
 from graft.api.json_records import log_record, step_record
 from graft.api.timestamps import iso
+from graft.app.analysis.failures import error_title
+from graft.app.analysis.step_details import AttemptView, StepDetails
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
-from graft.engine_driver.state.reasons import display_reason
+from graft.engine.driver.state.reasons import display_reason
 from graft.plan.tags import displayed
 from graft.statuses import STATUSES
 

@@ -7,22 +7,70 @@ buffering. In grouped mode, a step's output is printed when it finishes, to avoi
 from __future__ import annotations
 
 import math
+import select
 import sys
-from collections.abc import Awaitable, Callable
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING, Any, Final
 
 import trio
 
-from graft.analysis.log_tail import GROUP_LINES, last_lines
 from graft.api.json_records import walk_steps
 from graft.api.logs import LogLine
 from graft.api.timestamps import iso
+from graft.app.analysis.step_details import GROUP_LINES, last_lines
 from graft.cli.render.github_groups import group
-from graft.cli.render.output_queue import is_writable
 from graft.cli.render.terminal import note
 from graft.errors import GraftError
 from graft.statuses import FINAL
+from graft.worker.debugging.terminal import is_debugging
+
+# Non-blocking output for a process that also executes steps.
+#
+# A slow reader or a suspended terminal would block a write and stall the run. Lines are therefore queued, and written
+# several times per second while the stream is writable.
+
+PIPE_BUFFER_BYTES: Final = 4096
+"""The number of bytes that a writable pipe accepts without blocking."""
+
+
+class OutputQueue:
+    """A queue of lines for `stream`. `write` receives batches of lines without their terminators."""
+
+    def __init__(self, stream: IO[Any] | None, write: Callable[[Sequence[str]], None]) -> None:
+        self._stream, self._write = stream, write
+        self._lines: deque[str] = deque()
+
+    def add(self, line: str) -> None:
+        self._lines.append(line)
+
+    def flush_nowait(self) -> None:
+        """Write as many lines as possible without blocking."""
+        while self._lines and is_writable(self._stream):
+            lines = [self._lines.popleft()]
+            size = len(lines[0].encode(errors="replace"))
+            while self._lines and (size := size + 1 + len(self._lines[0].encode(errors="replace"))) < PIPE_BUFFER_BYTES:
+                lines.append(self._lines.popleft())
+            self._write(lines)
+
+    def finish(self) -> None:
+        """Write the remaining lines, blocking if necessary."""
+        lines = list(self._lines)
+        self._lines.clear()
+        if lines:
+            self._write(lines)
+
+
+def is_writable(stream: IO[Any] | None) -> bool:
+    """Return whether a small write to `stream` would neither block nor disturb a debugger's prompt."""
+    try:
+        return stream is None or (bool(select.select((), (stream,), (), 0)[1]) and not is_debugging(stream.fileno()))
+    except (OSError, ValueError):  # closed or not a real file; the write reports any error
+        return True
+
+
+# Streaming of step output while a run is in progress.
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

@@ -13,20 +13,21 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from graft import exit_codes, formatting
-from graft.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors
-from graft.analysis.log_tail import GROUP_LINES, failed_attempt_tail
-from graft.analysis.outline import run_nodes
-from graft.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes, undone_steps
-from graft.analysis.unschedulable import is_unplaceable
+from graft import formatting
+from graft.api import exit_codes
 from graft.api.json_records import walk_steps
 from graft.api.runs import work_ms
+from graft.app.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors
+from graft.app.analysis.outline import run_nodes
+from graft.app.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes, undone_steps
+from graft.app.analysis.step_details import GROUP_LINES, failed_attempt_tail
+from graft.app.analysis.unschedulable import is_unplaceable
 from graft.cli.options.verbosity import FAILED, NONE, Verbosity
 from graft.cli.render import styles
 from graft.cli.render.github_groups import annotation, group
 from graft.cli.render.styles import Span
 from graft.cli.render.terminal import Paint, is_terminal, note, out_value, supports_unicode, width, wrap_text
-from graft.engine_driver.state.reasons import display_reason, display_title
+from graft.engine.driver.state.reasons import display_reason, display_title
 from graft.errors import GraftError
 from graft.formatting import join_names, truncate
 from graft.plan.tags import displayed

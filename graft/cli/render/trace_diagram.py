@@ -16,7 +16,7 @@ from attrs import define
 
 from graft.cli.render.counterexamples import ReportedRun
 from graft.cli.render.markup import add, add_prose
-from graft.sim.flow.causes import is_operator_action
+from graft.sim.flow.counterexamples import is_operator_action
 from graft.sim.flow.faults import DOWN, SUSPENDED
 from graft.sim.flow.traffic import HEARTBEAT, Traffic
 from graft.sim.flow.world import TraceLine

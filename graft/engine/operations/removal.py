@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from graft.engine.commands import DropPlans, RemoveRuns, SweepRun
 from graft.engine.effects import RunRemoved
 from graft.engine.records import ANOMALY, ANSWER, QUESTION, REMOVED, FlowRetention, Run, id_key, run_key
+from graft.engine.registries.triggers import pinned_runs
 from graft.engine.scheduler import pools
 from graft.engine.state import State
-from graft.engine.triggers import pinned_runs
 from graft.statuses import FINAL
 
 

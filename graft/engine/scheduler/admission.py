@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from graft.engine import quotas, scopes
+from graft.engine import scopes
 from graft.engine.commands import StartRun
 from graft.engine.graph import PlanGraph
 from graft.engine.operations import pause
 from graft.engine.records import NONE, Run, id_key, run_key, schedule_key
+from graft.engine.registries import quotas
 from graft.engine.scheduler import concurrency, fairness
 from graft.engine.scheduler.concurrency import GO, WAIT
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner

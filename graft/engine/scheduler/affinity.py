@@ -1,4 +1,4 @@
-"""Affinity between the steps of a run (`graft.plan.affinity`).
+"""Affinity between the steps of a run (`graft.plan.placement`).
 
 Each time a step is queued, its rules are resolved to a `Binding`, which becomes part of its queue line. A step that
 waits for one member therefore blocks no other step. The binding is stored because the line must stay the same while an
@@ -12,12 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from graft.engine.affinity_records import Binding, Constraint, Rules, Spread
 from graft.engine.graph import QueueLine
-from graft.engine.records import NONE, Scope, Step
+from graft.engine.records import NONE, Binding, Constraint, Rules, Scope, Spread, Step
 from graft.engine.scheduler.placement import Eligibility
 from graft.engine.state import State
-from graft.plan.affinity import required_anchors
+from graft.plan.placement import required_anchors
 from graft.plan.records import AffinityRule
 
 

@@ -18,12 +18,12 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
-from graft.engine.affinity_records import Spread
 from graft.engine.graph import QueueLine, Requirements, Uses
+from graft.engine.records import Spread
 from graft.engine.scheduler.placement import Eligibility
 from graft.engine.scheduler.queue import ReadyQueue
 from graft.ids import StepKey
-from graft.plan.amounts import Amounts
+from graft.plan.quantities import Amounts
 
 AGING_INTERVAL: Final = 16
 STARVATION_THRESHOLD: Final = 100

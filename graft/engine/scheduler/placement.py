@@ -13,18 +13,55 @@ Steps that no live member could run are stranded until membership changes. Drain
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
-from graft.engine.affinity_records import Rules, Spread
 from graft.engine.graph import JOB, Requirements
-from graft.engine.records import ANY_EXECUTOR, MOCK_EXECUTOR, ClusterConfig, Member, Scope
-from graft.engine.scheduler.obstacles import find_obstacle
+from graft.engine.records import ANY_EXECUTOR, MOCK_EXECUTOR, ClusterConfig, Constraint, Member, Rules, Scope, Spread
 from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
 from graft.ids import ScopeKey, StepKey
-from graft.plan.amounts import Amounts, render_amounts
+from graft.plan.quantities import Amounts, render_amounts
 from graft.statuses import HOSTS_FAIL, UNPLACEABLE
+
+# Required affinity rules that waiting alone cannot satisfy.
+#
+# A member that is down or draining is expected back, so it is not an obstacle.
+
+
+class Obstacle(NamedTuple):
+    """The reason why no member can meet some rules. Unless it is permanent, a membership change can remove it."""
+
+    cause: str
+    remedy: str
+    is_permanent: bool = False
+
+
+def find_obstacle(constraints: tuple[Constraint, ...], members: Mapping[str, Member]) -> Obstacle | None:
+    """Return the obstacle to `constraints`, or None if a member other than a standby meets them."""
+    admitted = [member for member in members.values() if Rules(constraints).admits(member)]
+    if not constraints or any(not member.standby for member in admitted):
+        return None
+    for rule in constraints:
+        rerun = f"retry the run from `{rule.anchor}`"
+        if rule.kind == "unknown":
+            cause = f"affinity depends on where `{rule.anchor}` ran, but its result is not from an attempt of this run"
+            return Obstacle(cause, rerun, is_permanent=True)
+        if rule.kind == "same_as" and rule.value not in members:
+            cause = f"affinity requires {rule.describe()}, but {rule.value} has left the cluster"
+            return Obstacle(cause, rerun, is_permanent=True)
+    required = f"affinity requires {Rules(constraints).describe()}"
+    pinned = next((rule for rule in constraints if rule.kind == "same_as"), None)
+    if pinned is None:
+        remedy = "add one, or move the rule into `prefer` and use `graft upgrade`"
+        return Obstacle(f"{required}, but there is no such member", remedy)
+    if not admitted:
+        return Obstacle(f"{required}, which conflict", "add a rule between those steps", is_permanent=True)
+    remedy = f"promote it, or cancel the run and retry it from `{pinned.anchor}`"
+    return Obstacle(f"{required}, but {pinned.value} is a standby", remedy)
+
+
+# Placement of steps on members, as a pure function of the state.
 
 SLACK: Final = 1  # extra attempts tolerated for locality
 ANY: Final = "*"  # in `runs_on`: matches any label value

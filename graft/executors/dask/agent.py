@@ -17,10 +17,10 @@ from typing import Any, Final
 
 import attrs
 import msgspec
+import psutil
 import trio
 from distributed import get_worker
 
-from graft.executors.dask import memory
 from graft.executors.dask.messages import PROTOCOL, JobSpec, envelope, send_request
 from graft.executors.dask.runners import Runner, RunnerPool
 from graft.executors.dask.store import SOCKET_VARIABLE
@@ -28,6 +28,23 @@ from graft.executors.interface import JobStatus
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED, OUT_OF_MEMORY, PREEMPTED
 from graft.platform.limits import kernel_kills
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorLost, open_supervisor
+
+# Memory checks for jobs. Dask measures only the worker's own process, not its subprocesses.
+
+
+def exceeds(pid: int, limit_bytes: int) -> bool:
+    """Return whether a process and its descendants use more memory than the limit."""
+    with suppress(psutil.Error):  # one has just exited; the next check will do
+        root = psutil.Process(pid)
+        tree = [process for process in (root, *root.children(recursive=True)) if process.status() != "zombie"]
+        if sum(process.memory_info().rss for process in tree) > limit_bytes:
+            # This is slower, but does not count the pages that forks share repeatedly.
+            usages = [process.memory_full_info() for process in tree]
+            return bool(sum(getattr(usage, "pss", usage.uss) for usage in usages) > limit_bytes)
+    return False
+
+
+# The agent, which runs jobs on a Dask worker.
 
 CHECK_SECONDS: Final = 0.5
 MAX_SOCKET_DIRECTORY: Final = 70  # a socket's whole path is limited to about 100 bytes
@@ -164,7 +181,7 @@ class Agent:
         while not stop.is_set() and not over_limit.is_set():
             with trio.move_on_after(CHECK_SECONDS):
                 await stop.wait()
-            if limit and pid and not stop.is_set() and await trio.to_thread.run_sync(memory.exceeds, pid, limit):
+            if limit and pid and not stop.is_set() and await trio.to_thread.run_sync(exceeds, pid, limit):
                 over_limit.set()
         await runner.process.close(None if over_limit.is_set() else spec.grace_seconds)
 

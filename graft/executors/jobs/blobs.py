@@ -8,12 +8,12 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from graft.blobs import BlobDirectory
-from graft.blobs.payloads import BlobPayloads
 from graft.executors.interface import JobStore
 from graft.executors.jobs.paths import chunks_of, relocate
 from graft.plan.artifacts import named_hashes
 from graft.plan.spilled import INLINE_BYTES, spill
+from graft.storage.blobs import BlobDirectory
+from graft.storage.blobs.payloads import BlobPayloads
 from graft.worker.assignment import Outcome
 
 

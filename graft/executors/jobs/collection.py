@@ -12,7 +12,6 @@ from typing import Final
 from attrs import evolve, frozen
 from msgspec.structs import replace
 
-from graft.blobs import BlobDirectory
 from graft.errors import StorageError
 from graft.executors.interface import JobRejected, JobStore
 from graft.executors.jobs.blobs import download_blob, outcome_hashes, relocate_outcome
@@ -23,6 +22,7 @@ from graft.executors.jobs.write_back import Conflict
 from graft.plan import ErrorRecord
 from graft.plan.error_types import JOB_FAILED
 from graft.plan.spilled import MARK
+from graft.storage.blobs import BlobDirectory
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.files.write_ledger import writer_of
 from graft.worker.hosts.wire import validate_outcome

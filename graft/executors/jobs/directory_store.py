@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from graft.executors.interface import JobRejected, Unavailable
-from graft.files import sync_directory
 from graft.platform.disks import sync_file
+from graft.platform.files import sync_directory
 
 TEMP_PREFIX: Final = ".new-"
 CREATE_ATTEMPTS: Final = 5  # `remove` may delete an empty parent concurrently

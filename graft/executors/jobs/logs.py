@@ -11,9 +11,8 @@ from typing import Final
 from graft.executors.interface import JobStore
 from graft.executors.jobs.records import log_name
 from graft.worker.assignment import Assignment
-from graft.worker.logs.files import open_log
 from graft.worker.logs.redaction import Redactor
-from graft.worker.logs.store import LogStore
+from graft.worker.logs.store import LogStore, open_log
 
 CHUNK_BYTES: Final = 1 << 20
 

@@ -6,9 +6,16 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from graft.blobs.objects import MAX_PARTS, PART_BYTES, RANGE_BYTES, PermanentStorageError, connect, translate_errors
 from graft.errors import StorageError
 from graft.executors.interface import JobRejected, Unavailable
+from graft.storage.blobs.objects import (
+    MAX_PARTS,
+    PART_BYTES,
+    RANGE_BYTES,
+    PermanentStorageError,
+    connect,
+    translate_errors,
+)
 
 
 def open_store(url: str) -> ObjectJobStore:

@@ -11,11 +11,11 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from graft.blobs import PIECE, BlobDirectory
-from graft.blobs.payloads import BlobPayloads
-from graft.files import check_regular
 from graft.plan.spilled import MARK, load
+from graft.platform.files import check_regular
 from graft.platform.privileges import missing_capabilities
+from graft.storage.blobs import PIECE, BlobDirectory
+from graft.storage.blobs.payloads import BlobPayloads
 
 _DIRECTORY_FLAGS: Final = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY | os.O_NOFOLLOW
 

@@ -6,8 +6,10 @@ also includes whatever earlier jobs of the run have written.
 
 from __future__ import annotations
 
+import ast
 import glob
 import os
+import re
 import stat
 import threading
 import time
@@ -16,30 +18,96 @@ from contextlib import suppress
 from functools import cache, cached_property, partial
 from io import BytesIO
 from pathlib import Path
+from typing import Final
 
 from attrs import field, frozen
 from msgspec.structs import replace
 
-from graft.api.bundle_contents import MAX_LISTED, PRIVATE_KEY, flow_roots
+from graft.api.bundle_contents import IGNORE_FILE, MAX_LISTED, PRIVATE_KEY, IgnoreRules, flow_roots, ignores_itself
 from graft.api.bundles import MAX_BYTES, MAX_FILES, split_base
-from graft.api.ignore_rules import IGNORE_FILE, IgnoreRules, ignores_itself
-from graft.environments import ENV_FILE_VARIABLE, declarations
-from graft.environments.flow_base import base_directory, base_file
-from graft.environments.uv_settings import redact_credentials
+from graft.config.executors import project_files
+from graft.config.loader import merge
+from graft.config.sources import read_file
 from graft.errors import UsageError
 from graft.executors.interface import JobRejected
-from graft.executors.jobs.credentials import credential_files
 from graft.executors.jobs.paths import is_within, open_file, version_of, walk
-from graft.executors.jobs.patterns import file_patterns
 from graft.executors.jobs.records import DIRECTORY, Entry, Files, Manifest, encode_manifest
 from graft.executors.jobs.shared_inputs import SharedInputs
 from graft.executors.jobs.write_back import WriteBack
 from graft.plan import Node, Plan, encode
 from graft.plan.actions import PythonAction
 from graft.plan.quantities import render_size
-from graft.targets.by_value.files import targets_in, task_file
+from graft.usercode.by_value.files import targets_in, task_file
+from graft.usercode.environments import ENV_FILE_VARIABLE, declarations
+from graft.usercode.environments.flow_base import base_directory, base_file
+from graft.usercode.environments.uv_settings import redact_credentials
 from graft.worker.files.file_clock import is_current_tick
 from graft.worker.workspace import Workspace
+
+# The files that give access to a project's engines, which jobs must not receive.
+
+PATH_SETTINGS: Final = ("kubeconfig", "pod_template", "tls_cert", "tls_key")
+
+
+def credential_files(base: Path, variables: Mapping[str, str]) -> Iterator[Path]:
+    """Yield the project's `graft.toml` files, and the credentials that its executors refer to."""
+    for file, keys in project_files(base):
+        if file.name != "pyproject.toml":  # environments are built from it
+            yield file
+        settings = list(merge(read_file(str(file), None, under=keys))[0].items())
+        for key, value in settings:
+            if isinstance(value, dict):
+                settings.extend(value.items())
+            elif isinstance(value, str) and (key in PATH_SETTINGS or value.startswith("file:")):
+                name = variables.get(value[4:], "") if value.startswith("env:") else value.removeprefix("file:")
+                yield file.parent / os.path.expanduser(name)
+
+
+# The file patterns that a step spells out.
+#
+# Opening a file that a copy omits is an error, but a pattern just matches less, so it is checked before the step runs.
+
+MAX_INPUT_BYTES: Final = 4096  # larger inputs are data
+_WORD: Final = re.compile(r"[\w./*?-]+")
+_LISTINGS: Final = {"find", "ls", "listdir", "scandir", "iterdir", "walk", "glob", "rglob"}
+
+
+def file_patterns(node: Node, inputs: bytes, base: Path) -> set[str]:
+    """Return the glob patterns in a step's action, function and inputs, and those of the directories that it lists."""
+    text = re.sub(r"output_path=(['\"]).*?\1", "", repr(node.action))
+    strings = [text, inputs.decode(errors="replace") if len(inputs) <= MAX_INPUT_BYTES else ""]
+    calls: set[str] = set()
+    if isinstance(node.action, PythonAction):
+        for item in _syntax_nodes(node.action.target, base):
+            if isinstance(item, ast.Constant) and isinstance(item.value, str) and " " not in item.value:
+                strings.append(item.value)
+            elif isinstance(item, ast.Attribute):
+                calls.add(item.attr)
+    words = set(_WORD.findall(re.sub(r"\\[nt]", " ", " ".join(strings))))
+    names = {word for word in words if word.strip("./*?")}
+    patterns = {name for name in names if "*" in name}
+    if (calls | words) & _LISTINGS:
+        patterns |= {f"{name}/{pattern}" for name in names - patterns for pattern in patterns or "*"}
+    return patterns
+
+
+def _syntax_nodes(target: str, base: Path) -> list[ast.AST]:
+    """Return the syntax of a function in the flow's directory, and of the globals that it names."""
+    module, _, name = target.partition(":")
+    with suppress(OSError, SyntaxError, ValueError, RecursionError):
+        body = ast.parse(read_file(base / f"{module.removesuffix('.py').replace('.', '/')}.py")).body
+        definitions = {getattr(item, "name", ""): item for item in body}
+        definitions |= {ast.unparse(item.targets[0]): item for item in body if isinstance(item, ast.Assign)}
+        nodes: list[ast.AST] = [ast.Name(name, ast.Load())]
+        for node in nodes:
+            if isinstance(node, ast.Name) and (definition := definitions.pop(node.id, None)):
+                vars(definition).pop("decorator_list", None)  # their patterns describe outputs
+                nodes.extend(ast.walk(definition))
+        return nodes
+    return []
+
+
+# Snapshots of a run's flow directory and scratch directory, for jobs that cannot reach them.
 
 CLOCK_LAG_NS = 10_000_000  # of file timestamps
 

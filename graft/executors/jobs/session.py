@@ -5,29 +5,43 @@ User code never runs in the runner's own process, so a step that hangs or crashe
 
 from __future__ import annotations
 
+import fcntl
+import hashlib
 import os
-from collections.abc import Mapping
-from contextlib import ExitStack, closing, suppress
+import shutil
+import stat
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from graft.blobs import BlobDirectory
-from graft.environments.declarations import Declaration, is_switched_off
 from graft.errors import StoreCorrupt, UsageError
 from graft.executors.interface import JobRejected, JobStore
 from graft.executors.jobs.blobs import download_blob, outcome_hashes, relocate_outcome
-from graft.executors.jobs.mirror import Mirror
-from graft.executors.jobs.paths import directory_identity, relocate
-from graft.executors.jobs.records import Manifest, Report, Request, decode_manifest, input_name
-from graft.executors.jobs.temporary import session_directory
+from graft.executors.jobs.paths import directory_identity, relocate, version_of, walk
+from graft.executors.jobs.records import (
+    DIRECTORY,
+    Change,
+    Entry,
+    Manifest,
+    Report,
+    Request,
+    decode_manifest,
+    input_name,
+)
 from graft.expressions import ProgramCache
 from graft.plan import Node
 from graft.plan.artifacts import named_hashes
 from graft.plan.codec import decode_node
+from graft.storage.blobs import BlobDirectory
+from graft.usercode.environments.declarations import Declaration, is_switched_off
 from graft.worker.assignment import Assignment, Outcome
+from graft.worker.files.file_clock import wait_for_file_clock
 from graft.worker.files.output_locks import OutputLocks
 from graft.worker.files.write_ledger import WriteLedger
 from graft.worker.hosts import wire
@@ -36,6 +50,117 @@ from graft.worker.hosts.pool import HostedWorker
 from graft.worker.logs.store import LogStore
 from graft.worker.processes.supervisor_client import SupervisorClient
 from graft.worker.settings import HostSettings, WorkerSettings
+
+# A job's copy of its run's directories.
+#
+# Each file is at its original absolute path below the mirror's root. Relative paths therefore keep their meaning, and
+# absolute ones are translated by adding or removing a prefix.
+
+
+class Mirror:
+    """A copy that successive jobs update in place. `ledger` is not part of it. Methods block and raise OSError."""
+
+    def __init__(self, root: Path, ledger: str) -> None:
+        self.root, self._ledger = str(root), f"{root}{ledger}"
+        self.since_ns = 0  # as in `Workspace`
+        self.entries: Manifest = {}
+        self._versions: dict[str, tuple[int, ...]] = {}
+
+    def update(self, manifest: Manifest, download: Callable[[str, Path], None]) -> None:
+        """Make the copy equal to `manifest`. `changes` must have been called since the last step."""
+        wanted = _with_parents(manifest)
+        if wanted == self.entries:
+            return
+        for path, entry in sorted(self.entries.items(), reverse=True):
+            if path not in wanted or (wanted[path].sha256, wanted[path].target) != (entry.sha256, entry.target):
+                with suppress(FileNotFoundError):
+                    shutil.rmtree(self.root + path) if entry == DIRECTORY else os.unlink(self.root + path)
+                del self.entries[path]
+        stale = sorted(path for path, entry in wanted.items() if self.entries.get(path) != entry)
+        for path in stale:
+            if path not in self.entries:
+                self._create(Path(self.root + path), wanted[path], wanted, download)
+        self.entries = wanted
+        # The worker tells the run's files from leftovers by their ctime.
+        if old := [path for path in stale if wanted[path].is_old]:
+            self.since_ns, stale = self._stamp(old) + 1, list(wanted)
+        self._stamp(path for path in stale if not wanted[path].is_old)
+
+    def _create(self, copy: Path, entry: Entry, wanted: Manifest, download: Callable[[str, Path], None]) -> None:
+        if entry.kind == "directory":
+            copy.mkdir(parents=True, exist_ok=True)
+        elif entry.kind == "link":
+            target = os.fsdecode(entry.target)
+            copy.symlink_to(self.root + target if target in wanted else target)
+        else:
+            download(entry.sha256, copy)
+
+    def _stamp(self, paths: Iterable[str]) -> int:
+        """Set the metadata of files, wait until a write would be noticed, and return their latest ctime."""
+        latest_ns = 0
+        for path in paths:
+            if (entry := self.entries[path]).kind == "file":
+                os.chmod(self.root + path, entry.mode | stat.S_IRUSR)
+                os.utime(self.root + path, ns=(time.time_ns(), entry.mtime_ns))
+                status = os.stat(self.root + path)
+                self._versions[path], latest_ns = version_of(status), max(latest_ns, status.st_ctime_ns)
+        wait_for_file_clock(latest_ns)
+        return latest_ns
+
+    def changes(self) -> list[Change]:
+        """Return what the step has changed. Pipes and sockets are ignored."""
+        before, after = self.entries, Manifest()
+        for copy, status in walk(self.root, lambda entry: entry.path != self._ledger):
+            path = copy.removeprefix(self.root)
+            if stat.S_ISDIR(status.st_mode):
+                after[path] = DIRECTORY
+            elif stat.S_ISLNK(status.st_mode):
+                after[path] = Entry("link", target=os.fsencode(os.readlink(copy).removeprefix(self.root)))
+            elif path in before and self._versions.get(path) == version_of(status):
+                after[path] = before[path]
+            elif stat.S_ISREG(status.st_mode):
+                with open(copy, "rb") as file:
+                    sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+                after[path] = Entry("file", sha256, b"", status.st_mode & 0o777, status.st_mtime_ns)
+        self.entries = after
+        changed = (path for path in before | after if before.get(path) != after.get(path))
+        return [Change(os.fsencode(path), before.get(path), after.get(path)) for path in changed]
+
+
+def _with_parents(manifest: Manifest) -> Manifest:
+    entries = dict(manifest)
+    for path in manifest:
+        while (path := os.path.dirname(path)) not in entries:
+            entries[path] = DIRECTORY
+    entries.pop("/", None)
+    return entries
+
+
+# Temporary directories of runners. Each is locked while in use, so a later runner can remove abandoned ones.
+
+
+@contextmanager
+def session_directory() -> Iterator[Path]:
+    """Create a private directory, and remove those of this user's killed runners. Raises OSError."""
+    name = f"lock-{os.uname().nodename}"  # on a network file system, locks may be local to a machine
+    for other in Path(tempfile.gettempdir()).glob("graft-job-*"):
+        with suppress(OSError):
+            if other.lstat().st_uid == os.geteuid():
+                with open(other / name, "r+b") as abandoned:
+                    fcntl.flock(abandoned, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    shutil.rmtree(other, ignore_errors=True)
+    directory = Path(tempfile.mkdtemp(prefix="graft-job-")).resolve()
+    try:
+        with open(directory / "lock", "wb") as lock:
+            with suppress(OSError):  # without locks, it is never considered abandoned
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                os.rename(directory / "lock", directory / name)
+            yield directory
+    finally:
+        shutil.rmtree(directory, ignore_errors=True)
+
+
+# A worker host with its private directories, which runs the jobs of one run one after another.
 
 
 class Session:
@@ -149,7 +274,7 @@ class Session:
                 caller.variables[os.fsencode(secret.ref)] = os.fsencode(value)
         if request.declaration is None or is_switched_off():
             return caller
-        from graft.environments.selection import fallback_environment, select_environment
+        from graft.usercode.environments.selection import fallback_environment, select_environment
 
         try:
             selected = select_environment(request.declaration)

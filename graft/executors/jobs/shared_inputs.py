@@ -16,12 +16,12 @@ from itertools import chain
 from pathlib import Path
 from typing import BinaryIO
 
-from graft.blobs import PIECE
 from graft.executors.interface import JobStore
 from graft.executors.jobs.paths import chunks_of
 from graft.executors.jobs.records import Request, decode, decode_manifest, input_name, inputs_directory
 from graft.executors.layout import request_name
 from graft.plan.artifacts import named_hashes
+from graft.storage.blobs import PIECE
 
 
 class SharedInputs:

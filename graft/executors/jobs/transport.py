@@ -14,7 +14,6 @@ import trio
 from attrs import define
 from msgspec.structs import replace
 
-from graft.blobs import BlobDirectory
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.executors.interface import Job, JobRejected, JobStore, Unavailable
 from graft.executors.jobs.collection import Collector
@@ -29,6 +28,7 @@ from graft.executors.layout import request_name
 from graft.plan import Node
 from graft.plan.artifacts import named_hashes
 from graft.plan.codec import encode_node
+from graft.storage.blobs import BlobDirectory
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import wire
@@ -222,8 +222,8 @@ def _look_up(assignment: Assignment, name: str) -> Any:
 
 def _packages_digest(run: RunFiles) -> str:
     """Return the digest with which this process looks up cached results."""
-    from graft.environments.installed import Unsatisfied
-    from graft.environments.selection import current_environment
+    from graft.usercode.environments.installed import Unsatisfied
+    from graft.usercode.environments.selection import current_environment
 
     with suppress(Unsatisfied, UsageError):
         return current_environment(run.declaration).digest if run.declaration else ""

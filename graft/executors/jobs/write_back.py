@@ -14,9 +14,9 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from graft.blobs import BlobDirectory
 from graft.executors.jobs.paths import chunks_of, inherit_owner, open_directory, open_file
 from graft.executors.jobs.records import DIRECTORY, Change, Entry
+from graft.storage.blobs import BlobDirectory
 
 EMPTY_HASH: Final = hashlib.sha256().hexdigest()
 

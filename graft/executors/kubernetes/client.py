@@ -11,10 +11,10 @@ import httpx2
 import msgspec
 import trio
 
-from graft.discovery.kubernetes_api import CONNECT_TIMEOUT_SECONDS, CONNECTION_ERRORS, error_message
 from graft.executors.interface import Unavailable, parsing
 from graft.executors.kubernetes.credentials import Credentials, create_client_context, load_credentials
 from graft.executors.kubernetes.kubeconfig import Connection
+from graft.platform.kubernetes_api import CONNECT_TIMEOUT_SECONDS, CONNECTION_ERRORS, error_message
 
 TIMEOUT = httpx2.Timeout(60.0, connect=CONNECT_TIMEOUT_SECONDS)
 RESPONSE = "the response of the Kubernetes API server"

@@ -15,7 +15,7 @@ import trio
 
 from graft.executors.interface import Unavailable
 from graft.executors.kubernetes.kubeconfig import Cluster, Connection, Plugin
-from graft.files import read_file
+from graft.platform.files import read_file
 from graft.platform.tls import create_tls_context
 
 PLUGIN_TIMEOUT_SECONDS = 60.0

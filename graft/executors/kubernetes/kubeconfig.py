@@ -14,9 +14,9 @@ import msgspec
 import yaml  # type: ignore[import-untyped]
 from attrs import field, frozen
 
-from graft.discovery.kubernetes_api import ACCOUNT, in_cluster_server
 from graft.errors import InvalidConfig
-from graft.files import read_file
+from graft.platform.files import read_file
+from graft.platform.kubernetes_api import ACCOUNT, in_cluster_server
 
 PATH_KEYS = ("certificate-authority", "client-certificate", "client-key", "tokenFile")
 UNSUPPORTED_USER_KEYS = ("auth-provider", "username", "as", "as-groups")  # ignoring one would change the identity

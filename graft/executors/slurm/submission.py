@@ -16,7 +16,7 @@ from typing import Final
 
 from graft.executors.interface import Job, JobRejected
 from graft.executors.slurm.settings import Settings
-from graft.plan.amounts import CPU, MEMORY, ONE_CPU
+from graft.plan.quantities import CPU, MEMORY, ONE_CPU
 from graft.safe_text import one_line
 
 TAIL_BYTES: Final = 1000

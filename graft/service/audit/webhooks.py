@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from attrs import evolve
 
-from graft.engine.triggers import STARTED
+from graft.engine.registries.triggers import STARTED
 from graft.errors import Denied, GraftError
 from graft.namespaces import namespace_of, unqualified
 from graft.observability.audit import ANSWERED, CALLED, REQUESTED, TRIGGERED, Audit, AuditRecord

@@ -1,1 +1,1 @@
-"""The sources of trigger events. `graft.engine.triggers` ensures that each event starts at most one run."""
+"""The sources of trigger events. `graft.engine.registries.triggers` ensures that each event starts at most one run."""

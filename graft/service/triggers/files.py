@@ -14,11 +14,10 @@ from typing import Final, NamedTuple
 
 import trio
 
-from graft.engine.triggers import IGNORED, receipt_key, receipt_prefix
+from graft.engine.registries.triggers import IGNORED, receipt_key, receipt_prefix
 from graft.errors import UsageError
-from graft.queries.history import BUNDLES, FILES, LOGS
-from graft.service.triggers.firing import ActiveTrigger, Event, Firing
-from graft.service.triggers.receipts import EXPIRY_INTERVAL_SECONDS, expire_receipts
+from graft.service.queries.history import BUNDLES, FILES, LOGS
+from graft.service.triggers.firing import EXPIRY_INTERVAL_SECONDS, ActiveTrigger, Event, Firing, expire_receipts
 from graft.worker.workspace import SCRATCH
 
 MAX_FILES: Final = 100_000

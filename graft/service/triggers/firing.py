@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -12,23 +13,29 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from graft.api.validation import validate_values
-from graft.engine.audit_records import AppendAudit
-from graft.engine.commands import SINCE, StartRun
-from graft.engine.deployed_versions import DeployedVersion
+from graft.engine.commands import SINCE, AppendAudit, FireTrigger, ReportTrigger, StartRun, UpdateReceipts
+from graft.engine.driver.host import Host
+from graft.engine.driver.state.evaluation import concurrency_key
+from graft.engine.driver.state.reasons import display_reason, plain_reason
+from graft.engine.driver.state.spilled_values import DecisionBlobs, LoadingPrograms, NeedsThread
+from graft.engine.records import DeployedVersion
+from graft.engine.registries.triggers import (
+    DUPLICATE,
+    FAILED,
+    IGNORED,
+    MAX_TEXT_LENGTH,
+    STARTED,
+    read_receipt,
+    receipt_key,
+)
 from graft.engine.scheduler.admission import check_admission
 from graft.engine.suspects import PAUSED
-from graft.engine.trigger_commands import FireTrigger, ReportTrigger
-from graft.engine.triggers import DUPLICATE, FAILED, IGNORED, MAX_TEXT_LENGTH, STARTED, read_receipt, receipt_key
-from graft.engine_driver.host import Host
-from graft.engine_driver.state.evaluation import concurrency_key
-from graft.engine_driver.state.reasons import display_reason, plain_reason
-from graft.engine_driver.state.spilled_values import DecisionBlobs, LoadingPrograms, NeedsThread
 from graft.errors import ExpressionError, GraftError, InvalidParams, RunConflict, StorageError
 from graft.expressions import ProgramCache, Tree
 from graft.plan import Plan
+from graft.plan.deployment import DeclaredTrigger, decode_trigger
 from graft.plan.quantities import render_size
 from graft.plan.tags import exported
-from graft.plan.triggers import DeclaredTrigger, decode_trigger
 from graft.service.audit.context import START_RECORDER
 
 MAX_PARAMS_BYTES: Final = 4 << 20
@@ -195,3 +202,27 @@ def evaluate(tree: Tree, data: dict[str, Any], key: str, blobs: DecisionBlobs | 
 def _check_size(params: bytes) -> None:
     if len(params) > MAX_PARAMS_BYTES:
         raise InvalidParams(f"the params exceed {render_size(MAX_PARAMS_BYTES)}; pass a path or the run id instead")
+
+
+# Expiry of event receipts, which bounds the space that deduplication uses.
+
+DAY_MS: Final = 86_400_000
+LIFETIME_MS: Final = 31 * DAY_MS  # the documented 30 days, plus the day between renewals
+EXPIRY_INTERVAL_SECONDS: Final = 3600.0
+BATCH_SIZE: Final = 500
+
+
+async def expire_receipts(
+    host: Host, prefix: bytes, *, renew: Container[bytes] = (), skip: tuple[bytes, ...] = ()
+) -> None:
+    """Delete the old receipts under a key prefix, except those to `renew` and those under a prefix in `skip`."""
+    now, due = host.stamp()["wall"], {True: list[bytes](), False: list[bytes]()}
+    for number, (key, data) in enumerate(host.view.pages("keys", prefix, prefix + b"\xff" * 32)):
+        if number % BATCH_SIZE == 0:
+            await trio.lowlevel.checkpoint()
+        written_at, _ = read_receipt(data)
+        if now - written_at > (DAY_MS if key in renew else LIFETIME_MS) and not key.startswith(skip):
+            due[key in renew].append(key)
+    for is_renewal, keys in due.items():
+        for start in range(0, len(keys), BATCH_SIZE):
+            await host.propose(UpdateReceipts(tuple(keys[start : start + BATCH_SIZE]), is_renewal, **host.stamp()))

@@ -3,15 +3,60 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import Final
 
 import trio
 
+from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.records import Completion
+from graft.engine.registries.triggers import IGNORED, pending
+from graft.engine.suspects import is_suspect
 from graft.errors import GraftError, Rejected, RunConflict
-from graft.service.triggers.completions import CompletionSource
+from graft.namespaces import unqualified
+from graft.plan.spilled import with_json_forms
+from graft.plan.tags import escape_input
 from graft.service.triggers.files import FileSource
-from graft.service.triggers.firing import ActiveTrigger
+from graft.service.triggers.firing import ActiveTrigger, Event, Firing
+
+# The completions of an upstream flow, which the engine queues.
+
+
+class CompletionSource:
+    """The events of one flow trigger."""
+
+    def __init__(self, trigger: ActiveTrigger) -> None:
+        self._host, self._name = trigger.host, trigger.name
+
+    def acknowledge(self, event: Event) -> None:
+        """Do nothing, since the engine has dequeued the event."""
+
+    async def events(self) -> AsyncGenerator[Event, None]:
+        for completion in pending(self._host.engine.state, self._name):
+            await trio.lowlevel.checkpoint()
+            if completion.name in self._host.engine.state.completions:
+                yield self._event(completion)
+
+    def _event(self, completion: Completion) -> Event:
+        values, has_outputs = self._host.values, completion.status == "succeeded"
+        run = values.run(completion.run)
+        if has_outputs and run.generation != completion.generation:
+            reason = "the run was reopened before the trigger could read its outputs"
+            return Event(completion.name, unqualified(run.id), {}, Firing(IGNORED, reason=reason))
+        public = {param.name for param in values.plan(run.no).plan.root.params if not param.secret}
+        params = with_json_forms(values.params(run.no, 0))
+        data = {
+            "run_id": run.id,
+            "status": completion.status,
+            "reason": plain_reason(completion.reason),
+            "params": escape_input({name: value for name, value in params.items() if name in public}),
+            "outputs": values.outputs(run.no) if has_outputs else {},
+        }
+        return Event(completion.name, unqualified(run.id), data, may_repeat=is_suspect(self._host.engine.state, run))
+
+
+# Polling of one file or flow trigger.
 
 log = logging.getLogger("graft.server")
 

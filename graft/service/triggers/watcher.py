@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from graft.engine.triggers import RECEIPTS, names_of, receipt_prefix
-from graft.engine_driver.host import Host
+from graft.engine.driver.host import Host
+from graft.engine.registries.triggers import RECEIPTS, names_of, receipt_prefix
 from graft.errors import Rejected
-from graft.service.triggers.receipts import EXPIRY_INTERVAL_SECONDS, expire_receipts
+from graft.service.triggers.firing import EXPIRY_INTERVAL_SECONDS, expire_receipts
 
 if TYPE_CHECKING:
     from graft.service.triggers.firing import ActiveTrigger

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from graft.engine.cache import decode_result, is_result, result_key, value_key_of
 from graft.engine.commands import AttemptSettled, Command, ForgetResults
+from graft.engine.registries.cache import decode_result, is_result, result_key, value_key_of
 from graft.engine.state import State
 from graft.engine.undo import is_under_undo
 from graft.ids import KeyParts

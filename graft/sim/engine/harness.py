@@ -14,7 +14,6 @@ import msgspec
 from msgspec.structs import replace
 
 from graft.engine import Applied, CancelAttempt, Decide, Engine, Happened, RunEnded, StartAttempt, invariants
-from graft.engine.cache import decode_result, is_result
 from graft.engine.commands import (
     RULES,
     AnswerWait,
@@ -62,13 +61,14 @@ from graft.engine.records import (
     scope_key,
     value_key,
 )
+from graft.engine.registries.cache import decode_result, is_result
 from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.scopes import HOOKS
 from graft.engine.state import MASK
 from graft.ids import ScopeKey, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, Plan, StateField, decode, encode
+from graft.plan.deployment import DeclaredSchedule, encode_schedule, scheduled_run_id
 from graft.plan.migration import align_plan, compare_plans, nodes_to_rerun
-from graft.plan.schedules import DeclaredSchedule, encode_schedule, scheduled_run_id
 from graft.plan.state import apply_reducers
 from graft.sim.engine.affinity_model import AffinityModel, check_spread_counts
 from graft.sim.engine.cache_model import CacheModel

@@ -25,9 +25,9 @@ from graft.engine.commands import (
 from graft.engine.records import NONE, decode_record, run_key
 from graft.ids import StepKey
 from graft.plan import DeclaredPool, Plan, decode, encode
-from graft.plan.affinity import anchor_names
+from graft.plan.deployment import DeclaredSchedule
 from graft.plan.migration import as_written
-from graft.plan.schedules import DeclaredSchedule
+from graft.plan.placement import anchor_names
 from graft.sim.engine.plans import SIGNALS, change_plan
 from graft.sim.engine.world import EngineWorld, key_of
 from graft.sim.faults import Fault

@@ -9,9 +9,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from graft.engine import Applied, Happened, StartAttempt
-from graft.engine.commands import AttemptSettled, Command, RegisterMember
-from graft.engine.cost_records import HOUR_MS, MILLIONTHS, AnnounceLeader
-from graft.engine.records import NONE, Step
+from graft.engine.commands import AnnounceLeader, AttemptSettled, Command, RegisterMember
+from graft.engine.records import HOUR_MS, MILLIONTHS, NONE, Step
 from graft.ids import StepKey
 from graft.sim.engine.trial import Trial
 from graft.sim.engine.world import EngineWorld

@@ -13,9 +13,7 @@ from typing import Final
 from attrs import evolve
 
 from graft.engine import Applied, StartAttempt
-from graft.engine.commands import Command
-from graft.engine.failover_commands import ForceFailover, ResumeFirings
-from graft.engine.standby_commands import SetStandbys
+from graft.engine.commands import Command, ForceFailover, ResumeFirings, SetStandbys
 from graft.engine.state import State
 from graft.engine.suspects import MAY_BE_UNDONE
 from graft.ids import StepKey

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final, Literal, NamedTuple
 
 from attrs import asdict, frozen
+
+from graft.plan import ErrorRecord
+from graft.plan.error_types import matches
+from graft.sim.flow.steps import ERRORS, LOST, SideEffect, step_name
+from graft.statuses import NO_ANSWER
 
 
 @frozen
@@ -47,3 +53,70 @@ class Advice:
     def record(self) -> dict[str, Any]:
         """Return the JSON form."""
         return asdict(self)
+
+
+# The observations of one simulated run on which advice is based.
+
+TRANSIENT: Final = frozenset({*ERRORS.values(), *LOST.values(), "http.5xx", "http.429", "http.connect"})
+"""The error types that a retry can plausibly fix."""
+
+
+class Symptom(NamedTuple):
+    """An observation about a step.
+
+    It failed the run with a `transient` error or a `timeout`, or it took effect in a run in which `approval` was
+    `approved` or had `expired`.
+    """
+
+    kind: Literal["transient", "timeout", "approved", "expired"]
+    step: str
+    approval: str = ""
+
+
+class SymptomLog:
+    """A collector of symptoms. `gated` maps each approval to the steps that it should hold back."""
+
+    def __init__(self, gated: Mapping[str, frozenset[str]]) -> None:
+        self._gated = gated
+        self._failures = set[Symptom]()
+        self._verdicts: dict[str, Literal["approved", "expired"]] = {}  # by path
+
+    def wait_changed(self, path: str, status: str, reason: str) -> None:
+        if reason == NO_ANSWER or status == "timed_out":
+            self._verdicts[path] = "expired"
+        elif status == "succeeded":
+            self._verdicts.setdefault(path, "approved")
+
+    def has_expired(self, path: str) -> bool:
+        return self._verdicts.get(path) == "expired"
+
+    def run_failed(self, error: ErrorRecord) -> None:
+        for leaf in error.leaves():
+            if leaf.type == "timeout":
+                self._failures.add(Symptom("timeout", step_name(leaf.node)))
+            elif any(matches(pattern, leaf.type) for pattern in TRANSIENT):
+                self._failures.add(Symptom("transient", step_name(leaf.node)))
+
+    def collect(self, effects: Iterable[SideEffect]) -> frozenset[Symptom]:
+        return frozenset((*self._failures, *self._gated_effects(effects)))
+
+    def _gated_effects(self, effects: Iterable[SideEffect]) -> Iterator[Symptom]:
+        for path, verdict in self._verdicts.items():
+            approval = step_name(path)
+            for effect in effects:
+                if effect.name in self._gated.get(approval, ()) and _in_same_scope(path, effect.path):
+                    yield Symptom(verdict, effect.name, approval)
+
+
+def _in_same_scope(path: str, other: str) -> bool:
+    """Return whether two steps belong to the same run, and to the same item of every map that encloses both."""
+    if _run_of(path) != _run_of(other):
+        return False
+    for part, other_part in zip(path.split("/"), other.split("/"), strict=False):
+        if part != other_part:
+            return step_name(part) != step_name(other_part)
+    return True
+
+
+def _run_of(path: str) -> str:
+    return path.partition("[")[0].rpartition(":")[0]

@@ -15,7 +15,7 @@ from graft.plan.error_types import matches
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.sim_settings import Expectation, Simulation
 from graft.sim.flow.interfaces import FlowMember
-from graft.sim.flow.measures import StepMeasures
+from graft.sim.flow.invariants import StepMeasures
 from graft.sim.flow.scenarios import prepare_scenario
 from graft.sim.flow.steps import known_name, step_name
 from graft.sim.flow.world import FlowResult, FlowTrial, FlowWorld, Scenario

@@ -18,11 +18,10 @@ from msgspec.structs import replace
 
 from graft import raft
 from graft.engine import Applied, Happened
-from graft.engine.commands import AttemptSettled, Command, RegisterPlan, SucceedAttempts, as_settled
+from graft.engine.commands import AttemptSettled, Command, RegisterPlan, SetStandbys, SucceedAttempts, as_settled
+from graft.engine.driver.environment import Offer
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.records import MOCK_EXECUTOR
-from graft.engine.standby_commands import SetStandbys
-from graft.engine_driver.environment import Offer
 from graft.ids import StepKey
 from graft.interfaces import Clock
 from graft.plan import Plan, encode, plan_hash

@@ -243,7 +243,7 @@ def _lost_messages(world: FaultTarget, fault: Fault, member: str, rng: SplitMix)
 
 
 def _clock_jump(world: FaultTarget, fault: Fault, member: str, rng: SplitMix) -> Undo | None:
-    """Step all wall clocks. Stepping only one would have no effect: see `graft.cluster.clocks`."""
+    """Step all wall clocks. Stepping only one would have no effect: see `graft.member.cluster.clocks`."""
     minutes = rng.choice((-1440, -60, -5, 5, 60, 1440))
     for clock in world.cluster.clocks.values():
         clock.ahead_ms += minutes * 60_000

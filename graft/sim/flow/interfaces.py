@@ -11,13 +11,13 @@ from attrs import frozen
 from graft import raft
 from graft.engine import Applied, Happened
 from graft.engine.commands import Command
-from graft.engine_driver.environment import Offer
-from graft.engine_driver.orchestrator import Orchestrator
-from graft.engine_driver.orders import Order
+from graft.engine.driver.environment import Offer
+from graft.engine.driver.orchestrator import Orchestrator
+from graft.engine.driver.orders import Order
 from graft.ids import StepKey
 from graft.interfaces import Clock
 from graft.plan.actions import WaitAction
-from graft.raft_driver.replica import Replica
+from graft.raft.driver.replica import Replica
 from graft.sim.heap import Heap
 from graft.sim.store import SimulatedStore
 from graft.sim.trace import Trace

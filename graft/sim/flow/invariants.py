@@ -12,22 +12,112 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
+from graft.engine import Happened
+from graft.engine.driver.state.paths import Paths
+from graft.engine.records import NONE
 from graft.errors import AbsentValue, ExpressionError, UsageError
 from graft.expressions import ProgramCache
 from graft.expressions.trees import node_text
 from graft.expressions.typed_operands import is_true
+from graft.ids import HOOK_MARK
 from graft.plan import Node, Plan
 from graft.plan.actions import HttpAction
 from graft.plan.quantities import render_duration
 from graft.plan.sim_settings import MAX_STEPS, FlowInvariant, InvariantKind, Simulation, mock_table, too_many_steps
 from graft.sim.flow.coverage import FlowCoverage
-from graft.sim.flow.measures import StepMeasures
 from graft.sim.flow.models import ServiceModels, WrongUndo
-from graft.sim.flow.operands import abbreviate, measure_calls, operand_values
+from graft.sim.flow.operands import abbreviate, measure_call, measure_calls, operand_values
 from graft.sim.flow.runs import SimulatedRun
-from graft.sim.flow.steps import EffectLedger, SideEffect
-from graft.sim.flow.tautologies import explain_no_effects
-from graft.sim.flow.vacuity import CALLED, CONTENDED, witnesses
+from graft.sim.flow.steps import EffectLedger, SideEffect, known_name
+from graft.sim.flow.vacuity import CALLED, CONTENDED, explain_no_effects, witnesses
+from graft.statuses import ANSWERS, STATUSES
+
+# The values of the step functions that invariants call, such as `count('charge')`.
+#
+# An accepted approval or signal is an effect here, but stays out of the `EffectLedger`: it cannot repeat or be undone.
+
+_PRECEDENCE: Final = sorted(STATUSES, key=lambda status: status == "succeeded")
+"""The status of a step with several instances is the first of these that any of them has."""
+
+
+class StepMeasures:
+    """The answers and step statuses of a simulation, combined with its effects."""
+
+    def __init__(self, simulation: Simulation, ledger: EffectLedger) -> None:
+        self._names, self._ledger = simulation.results, ledger
+        self._statuses: dict[tuple[str, str], dict[str, str]] = {}  # by run id and step name, then by path
+        self._asked: list[str] = []
+        self._waiting = set[tuple[str, str]]()  # run id and path
+        self._answers: list[tuple[int, str]] = []  # the length of the ledger at the time, and the step name
+
+    def record_report(self, report: Happened, paths: Paths) -> None:
+        """Record the step events of one log entry. Those of a hook belong to the run that called it."""
+        for scope, ordinal, status, reason, _ in report.events:
+            if ordinal != NONE and status in STATUSES:
+                self._record_event(
+                    report.run_id.partition(HOOK_MARK)[0], paths.path(report.run, scope, ordinal), status, reason
+                )
+
+    def _record_event(self, run: str, path: str, status: str, reason: str) -> None:
+        name = known_name(path, self._names)
+        self._statuses.setdefault((run, name), {})[path] = status
+        if status == "waiting" and reason.startswith(ANSWERS):
+            self._asked.append(name)
+            self._waiting.add((run, path))
+        elif (run, path) in self._waiting:
+            self._waiting.remove((run, path))
+            if status == "succeeded":  # a wait that expires with a value becomes `ready` first
+                self._answers.append((len(self._ledger.all), name))
+
+    @property
+    def started_tasks(self) -> Iterable[str]:
+        return self._ledger.nodes.keys()
+
+    def count(self, step: str) -> int:
+        return self._ledger.count(step) + sum(name == step for _, name in self._answers)
+
+    def effects(self, step: str) -> int:
+        return self._timeline().count(step)
+
+    def attempts(self, step: str) -> int:
+        return self._ledger.attempts(step) + self._asked.count(step)
+
+    def is_in_order(self, first: str, second: str) -> bool:
+        """Return whether `first` took effect before every effect of `second`."""
+        names = [name for name in self._timeline() if name in (first, second)]
+        return second not in names or names[0] == first
+
+    def value(self, variable: str, run: str) -> Any:
+        """Evaluate a call. `status` describes `run`, and the other functions cover all runs."""
+        match measure_call(variable):
+            case "count", [step]:
+                return self.count(step)
+            case "effects", [step]:
+                return self.effects(step)
+            case "attempts", [step]:
+                return self.attempts(step)
+            case "peak", [step]:
+                return self._ledger.peaks[step]
+            case "order", [first, second]:
+                return self.is_in_order(first, second)
+            case "status", [step]:
+                return _combined_status(self._statuses.get((run, step), {}), step)
+        return variable in self._ledger.overlaps
+
+    def _timeline(self) -> list[str]:
+        """Return the step name of every effect and answer, in order."""
+        names = [effect.name for effect in self._ledger.all]
+        for position, name in reversed(self._answers):
+            names.insert(position, name)
+        return names
+
+
+def _combined_status(statuses: Mapping[str, str], step: str) -> str:
+    """Return the status of a step, or of its instances if it is inside a map or a loop."""
+    return statuses.get(step) or min(statuses.values(), key=_PRECEDENCE.index, default="pending")
+
+
+# Built-in and user-defined invariants of a simulated run.
 
 RULES: Final[dict[str, str]] = {
     "repeated": "a step took effect twice but is not declared idempotent",

@@ -7,11 +7,274 @@ flow therefore takes its main path by default.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
-from graft.plan import Param
+import attrs
+from attrs import Factory, define
+
+from graft.expressions import FUNCTIONS, Tree, walk
+from graft.expressions.functions import DATE_FUNCTIONS
+from graft.expressions.trees import operation_of
+from graft.plan import Block, Node, Param, Plan
+from graft.plan.actions import FlowAction, ValueAction
+from graft.plan.python_types import MAX_POSITIONS, PythonType, parse_python_type, part_type
 from graft.plan.types import Type, field_type, head, is_number, problems
-from graft.sim.flow.value_usage import DATES, STRING_FORMS, ValueUsage
+
+# Inference of how a flow's expressions use values, so that mocked results can satisfy them.
+#
+# One value can have several names: a map item is also the node's variable, a sub-flow argument is also a param, and a
+# sub-flow's result consists of its steps' results. Such aliases are unified with a union-find structure.
+
+PARAMS: Final = "params"
+NUMBERS: Final = frozenset({"-", "/", "//", "**"})
+"""The operators whose operands must be numbers."""
+DATES: Final = {"date": "2027-01-15", "datetime": "2027-01-15T08:00:00+00:00"}
+STRING_FORMS: Final = {"Decimal": "{}", "UUID": "00000000-0000-4000-8000-{:012}", "time": "{:02}:00:00"}
+"""The types that are stored as strings of a certain form, with a template for numbered examples."""
+
+
+@define(eq=False)
+class ValueUsage:
+    """The inferred usage of a value.
+
+    `preferred` is a value that satisfies its readers, or None if any value does. `parent` is the union-find link.
+    """
+
+    fields: dict[str, ValueUsage] = Factory(dict)
+    items: ValueUsage | None = None
+    positions: dict[int, ValueUsage] = Factory(dict)  # the items of a tuple; merged into `items` once that is set
+    length: int = 0  # if it is unpacked
+    is_number: bool = False
+    preferred: Any = None
+    same: ValueUsage | None = None
+    python_name: str = ""  # one of `STRING_FORMS`, if the value is the stored form of that type
+
+    def known(self) -> ValueUsage:
+        root = self
+        while root.same is not None:
+            root = root.same
+        return root
+
+    def field(self, name: str) -> ValueUsage:
+        return self.known().fields.setdefault(name, ValueUsage())
+
+    def item_at(self, position: int) -> ValueUsage:
+        root = self.known()
+        return root.positions.setdefault(position, root.items or ValueUsage())
+
+    def item(self) -> ValueUsage:
+        root = self.known()
+        if root.items is None:
+            root.items = ValueUsage()
+            for usage in list(root.positions.values()):
+                usage.unify(root.items)
+        return root.items
+
+    def prefer(self, value: Any) -> None:
+        """Set the preferred value, unless there already is one."""
+        root = self.known()
+        root.preferred = value if root.preferred is None else root.preferred
+
+    def declare(self, type_: PythonType) -> None:
+        """Record the parts of the value that have one of the `STRING_FORMS`."""
+        if len(members := [member for member in type_.members if member.name not in ("int", "Any")]) != 1:
+            return
+        (member,) = members
+        if member.name in STRING_FORMS:
+            self.known().python_name = member.name
+        elif member.name in ("record", "object"):
+            for name, part in zip(member.fields, member.args, strict=True):
+                if part.rich_names & STRING_FORMS.keys():
+                    self.field(name).declare(part)
+        elif member.name in ("tuple", "namedtuple"):
+            for position, part in enumerate(member.args):
+                usage = self.item_at(position)
+                usage.declare(part)
+                usage.known().is_number |= part.name in ("int", "float", "timedelta")
+                usage.prefer(DATES.get(part.name))
+        elif member.name != "enum" and member.rich_names & STRING_FORMS.keys():
+            for part in part_type(member).members:
+                self.item().declare(part)
+
+    def unify(self, other: ValueUsage) -> None:
+        """Unify two aliases of the same value."""
+        one, two = self.known(), other.known()
+        if one is two:
+            return
+        one.same = two
+        two.is_number |= one.is_number
+        two.python_name = two.python_name or one.python_name
+        two.length = two.length or one.length
+        two.prefer(one.preferred)
+        if one.items is not None:
+            two.item().unify(one.items)
+        for position, value in one.positions.items():
+            two.item_at(position).unify(value)
+        for name, value in one.fields.items():
+            two.field(name).unify(value)
+
+
+def infer_usage(plan: Plan) -> dict[str, ValueUsage]:
+    """Return the usage of `params` and of each step's result, by the step's name in `[sim]`."""
+    reader, params = _Reader(plan.blocks), ValueUsage()
+    reader.read_block(0, "", {PARAMS: params})
+    for param in plan.root.params:  # so that a result compared with a numeric param is a number
+        params.field(param.name).known().is_number |= is_number(param.type)
+    return reader.usages | {PARAMS: params}
+
+
+class _Reader:
+    """A plan visitor. In `names`, comprehension variables are prefixed with a space."""
+
+    def __init__(self, blocks: tuple[Block, ...]) -> None:
+        self._blocks = blocks
+        self.usages: dict[str, ValueUsage] = {}
+
+    def read_block(self, index: int, prefix: str, names: Mapping[str, ValueUsage]) -> ValueUsage:
+        """Visit a block whose step names start with `prefix`, and return the usage of its result."""
+        block = self._blocks[index]
+        nodes = (*block.nodes, *block.finals)
+        results = {node.name: ValueUsage() for node in nodes}
+        self.usages |= {prefix + name: result for name, result in results.items()}
+        outputs = {
+            node.name: results[node.name] if node.for_each is None else ValueUsage(items=results[node.name])
+            for node in nodes
+        }
+        names = {**names, **{f"{name}.out": value for name, value in outputs.items()}}
+        for node in nodes:
+            self._read_node(node, prefix, names, results[node.name])
+        return ValueUsage(outputs) if block.outputs is None else _read(block.outputs, names)
+
+    def _read_node(self, node: Node, prefix: str, names: Mapping[str, ValueUsage], result: ValueUsage) -> None:
+        local_names = {**names, f"{node.name}.out": result}  # a map item sees its own result
+        if node.for_each is not None:
+            local_names[node.for_each.name] = _read(node.for_each.items, names).item()
+        for tree in expressions_in(node):
+            _read(tree, local_names)
+        if isinstance(node.action, ValueAction):
+            _value(node.action.value, local_names).unify(result)
+        opened = node.action.opens()
+        if opened is not None:
+            inner = (
+                {PARAMS: _read(node.action.with_, local_names)} if isinstance(node.action, FlowAction) else local_names
+            )
+            self.read_block(opened, f"{prefix}{node.name}/", inner).unify(result)
+
+
+def _read(tree: Tree, names: Mapping[str, ValueUsage]) -> ValueUsage:
+    """Record how an expression uses values, and return the usage of its result."""
+    parts, names = list(walk(tree)), dict(names)
+    for part in parts:
+        if part[0] in ("listcomp", "dictcomp"):
+            for (variable, *_), items, _ in part[-1]:
+                names[f" {variable}"] = _value(items, names).item()
+    for part in parts:
+        match part:
+            case ("python", inner, types, _):
+                _read_typed(inner, list(map(parse_python_type, types)), names)
+            case ("compare", left, ((op, right), *_)):
+                _compare(left, op, right, names)
+            case ("binary", op, left, right):
+                for one, other in ((left, right), (right, left)):
+                    value = _value(one, names)
+                    value.known().is_number |= op in NUMBERS
+                    value.prefer(_constant(other))
+            case ("call", "unpack", (items, ("const", int(length))), _):
+                _value(items, names).known().length = length
+            case ("call", name, arguments, _):
+                for number, argument in enumerate(arguments):
+                    _record_argument(_value(argument, names), FUNCTIONS[name].parameter(number).accepts[0], name)
+            case ("attr" | "index", *_):
+                _value(part, names)  # registers the field or item on its owner
+    return _value(tree, names)
+
+
+def _read_typed(tree: Tree, types: list[PythonType], names: Mapping[str, ValueUsage]) -> None:
+    """Record the operands of an operation on Python values."""
+    for operand, type_ in zip(operation_of(tree)[1], types, strict=True):
+        _value(operand, names).declare(type_)
+    match tree:
+        case ("call", name, (first, *_), _) if name in DATE_FUNCTIONS and types[0].names <= {"str", "Any"}:
+            is_duration = DATE_FUNCTIONS[name].params[0].accepts[0] == "duration"
+            _value(first, names).prefer("1s" if is_duration else DATES["datetime"])
+        case ("compare", left, ((op, ("const", str(limit))),)) if op != "==" and "Decimal" in types[1].names:
+            with suppress(ValueError):
+                _value(left, names).prefer(_satisfying(op, float(limit)))
+
+
+def _value(tree: Tree, names: Mapping[str, ValueUsage]) -> ValueUsage:
+    """Return the usage record that an expression refers to, or a new one if it is anonymous."""
+    match tree:
+        case ("var", name):
+            return names.get(name, ValueUsage())
+        case ("local", name):
+            return names.get(f" {name}", ValueUsage())
+        case ("attr", owner, name) | ("index", owner, ("const", str(name))):
+            return _value(owner, names).field(name)
+        case ("index", owner, ("const", int(position))) if 0 <= position < MAX_POSITIONS:
+            return _value(owner, names).item_at(position)
+        case ("index", owner, _):
+            return _value(owner, names).item()
+        case ("call", "default" | "strip", (first, *_), _) | ("python", ("call", "unpack", (first, _), _), _, _):
+            return _value(first, names)
+        case ("call", "column", (records, ("const", name)), _):
+            return ValueUsage(items=_value(records, names).item().field(name))
+        case ("list", *items):
+            return ValueUsage(positions={position: _value(item, names) for position, item in enumerate(items)})
+        case ("listcomp", item, _):
+            return ValueUsage(items=_value(item, names))
+        case ("dict", *pairs):
+            return ValueUsage({key[1]: _value(value, names) for key, value in pairs if key[0] == "const"})
+    return ValueUsage()
+
+
+def _constant(tree: Tree) -> Any:
+    return tree[1] if tree[0] == "const" else [] if tree == ("list",) else None
+
+
+def _compare(left: Tree, op: str, right: Tree, names: Mapping[str, ValueUsage]) -> None:
+    one, other = _value(left, names), _value(right, names)
+    one.prefer(_satisfying(op, _constant(right)))
+    other.prefer(_constant(left))
+    if op not in ("!=", "in", "not in") and "const" not in (left[0], right[0]):
+        one.unify(other)
+
+
+def _satisfying(op: str, other: Any) -> Any:
+    """Return a value for which `value op other` holds."""
+    if type(other) not in (int, float):
+        return other if op == "==" else None
+    return {"==": other, ">": other + 1, ">=": other, "<": other - 1, "<=": other}.get(op)
+
+
+def _record_argument(value: ValueUsage, expected: Type, function: str) -> None:
+    """Record that a value is passed to a function parameter of the expected type."""
+    if expected == ("list", "any"):
+        value.item().known().is_number |= function == "sum"
+    elif function in ("int", "float"):
+        value.prefer("1")
+    else:
+        value.known().is_number |= expected in ("int", "float")
+
+
+def expressions_in(record: Any) -> Iterator[Tree]:
+    """Yield every expression in a node."""
+    if attrs.has(type(record)):
+        for field in attrs.fields(type(record)):
+            value = getattr(record, field.name)
+            if "Tree" in str(field.type) and isinstance(value, tuple) and value:
+                parts = value if str(field.type).startswith("tuple") else (value,)
+                yield from (part for part in parts if isinstance(part, tuple))  # cache keys also contain strings
+            else:
+                yield from expressions_in(value)
+    elif isinstance(record, tuple):
+        for item in record:
+            yield from expressions_in(item)
+
+
+# Default results for mocked steps, derived from their declared types and from the expressions that read them.
 
 SCALARS: Final[dict[str, Any]] = {
     "string": "text",

@@ -1,25 +1,111 @@
 """Stateful models of the external services that mocked steps call.
 
 A model receives every effect, even if the reply is then lost, and is recreated for each simulation. Besides the
-built-in models of `graft.plan.world_models`, users can supply classes. These must be deterministic: no clock, no
+built-in models of `graft.plan.sim_settings`, users can supply classes. These must be deterministic: no clock, no
 randomness and no class-level state.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
 from urllib.parse import parse_qsl, unquote
 
 import msgspec
-from attrs import Factory, evolve, frozen
+from attrs import Factory, define, evolve, frozen
 
 from graft.errors import UsageError
-from graft.plan.sim_settings import Simulation
-from graft.plan.world_models import MODELS, world_name
-from graft.sim.flow.undo_targets import Field, UndoTargets, explicit_targets, fields, url_fields
+from graft.plan.sim_settings import MODELS, Simulation, world_name
+
+# Identification of the effect that an undo refers to, from what it sends.
+#
+# A real service does not know which step an undo belongs to. It sees only the request, which must contain an identifier
+# (the idempotency key or a returned id) or a reference (a value from the original request, such as an order number).
+# The built-in models know no service's schema, so they accept either in any field.
+
+_ID_FIELD: Final = re.compile(r"(?i:(?:^|[_-])(?:id|key|ref|reference))$|[a-z]I[dD]$")
+_TARGET_FIELD: Final = re.compile(r"(?i)(?:charge|payment|transaction)(?:_?id)?|message_?id")
+_AMOUNT_FIELD: Final = re.compile(r"(?i)amount|cents|currency|price|total|quantity")
+_URL: Final = re.compile(r"(?:\w+://[^/?]*)?([^?]*)\??(.*)", re.DOTALL)
+
+Field = tuple[str, str]
+"""The name and the text of a value."""
+
+
+def fields(value: Any, name: str = "") -> Iterator[Field]:
+    """Yield the strings and integers nested in a value, each with the name of its innermost field."""
+    if isinstance(value, Mapping):
+        for key, item in value.items():
+            yield from fields(item, key)
+    elif isinstance(value, list):
+        for item in value:
+            yield from fields(item, name)
+    elif type(value) in (str, int) and value != "":
+        yield name, str(value)
+
+
+def url_fields(url: str) -> list[Field]:
+    """Return a URL's path segments, each named after the preceding one, and its query parameters."""
+    path, query = _URL.findall(url)[0]
+    segments = [unquote(segment) for segment in path.split("/") if segment]
+    return [*zip(["", *segments], segments, strict=False), *parse_qsl(query)]
+
+
+@define
+class _Target:
+    identifiers: set[str] = Factory(set)
+    references: set[str] = Factory(set)
+
+    def is_named_in(self, text: str) -> bool:
+        """Return whether `text` contains a whole identifier: `ch_1` is not in `ch_12`, nor a key in its undo's key."""
+        return any(
+            name in text and re.search(rf"(?<![^\W_]){re.escape(name)}(?![\w\[]|\.undo)", text)
+            for name in self.identifiers
+        )
+
+
+class UndoTargets:
+    """The effects that one service has received, by idempotency key."""
+
+    def __init__(self) -> None:
+        self._targets: dict[str, _Target] = {}
+
+    def __contains__(self, key: str) -> bool:
+        return key in self._targets
+
+    def add_request(self, key: str, sent: list[Field]) -> None:
+        target = self._targets.setdefault(key, _Target({key}))
+        target.references.update(text for name, text in sent if not _AMOUNT_FIELD.search(name))
+
+    def add_response(self, key: str, response: Any) -> None:
+        for name, text in fields(response):
+            if not name or _ID_FIELD.search(name):
+                self._targets[key].identifiers.add(text)
+            elif not _AMOUNT_FIELD.search(name):
+                self._targets[key].references.add(text)
+
+    def find(self, intended: str, sent: list[Field]) -> str:
+        """Return the key of the effect that an undo refers to, or "". The `intended` effect wins a tie."""
+        targets = {intended: _Target({intended})} | self._targets
+        text = "\n".join(text for _, text in sent)
+        if named := next((key for key, target in targets.items() if target.is_named_in(text)), ""):
+            return named
+        if intended not in self:
+            return ""  # its request never arrived, so a shared value proves nothing
+        values = explicit_targets(sent) or {text for _, text in sent}
+        best = max(targets, key=lambda key: len(values & targets[key].references))
+        return best if values & targets[best].references else ""
+
+
+def explicit_targets(sent: list[Field]) -> set[str]:
+    """Return the values of fields such as `charge_id`, which take precedence over other references."""
+    return {text for name, text in sent if _TARGET_FIELD.fullmatch(name)}
+
+
+# Stateful models of the external services that mocked steps call.
 
 
 class Declined(Exception):
@@ -202,7 +288,7 @@ def load_models(simulation: Simulation) -> dict[str, Callable[[], ServiceModel]]
 
 
 def _load(target: str, base: Path) -> Callable[[], ServiceModel]:
-    from graft.targets.importer import TargetProblem, import_target  # few flows have custom models
+    from graft.usercode.importer import TargetProblem, import_target  # few flows have custom models
 
     try:
         model_class = import_target(target, base)

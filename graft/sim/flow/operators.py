@@ -12,9 +12,9 @@ from typing import Any, Final
 import msgspec
 
 from graft.engine.commands import AnswerWait, Command, ResolveStep, RetryRun
+from graft.engine.driver.state.answers import form_answer
 from graft.engine.records import NONE, Step
 from graft.engine.suspects import MAY_HAVE_RUN
-from graft.engine_driver.state.answers import form_answer
 from graft.errors import AbsentValue
 from graft.ids import StepKey
 from graft.plan.actions import WaitAction
@@ -23,9 +23,8 @@ from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import FlowMember, KnownSteps
 from graft.sim.flow.invariants import Finding, key_template
 from graft.sim.flow.mock_values import param_example
-from graft.sim.flow.recorded_values import mocked_latency_us, recorded_value
 from graft.sim.flow.runs import display_path
-from graft.sim.flow.steps import MockWorker, step_name
+from graft.sim.flow.steps import MockWorker, mocked_latency_us, recorded_value, step_name
 from graft.sim.rng import stream
 
 READ_US: Final = 1_000_000  # minimum response time

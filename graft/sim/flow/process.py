@@ -14,36 +14,147 @@ from typing import Any, Final
 
 from graft import raft
 from graft.engine import Applied, Change, Happened, LazyChange, RunEnded, RunRemoved
-from graft.engine.commands import CLUSTER_VERSION, Command, ConfirmStopped, decode_command, encode_command
-from graft.engine.effects import PlansReleased
-from graft.engine_driver.environment import MemberEnvironment
-from graft.engine_driver.orchestrator import Orchestrator
-from graft.engine_driver.orders import (
-    BeginAttempt,
-    Order,
-    ProposeCommand,
-    ReportReplaced,
-    StopAttempt,
-    SubmitCommand,
+from graft.engine.commands import (
+    CLUSTER_VERSION,
+    Command,
+    ConfirmStopped,
+    RegisterMember,
+    decode_command,
+    encode_command,
 )
+from graft.engine.driver.environment import MemberEnvironment
+from graft.engine.driver.observer import MemberObserver
+from graft.engine.driver.orchestrator import Orchestrator
+from graft.engine.driver.orders import BeginAttempt, Order, ProposeCommand, ReportReplaced, StopAttempt, SubmitCommand
+from graft.engine.effects import PlansReleased
 from graft.errors import StorageError
+from graft.member.cluster.lease_times import LeaseTimes
+from graft.member.cluster.leases import Lease, LeaseGrantor
+from graft.member.cluster.submission import SubmissionQueue
 from graft.plan.spilled import MAX_JSON_BYTES
 from graft.raft import effects as fx
 from graft.raft import events as ev
-from graft.raft_driver.actions import Action as RaftOrder
-from graft.raft_driver.actions import BlockingCall, ReportStarved, SendMessages
-from graft.raft_driver.bootstrap import Founding, open_member
-from graft.raft_driver.lanes import Transaction
-from graft.raft_driver.replica import Replica
-from graft.raft_driver.requests import StateRead
+from graft.raft.driver.actions import Action as RaftOrder
+from graft.raft.driver.actions import BlockingCall, ReportStarved, SendMessages
+from graft.raft.driver.bootstrap import Founding, open_member
+from graft.raft.driver.lanes import Transaction
+from graft.raft.driver.proposals import ErrorCallback, ResultCallback
+from graft.raft.driver.replica import Replica
+from graft.raft.driver.requests import StateRead
+from graft.raft.messages import Message
 from graft.sim.faults import PowerOff
-from graft.sim.flow.host import SimulatedHost
-from graft.sim.flow.interfaces import ClusterContext
+from graft.sim.flow.interfaces import ClusterContext, CoreProcess
 from graft.sim.heap import MICRO
 from graft.sim.rng import SplitMix
 from graft.sim.store import SimulatedStore
-from graft.transport.rpc_messages import RpcMessage
+from graft.transport.rpc_endpoint import RpcEndpoint, RpcMessage
 from graft.worker.assignment import Assignment, Outcome
+
+# Adapters that run the production lease and submission state machines in a simulated process.
+
+TIMES: Final = LeaseTimes()
+SUPERVISOR_DELAY_US: Final = 3  # exceeds rounding errors, so a running member sees its lease expire first
+
+
+class _ReplicaLog:
+    """A `graft.member.cluster.runtime.RaftLog` over a bare replica."""
+
+    version = CLUSTER_VERSION
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self.when_applied = replica.when_applied
+
+    @property
+    def leader(self) -> str | None:
+        return self._replica.core.state.leader
+
+    @property
+    def leads(self) -> bool:
+        return self._replica.is_leader
+
+    @property
+    def applied(self) -> int:
+        return self._replica.applied
+
+    @property
+    def configuration(self) -> raft.Configuration:
+        return self._replica.core.state.view.configuration
+
+    def propose(self, command: Command, done: ResultCallback, refused: ErrorCallback, *, is_last: bool = False) -> None:
+        self._replica.propose(command, done, refused)
+
+    def tell_commit(self, member: str) -> None:
+        """Do nothing: a bare replica never delays commit notifications."""
+
+
+class _Supervisor(MemberObserver):
+    """A model of the process supervisor, which stops attempts at lease expiry even if the member is paused."""
+
+    def __init__(self, process: CoreProcess) -> None:
+        self._process, self._until = process, -math.inf
+
+    def lease_renewed(self, until: float) -> None:
+        self._until = until
+        self._process.cluster.lease_renewed(self._process.id, until)
+        self._process.cluster.heap.at(int(until * MICRO) + SUPERVISOR_DELAY_US, self._expire, until)
+
+    def _expire(self, until: float) -> None:
+        if until == self._until and self._process.alive:
+            self._process.cluster.worker.stop_all(self._process)
+
+
+class SimulatedHost:
+    """The `MemberHost`, `Runtime` and RPC transport of a simulated process."""
+
+    registration_is_stale = False  # the cluster version and the settings never change
+
+    def __init__(self, process: CoreProcess) -> None:
+        self._process, self._clock = process, process.cluster.time
+        self.member, self.engine, self.attempts = process.id, process.orchestrator.engine, process.orchestrator.attempts
+        self.driver = _ReplicaLog(process.replica)
+        self.observers = [_Supervisor(process)]
+        self.rpc = RpcEndpoint(process.id, self.attempts.incarnation, self)
+        self.submissions = SubmissionQueue(self, self.rpc, self)
+        self.lease = Lease(self, self.rpc, self, self._clock, TIMES, self.submissions)
+        self.grantor = LeaseGrantor(self, self.rpc, self, self._clock, TIMES)
+        self.attempts.may_start = self.lease.may_start
+
+    @property
+    def leads(self) -> bool:
+        return self._process.leads
+
+    def stamp(self) -> dict[str, Any]:
+        return self._process.orchestrator.time.stamp()
+
+    def registration(self) -> RegisterMember:
+        return self._process.orchestrator.registration()
+
+    def start_held(self) -> None:
+        self._process.execute(self.attempts.start_held())
+
+    def lose_attempts(self) -> None:
+        self._process.execute(self.attempts.lose())
+
+    def new_incarnation(self) -> None:
+        self._process.execute(self.attempts.new_incarnation())
+
+    def now(self) -> float:
+        return self._clock.monotonic()
+
+    def call_later(self, seconds: float, callback: Callable[..., None], *args: Any) -> None:
+        self._process.cluster.heap.after(math.ceil(seconds * MICRO), self._process.run_callback, callback, *args)
+
+    def read_index(self, done: Callable[[int | Exception], None], *, patient: bool) -> None:
+        self._process.replica.read(StateRead(lambda: self.driver.applied, done, done, deferrable=patient))
+
+    def send(self, *messages: Message | RpcMessage) -> None:
+        for message in messages:
+            self._process.cluster.before_operation(self.member, "send")
+            self._process.cluster.send(self.member, message.target, message)
+
+
+# A core-tier member process, which drives the production replica and orchestrator synchronously.
 
 ELECTION_SECONDS: Final = 1.2
 HEARTBEAT_SECONDS: Final = 0.4

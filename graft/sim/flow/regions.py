@@ -13,13 +13,11 @@ from typing import Final, Protocol
 from attrs import evolve
 
 from graft import raft
-from graft.cluster.failover import Done, Swap, participants, scheduler_update
-from graft.engine.commands import CancelRun, UnpauseRun
-from graft.engine.failover_commands import ForceFailover
+from graft.engine.commands import CancelRun, ForceFailover, SetStandbys, UnpauseRun
 from graft.engine.records import NONE, Run
-from graft.engine.standby_commands import SetStandbys
 from graft.engine.suspects import MAY_BE_UNDONE
 from graft.errors import UsageError
+from graft.member.cluster.failover import Done, Swap, participants, scheduler_update
 from graft.plan.sim_settings import FAILOVER, FORCED_FAILOVER, REGION_FAULTS, REGION_LOSS
 from graft.raft import events as ev
 from graft.sim.failover import POLL_US, PlannedFailover

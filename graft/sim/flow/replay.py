@@ -21,17 +21,17 @@ from msgspec.structs import replace
 from graft.api.runs import EventView, RunView
 from graft.engine import Applied, Happened
 from graft.engine.commands import UnpauseRun
+from graft.engine.driver.orchestrator import Orchestrator
+from graft.engine.driver.state.answers import form_answer
 from graft.engine.records import NONE
 from graft.engine.retries import delay_ms
-from graft.engine_driver.orchestrator import Orchestrator
-from graft.engine_driver.state.answers import form_answer
 from graft.errors import AbsentValue, ExpressionError, GraftError
 from graft.ids import LOCAL_MEMBER, StepKey
 from graft.plan import ErrorRecord, Node, Plan
 from graft.plan.actions import WaitAction, evaluated_fields
 from graft.plan.sim_settings import Simulation
-from graft.queries.run_views import event_views, run_view
-from graft.queries.waits import WaitInspector
+from graft.service.queries.run_views import event_views, run_view
+from graft.service.queries.waits import WaitInspector
 from graft.sim.flow.cluster import ClusterSetup
 from graft.sim.flow.interfaces import FlowMember, KnownOutcome
 from graft.sim.flow.invariants import planned_steps

@@ -2,30 +2,87 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
 
 import msgspec
 from attrs import evolve
 
 from graft.api.validation import parse_params
 from graft.engine.commands import StartRun
+from graft.engine.driver.state.evaluation import redact_key
 from graft.engine.graph import PlanGraph
-from graft.engine_driver.state.evaluation import redact_key
 from graft.errors import InvalidParams, UsageError
 from graft.expressions import evaluate
+from graft.expressions.trees import walk
 from graft.plan import Plan
 from graft.plan.sim_settings import RunSpec, Simulation
 from graft.sim.flow.approval_gates import gated_steps
 from graft.sim.flow.cluster import ClusterSetup, bootstrap_cluster
-from graft.sim.flow.contention import slow_latencies_us
+from graft.sim.flow.coverage import Gap
 from graft.sim.flow.faults import RunProfile, draw_faults
-from graft.sim.flow.invariants import planned_steps
-from graft.sim.flow.mock_values import param_example
+from graft.sim.flow.invariants import PlannedStep, planned_steps
+from graft.sim.flow.mock_values import PARAMS, ValueUsage, infer_usage, param_example
 from graft.sim.flow.models import load_models
+from graft.sim.flow.operands import measure_calls
 from graft.sim.flow.runs import RunStart, run_id
-from graft.sim.flow.value_usage import PARAMS, ValueUsage, infer_usage
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, run_trial
+
+# Contention between simulated runs.
+#
+# A default mock takes about 100 ms, so a run that starts seconds later would never meet it, and an `overlap` or `peak`
+# invariant would hold by accident. The step's real duration is unknown, so some seeds let it outlast the later starts.
+# Starting the runs earlier instead would contradict the user's `after`.
+
+MARGIN_MS: Final = 1_000  # for the later run to reach the step
+DEADLINE_DIVISOR: Final = 10  # an invented duration should not cause a timeout
+
+
+def slow_latencies_us(plan: Plan, simulation: Simulation, planned: Mapping[str, PlannedStep]) -> dict[str, int]:
+    """Return the duration of a slow attempt for each step whose concurrency an invariant measures."""
+    if not (steps := _contended_steps(simulation)):
+        return {}
+    duration_ms = MARGIN_MS + 2 * sum(run.after_ms for run in simulation.runs[1:])
+    for deadline_ms in filter(None, _deadlines_ms(plan, planned)):
+        duration_ms = min(duration_ms, deadline_ms // (DEADLINE_DIVISOR * len(simulation.runs)))
+    return dict.fromkeys(steps, duration_ms * 1000)
+
+
+def key_gaps(plan: Plan, simulation: Simulation, planned: Mapping[str, PlannedStep]) -> Iterator[Gap]:
+    """Yield the unset params in concurrency keys. Being equal in every run, they hide a key that is too specific."""
+    if not _contended_steps(simulation):
+        return
+    unset = {param.name for param in plan.root.params}.difference(
+        simulation.params, *(run.params for run in simulation.runs)
+    )
+    limits = (plan.root.concurrency, *(step.node.concurrency for step in planned.values()))
+    parts = [part for limit in limits if limit is not None and limit.key is not None for part in walk(limit.key)]
+    for name in sorted(name for name in unset if ("attr", ("var", "params"), name) in parts):
+        text = f"a concurrency key reads `params.{name}`, which was the same in every run"
+        yield Gap(
+            "invariant", f"params.{name}", text, "set it in [sim] runs, with different values if real runs differ"
+        )
+
+
+def _contended_steps(simulation: Simulation) -> list[str]:
+    """Return the steps whose concurrency across several runs an invariant measures."""
+    return [
+        steps[0]
+        for invariant in simulation.invariants
+        for function, steps in measure_calls(invariant.tree)
+        if function in ("overlap", "peak") and len(simulation.runs) > 1
+    ]
+
+
+def _deadlines_ms(plan: Plan, planned: Mapping[str, PlannedStep]) -> Iterator[int | None]:
+    """Yield the time limits that span more than one attempt."""
+    yield from (block.timeout_ms for block in plan.blocks)
+    for step in planned.values():
+        node = step.node
+        yield from (node.total_timeout_ms, node.queue_timeout_ms, node.timeout_ms if node.action.is_scope else None)
+
+
+# Preparation of the state that all simulations of a flow share.
 
 
 def prepare_scenario(plan: Plan, simulation: Simulation, setup: ClusterSetup | None = None) -> Scenario:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import signal
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cached_property, partial
 from itertools import islice
@@ -20,6 +20,7 @@ from graft.plan.sim_settings import (
     FAULTS,
     FREEZE,
     FULL_TIER_FAULTS,
+    LOST_REPLY,
     REGION_FAULTS,
     Mock,
     Simulation,
@@ -27,23 +28,56 @@ from graft.plan.sim_settings import (
     mock_table,
 )
 from graft.plan.validators import without_validators
-from graft.sim.flow.advice import Advice
+from graft.platform.system import tune_memory
+from graft.sim.faults import Fault
+from graft.sim.flow.advice import Advice, Symptom
 from graft.sim.flow.cluster import ClusterSetup, HeapTier, Tier
-from graft.sim.flow.contention import key_gaps
 from graft.sim.flow.coverage import CoverageReport, FlowCoverage, Gap, report_coverage
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.invariants import Finding, planned_steps
 from graft.sim.flow.mock_values import is_unconstrained
-from graft.sim.flow.real_steps import real_step_gaps, with_lost_result
 from graft.sim.flow.regions import with_regions
-from graft.sim.flow.scenarios import draw_trial, prepare_scenario, run_baseline
+from graft.sim.flow.scenarios import draw_trial, key_gaps, prepare_scenario, run_baseline
 from graft.sim.flow.steps import known_name, step_name
-from graft.sim.flow.symptoms import Symptom
 from graft.sim.flow.vacuity import invariant_gaps
 from graft.sim.flow.variant_search import SLOW, Variants
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, mocked_failure, run_trial
 from graft.sim.shrinking import Shrinker
-from graft.system import tune_memory
+
+# The faults and coverage gaps of real tasks (`real = true`). `graft.sim.full` runs the tasks.
+
+LOSING_SEEDS: Final = (1, 2)  # modulo 4: one with varied mock values and one without
+
+
+def with_lost_result(trial: FlowTrial, simulation: Simulation, profile: RunProfile, kinds: Sequence[str]) -> FlowTrial:
+    """Lose the result of one real step in half of the seeds, taking the steps in turn. Chance alone may skip some."""
+    if trial.seed % 4 not in LOSING_SEEDS or not simulation.real_steps or LOST_REPLY not in kinds:
+        return trial
+    cycle, index = divmod(trial.seed // 4, len(simulation.real_steps))
+    name = simulation.real_steps[index]
+    paths = [path for path in profile.steps if known_name(path, simulation.results) == name] or [name]
+    fault = Fault(LOST_REPLY, name=str(len(trial.faults) + 1), step=paths[cycle % len(paths)], times=1)
+    return evolve(trial, faults=(*trial.faults, fault))
+
+
+def real_step_gaps(scenario: Scenario, covered: FlowCoverage) -> Iterator[Gap]:
+    """Yield the real steps and apps whose idempotency was not tested."""
+    for name in filter(covered.ran.__contains__, scenario.simulation.real_steps):
+        planned = scenario.planned.get(name)
+        can_repeat = planned is not None and planned.node.effect != "once"
+        if name not in covered.real:
+            yield Gap("real", name, f"`{name}` was mocked despite real = true", "the core tier never calls tasks")
+        elif can_repeat and name not in covered.retried:
+            text = f"`{name}` was never repeated, so its idempotency is untested"
+            yield Gap("real", name, text, "run more seeds, with the fault `lost_reply`")
+    environment = scenario.simulation.environment
+    if covered.real and not environment.snapshot:
+        for app in dict.fromkeys(route.app for route in environment.routes if route.app):
+            hint = "return it from a [sim] snapshot function, or {} if the app has none"
+            yield Gap("real", app, f"the in-memory state of the app `{app}` was not compared", hint)
+
+
+# Seed sweeps over a flow, with deduplicated and shrunk findings.
 
 if TYPE_CHECKING:
     from concurrent.futures import Future, ProcessPoolExecutor

@@ -6,11 +6,11 @@ from typing import Any, Final
 
 from attrs import define, evolve, frozen
 
-from graft.cluster.lease_times import RENEWAL
+from graft.member.cluster.lease_times import RENEWAL
 from graft.raft import messages
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.world import FlowTrial, FlowWorld, Scenario, quiet_members
-from graft.transport.rpc_messages import RpcReply, RpcRequest
+from graft.transport.rpc_endpoint import RpcReply, RpcRequest
 
 HEARTBEAT: Final = "life"
 KINDS: Final[dict[str, tuple[type, ...]]] = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import traceback
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
@@ -14,34 +14,92 @@ import msgspec
 from attrs import Factory, frozen
 
 from graft.engine import Applied, Happened, invariants
-from graft.engine.records import NONE, Run
+from graft.engine.driver.state.reasons import display_title
+from graft.engine.records import NONE, UNDO, Run
 from graft.engine.scheduler.admission import EXISTS
-from graft.engine_driver.state.reasons import display_title
 from graft.errors import AbsentValue, UsageError
 from graft.expressions import ProgramCache
 from graft.ids import StepKey
-from graft.plan import ErrorRecord
+from graft.plan import ErrorRecord, Node
+from graft.plan.actions import FailAction
 from graft.plan.sim_settings import FORCED_FAILOVER, LOST_REPLY, NO_ANSWER, REGION_FAULTS, Mock, Simulation
-from graft.queries.waits import WaitInspector
+from graft.service.queries.waits import WaitInspector
 from graft.sim.faults import Fault, PowerOff
+from graft.sim.flow.advice import Symptom, SymptomLog
 from graft.sim.flow.cluster import BootstrappedCluster, FlowCluster
-from graft.sim.flow.coverage import FlowCoverage
-from graft.sim.flow.coverage_recorder import CoverageRecorder
+from graft.sim.flow.coverage import UNTIL, WHEN, FlowCoverage, sibling
 from graft.sim.flow.faults import STEP_FAULTS, RunProfile, inject
 from graft.sim.flow.interfaces import NOTHING_KNOWN, FlowMember, KnownSteps
 from graft.sim.flow.invariants import Finding, InvariantChecker, PlannedStep
 from graft.sim.flow.jobs import MockExecutors
+from graft.sim.flow.mock_values import ValueUsage
 from graft.sim.flow.models import ServiceModel, ServiceModels
 from graft.sim.flow.operators import Operators
 from graft.sim.flow.regions import RegionFaults
 from graft.sim.flow.runs import RunStart, SimulatedRun, display_path, display_run
 from graft.sim.flow.steps import ERRORS, PREEMPTION, MockAttempt, MockWorker, error_message, known_name
-from graft.sim.flow.symptoms import Symptom, SymptomLog
-from graft.sim.flow.value_usage import ValueUsage
 from graft.sim.flow.variants import Variant, VariedResults
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
-from graft.statuses import ANSWERS, FINAL, LOST_MEMBER
+from graft.statuses import ANSWERS, BAD, FINAL, LOST_MEMBER, WHEN_FALSE
+
+# Collection of one simulation's coverage from the engine's history events.
+
+_STARTED: Final = frozenset({"running", "waiting", "succeeded"})
+
+
+class CoverageRecorder:
+    """An observer of step events."""
+
+    def __init__(self, planned: Mapping[str, PlannedStep]) -> None:
+        self._planned = planned
+        self._covered = FlowCoverage()
+        self._failed = set[str]()
+
+    def step_changed(self, process: FlowMember, key: StepKey, path: str, status: str, reason: str) -> None:
+        name = known_name(path, self._planned)
+        if key[2] in (NONE, UNDO) or name not in self._planned:
+            return
+        node, level = self._planned[name].node, path.rpartition("/")[2].count("[")
+        if status in BAD and not level:
+            self._failed.add(name)
+        if status == "skipped" and reason.startswith(WHEN_FALSE):
+            self._covered.outcomes.add((name, WHEN, False))
+        elif status in _STARTED or (status == "failed" and isinstance(node.action, FailAction)):
+            self._record_start(name, node, level)
+            if node.layer(level) == "map":
+                self._record_size(process, key, name)
+            elif node.layer(level) == "loop" and status == "succeeded":
+                self._covered.outcomes.add((name, UNTIL, True))
+            elif node.repeat is not None and node.layer(level) is None and key[2] > 0:
+                self._covered.outcomes.add((name, UNTIL, False))
+
+    def _record_start(self, name: str, node: Node, level: int) -> None:
+        if node.when is not None:
+            self._covered.outcomes.add((name, WHEN, True))
+        if node.layer(level) is None and not node.action.is_task:  # a task counts once a worker starts it
+            self._covered.ran.add(name)
+
+    def _record_size(self, process: FlowMember, key: StepKey, name: str) -> None:
+        values = process.orchestrator.values
+        if (step := values.step(*key)) is not None and step.child != NONE:
+            self._covered.sizes.add((name, values.scope(key[0], step.child).total))
+
+    def add_retried(self, names: Iterable[str]) -> None:
+        self._covered.retried.update(names)
+
+    def finish(self, tasks: Iterable[str], real: Iterable[str]) -> FlowCoverage:
+        """Return the coverage, given the tasks that started and those that ran real code."""
+        covered = self._covered
+        covered.ran.update(tasks)
+        covered.real.update(real)
+        for name in sorted(self._failed):
+            targets = (sibling(name, rule.to) for rule in self._planned[name].node.catch)
+            covered.caught.update((name, target) for target in targets if target in covered.ran)
+        return covered
+
+
+# One simulated run of a flow, which connects the cluster, mocked steps, operators, faults and invariants.
 
 READY_US: Final = 10_000  # readiness polling interval
 MAX_READY_US: Final = 60_000_000

@@ -29,7 +29,7 @@ from graft.sim.full.sandbox import OperationBlocked, Sandbox, unconfined
 from graft.sim.full.scratch import MAX_COPY_BYTES, MAX_ENTRIES, ScratchView, Stamp
 from graft.sim.full.snapshots import Contents, Snapshot, snapshot_files, snapshot_value
 from graft.sim.patches import patched
-from graft.targets.skip import Skip
+from graft.usercode.skip import Skip
 from graft.worker.assignment import Assignment
 from graft.worker.python.exceptions import unwrap_group
 

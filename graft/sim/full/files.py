@@ -1,4 +1,4 @@
-"""The production artifact replication (`graft.cluster.files`) over in-memory stores and the simulated network.
+"""The production artifact replication (`graft.member.cluster.files`) over in-memory stores and the simulated network.
 
 In some runs every successful attempt stores an artifact, and members collect garbage continuously. An artifact must
 survive both before and after a result references it.
@@ -14,16 +14,16 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from graft.blobs.memory import MemoryBlobs
-from graft.cluster.files import FileExchange, ReplicatingWorker
-from graft.cluster.member import ClusterMember
 from graft.engine.commands import AttemptSettled, Command
 from graft.errors import Rejected, StoreCorrupt, Unreachable
-from graft.maintenance.blob_collector import FileCollector
+from graft.member.cluster.files import FileExchange, ReplicatingWorker
+from graft.member.cluster.member import ClusterMember
 from graft.plan.artifacts import stored_file, stored_hashes
+from graft.service.maintenance.blob_collector import FileCollector
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.full.raft_monitor import RaftMonitor
 from graft.sim.rng import SplitMix
+from graft.storage.blobs.memory import MemoryBlobs
 from graft.worker import Assignment, Outcome
 from graft.worker.worker import Worker
 

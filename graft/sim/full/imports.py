@@ -21,8 +21,8 @@ from graft.sim.full.real_files import watch_real_files
 from graft.sim.full.sandbox import Sandbox
 from graft.sim.full.scratch import ScratchView, create_view
 from graft.sim.patches import patched
-from graft.targets import importer
-from graft.targets.importer import TargetProblem, import_module, import_target
+from graft.usercode import importer
+from graft.usercode.importer import TargetProblem, import_module, import_target
 
 
 @contextmanager

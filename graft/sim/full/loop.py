@@ -24,7 +24,7 @@ from attrs import fields
 from trio._core import _run
 
 from graft import raft
-from graft.engine_driver.result_limits import ResultLimits
+from graft.engine.driver.result_limits import ResultLimits
 from graft.errors import UsageError
 from graft.plan.spilled import MAX_JSON_BYTES
 from graft.sim.flow.cluster import FlowCluster

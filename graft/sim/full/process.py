@@ -20,22 +20,21 @@ from attrs import define, evolve, field, frozen
 from msgspec.structs import replace
 
 from graft import raft
-from graft.blobs.memory import MemoryBlobs
-from graft.cluster.member import ClusterMember
 from graft.config import Settings
 from graft.engine import Applied, Happened
 from graft.engine.commands import CLUSTER_VERSION, Command, UnpauseRun
-from graft.engine_driver.environment import MemberEnvironment
-from graft.engine_driver.observer import MemberObserver
-from graft.engine_driver.orchestrator import Orchestrator
+from graft.engine.driver.environment import MemberEnvironment
+from graft.engine.driver.observer import MemberObserver
+from graft.engine.driver.orchestrator import Orchestrator
 from graft.errors import GraftError, Rejected, StorageError
 from graft.ids import StepKey
 from graft.interfaces import Turn
+from graft.member.cluster.member import ClusterMember
+from graft.member.server import lifecycle
+from graft.member.server.identity import DirectoryIdentity
 from graft.plan.actions import PythonAction
+from graft.raft.driver import Founding
 from graft.raft.messages import Message
-from graft.raft_driver import Founding
-from graft.server import lifecycle
-from graft.server.identity import DirectoryIdentity
 from graft.service.local import LocalService
 from graft.sim.disk import DiskImage
 from graft.sim.flow.cluster import FlowCluster
@@ -51,7 +50,8 @@ from graft.sim.patches import patched
 from graft.sim.raft.invariants import SharedLedger
 from graft.sim.rng import SplitMix
 from graft.storage import MemorySnapshots
-from graft.transport.rpc_messages import RpcMessage
+from graft.storage.blobs.memory import MemoryBlobs
+from graft.transport.rpc_endpoint import RpcMessage
 from graft.worker import Assignment, Outcome, WorkerSettings, open_worker
 from graft.worker.attempt import RunningAttempt
 from graft.worker.python.exceptions import classify_exception, unwrap_group

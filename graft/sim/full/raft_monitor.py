@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from graft.raft import Config, Raft, RecoveredState
 from graft.raft import effects as fx
 from graft.raft import events as ev
+from graft.raft.driver.hard_state import from_stored
 from graft.raft.messages import Message
 from graft.raft.records import Entry
-from graft.raft_driver.hard_state import from_stored
 from graft.sim.disk import DiskImage
 from graft.sim.raft.invariants import PROMISES, ShadowState, SharedLedger, Violation
 from graft.sim.raft.oracles.acks import AckOracle

@@ -20,7 +20,7 @@ from graft.sim.full.calls import TaskCall
 from graft.sim.full.environment import RunEnvironment
 from graft.sim.full.guards import in_step
 from graft.sim.full.imports import importing
-from graft.targets.event_loops import uses_asyncio
+from graft.usercode.event_loops import uses_asyncio
 from graft.worker.attempt import RunningAttempt
 from graft.worker.kinds.functions import bind_arguments, resolve_target, unpack_result
 from graft.worker.python.asyncio_loop import AsyncioCall

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from graft.raft import events as ev
+from graft.raft.driver.bootstrap import Founding, open_member
 from graft.raft.records import Configuration
-from graft.raft_driver.bootstrap import Founding, open_member
 from graft.sim.clocks import MemberClock
 from graft.sim.disk import DiskFaults, DiskImage, MemberDisk, SimulatedSnapshots
 from graft.sim.raft.context import SimulationContext

@@ -16,11 +16,11 @@ from graft.raft import Config, Raft
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft.buggify import Hook
+from graft.raft.driver.actions import Action, BlockingCall, SendMessages
+from graft.raft.driver.lanes import Lane, Transaction
+from graft.raft.driver.replica import Replica
 from graft.raft.messages import Message
 from graft.raft.records import RecoveredState
-from graft.raft_driver.actions import Action, BlockingCall, SendMessages
-from graft.raft_driver.lanes import Lane, Transaction
-from graft.raft_driver.replica import Replica
 from graft.sim.clocks import MemberClock
 from graft.sim.disk import MemberDisk
 from graft.sim.faults import PowerOff
@@ -369,7 +369,7 @@ class SimulatedProcess:
         self.maybe_crash("apply")
         self._execute(orders)
 
-    # `graft.raft_driver.StateMachine`, with bytes as commands
+    # `graft.raft.driver.StateMachine`, with bytes as commands
 
     def encode(self, command: bytes) -> bytes:
         return command

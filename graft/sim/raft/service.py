@@ -10,7 +10,7 @@ from attrs import define
 
 from graft.errors import Rejected
 from graft.raft import events as ev
-from graft.raft_driver.requests import StateRead
+from graft.raft.driver.requests import StateRead
 from graft.sim.raft.invariants import Violation
 from graft.sim.raft.process import SimulatedProcess
 

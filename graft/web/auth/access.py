@@ -10,7 +10,7 @@ from attrs import field, frozen
 from starlette.requests import Request
 from starlette.responses import Response
 
-from graft.api.tokens import SECRET_PREFIX, TokenView, token_id
+from graft.api.access import SECRET_PREFIX, TokenView, token_id
 from graft.web.auth.site import SAFE_METHODS, Site
 from graft.web.backend import Caller
 

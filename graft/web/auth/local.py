@@ -15,8 +15,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.platform.system import user_name
 from graft.security.grants import grant_in
-from graft.system import user_name
 from graft.web.auth.access import FindToken, Identity, bearer_token, matches_secret, token_identity, verify_secret
 from graft.web.auth.site import Site
 from graft.web.backend import Caller

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from graft.api.tokens import TokenView
+from graft.api.access import TokenView
 from graft.web.auth.access import Identity, bearer_token, token_identity, verify_secret
 from graft.web.auth.oidc import OidcProvider
 from graft.web.auth.site import Site

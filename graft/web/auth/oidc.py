@@ -27,7 +27,7 @@ import msgspec
 import trio
 from attrs import evolve, field, frozen
 
-from graft.api.tokens import USER_PREFIX
+from graft.api.access import USER_PREFIX
 from graft.config.oidc import DEFAULT_SCOPES, OidcSettings, is_provider_url
 from graft.errors import Denied, UsageError
 from graft.platform.tls import create_tls_context

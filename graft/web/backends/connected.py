@@ -9,15 +9,14 @@ from typing import Final
 import trio
 from attrs import frozen
 
-from graft.api.membership import ClusterStatus, Membership, MemberView
+from graft.api.membership import ClusterStatus, Membership, MemberView, RegionReport
 from graft.api.operations import Operation, Resume, Retry
 from graft.api.protocol import Service
-from graft.api.regions import RegionReport
 from graft.api.runs import InboxItem
+from graft.app.environment_checks import check_move_to_server
+from graft.app.location import Location
 from graft.client import Client
 from graft.errors import GraftError
-from graft.sdk.environment_checks import check_move_to_server
-from graft.sdk.location import Location
 from graft.security.grants import roles_in
 from graft.service.local import visible_inbox
 from graft.web.backend import Caller

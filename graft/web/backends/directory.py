@@ -12,16 +12,15 @@ from functools import partial
 
 import trio
 
-from graft.api.membership import MemberView
+from graft.api.access import USER_PREFIX, TokenView
+from graft.api.membership import MemberView, RegionReport
 from graft.api.operations import Approve, Operation, Pause, Reject, Resume
 from graft.api.protocol import RunReader, Service
-from graft.api.regions import RegionReport
-from graft.api.tokens import USER_PREFIX, TokenView
+from graft.app.connection import Notify
+from graft.app.detached_client import open_detached
+from graft.app.location import Location
+from graft.app.shared_reads import SharedReads
 from graft.errors import Denied, RunConflict
-from graft.sdk.connection import Notify
-from graft.sdk.detached_client import open_detached
-from graft.sdk.location import Location
-from graft.sdk.shared_reads import SharedReads
 from graft.web.backend import Caller
 from graft.web.backends.overrides import with_overrides
 

@@ -6,14 +6,13 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 
-from graft.api.membership import ClusterStatus, MemberView
+from graft.api.membership import ClusterStatus, MemberView, RegionReport
 from graft.api.operations import Operation, operation_name
 from graft.api.protocol import Service
-from graft.api.regions import RegionReport
+from graft.app.location import RETRY_SECONDS, Location
 from graft.client import Client
+from graft.member.server.web import WebHost
 from graft.namespaces import DEFAULT_NAMESPACE, stored_name
-from graft.sdk.location import RETRY_SECONDS, Location
-from graft.server.web import WebHost
 from graft.service.local import LocalService
 from graft.web.backend import Caller
 from graft.web.backends.connected import check_environment, list_members

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from graft.analysis.outline import plan_path, run_nodes
 from graft.api.params import ParamView, param_view
 from graft.api.protocol import RunReader
+from graft.app.analysis.outline import plan_path, run_nodes
 from graft.plan.actions import WaitAction
 from graft.web.problems import not_found
 from graft.web.routing import Route

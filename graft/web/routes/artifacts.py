@@ -6,13 +6,11 @@ from pathlib import PurePosixPath
 
 from attrs import frozen
 
-from graft.analysis.inspection.tree import read_shape
 from graft.api.protocol import RunReader
-from graft.api.runs import ArtifactView
-from graft.api.step_paths import is_in_step
-from graft.web.paging import paginate
+from graft.api.runs import ArtifactView, is_in_step
+from graft.app.analysis.inspection.tree import read_shape
 from graft.web.problems import not_found
-from graft.web.records import Cursor, Limit
+from graft.web.records import Cursor, Limit, paginate
 from graft.web.responses import BINARY, Stream, download
 from graft.web.routing import Route
 

@@ -6,8 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from attrs import frozen
 
-from graft.api.membership import ClusterStatus, MemberView
-from graft.api.regions import RegionReport
+from graft.api.membership import ClusterStatus, MemberView, RegionReport
 from graft.api.resources import ResourceView
 from graft.errors import NoQuorum
 from graft.web.routing import Call, Route

@@ -7,15 +7,12 @@ from typing import Annotated, Any
 from attrs import Factory, asdict, frozen
 from msgspec import Meta
 
-from graft.analysis.deployed_files import FlowSource, read_source
-from graft.analysis.deployment_changes import VersionChange, version_changes
-from graft.analysis.flow_list import KnownFlow, known_flow, known_flows
-from graft.api.deployed_starts import deployed_start
-from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentSummary, VersionView
+from graft.api.deployed_flows import deployed_start
+from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentSummary, ScheduleView, TriggerView, VersionView
 from graft.api.params import ParamView, param_view
 from graft.api.protocol import RunReader, Service
-from graft.api.schedules import ScheduleView
-from graft.api.triggers import TriggerView
+from graft.app.analysis.deployment_changes import FlowSource, VersionChange, read_source, version_changes
+from graft.app.analysis.health import KnownFlow, known_flow, known_flows
 from graft.web.records import Cursor, Limit, RunRow, StartedRun, run_row
 from graft.web.routing import Route
 

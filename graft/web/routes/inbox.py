@@ -6,8 +6,7 @@ from attrs import frozen
 
 from graft.api.protocol import RunReader
 from graft.api.runs import InboxItem
-from graft.web.paging import paginate
-from graft.web.records import Cursor, Limit
+from graft.web.records import Cursor, Limit, paginate
 from graft.web.routing import Route
 
 

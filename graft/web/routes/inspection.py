@@ -11,8 +11,10 @@ from attrs import evolve
 from msgspec import Meta
 from starlette.responses import Response
 
-from graft.analysis.inspection.flows import read_grid, read_trends
-from graft.analysis.inspection.records import (
+from graft.api.inspection import AssessmentQuery, EventQuery, ItemQuery, OutlineQuery, RunAssessment, SampleQuery
+from graft.api.protocol import RunReader
+from graft.app.analysis.inspection.flows import read_grid, read_trends
+from graft.app.analysis.inspection.records import (
     EventList,
     Explanation,
     FlowGrid,
@@ -25,19 +27,15 @@ from graft.analysis.inspection.records import (
     StepDetail,
     Timeline,
 )
-from graft.analysis.inspection.runs import run_detail, run_graph
-from graft.analysis.inspection.steps import read_items, read_step
-from graft.analysis.inspection.timeline import read_explanation, read_timeline
-from graft.analysis.inspection.tree import read_shape
-from graft.api.anomalies import RunAssessment
-from graft.api.inspection import AssessmentQuery, EventQuery, ItemQuery, OutlineQuery, SampleQuery
-from graft.api.protocol import RunReader
-from graft.clock import now_ms
+from graft.app.analysis.inspection.runs import run_detail, run_graph
+from graft.app.analysis.inspection.steps import read_items, read_step
+from graft.app.analysis.inspection.timeline import read_explanation, read_timeline
+from graft.app.analysis.inspection.tree import read_shape
 from graft.errors import AbsentValue, UsageError
 from graft.plan.tags import displayed
+from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL, STATUSES
-from graft.web.coalescing import Coalescer
-from graft.web.live import EVENT_STREAM, Update, event_stream, message
+from graft.web.live import EVENT_STREAM, Coalescer, Update, event_stream, message
 from graft.web.problems import not_found
 from graft.web.records import Cursor, Limit
 from graft.web.responses import BINARY, download

@@ -10,11 +10,11 @@ import trio
 from msgspec import Meta
 from starlette.responses import Response
 
-from graft.analysis.inspection.logs import START, read_log_page, search_logs
-from graft.analysis.inspection.records import LogMatches, LogPage
-from graft.analysis.inspection.tree import read_shape
 from graft.api.protocol import RunReader
-from graft.api.step_paths import is_in_step
+from graft.api.runs import is_in_step
+from graft.app.analysis.inspection.logs import START, read_log_page, search_logs
+from graft.app.analysis.inspection.records import LogMatches, LogPage
+from graft.app.analysis.inspection.tree import read_shape
 from graft.statuses import FINAL
 from graft.web.live import EVENT_STREAM, Update, event_stream, message
 from graft.web.records import Cursor, Limit

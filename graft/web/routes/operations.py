@@ -10,9 +10,9 @@ import trio
 from attrs import frozen
 from msgspec import Meta
 
-from graft.analysis.retry_plan import RetryPreview, preview_retry
 from graft.api import operations
 from graft.api.protocol import RunReader, Service
+from graft.app.analysis.retry_preview import RetryPreview, preview_retry
 from graft.errors import GraftError
 from graft.statuses import FINAL, PERSON
 from graft.web.problems import Problem, to_problem

@@ -7,12 +7,12 @@ from typing import Final
 
 from attrs import frozen
 
-from graft.analysis.health import LateItem, failure_streaks, late_schedules, slow_runs
+from graft.api.deployments import ScheduleView
 from graft.api.protocol import RunReader
 from graft.api.run_query import RunQuery
 from graft.api.runs import InboxItem
-from graft.api.schedules import ScheduleView
-from graft.clock import now_ms
+from graft.app.analysis.health import LateItem, failure_streaks, late_schedules, slow_runs
+from graft.platform.wall_clock import now_ms
 from graft.web.records import RunRow, run_row
 from graft.web.routing import Route
 

@@ -7,13 +7,12 @@ from typing import Annotated
 from attrs import frozen
 from msgspec import Meta
 
-from graft.analysis.run_filter import combine_filters, parse_filter
 from graft.api.protocol import RunReader, Service
 from graft.api.run_query import RunQuery
+from graft.app.analysis.run_filter import combine_filters, parse_filter
 from graft.errors import UnknownRun, UsageError
 from graft.statuses import FINAL
-from graft.web.paging import decode_cursor, encode_cursor
-from graft.web.records import Cursor, Limit, RunRow, RunStatus, run_row
+from graft.web.records import Cursor, Limit, RunRow, RunStatus, decode_cursor, encode_cursor, run_row
 from graft.web.routing import Route
 
 MAX_FILTER_CHARS = 4096

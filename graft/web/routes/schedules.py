@@ -8,14 +8,13 @@ from typing import Annotated, Final
 from attrs import frozen
 from msgspec import Meta
 
+from graft.api.deployments import MAX_BACKFILL_BATCH, ScheduleView
 from graft.api.protocol import RunReader, Service
-from graft.api.schedules import MAX_BACKFILL_BATCH, ScheduleView
+from graft.app.schedules import backfill_times, find_schedule, to_declaration
 from graft.errors import UnknownRun, UsageError
-from graft.plan.schedules import scheduled_run_id
-from graft.sdk.schedules import backfill_times, find_schedule, to_declaration
-from graft.web.paging import paginate
+from graft.plan.deployment import scheduled_run_id
 from graft.web.problems import not_found
-from graft.web.records import Cursor, Limit, ReasonRequest, StartedRun
+from graft.web.records import Cursor, Limit, ReasonRequest, StartedRun, paginate
 from graft.web.routing import Route
 
 READ: Final = "Workflows/Schedules"

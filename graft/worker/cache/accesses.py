@@ -29,7 +29,7 @@ from urllib.parse import unquote, urlsplit
 
 from attrs import define
 
-from graft.targets.source_tracking import is_project_code
+from graft.usercode.source_tracking import is_project_code
 from graft.worker.cache.file_references import (
     SYSTEM_DIRECTORIES,
     TOOL_DIRECTORIES,
@@ -59,10 +59,10 @@ Accesses = dict[tuple[Kind, str], State]
 Journals = Sequence[tuple[tuple[str, ...], str]]
 """The `roots` and the `journal` of each step that another process works for."""
 
-_CALLERS: Final = frozenset({"graft.targets.functions", "graft.worker.python.current_step"})
+_CALLERS: Final = frozenset({"graft.usercode.functions", "graft.worker.python.current_step"})
 """Graft's modules that call a user's function, which may be a library function such as `Path.read_text`."""
 _WRAPPERS: Final = frozenset(
-    {"graft.targets.source_tracking", "graft.worker.logs.descriptors", "graft.worker.processes.hooks"}
+    {"graft.usercode.source_tracking", "graft.worker.logs.descriptors", "graft.worker.processes.hooks"}
 )
 """Graft's modules that wrap the functions which users call."""
 _IGNORED: Final = ("graft.", "graft_dsl.", "importlib.metadata", "importlib_metadata", "linecache")

@@ -15,9 +15,9 @@ from typing import Any, Final, Literal
 
 from attrs import evolve
 
-from graft.files import names_matching, read_file
 from graft.plan.actions import ExecAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE, below_scratch, replace_stored
+from graft.platform.files import names_matching, read_file
 from graft.worker.cache.file_references import FileReference, Role, may_be_path, role_of
 from graft.worker.cache.shell_words import UNKNOWN, SimpleCommand, expand_braces, simple_commands
 from graft.worker.cache.variable_reads import variables_read

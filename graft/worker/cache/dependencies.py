@@ -45,7 +45,7 @@ from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag, in_thread
 
 if TYPE_CHECKING:
-    from graft.targets import PythonFunction
+    from graft.usercode import PythonFunction
     from graft.worker.python.current_step import PythonStep
     from graft.worker.workspace import Workspace
 

@@ -13,7 +13,7 @@ from typing import Final, Literal
 
 from attrs import frozen
 
-from graft.targets.by_value.files import DIRECTORY as TASKS_DIRECTORY
+from graft.usercode.by_value.files import DIRECTORY as TASKS_DIRECTORY
 
 MAX_PATH_CHARS: Final = 1024
 SYSTEM_DIRECTORIES: Final = ("/dev/", "/proc/", "/sys/", "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/")

@@ -18,13 +18,12 @@ import attrs
 import msgspec
 
 from graft.plan.artifacts import is_stored, replace_stored
-from graft.plan.python_classes import annotated_type
-from graft.plan.python_types import PythonType, part_type
+from graft.plan.python_types import PythonType, annotated_type, part_type
 from graft.plan.tags import has_tags, tag_body, view
 from graft.worker.cache.file_references import FileReference, may_be_path, role_of
 
 if TYPE_CHECKING:
-    from graft.targets import PythonFunction
+    from graft.usercode import PythonFunction
 
 
 def typed_arguments(function: PythonFunction, arguments: dict[str, Any], state: Any) -> dict[str, Any]:
@@ -92,7 +91,7 @@ def argument_references(
 
 def returned_paths(function: PythonFunction, result: Any) -> list[Path]:
     """Return the values in a JSON result that the function's return annotation declares as paths."""
-    from graft.targets.structuring import converter
+    from graft.usercode.structuring import converter
 
     try:
         is_typed = has_tags(result)

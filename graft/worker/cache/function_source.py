@@ -17,7 +17,7 @@ from typing import Final
 
 from attrs import frozen
 
-from graft.files import read_file
+from graft.platform.files import read_file
 
 _INTROSPECTION: Final = ("__globals__", "f_globals", "getmodule", "modules", "import_module", "__import__")
 """Names that let any module reach the globals of another."""

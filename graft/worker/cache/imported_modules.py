@@ -17,10 +17,10 @@ from importlib.machinery import all_suffixes
 from pathlib import Path
 from typing import Final
 
-from graft.files import read_file
-from graft.targets.by_value.files import is_by_value, read_header
-from graft.targets.importer import is_flow_directory, source_of
-from graft.targets.source_tracking import is_project_code
+from graft.platform.files import read_file
+from graft.usercode.by_value.files import is_by_value, read_header
+from graft.usercode.importer import is_flow_directory, source_of
+from graft.usercode.source_tracking import is_project_code
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.function_source import function_digest, is_self_contained
 from graft.worker.files.access import AbandonFlag

@@ -19,9 +19,9 @@ from graft.ids import KeyParts
 from graft.plan import Tree
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE
-from graft.plan.caching import CODE, FILES, INPUTS
 from graft.plan.codec import encode_action
-from graft.targets.import_path import import_variables
+from graft.plan.records import CODE, FILES, INPUTS
+from graft.usercode.import_path import import_variables
 from graft.worker.cache.command_files import CommandFiles
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.file_references import FileReference
@@ -38,7 +38,7 @@ from graft.worker.files.access import AbandonFlag, in_thread
 from graft.worker.inputs import field_values
 
 if TYPE_CHECKING:
-    from graft.targets import PythonFunction
+    from graft.usercode import PythonFunction
     from graft.worker.attempt import RunningAttempt
 
 _IGNORED_VARIABLES: Final = re.compile(

@@ -14,21 +14,21 @@ from msgspec.structs import replace
 from graft.ids import KeyParts
 from graft.plan.actions import PythonAction
 from graft.plan.artifacts import files_in, is_stored
-from graft.plan.caching import CODE
+from graft.plan.records import CODE
 from graft.plan.types import problems
 from graft.worker.assignment import CacheHit, Outcome
 from graft.worker.failures import StepFailure
 from graft.worker.files.access import AbandonFlag, in_thread
 
 if TYPE_CHECKING:
-    from graft.targets import PythonFunction
+    from graft.usercode import PythonFunction
     from graft.worker.attempt import RunningAttempt
     from graft.worker.cache.dependencies import Dependencies
 
 
 async def run_cached(attempt: RunningAttempt, run: Callable[[RunningAttempt], Awaitable[Outcome]]) -> Outcome:
     """Return the cached result for the attempt's key, or run the attempt and have its result cached."""
-    from graft.targets.path_prediction import may_return_paths
+    from graft.usercode.path_prediction import may_return_paths
     from graft.worker.cache.keys import CacheKey, Uncacheable  # flows without a cache start faster
 
     function = _function(attempt)
@@ -95,7 +95,7 @@ def _type_checks(attempt: RunningAttempt, function: PythonFunction | None) -> tu
     """
     if function is None:
         return (), lambda _: False
-    from graft.targets.signatures import result_type
+    from graft.usercode.signatures import result_type
     from graft.worker.python.result_checks import ambiguous_receivers, checked_uses, hidden_decimal_use
 
     uses, declared = checked_uses(function, attempt.assignment.dataflow, attempt.assignment.base), result_type(function)

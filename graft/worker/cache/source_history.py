@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from graft.clock import now_ms
-from graft.targets.source_tracking import loaded_sources
+from graft.platform.wall_clock import now_ms
+from graft.usercode.source_tracking import loaded_sources
 
 if TYPE_CHECKING:
-    from graft.targets import PythonFunction
+    from graft.usercode import PythonFunction
 
 MAX_JOURNAL_BYTES: Final = 4 << 20  # then the record of a module starts afresh
 _JOURNAL: Final = "journal"

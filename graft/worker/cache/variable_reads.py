@@ -8,7 +8,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
-from graft.targets.by_value.files import is_by_value, read_header
+from graft.usercode.by_value.files import is_by_value, read_header
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.file_references import FileReference
 from graft.worker.files.access import AbandonFlag

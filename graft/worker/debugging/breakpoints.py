@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from graft.targets import Skip
+from graft.usercode import Skip
 from graft.worker.attempt import RunningAttempt
 from graft.worker.debugging.terminal import POST_MORTEM, Terminal
 from graft.worker.failures import StepFailure

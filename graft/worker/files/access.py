@@ -18,9 +18,9 @@ from typing import Any, Final, Protocol, TypeVar
 
 import trio
 
-from graft.files import SHORTAGE_ERRNOS, temporary_sibling
 from graft.plan import Tree
 from graft.plan.artifacts import below_scratch
+from graft.platform.files import SHORTAGE_ERRNOS, temporary_sibling
 from graft.worker.failures import AttemptLost, StepFailure
 
 LOCALE_HINT: Final = "" if sys.getfilesystemencoding() == "utf-8" else "the locale is not UTF-8: set PYTHONUTF8=1"

@@ -15,8 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from graft.files import read_file
 from graft.plan.actions import Action, ExecAction, RunAction
+from graft.platform.files import read_file
 
 TAIL_BYTES: Final = 16 * 1024
 _MODE: Final = r"""(?:open\((?:.*, *)?|mode *= *)["']{}[bt+]*["']"""

@@ -6,10 +6,10 @@ from typing import Any, BinaryIO
 
 from msgspec.structs import replace
 
-from graft.blobs import BlobDirectory
-from graft.blobs.payloads import BlobPayloads
 from graft.errors import StorageError
 from graft.plan.spilled import INLINE_BYTES, MARK, load, spill, value_blobs
+from graft.storage.blobs import BlobDirectory
+from graft.storage.blobs.payloads import BlobPayloads
 from graft.worker.assignment import Assignment, CacheHit, Outcome
 from graft.worker.failures import AttemptLost, StepFailure
 from graft.worker.files.access import AbandonFlag, in_thread

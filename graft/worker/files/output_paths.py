@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from graft.files import names_matching
+from graft.platform.files import names_matching
 
 Region = tuple[str, ...]
 """The components of an absolute, resolved path. One that starts with `GLOB` is a pattern; the others are literal."""

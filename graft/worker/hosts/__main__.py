@@ -12,7 +12,7 @@ import signal
 import socket
 import sys
 
-from graft.keys.file_keys import grant_file_key
+from graft.security.keys.file_keys import grant_file_key
 from graft.worker.hosts.wire import FROM_MEMBER, FrameReader, Hello, MemberMessage
 from graft.worker.processes.fork_signals import reset_signals_in_forks
 from graft.worker.processes.stop_signals import STOP_SIGNALS, record_signal

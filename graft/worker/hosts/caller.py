@@ -40,7 +40,7 @@ class CallerEnvironment(msgspec.Struct, frozen=True):
     @classmethod
     def capture(cls) -> CallerEnvironment:
         """Return the environment of this process."""
-        from graft.targets.importer import is_flow_directory
+        from graft.usercode.importer import is_flow_directory
 
         umask = os.umask(0o077)
         os.umask(umask)

@@ -14,7 +14,7 @@ import attrs
 import trio
 
 from graft.platform.processes import signal_name
-from graft.targets.importer import is_flow_directory
+from graft.usercode.importer import is_flow_directory
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import AttemptLost, StepFailure
 from graft.worker.heartbeat import HeartbeatMonitor

@@ -19,10 +19,10 @@ from typing import Any, NamedTuple
 import attrs
 import trio
 
-from graft.keys.file_keys import file_key
 from graft.plan import ErrorRecord, Node
 from graft.plan.codec import encode_node
 from graft.platform.processes import processes
+from graft.security.keys.file_keys import file_key
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import wire

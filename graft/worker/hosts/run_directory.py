@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from graft.targets.import_path import bundled_import_path, import_variables
+from graft.usercode.import_path import bundled_import_path, import_variables
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import AttemptLost
 
@@ -47,7 +47,7 @@ class RunDirectory:
             with suppress(OSError):
                 self._home = os.getcwd()
         elif previous[0] != workspace.bundle:
-            from graft.targets.loaded_modules import unload_directory
+            from graft.usercode.loaded_modules import unload_directory
 
             unload_directory(os.fsdecode(previous[0]))
         try:
@@ -61,7 +61,7 @@ class RunDirectory:
 
     def _set_import_path(self, bundle: bytes) -> None:
         """Make this process and its children import from the bundle, even if the working tree is on their path."""
-        from graft.targets.importer import prefer_directories
+        from graft.usercode.importer import prefer_directories
 
         os.environ.pop("PYTHONPATH", None)
         if self._python_path is not None:

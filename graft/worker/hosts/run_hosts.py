@@ -18,7 +18,7 @@ import trio
 
 from graft.ids import StepKey
 from graft.plan.actions import PythonAction
-from graft.system import memory_bytes
+from graft.platform.system import memory_bytes
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.hosts.run_directory import needs_new_host
 from graft.worker.settings import HostSettings

@@ -61,7 +61,7 @@ class Hello(Message, frozen=True):
     settings: WorkerSettings
     import_path: tuple[str, ...] = ()  # appended to `sys.path`
     umask: int | None = None
-    file_key: bytes = b""  # see `graft.keys.file_keys`
+    file_key: bytes = b""  # see `graft.security.keys.file_keys`
 
 
 class DefineNode(Message, frozen=True):

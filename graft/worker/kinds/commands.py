@@ -8,28 +8,28 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import tempfile
-from contextlib import ExitStack, nullcontext
-from functools import lru_cache
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from functools import cache, lru_cache
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, Final
 
 import msgspec
 import trio
 
-from graft.files import SHORTAGE_ERRNOS
 from graft.plan import Tree
 from graft.plan.actions import ExecAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE, is_stored
+from graft.plan.state import MAX_STATE_BYTES
+from graft.platform.files import SHORTAGE_ERRNOS, read_file
 from graft.platform.processes import signal_name
-from graft.targets.import_path import import_variables
+from graft.usercode.import_path import import_variables
 from graft.worker.attempt import EMPTY_TABLE, RunningAttempt
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
 from graft.worker.files.access import LOCALE_HINT, evaluate_path, is_os_safe
 from graft.worker.files.file_systems import CHDIR_WRAPPER
-from graft.worker.kinds.capture import Capture, Tail
-from graft.worker.kinds.shells import default_shell
-from graft.worker.kinds.state_file import NAME, make_state_file, read_state_file, removing
 from graft.worker.processes.orphans import kill_strays
 from graft.worker.processes.shortage import Shortage, reporting_shortage, retry_shortage
 from graft.worker.processes.stop_signals import SIGNAL_DELAY_SECONDS, STOP_STATUSES
@@ -37,6 +37,127 @@ from graft.worker.processes.supervisor import HEARTBEAT, HEARTBEAT_FD
 from graft.worker.processes.supervisor_client import OutputCallback, SpawnFailed, SupervisedProcess, SupervisorLost
 from graft.worker.python.process_state import copy_environment
 from graft.worker.results import decode_json, split_lines
+
+# Bounded buffers for the output of a running program.
+
+TAIL_BYTES = 8 * 1024
+TAIL_LINES = 20
+
+
+class Capture:
+    """An output buffer limited to `max_bytes`. After an overflow it discards the data and only counts it."""
+
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
+        self._chunks: list[bytes] = []
+        self._scope = trio.CancelScope()
+        self.size = 0
+
+    @contextmanager
+    def enforcing_limit(self) -> Iterator[None]:
+        """Cancel the block as soon as the output overflows, and raise StepFailure `too_large`."""
+        with self._scope:
+            yield
+        if self.overflowed:
+            raise StepFailure(
+                "too_large",
+                f"the command printed more than the limit of {self._max_bytes} bytes, and was stopped",
+                '`output = "none"` only logs the output; for a large result, write a file and use `output = "file"`',
+                is_trusted=True,
+            )
+
+    def feed(self, data: bytes) -> None:
+        self.size += len(data)
+        if self.size > self._max_bytes:
+            self._chunks.clear()
+            self._scope.cancel()
+        else:
+            self._chunks.append(data)
+
+    @property
+    def overflowed(self) -> bool:
+        return self.size > self._max_bytes
+
+    def content(self) -> bytes:
+        """Return the captured output. Must not be called after an overflow."""
+        assert not self.overflowed
+        return b"".join(self._chunks)
+
+
+class Tail:
+    """The last lines of a stream, for error details."""
+
+    def __init__(self) -> None:
+        self._data = b""
+
+    def feed(self, data: bytes) -> None:
+        self._data = (self._data + data)[-TAIL_BYTES:]
+
+    def text(self) -> str:
+        lines = self._data.decode("utf-8", "replace").rstrip().splitlines()
+        return "\n".join(lines[-TAIL_LINES:])
+
+
+# The default shell for `run`.
+#
+# A script must stop at the first error, and a pipe must not hide one. So the default is `bash -euo pipefail -c` where
+# bash is installed, and `sh -eu -c` elsewhere. It depends on the machine and not on the PATH of the step, so all steps
+# of a member use the same shell.
+
+BASH: Final = ("-euo", "pipefail", "-c")
+SH: Final = ("/bin/sh", "-eu", "-c")
+BASH_PATHS: Final = ("/bin/bash", "/usr/bin/bash", "/usr/local/bin/bash")
+
+
+@cache
+def default_shell() -> tuple[str, ...]:
+    """Return the default shell's absolute path and arguments."""
+    for candidate in BASH_PATHS:
+        if os.access(candidate, os.X_OK):
+            return (candidate, *BASH)
+    path = shutil.which("bash")
+    return (os.path.abspath(path), *BASH) if path else SH
+
+
+# The `$GRAFT_STATE` file, to which a command writes its state update as a JSON object.
+
+NAME: Final = "GRAFT_STATE"
+
+
+async def make_state_file(attempt: RunningAttempt) -> str:
+    async def make() -> str:  # noqa: ASYNC124 - `retry_shortage` awaits it
+        with reporting_shortage(f"cannot create the ${NAME} file", None):
+            file, path = tempfile.mkstemp(prefix="graft-state-")
+            os.close(file)
+        return path
+
+    return await retry_shortage(attempt, make)
+
+
+@contextmanager
+def removing(path: str) -> Iterator[None]:
+    try:
+        yield
+    finally:
+        with suppress(OSError):
+            os.unlink(path)
+
+
+def read_state_file(path: str) -> Any:
+    """Return the state update, or `{}`. Raises StepFailure of type `output_schema` or `too_large`."""
+    try:
+        data = read_file(Path(path), MAX_STATE_BYTES)
+    except FileNotFoundError:
+        return {}
+    except OSError as error:
+        if error.errno == errno.EFBIG:
+            title = f"the command wrote more than {MAX_STATE_BYTES} bytes to ${NAME}"
+            raise StepFailure("too_large", title) from None
+        raise StepFailure("output_schema", f"${NAME} cannot be read: {error.strerror}") from None
+    return decode_json(data, f"the content of ${NAME}") if data.strip() else {}
+
+
+# The handler for `run` and `exec` nodes, which run a supervised program in its own process group.
 
 CLOSE_SECONDS = 5.0  # time for a killed group to exit
 

@@ -14,11 +14,16 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from graft.plan.actions import PythonAction
-from graft.targets import ArgumentProblem, Context, NodeResult, PythonFunction, Skip, TargetProblem, resolve
-from graft.targets.by_value.files import is_by_value
-from graft.targets.by_value.run_copies import copy_for_run
-from graft.targets.loaded_modules import unload_if_changed
-from graft.targets.path_prediction import PathPrediction, may_return_paths, predict_returned_paths, predict_stored_paths
+from graft.usercode import ArgumentProblem, Context, NodeResult, PythonFunction, Skip, TargetProblem, resolve
+from graft.usercode.by_value.files import is_by_value
+from graft.usercode.by_value.run_copies import copy_for_run
+from graft.usercode.loaded_modules import unload_if_changed
+from graft.usercode.path_prediction import (
+    PathPrediction,
+    may_return_paths,
+    predict_returned_paths,
+    predict_stored_paths,
+)
 from graft.worker.cache.retained_reads import forget_modules, start_observing, unload_if_outdated, watch_variables
 from graft.worker.cache.source_history import record_step
 from graft.worker.debugging.breakpoints import post_mortem
@@ -213,7 +218,7 @@ async def _run_async(
     attempt: RunningAttempt, action: PythonAction, function: PythonFunction, start: Callable[[], Awaitable[Any]]
 ) -> Any:
     """Await `start()` in the event loop that the function needs."""
-    from graft.targets.event_loops import uses_asyncio
+    from graft.usercode.event_loops import uses_asyncio
 
     async def call() -> Any:
         try:

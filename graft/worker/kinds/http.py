@@ -23,19 +23,17 @@ import httpx2
 import trio
 
 from graft.expressions import free_vars
-from graft.files import SHORTAGE_ERRNOS
 from graft.plan import Tree
 from graft.plan.actions import HttpAction
 from graft.plan.idempotency import KEYED_METHODS, header_key
+from graft.platform.files import SHORTAGE_ERRNOS
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import StepFailure
 from graft.worker.files.access import MAX_DOWNLOAD_BYTES, Download, evaluate_path, too_large
 from graft.worker.kinds.commands import as_json, as_text
 from graft.worker.kinds.decompression import Decoder, UnknownEncoding, should_decode_download
 from graft.worker.kinds.http_client import LOCATION, HttpClient
-from graft.worker.kinds.secret_urls import confidential_parts
-from graft.worker.kinds.url_templates import escape_values
-from graft.worker.kinds.urls import Url, parse_url
+from graft.worker.kinds.urls import Url, confidential_parts, escape_values, parse_url
 from graft.worker.processes.shortage import Shortage, retry_shortage
 from graft.worker.results import check_size, decode_json, split_lines
 from graft.worker.secrets import PREFIX

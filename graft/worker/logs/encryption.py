@@ -23,7 +23,7 @@ from typing import Any, BinaryIO, Final, NamedTuple
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from graft.keys.cipher import ID_BYTES, NONCE_BYTES, TAG_BYTES, derive, key_id
+from graft.security.keys.cipher import ID_BYTES, NONCE_BYTES, TAG_BYTES, derive, key_id
 
 MAGIC: Final = b"GRAFTLG2"  # a plaintext log starts with a digit
 SALT_BYTES: Final = 16

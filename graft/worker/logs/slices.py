@@ -21,11 +21,10 @@ from typing import Final
 from attrs import evolve
 
 from graft.api.inspection import END_OF_LOG, MAX_LOG_FILES, LocatedLine, LogPosition, LogQuery, LogSlice, take_page
-from graft.api.step_paths import is_in_step
+from graft.api.runs import is_in_step
 from graft.interfaces import BlobStore
 from graft.worker.logs.archive import LogChunk, Segment, archived_files
-from graft.worker.logs.files import open_log, text_size
-from graft.worker.logs.store import BLOCK_BYTES, LogStore, parse_line, safe_name
+from graft.worker.logs.store import BLOCK_BYTES, LogStore, open_log, parse_line, safe_name, text_size
 
 SEARCH_BLOCK_BYTES: Final = 256 << 10
 MAX_LINE: Final = 32 << 10  # characters; the rest of a line is available only in the complete log

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from graft.files import SHORTAGE_ERRNOS
+from graft.platform.files import SHORTAGE_ERRNOS
 from graft.worker.failures import AttemptLost
 
 if TYPE_CHECKING:

@@ -25,9 +25,9 @@ from typing import Any
 
 import trio
 
-from graft.keys.variables import without_master_key
 from graft.platform import LINUX
 from graft.platform.processes import start_time
+from graft.security.keys.variables import without_master_key
 from graft.worker.processes import process_table, stop_signals
 from graft.worker.processes import supervisor as program
 from graft.worker.processes.process_table import process_tag

@@ -15,7 +15,7 @@ from graft.plan import Plan, encode
 from graft.plan.added_nodes import MAX_ADDED_BYTES, NextNode, encode_next
 from graft.plan.tags import escape_json
 from graft.plan.types import convert
-from graft.targets import Next, NodeResult, signature
+from graft.usercode import Next, NodeResult, signature
 from graft.values.encoding import has_part
 from graft.values.hints import is_easily_lost
 from graft.worker.failures import StepFailure

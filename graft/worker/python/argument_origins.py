@@ -8,9 +8,9 @@ from pathlib import Path
 
 from graft.expressions.dataflow import StepDataflow
 from graft.plan.python_types import PythonType
-from graft.targets import PythonFunction, resolve
-from graft.targets.signatures import result_type
-from graft.targets.structuring import IsInstance
+from graft.usercode import PythonFunction, resolve
+from graft.usercode.signatures import result_type
+from graft.usercode.structuring import IsInstance
 
 
 def constructed_arguments(function: PythonFunction, dataflow: StepDataflow, base: Path) -> dict[str, IsInstance]:

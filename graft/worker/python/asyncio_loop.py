@@ -26,9 +26,9 @@ from typing import Any, Final
 import outcome
 import trio
 
-from graft.targets import PythonFunction
-from graft.targets.event_loops import package_of
-from graft.targets.module_sources import is_user_module
+from graft.usercode import PythonFunction
+from graft.usercode.event_loops import package_of
+from graft.usercode.module_sources import is_user_module
 from graft.worker.attempt import RunningAttempt
 
 MAX_THREADS: Final = 64  # concurrent `asyncio.to_thread` calls

@@ -11,7 +11,7 @@ from types import TracebackType
 
 from graft.errors import import_hint
 from graft.plan import ErrorRecord
-from graft.targets import CannotStart, Skip
+from graft.usercode import CannotStart, Skip
 from graft.worker.failures import StepDeferred, StepFailure, StepSkipped
 
 MAX_FRAMES = 12

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from graft.expressions.dataflow import Handoff, StepDataflow, ValueUse
-from graft.plan.python_classes import annotated_type, class_kind, field_values, is_zoned
 from graft.plan.python_types import (
     ANY,
     ITERATED,
@@ -22,14 +21,18 @@ from graft.plan.python_types import (
     SEQUENCES,
     PythonType,
     ValuePath,
+    annotated_type,
+    class_kind,
+    field_values,
+    is_zoned,
     key_type,
     part_type,
 )
 from graft.plan.signature import Signature
-from graft.targets import NodeResult, PythonFunction, resolve
-from graft.targets.losses import Loss, ambiguous_parts, find_losses, is_untyped, members_of, part_annotation
-from graft.targets.signatures import result_annotation, result_type, signature
-from graft.targets.structuring import is_reset_by_hook
+from graft.usercode import NodeResult, PythonFunction, resolve
+from graft.usercode.losses import Loss, ambiguous_parts, find_losses, is_untyped, members_of, part_annotation
+from graft.usercode.signatures import result_annotation, result_type, signature
+from graft.usercode.structuring import is_reset_by_hook
 from graft.worker.failures import StepFailure
 from graft.worker.python.argument_origins import class_names
 

@@ -14,13 +14,13 @@ import trio
 
 from graft.errors import StorageError
 from graft.plan.actions import PythonAction
-from graft.plan.python_classes import is_zoned
+from graft.plan.python_types import is_zoned
 from graft.plan.tags import has_tags, view
 from graft.plan.validators import is_validator
-from graft.targets.by_value.files import is_by_value
-from graft.targets.by_value.run_copies import copy_for_run
-from graft.targets.importer import import_module
-from graft.targets.losses import Loss
+from graft.usercode.by_value.files import is_by_value
+from graft.usercode.by_value.run_copies import copy_for_run
+from graft.usercode.importer import import_module
+from graft.usercode.losses import Loss
 from graft.values import CodecError, Decoder, Encoder, needs_tags
 from graft.values.hints import Hinter, is_json, is_lossy
 from graft.values.params import mark_param

@@ -230,7 +230,7 @@ def test_imports_have_a_separate_time_limit(graft, write, monkeypatch, build_clo
 
 @pytest.mark.slow
 def test_flows_build_without_fork(graft, flow_of, monkeypatch):
-    monkeypatch.setattr("graft.targets.forked_resolver.LINUX", False)
+    monkeypatch.setattr("graft.usercode.forked_resolver.LINUX", False)
     monkeypatch.delattr("os.fork")
     assert graft("check", flow_of("half(2)")).code == 0
 

@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from graft.analysis.credentials import mask_credentials
+from graft.app.analysis.credentials import mask_credentials
 from graft.errors import UsageError
 from graft.plan.tags import TAG
 from graft.testing import simulate

@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from graft.cli.render.counterexample_page import write_page
+from graft.cli.render.counterexample_page import TOKENS, write_page
 from graft.cli.render.counterexamples import ReportedRun
-from graft.cli.render.page_style import TOKENS
 from graft.cli.render.simulation_summary import Assessment
 from graft.cli.render.trace_diagram import MAX_MESSAGES
 from graft.sim.flow.coverage import CoverageReport

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import trio
 
-from graft.embedded.engine import open_embedded
-from graft.engine.audit_records import CHANGES, AppendAudit, entry_key
+from graft.engine.commands import AppendAudit
+from graft.engine.records import CHANGES, entry_key
+from graft.member.embedded.engine import open_embedded
 from graft.observability.audit import SIGNED_IN, AuditRecord
 from graft.service.audit.trail import AuditTrail
 

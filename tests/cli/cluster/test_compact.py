@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from graft.queries.run_index import RunIndex
+from graft.service.queries.run_index import RunIndex
 from tests.support.commands import Graft
 
 

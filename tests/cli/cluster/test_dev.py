@@ -15,8 +15,7 @@ import pytest
 from attrs import evolve
 
 from graft.api.membership import ClusterStatus
-from graft.errors import UsageError
-from graft.sdk.dev_cluster import (
+from graft.app.cluster.dev_cluster import (
     DevLayout,
     MemberProcess,
     find_leader,
@@ -25,7 +24,8 @@ from graft.sdk.dev_cluster import (
     write_environment,
     write_leader_pid,
 )
-from graft.sdk.server_process import log_forced_stop
+from graft.app.cluster.server_process import log_forced_stop
+from graft.errors import UsageError
 from graft.security.tls import TlsFiles
 from tests.support.background import background_server
 from tests.support.commands import Graft

@@ -14,12 +14,12 @@ import trio.testing
 from attrs import evolve
 
 from graft.api.membership import ChangeResult, ClusterStatus, MemberView
+from graft.app.cluster.members import unready_reason, wait_until_ready
 from graft.cli.render.activity import format_free_resources
 from graft.client import Client
 from graft.errors import GraftError, RunConflict
-from graft.sdk.members import unready_reason, wait_until_ready
-from graft.server.identity import DirectoryIdentity, save_identity
-from graft.server.recovery import RecoveryPreview
+from graft.member.server.identity import DirectoryIdentity, save_identity
+from graft.member.server.recovery import RecoveryPreview
 from tests.cli.cluster.test_remote_commands import flows  # noqa: F401
 from tests.support.background import background_server
 from tests.support.commands import Graft
@@ -138,7 +138,7 @@ def test_recover_previews_retained_state(graft: Graft, monkeypatch: pytest.Monke
     ended = graft("recover", "nosuch", "--yes")
     assert (ended.code, ended.err.splitlines()[0]) == (2, "error: there is no directory nosuch")
     outlook = RecoveryPreview("orders-1", "n1", ("n2", "n3"), 7, 812, 12, 3)
-    monkeypatch.setattr("graft.server.recovery.preview_recovery", lambda directory: outlook)
+    monkeypatch.setattr("graft.member.server.recovery.preview_recovery", lambda directory: outlook)
     ended = graft("recover", str(tmp_path))
     assert ended.code == 0
     for text in (

@@ -4,7 +4,7 @@ import json
 
 from attrs import evolve
 
-from graft.api.regions import RegionLoss, RegionReport
+from graft.api.membership import RegionLoss, RegionReport
 from graft.errors import Denied
 from tests.cli.cluster.test_operator_commands import Cluster
 from tests.support.background import background_server

@@ -290,7 +290,7 @@ def test_invalid_options_are_rejected(graft: Graft, arguments: tuple[str, ...], 
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("graft.sdk.location.RETRY_SECONDS", 0.2)
+    monkeypatch.setattr("graft.app.location.RETRY_SECONDS", 0.2)
 
 
 ASKING = [
@@ -372,7 +372,7 @@ def test_tls(graft: Graft, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         assert "may not call Workflows/SendBundle, which requires the role author" in ended.err
         assert "operator" not in ended.err
         # A missing certificate, an untrusted client certificate, and an untrusted server.
-        monkeypatch.setattr("graft.sdk.location.RETRY_SECONDS", 0.2)
+        monkeypatch.setattr("graft.app.location.RETRY_SECONDS", 0.2)
         for wrong in (
             [],
             flags(strange.clients["author"], made.authority),

@@ -7,14 +7,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from graft.embedded.engine import open_embedded
-from graft.embedded.socket import open_socket
-from graft.engine.commands import SINCE
-from graft.engine.failover_commands import ForceFailover
-from graft.engine_driver.state.view import StateView
-from graft.maintenance.backup_encryption import is_encrypted_backup
-from graft.raft_driver.bootstrap import version_at
-from graft.server.restore import restore
+from graft.engine.commands import SINCE, ForceFailover
+from graft.engine.driver.state.view import StateView
+from graft.member.embedded.engine import open_embedded
+from graft.member.embedded.socket import open_socket
+from graft.member.server.restore import restore
+from graft.raft.driver.bootstrap import version_at
+from graft.service.maintenance.backup_format import is_encrypted_backup
 from graft.storage import open_reader
 from tests.compatibility.releases import RELEASES, unpack_fixture
 from tests.support.forking import graft_command

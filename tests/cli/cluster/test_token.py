@@ -7,10 +7,10 @@ import httpx2
 import pytest
 import trio
 
-from graft.api.tokens import TokenView
+from graft.api.access import TokenView
+from graft.app.data_directory import has_owner
+from graft.app.location import Location
 from graft.cli.commands.setup.token import _select
-from graft.sdk.data_directory import has_owner
-from graft.sdk.location import Location
 from graft.web.local import open_backend, open_local_web
 from tests.support.waiting import until_sync
 

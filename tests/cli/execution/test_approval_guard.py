@@ -79,7 +79,7 @@ def test_other_changes_need_no_approver(graft, write, flow):
 def test_an_approval_expires_while_no_process_runs(graft, write, monkeypatch, downtime, version):
     write("flow.toml", FLOW.replace(BY, ', timeout = "1h"'))
     with monkeypatch.context() as patch:
-        patch.setattr("graft.embedded.engine.CLUSTER_VERSION", version)
+        patch.setattr("graft.member.embedded.engine.CLUSTER_VERSION", version)
         graft("run", "flow.toml", "--id", "r")
     downtime(7200)
     assert graft("inbox").out == ""

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from graft.system import user_name
+from graft.platform.system import user_name
 from tests.support.commands import Graft
 from tests.support.terminals import Program, Terminal
 from tests.support.waiting import until_sync

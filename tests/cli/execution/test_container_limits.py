@@ -8,8 +8,8 @@ import time
 
 import pytest
 
-from graft import system
 from graft.errors import StorageError
+from graft.platform import system
 from graft.storage import open_reader, open_store
 from graft.storage.lock import DirectoryLock
 from tests.support.terminals import COMMAND, Program

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from graft.app.data_directory import has_owner
 from graft.cli.options import deployed_flow
 from graft.errors import InvalidParams, UnknownFlow
-from graft.sdk.data_directory import has_owner
-from graft.sdk.library import functions as library
+from graft.sdk import functions as library
 from graft.storage import LOCK, read_holder
 from tests.support.background import background_server
 from tests.support.waiting import until_sync

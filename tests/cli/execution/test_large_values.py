@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from graft.blobs import BlobDirectory
-from graft.engine_driver.state import spilled_values
+from graft.engine.driver.state import spilled_values
 from graft.plan.spilled import spill
+from graft.storage.blobs import BlobDirectory
 from tests.support.large_flows import FLOW, ROWS, has_outputs, write_flow
 
 TEXT = """text = { run = "head -c %d /dev/zero | tr '\\\\0' x" }"""

@@ -97,7 +97,7 @@ def test_a_retry_goes_on_at_the_round_that_failed(graft: Graft, write: Any, tmp_
 
 
 def test_long_loop_shows_latest_iterations(graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("graft.queries.run_views.MAX_ITERATIONS", 3)
+    monkeypatch.setattr("graft.service.queries.run_views.MAX_ITERATIONS", 3)
     group = '[nodes.g]\nrepeat = { until = "index == 7", max = 9 }\n[nodes.g.nodes.n]\nvalue = "${ index }"'
     write("flow.toml", f'graft = 1\nname = "many"\n{group}')
     assert graft("run", "flow.toml", "--id", "mine").code == 0

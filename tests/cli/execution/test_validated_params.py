@@ -7,9 +7,9 @@ from uuid import UUID
 
 import pytest
 
+from graft.app.flows.loading import compile_flow
 from graft.plan.codec import decode, encode, encode_for_client, needed_version
 from graft.plan.validators import without_validators
-from graft.sdk.flows import compile_flow
 from tests.support.background import background_server
 
 HEADER = """
@@ -110,7 +110,7 @@ def test_a_param_keeps_its_value_through_retry_upgrade_and_partial_runs(graft, d
 def test_a_run_from_before_validators_is_repeated_and_upgraded_without_repeating_steps(graft, define, monkeypatch):
     define(LOAD)
     with monkeypatch.context() as patch:
-        patch.setattr("graft.targets.param_validators.needs_validator", lambda _: False)
+        patch.setattr("graft.usercode.param_validators.needs_validator", lambda _: False)
         first = outputs(graft("run", "batches.py", *EU, "--id", "a"))
     assert outputs(graft("run", "batches.py", *EU, "--id", "a")) == first
     define(LOAD.replace("{", '{"new": value(1), '))
@@ -322,7 +322,7 @@ def test_only_flows_that_need_a_validator_get_one(graft, define):
 @pytest.mark.slow
 def test_an_older_cluster_gets_the_plan_without_validators_and_a_warning(graft, define, monkeypatch, tmp_path_factory):
     define(LOAD)
-    monkeypatch.setattr("graft.sdk.validated_params.VALIDATORS_SINCE", 1000)
+    monkeypatch.setattr("graft.app.flows.validated_params.VALIDATORS_SINCE", 1000)
     with background_server(tmp_path_factory.mktemp("server")) as address:
         ended = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle")
         partial = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle", "--only", "write")
@@ -332,7 +332,7 @@ def test_an_older_cluster_gets_the_plan_without_validators_and_a_warning(graft, 
 
 def test_a_dry_run_previews_the_plan_that_an_older_cluster_gets(graft, define, monkeypatch, tmp_path_factory):
     define(LOAD)
-    monkeypatch.setattr("graft.sdk.validated_params.VALIDATORS_SINCE", 1000)
+    monkeypatch.setattr("graft.app.flows.validated_params.VALIDATORS_SINCE", 1000)
     with background_server(tmp_path_factory.mktemp("server")) as address:
         command = "deploy", "batches.py", "--server", address, "--no-tls"
         assert graft(*command).code == 0

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from graft.maintenance import blob_collector
-from graft.sdk.artifacts import local_name
+from graft.app.artifacts import local_name
+from graft.service.maintenance import blob_collector
 from tests.support.background import background_server
 from tests.support.commands import Graft
 

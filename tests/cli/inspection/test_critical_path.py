@@ -8,10 +8,10 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from graft.analysis.critical_path import PathLink, critical_path
-from graft.analysis.run_tree import RunTree
-from graft.analysis.time_spent import ACTIVITIES, TimeSpent
 from graft.api.runs import EventView, RunView, StepView
+from graft.app.analysis.critical_path import PathLink, critical_path
+from graft.app.analysis.run_tree import RunTree
+from graft.app.analysis.time_spent import ACTIVITIES, TimeSpent
 from graft.plan import Block, Node
 from graft.statuses import INTERRUPTED, LOST_MEMBER, SLEEPING, STATUSES
 from tests.support.plans import START, group, mapped, plan_of, run_of, step, task

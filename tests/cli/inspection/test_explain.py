@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from graft.analysis.causes import CAUSE_CODES, Cause, find_causes, upstream_causes
-from graft.analysis.explanation import explain_run
-from graft.analysis.run_tree import RunTree
-from graft.analysis.time_spent import ACTIVITIES
 from graft.api.runs import RunView, StepView
+from graft.app.analysis.causes import CAUSE_CODES, Cause, find_causes, upstream_causes
+from graft.app.analysis.explanation import explain_run
+from graft.app.analysis.run_tree import RunTree
+from graft.app.analysis.time_spent import ACTIVITIES
 from graft.cli.render.explanations import MAX_LINKS, MAX_STEPS, run_explanation_lines
 from graft.plan import Block, Catch, ErrorRecord, Node
 from graft.plan.undo_blocks import undo_paths

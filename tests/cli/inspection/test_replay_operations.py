@@ -12,11 +12,11 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.analysis.recordings import read_recording
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
+from graft.app.analysis.recordings import read_recording
+from graft.member.embedded.engine import open_embedded
 from graft.service.runs import Runs
 from graft.sim.flow.replay import RecordedAttempt, RunRecording
 from graft.worker import Outcome

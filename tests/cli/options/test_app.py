@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 import pytest
 
-from graft.analysis.suggestions import closest
+from graft.app.analysis.suggestions import closest
 from graft.cli.app import ALIASES, cli
 from graft.cli.overview import COMMANDS, OPTIONS
 from tests.support.commands import Graft

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from graft.files import check_regular, names_matching, read_file
+from graft.platform.files import check_regular, names_matching, read_file
 from tests.support.commands import Ended, Graft
 from tests.support.waiting import PATIENCE_SECONDS
 

@@ -17,10 +17,10 @@ from attrs import asdict
 from trio.testing import MockClock
 
 from graft.api.protocol import Service
+from graft.app import connection
+from graft.app.connection import DAEMON_ATTEMPTS, LOG, START_SECONDS, with_detached
+from graft.app.location import Location
 from graft.errors import GraftError
-from graft.sdk import connection
-from graft.sdk.connection import DAEMON_ATTEMPTS, LOG, START_SECONDS, with_detached
-from graft.sdk.location import Location
 from graft.storage import read_holder
 from graft.storage.lock import DirectoryLock
 from tests.support.commands import Graft
@@ -50,7 +50,7 @@ UNNEEDED = {
     *("grpclib", "google.protobuf", "trio_asyncio", "h2", "cryptography", "graft.client", "graft.transport"),
     *(
         "graft_dsl.python",
-        "graft.targets.functions",
+        "graft.usercode.functions",
         "graft.worker.kinds.functions",
         "pickle",
         "sysconfig",

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.targets.loaded_modules import unload_if_changed
+from graft.usercode.loaded_modules import unload_if_changed
 from tests.support.background import background_server
 from tests.support.matrices import release_except
 

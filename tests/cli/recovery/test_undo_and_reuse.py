@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from graft.api.starts import Start
-from graft.embedded.engine import open_embedded
+from graft.member.embedded.engine import open_embedded
 from graft_dsl import compile_text
 
 BOOK = """run = "echo book >> log; echo seat", undo = { run = "test ! -e stuck; echo undo >> log" }"""

@@ -95,7 +95,7 @@ def test_upgrades_change_the_undo_command_but_not_what_it_inherits(graft, write,
 
 
 def test_an_undo_waits_if_its_inputs_were_too_large_to_save(graft, deploy, monkeypatch):
-    monkeypatch.setattr("graft.engine_driver.state.undo_inputs.MAX_BYTES", 10)
+    monkeypatch.setattr("graft.engine.driver.state.undo_inputs.MAX_BYTES", 10)
     deploy(INHERITED)
     Path("closed").touch()
     ended = graft("retry", "r", "--from", "pick")

@@ -77,14 +77,14 @@ def test_an_item_that_an_upgrade_replaced_is_undone(graft, write):
 
 @pytest.mark.parametrize("shape", ["item", "keyed", "group"])
 def test_an_item_is_not_replaced_if_its_undo_inputs_were_too_large(graft, rerun, monkeypatch, shape):
-    monkeypatch.setattr("graft.engine_driver.state.undo_inputs.MAX_BYTES", 10)
+    monkeypatch.setattr("graft.engine.driver.state.undo_inputs.MAX_BYTES", 10)
     result = rerun(["ab", "ac"], shape)
     assert (result.code, Path("undone").exists()) == (3, False)
     assert "`for_each` cannot replace book[" in result.err
 
 
 def test_items_can_be_appended_if_undo_inputs_were_too_large(rerun, monkeypatch):
-    monkeypatch.setattr("graft.engine_driver.state.undo_inputs.MAX_BYTES", 10)
+    monkeypatch.setattr("graft.engine.driver.state.undo_inputs.MAX_BYTES", 10)
     assert (rerun(["ab", "abc"]).code, undone()) == (1, "abc")
 
 
@@ -94,6 +94,6 @@ def test_a_retry_that_would_forget_replaced_items_is_rejected(graft, write, monk
     graft("run", "flow.toml", "--id", "r")
     write("items", '["b"]')
     assert graft("retry", "r", "--from", "pick").code == 0
-    monkeypatch.setattr("graft.engine_driver.state.undo_inputs.MAX_BYTES", 10)
+    monkeypatch.setattr("graft.engine.driver.state.undo_inputs.MAX_BYTES", 10)
     result = graft("retry", "r", "--from", "verify")
     assert (result.code, "replaced map items could not be undone" in result.err) == (2, True)

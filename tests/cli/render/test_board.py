@@ -11,12 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.api.runs import MapView, StepProgress
+from graft.app.data_directory import find_step
 from graft.cli.render.board import Board, Row, label_of, render_row
 from graft.cli.render.plain import PlainLines
-from graft.cli.render.tree import MAX_ITEMS, tree_lines
+from graft.cli.render.run_details import MAX_ITEMS, tree_lines
 from graft.errors import UsageError
 from graft.plan import Block, Plan, Repeat
-from graft.sdk.data_directory import find_step
 from graft.statuses import BETWEEN_ITERATIONS, INTERRUPTED
 from tests.support.plans import START, History, error, flow_node, group, mapped, plan_of, run_of, sleep, step, task
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.cli.render.output_queue import OutputQueue
+from graft.cli.render.step_output import OutputQueue
 from tests.support.terminals import environment
 from tests.support.waiting import until_sync
 

@@ -5,7 +5,7 @@ import json
 import psutil
 import pytest
 
-from graft.exit_codes import FAILED, UNCERTAIN
+from graft.api.exit_codes import FAILED, UNCERTAIN
 from tests.executors.acceptance import CRASH_TEST, HELD, WITH_CHILD, Acceptance, Engine, WithProject, is_alive
 from tests.executors.dask.servers import dask_cluster, kill
 from tests.support.waiting import until_sync

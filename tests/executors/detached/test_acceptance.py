@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 import trio
 
-from graft.exit_codes import FAILED
+from graft.api.exit_codes import FAILED
 from graft_dsl import compile_file
 from tests.executors.acceptance import HELD, WITH_CHILD, Acceptance, Engine, WithProject, is_alive
 from tests.server.harness import Field

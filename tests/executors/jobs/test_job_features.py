@@ -8,8 +8,8 @@ import zipfile
 
 import pytest
 
-from graft.environments.store import DIRECTORY_VARIABLE
 from graft.executors.jobs.stores import open_store
+from graft.usercode.environments.store import DIRECTORY_VARIABLE
 from graft_dsl import compile_file
 from tests.executors.acceptance import TIMEOUT_SECONDS, Engine, WithProject
 from tests.server.harness import Field

@@ -11,17 +11,17 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from graft.blobs import BlobDirectory
 from graft.executors import layout
 from graft.executors.interface import JobRejected
 from graft.executors.jobs import command, records
 from graft.executors.jobs.run_files import CLOCK_LAG_NS
+from graft.executors.jobs.session import session_directory
 from graft.executors.jobs.stores import open_store
-from graft.executors.jobs.temporary import session_directory
 from graft.executors.jobs.transport import JobTransport, RunOrigin
 from graft.plan import DeclaredSecret
 from graft.plan.actions import PythonAction, RunAction
 from graft.plan.spilled import decode_stored
+from graft.storage.blobs import BlobDirectory
 from graft.worker import LogStore
 from graft.worker.files.file_clock import wait_for_file_clock
 from graft.worker.workspace import Workspace

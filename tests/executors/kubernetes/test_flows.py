@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from graft.exit_codes import FAILED
+from graft.api.exit_codes import FAILED
 from tests.executors.acceptance import CRASH_TEST, Acceptance, Engine
 from tests.support.waiting import until_sync
 

@@ -1,8 +1,8 @@
 import pytest
 
+from graft.api.exit_codes import FAILED, UNCERTAIN
 from graft.executors.context import ExecutorContext
 from graft.executors.slurm import Settings, open_executor
-from graft.exit_codes import FAILED, UNCERTAIN
 from graft.testing import ExecutorContract
 from tests.executors.acceptance import CRASH_TEST, HELD, Acceptance, Engine
 

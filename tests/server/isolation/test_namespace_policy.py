@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from graft.blobs import BlobDirectory
+from graft.app.cluster.checks import check_isolation
 from graft.client import Client
 from graft.config import load
+from graft.dispatch.isolation.directories import grant_directory, prepare_data_directory
+from graft.dispatch.isolation.user_blobs import UserBlobs
 from graft.errors import InvalidConfig, StoreCorrupt, UsageError
-from graft.sdk.checks import check_isolation
-from graft.server.isolation.directories import grant_directory, prepare_data_directory
-from graft.server.isolation.user_blobs import UserBlobs
 from graft.service.triggers.files import _without_run_data, find_files
+from graft.storage.blobs import BlobDirectory
 from graft.worker.hosts.environment import describe_user
 from graft.worker.logs.store import LogStore
 from graft_dsl import compile_file

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from graft.app.cluster.checks import check_isolation
+from graft.app.location import Location
 from graft.cli.commands.inspection.schedule import environment_text
-from graft.sdk.checks import check_isolation
-from graft.sdk.location import Location
 from graft.transport.methods import describe_requirement
 
 

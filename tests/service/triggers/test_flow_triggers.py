@@ -2,11 +2,11 @@
 
 import pytest
 
-from graft.engine_driver.large_decisions import LargeDecisions
+from graft.engine.driver.large_decisions import LargeDecisions
 from graft.errors import RunConflict, StoreCorrupt
-from graft.maintenance.removals import removal_command
-from graft.service.triggers.completions import CompletionSource
+from graft.service.maintenance.retention import removal_command
 from graft.service.triggers.firing import ActiveTrigger
+from graft.service.triggers.polling import CompletionSource
 from tests.support.triggers import ECHO, ONE_AT_A_TIME, open_triggers
 from tests.support.waiting import until
 

@@ -21,12 +21,15 @@ from contextlib import suppress
 from pathlib import Path
 
 PRELOADED = """
-    graft_dsl graft.analysis graft.cli graft.client graft.config graft.embedded graft.sdk graft.server graft.service
-    graft.sim.flow graft.transport graft.worker grpclib.client grpclib.server
+    graft_dsl graft.app graft.cli graft.client graft.config graft.dispatch graft.member.embedded
+    graft.member.server graft.sdk graft.service graft.sim.flow graft.transport graft.worker
+    grpclib.client grpclib.server
 """.split()  # noqa: SIM905
 NOT_PRELOADED = (
     "trio_asyncio",  # patches asyncio, which the steps of a local run must find unchanged
-    *("graft_dsl.templates", "graft.server.monitoring.otlp", "graft.worker.python.trace_context"),  # rarely needed
+    "graft_dsl.templates",  # this one and the rest are rarely needed
+    "graft.member.server.monitoring.otlp",
+    "graft.worker.python.trace_context",
 )
 
 

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
+from graft.app.flows.executors import executor_warnings
+from graft.app.flows.loading import compile_flow, short_secret_warnings
 from graft.cli.options.common import outside_option
 from graft.cli.options.env_file import env_file_option
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.errors import GraftError, InvalidFlow
 from graft.plan.validators import without_validators
-from graft.sdk.executors import executor_warnings
-from graft.sdk.flows import compile_flow, short_secret_warnings
 
 if TYPE_CHECKING:
     from graft_dsl import Compiled

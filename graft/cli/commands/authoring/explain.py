@@ -8,8 +8,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft.analysis.explanation import RunExplanation, StepExplanation, explain_run, explain_step
 from graft.api.protocol import RunReader
+from graft.app.analysis.explanation import RunExplanation, StepExplanation, explain_run, explain_step
+from graft.app.data_directory import find_step
+from graft.app.location import Location
+from graft.app.runs import find_target
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import RunName, StepName
 from graft.cli.options.stale import check_stale, stale_option
@@ -17,11 +20,8 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render.explanations import run_explanation_lines, step_explanation_lines
 from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import Paint, is_terminal, out, out_json
-from graft.clock import now_ms
 from graft.errors import UsageError
-from graft.sdk.data_directory import find_step
-from graft.sdk.location import Location
-from graft.sdk.runs import find_target
+from graft.platform.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
+from graft.app.files import read_stdin, read_text, replace_file
+from graft.app.flows.loading import compile_flow, find_flow
+from graft.app.flows.python_flows import python_target
 from graft.cli.options.common import outside_option
 from graft.cli.render.terminal import Paint, note, out, out_document
 from graft.errors import GraftError, UsageError
-from graft.sdk.files import read_stdin, read_text, replace_file
-from graft.sdk.flows import compile_flow, find_flow
-from graft.sdk.python_flows import python_target
 
 
 @click.command("fmt")

@@ -6,7 +6,11 @@ from pathlib import Path
 
 import click
 
-from graft.analysis.run_graph import render_run
+from graft.app.analysis.run_tree import render_run
+from graft.app.files import replace_file
+from graft.app.flows.loading import compile_flow
+from graft.app.location import Location
+from graft.app.runs import find_run
 from graft.cli.options.common import outside_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import RunName
@@ -15,10 +19,6 @@ from graft.cli.render.terminal import note, out
 from graft.errors import UsageError
 from graft.plan import Plan
 from graft.plan.validators import without_validators
-from graft.sdk.files import replace_file
-from graft.sdk.flows import compile_flow
-from graft.sdk.location import Location
-from graft.sdk.runs import find_run
 
 FORMATS = ("text", "mermaid", "dot", "svg", "json")
 

@@ -10,10 +10,10 @@ from typing import Final
 
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
+from graft.app.files import replace_file
 from graft.cli.options.common import outside_option
 from graft.cli.render.terminal import note, out
-from graft.sdk.files import replace_file
 
 DEBOUNCE_SECONDS: Final = 0.02
 """The debounce delay before publishing diagnostics."""

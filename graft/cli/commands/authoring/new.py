@@ -8,10 +8,10 @@ from shlex import quote
 
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
+from graft.app.files import TESTS_SUFFIX, write_file
 from graft.cli.render.terminal import note, out
 from graft.errors import UsageError
-from graft.sdk.files import TESTS_SUFFIX, write_file
 
 NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 import click
 
+from graft.app.flows.python_flows import NodeType, inspect_node_type
 from graft.cli.render.styles import print_lines
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out_json
 from graft.errors import UsageError
 from graft.plan.types import render_type
-from graft.sdk.python_flows import NodeType, inspect_node_type
 
 if TYPE_CHECKING:
     from graft.cli.render.styles import Span
@@ -30,8 +30,8 @@ def command() -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON Lines.")
 def list_types(as_json: bool) -> None:
     """List the node types provided by installed packages."""
-    from graft.targets.forked_resolver import ForkedResolver
-    from graft.targets.registry import GROUP, registered_nodes
+    from graft.usercode.forked_resolver import ForkedResolver
+    from graft.usercode.registry import GROUP, registered_nodes
 
     with ForkedResolver() as apart:
         node_types = [inspect_node_type(entry, apart) for entry in registered_nodes().values()]
@@ -53,8 +53,8 @@ def show(name: str, as_json: bool) -> None:
 
     NAME is a name from `ls`, or the `module:name` of a function or class importable from this directory.
     """
-    from graft.targets.forked_resolver import ForkedResolver
-    from graft.targets.registry import RegisteredNode, registered_nodes
+    from graft.usercode.forked_resolver import ForkedResolver
+    from graft.usercode.registry import RegisteredNode, registered_nodes
 
     with ForkedResolver() as apart:
         node_type = inspect_node_type(registered_nodes().get(name, RegisteredNode(name, name, "")), apart)

@@ -9,7 +9,12 @@ from typing import Any, Final
 
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
+from graft.app.flows.flow_environments import restart_in_environment
+from graft.app.flows.loading import locate_flow
+from graft.app.location import Location
+from graft.app.simulation.driver import SEEDS, SimulationOptions, SweepSummary, TierRuns, simulate
+from graft.app.simulation.recorded_mocks import recording_notes, save_mocks
 from graft.cli.options.common import outside_option
 from graft.cli.options.recorded_mocks import recording_options, resolve_recording
 from graft.cli.render.counterexample_page import write_page
@@ -20,11 +25,6 @@ from graft.cli.render.terminal import is_terminal, note, out, out_json, width
 from graft.errors import UsageError
 from graft.plan.quantities import duration_ms
 from graft.plan.sim_settings import FAULT_CLASSES, FAULTS
-from graft.sdk.flow_environments import restart_in_environment
-from graft.sdk.flows import locate_flow
-from graft.sdk.location import Location
-from graft.sdk.recorded_mocks import recording_notes, save_mocks
-from graft.sdk.simulation import SEEDS, SimulationOptions, SweepSummary, TierRuns, simulate
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSweep
 from graft.sim.flow.traffic import record_traffic
@@ -156,8 +156,8 @@ def command(
 def _run_workload(
     workload: str, flow: str | None, slots: tuple[str, ...], hourly_cost: float, given: dict[str, Any]
 ) -> int:
+    from graft.app.simulation.workloads import parse_slots, simulate_workload
     from graft.cli.render.capacity import capacity_lines, capacity_record
-    from graft.sdk.workloads import parse_slots, simulate_workload
 
     others = [name for name, value in given.items() if value and name not in ("members", "as_json", "jobs", "strict")]
     if flow is not None or others:

@@ -11,7 +11,8 @@ from typing import Any
 import click
 from attrs import frozen
 
-from graft import exit_codes
+from graft.api import exit_codes
+from graft.app.simulation.flow_tests import coverage_gaps, read_cases, run_flow_case
 from graft.cli.options.common import outside_option
 from graft.cli.options.env_file import env_file_option
 from graft.cli.render.counterexamples import TracePrinter
@@ -20,7 +21,6 @@ from graft.cli.render.styles import style, symbol
 from graft.cli.render.terminal import Paint, out, out_json, supports_unicode
 from graft.errors import UsageError
 from graft.plan.validators import without_validators
-from graft.sdk.flow_tests import coverage_gaps, read_cases, run_flow_case
 from graft.sim.flow.cases import CaseResult
 from graft.sim.flow.invariants import planned_steps
 from graft_dsl.reader.flow_tests import FlowCase, find_flow_tests

@@ -10,22 +10,21 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
+from graft.app.cluster.backups import back_up_offline, download_backup, open_backup_file
+from graft.app.data_directory import has_owner, owner_command, require_data_directory
+from graft.app.location import Location
 from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
 from graft.cli.render.terminal import note, out_json
 from graft.errors import Unreachable, UsageError
 from graft.formatting import counted
-from graft.maintenance.backup_encryption import is_encrypted_backup
-from graft.maintenance.backup_format import FileCounts, read_file_counts
 from graft.plan.quantities import render_size
-from graft.sdk.backups import back_up_offline, download_backup, open_backup_file
-from graft.sdk.data_directory import has_owner, owner_command, require_data_directory
-from graft.sdk.location import Location
+from graft.service.maintenance.backup_format import FileCounts, is_encrypted_backup, read_file_counts
 
 if TYPE_CHECKING:
     from graft.client import Client
-    from graft.server.restore import Protection, RestoreResult
+    from graft.member.server.restore import Protection, RestoreResult
 
 DAEMON_SECONDS: Final = 30.0  # for a daemon without a socket to start up or shut down
 RETRY_SECONDS: Final = 0.05
@@ -110,7 +109,7 @@ def restore(file: str, directory: str, only_files: bool, keys: str | None, assum
     With --files, restore only the stored files that are missing or corrupt in an existing DIR (see `graft doctor`),
     which may be in use. Exits with 1 if any are still missing.
     """
-    from graft.server.restore import restore, restore_files
+    from graft.member.server.restore import restore, restore_files
 
     if only_files and keys:
         raise UsageError("--keys cannot be combined with --files", hint="an existing directory keeps its keys")

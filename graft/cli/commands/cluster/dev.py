@@ -27,7 +27,7 @@ def command(members: int, data: str, restart: str) -> None:
     DIR/env` and then try `graft run flow.toml`, `graft member ls` or `kill -9 PID`. Dead members are restarted after a
     delay. Ctrl-C stops the cluster and preserves its data.
     """
-    from graft.plan.conversion import parse_duration
+    from graft.plan.types import parse_duration
 
     if not 1 <= members <= MAX_MEMBERS:
         raise UsageError(
@@ -39,9 +39,9 @@ def command(members: int, data: str, restart: str) -> None:
             raise ValueError("must not be negative")
     except ValueError as error:
         raise UsageError(f"--restart {restart!r}: {error}", hint="expected a duration such as 10s") from None
+    from graft.app.cluster.dev_cluster import MemberProcess, run_dev
+    from graft.app.location import Location
     from graft.cli.render.dev_cluster import show_cluster
-    from graft.sdk.dev_cluster import MemberProcess, run_dev
-    from graft.sdk.location import Location
     from graft.web.local import open_backend, open_local_web
 
     async def show(processes: list[MemberProcess], environment: Path, location: Location) -> None:

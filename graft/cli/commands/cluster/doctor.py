@@ -9,15 +9,15 @@ from shlex import quote
 
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
+from graft.app.cluster.checks import check_directory, check_isolation, unlock_directory
+from graft.app.data_directory import has_owner, require_data_directory
+from graft.app.flows.executors import diagnose_executors
+from graft.app.location import DEFAULT_DATA_DIRECTORY
 from graft.cli.render.terminal import note, out, out_json, warn
 from graft.errors import InvalidConfig
 from graft.platform.mounts import network_storage_warning
 from graft.safe_text import plain_text
-from graft.sdk.checks import check_directory, check_isolation, unlock_directory
-from graft.sdk.data_directory import has_owner, require_data_directory
-from graft.sdk.executors import diagnose_executors
-from graft.sdk.location import DEFAULT_DATA_DIRECTORY
 
 MAX_SHOWN = 20
 
@@ -124,7 +124,7 @@ def compact(data: str, as_json: bool) -> None:
     New runs reuse this space, so compact only to shrink the directory. It must not be in use: stop its member first,
     while the rest of the cluster keeps running. Compaction needs enough free space for a copy of the live data.
     """
-    from graft.queries.run_index import IndexFailed, compact_index
+    from graft.service.queries.run_index import IndexFailed, compact_index
     from graft.storage import compact
     from graft.storage.batches import mebibytes
 

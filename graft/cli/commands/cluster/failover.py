@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import click
 
+from graft.app.cluster.failover import fail_over
+from graft.app.location import Location
 from graft.cli.commands.cluster.forced_failover import forced_options
 from graft.cli.commands.cluster.member import json_option, parse_timeout
 from graft.cli.options.cluster import call_cluster
 from graft.cli.options.location import location_options
 from graft.cli.render.terminal import note, out, out_json
 from graft.safe_text import plain_text
-from graft.sdk.failover import fail_over
-from graft.sdk.location import Location
 
 
 @click.command("failover", short_help="Move a cluster to its standby region.")

@@ -9,20 +9,20 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
+from graft.app.interrupts import Interrupts
+from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.cli.commands.cluster.serve import parse_assignments
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.formatting import timestamp
 from graft.safe_text import plain_text
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.client import Client
     from graft.config import Settings
-    from graft.server.forced_failover import FailoverReport
+    from graft.member.server.forced_failover import FailoverReport
 
 
 def forced_options(planned: Callable[..., None]) -> Callable[..., None]:
@@ -83,7 +83,7 @@ def _force(settings: Settings, regions: tuple[str, ...], is_confirmed: bool, as_
     import attrs
     import trio
 
-    from graft.server.forced_failover import force_failover
+    from graft.member.server.forced_failover import force_failover
 
     report = trio.run(partial(force_failover, settings, regions, is_confirmed=is_confirmed))
     if as_json:
@@ -124,7 +124,7 @@ def _describe(report: FailoverReport) -> Iterator[str]:
 
 
 def _rejoin(settings: Settings, regions: tuple[str, ...], as_json: bool) -> None:
-    from graft.server.fencing import prepare_rejoin
+    from graft.member.server.fencing import prepare_rejoin
 
     identity, archive = prepare_rejoin(settings, regions)
     if as_json:

@@ -7,17 +7,18 @@ from typing import Any
 import click
 from attrs import asdict
 
-from graft import exit_codes, formatting
+from graft import formatting
+from graft.api import exit_codes
 from graft.api.membership import KeyStatus
+from graft.app.cluster.keys import KeyReport, cluster_keys, directory_keys
+from graft.app.data_directory import has_owner, require_data_directory
+from graft.app.location import Location
 from graft.cli.options.cluster import call_cluster
 from graft.cli.options.location import location_options
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out_json
 from graft.errors import GraftError
 from graft.safe_text import plain_text
-from graft.sdk.data_directory import has_owner, require_data_directory
-from graft.sdk.keys import KeyReport, cluster_keys, directory_keys
-from graft.sdk.location import Location
 
 COLUMNS = ("MEMBER", "MASTER KEY", "DATA KEY", "CREATED", "KEYS")
 

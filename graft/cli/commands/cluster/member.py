@@ -8,29 +8,28 @@ from typing import TYPE_CHECKING
 import attrs
 import click
 
-from graft import exit_codes
-from graft.analysis.cluster_upgrade import (
+from graft.api import exit_codes
+from graft.api.json_records import member_record, status_record
+from graft.api.membership import RegionReport
+from graft.app.analysis.cluster_upgrade import (
     ClusterUpgrade,
     check_held_back,
     describe_cluster_upgrade,
     plan_cluster_upgrade,
     upgrade_record,
 )
-from graft.api.json_records import member_record, status_record
-from graft.api.regions import RegionReport
+from graft.app.cluster.members import wait_until_ready
+from graft.app.location import Location
 from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import suggesting_stale, warn_stale
-from graft.cli.render.activity import MEMBER_COLUMNS, member_row
-from graft.cli.render.regions import print_regions
+from graft.cli.render.activity import MEMBER_COLUMNS, member_row, print_regions
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import Paint, note, out, out_json
 from graft.errors import GraftError, UsageError
 from graft.plan.quantities import render_size
 from graft.plan.types import convert
 from graft.safe_text import plain_text
-from graft.sdk.location import Location
-from graft.sdk.members import wait_until_ready
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

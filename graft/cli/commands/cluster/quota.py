@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 import attrs
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.render.terminal import out, out_json
 from graft.plan.quantities import render_size
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

@@ -13,7 +13,7 @@ from graft.cli.commands.cluster.backup import print_protection, protection_field
 from graft.cli.render.terminal import note, out, out_json
 
 if TYPE_CHECKING:
-    from graft.server.recovery import RecoveryPreview
+    from graft.member.server.recovery import RecoveryPreview
 
 REPEATS = "any step that only the lost members recorded will run again, even a `once` step"
 
@@ -42,7 +42,7 @@ def command(directory: str, yes: bool, assume_current: bool, as_json: bool) -> i
     """
     import trio
 
-    from graft.server.recovery import preview_recovery, recover
+    from graft.member.server.recovery import preview_recovery, recover
 
     path = Path(directory)
     if not yes:

@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Any
 import click
 from attrs import evolve
 
-from graft import exit_codes
+from graft.api import exit_codes
 from graft.api.operations import Approve, Reject, Resume, Signal
+from graft.app.data_directory import find_step
+from graft.app.interrupts import Interrupts
+from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
+from graft.app.runs import find_target, only_pending_approval, resolve_run_id
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
 from graft.cli.render.terminal import note
 from graft.errors import RunConflict, UsageError
-from graft.sdk.data_directory import find_step
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import DEFAULT_DATA_DIRECTORY, Location
-from graft.sdk.runs import find_target, only_pending_approval, resolve_run_id
 from graft.statuses import FINAL, PERSON
 
 if TYPE_CHECKING:

@@ -11,29 +11,33 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 from attrs import asdict, define, evolve
 
-from graft import exit_codes
-from graft.analysis.deployment_changes import VersionChange, replacement_warnings, schedule_warnings, version_changes
+from graft.api import exit_codes
 from graft.api.bundle_contents import BundleContents
-from graft.api.deployed_bundles import package_flow, with_bundle
+from graft.api.deployed_flows import package_flow, with_bundle
 from graft.api.deployments import Deploy
 from graft.api.protocol import RunReader, Service
+from graft.app.analysis.deployment_changes import (
+    VersionChange,
+    replacement_warnings,
+    schedule_warnings,
+    version_changes,
+)
+from graft.app.data_directory import is_served
+from graft.app.flows.bundles import check_project_executors, describe_skipped
+from graft.app.flows.deployments import deploy_warnings
+from graft.app.flows.executors import choose_executor
+from graft.app.flows.loading import compile_flow
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
 from graft.cli.commands.inspection.schedule import describe_schedule, environment_text, warn_if_no_scheduler
 from graft.cli.options.common import outside_option
 from graft.cli.options.location import location_options
 from graft.cli.read_session import read
-from graft.cli.render.deployments import version_change_lines
+from graft.cli.render.deployments import describe_trigger, version_change_lines
 from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
-from graft.cli.render.triggers import describe_trigger
-from graft.engine_driver.state.reasons import display_reason
+from graft.engine.driver.state.reasons import display_reason
 from graft.errors import UnknownFlow
-from graft.sdk.bundles import check_project_executors, describe_skipped
-from graft.sdk.data_directory import is_served
-from graft.sdk.deployments import deploy_warnings
-from graft.sdk.executors import choose_executor
-from graft.sdk.flows import compile_flow
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import Location
 
 if TYPE_CHECKING:
     from graft.client import Client
@@ -144,7 +148,7 @@ def _preview(request: Deploy, contents: BundleContents, location: Location) -> _
 
 async def _for_cluster(service: Service, request: Deploy, contents: BundleContents) -> tuple[Deploy, BundleContents]:
     """Remove the features that the cluster's version lacks, with a warning."""
-    from graft.sdk.validated_params import plan_for_cluster
+    from graft.app.flows.validated_params import plan_for_cluster
 
     request = evolve(request, plan=await plan_for_cluster(service, request.plan, warn))
     if not (service.is_remote and any(file.is_directory for file in contents.files)):

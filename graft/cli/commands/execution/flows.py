@@ -7,12 +7,13 @@ from collections.abc import Awaitable, Callable
 import click
 from attrs import asdict
 
-from graft import exit_codes
-from graft.analysis.deployed_files import read_source
-from graft.analysis.deployment_changes import replacement_warnings, version_changes
+from graft.api import exit_codes
 from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentView
 from graft.api.json_records import schedule_record
 from graft.api.protocol import RunReader, Service
+from graft.app.analysis.deployment_changes import read_source, replacement_warnings, version_changes
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
 from graft.cli.commands.inspection.schedule import describe_schedule, format_timing, json_option, warn_if_no_scheduler
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
@@ -29,8 +30,6 @@ from graft.cli.render.styles import print_lines
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json, warn
 from graft.errors import UsageError
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import Location
 
 VERSION = click.IntRange(1, MAX_VERSION_NUMBER)
 SCHEDULER_HINT = "start one with `graft deploy FLOW --detach` or `graft serve`"

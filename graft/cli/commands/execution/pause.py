@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
 from graft.api.operations import Cancel, Pause, Unpause
+from graft.app.data_directory import find_step
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
+from graft.app.runs import check_cancellable, check_pausable, find_target, resolve_run_id
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, run_argument, runs_argument
 from graft.cli.render.terminal import note
 from graft.errors import RunConflict
-from graft.sdk.data_directory import find_step
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import Location
-from graft.sdk.runs import check_cancellable, check_pausable, find_target, resolve_run_id
 from graft.statuses import FINAL, PERSON
 
 if TYPE_CHECKING:

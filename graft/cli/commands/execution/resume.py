@@ -7,22 +7,15 @@ from typing import TYPE_CHECKING
 import click
 from attrs import evolve
 
-from graft import exit_codes
-from graft.analysis.upgrade_preview import describe_upgrade
+from graft.api import exit_codes
 from graft.api.operations import Resume
-from graft.cli.options.common import SingleUseOption, outside_option, reason_option
-from graft.cli.options.location import location_options
-from graft.cli.options.runs import StepName, bundle_option, continuing_options, run_argument
-from graft.cli.options.verbosity import Verbosity, verbosity_options
-from graft.cli.read_session import read
-from graft.cli.render.terminal import note, warn
-from graft.errors import UsageError
-from graft.sdk.bundles import prepare_base
-from graft.sdk.executors import choose_executor
-from graft.sdk.flows import compile_flow, is_deployed_name
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import Location
-from graft.sdk.recovery import (
+from graft.app.analysis.upgrade_preview import describe_upgrade
+from graft.app.flows.bundles import prepare_base
+from graft.app.flows.executors import choose_executor
+from graft.app.flows.loading import compile_flow, is_deployed_name
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
+from graft.app.recovery import (
     find_stale_steps,
     preview_resolution,
     preview_retry,
@@ -31,7 +24,14 @@ from graft.sdk.recovery import (
     retry_run,
     upgrade_run,
 )
-from graft.sdk.runs import choose_run_to_resume, describe_resume, last_event, resolve_run_id
+from graft.app.runs import choose_run_to_resume, describe_resume, last_event, resolve_run_id
+from graft.cli.options.common import SingleUseOption, outside_option, reason_option
+from graft.cli.options.location import location_options
+from graft.cli.options.runs import StepName, bundle_option, continuing_options, run_argument
+from graft.cli.options.verbosity import Verbosity, verbosity_options
+from graft.cli.read_session import read
+from graft.cli.render.terminal import note, warn
+from graft.errors import UsageError
 from graft.statuses import FINAL, PERSON
 
 if TYPE_CHECKING:
@@ -286,9 +286,9 @@ def upgrade(
             for line in read(location, lambda source: preview_upgrade(source, run, compiled, keep, location.flags)):
                 note(line)
             return exit_codes.SUCCEEDED
-        from graft.analysis.upgrade_files import stale_warning
+        from graft.app.analysis.upgrade_files import stale_warning
+        from graft.app.flows.validated_params import plan_for_cluster
         from graft.cli.session import attach_to_run, run_with_service
-        from graft.sdk.validated_params import plan_for_cluster
 
         moved: list[str] = []  # holds the run id once the upgrade is accepted
 

@@ -12,8 +12,17 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 from attrs import evolve
 
-from graft import exit_codes, formatting
+from graft import formatting
+from graft.api import exit_codes
 from graft.api.protocol import MAX_SUGGESTION_RUNS
+from graft.app.data_directory import check_id
+from graft.app.flows.bundles import prepare_base
+from graft.app.flows.executors import EXECUTOR_VARIABLE, choose_executor, with_run_executor
+from graft.app.flows.loading import short_secret_warnings
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
+from graft.app.runs import find_finished_run
+from graft.app.working_directory import directory_warnings
 from graft.cli.options.common import SingleUseOption, outside_option
 from graft.cli.options.flow_command import COMPILED, DEPLOYED, FLAGS, INTERRUPTS, RunCommand
 from graft.cli.options.location import location_options
@@ -22,24 +31,16 @@ from graft.cli.options.runs import StepName, bundle_option
 from graft.cli.options.verbosity import verbosity_options
 from graft.cli.render import styles
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
-from graft.clock import now_ms
 from graft.errors import InvalidParams, UnknownRun, UsageError
-from graft.plan.affinity import anchor_names
+from graft.plan.placement import anchor_names
 from graft.plan.validators import has_validators
-from graft.sdk.bundles import prepare_base
-from graft.sdk.data_directory import check_id
-from graft.sdk.executors import EXECUTOR_VARIABLE, choose_executor, with_run_executor
-from graft.sdk.flows import short_secret_warnings
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import Location
-from graft.sdk.runs import find_finished_run
-from graft.sdk.working_directory import directory_warnings
+from graft.platform.wall_clock import now_ms
 from graft.worker.debugging.terminal import POST_MORTEM, terminal_variables
 
 if TYPE_CHECKING:
-    from graft.analysis.selection import Selection
     from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunView
+    from graft.app.analysis.selection import Selection
     from graft.plan import Plan
     from graft_dsl import Compiled
 
@@ -183,8 +184,8 @@ def _params(ctx: click.Context, compiled: Compiled, flags: Flags, files: tuple[s
 
 def _check_validated(compiled: Compiled, params: dict[str, Any], options: dict[str, Any]) -> None:
     """Raise InvalidParams if a param does not fit its Python type. An existing run may always be repeated."""
+    from graft.app.flows.validated_params import find_invalid_params
     from graft.cli.read_session import read
-    from graft.sdk.validated_params import find_invalid_params
 
     if (error := find_invalid_params(compiled, params)) is None:
         return
@@ -202,7 +203,7 @@ def _select(compiled: Compiled, params: dict[str, Any], options: dict[str, Any])
         return None
     if options["from_node"] is not None and options["only"] is not None:
         raise UsageError("--from and --only are mutually exclusive")
-    from graft.analysis.selection import select
+    from graft.app.analysis.selection import select
     from graft.cli.read_session import read
 
     arguments = {name: options[name] for name in ("from_node", "only", "accept_changed")}
@@ -216,7 +217,7 @@ def _select(compiled: Compiled, params: dict[str, Any], options: dict[str, Any])
     async def select_nodes(source: RunReader) -> Selection:
         plan = compiled.plan
         if location.is_remote and has_validators(plan):
-            from graft.sdk.validated_params import plan_for_cluster
+            from graft.app.flows.validated_params import plan_for_cluster
 
             plan = await plan_for_cluster(cast("Service", source), plan, warn)
         return await select(source, plan, params, base=base, **arguments)
@@ -249,8 +250,7 @@ def _start(
 ) -> int:
     import secrets
 
-    from graft.api.run_ids import new_run_id
-    from graft.api.starts import Start
+    from graft.api.starts import Start, new_run_id
     from graft.cli.follow import detached_text
     from graft.cli.session import resume_if_interrupted, run_detached, run_with_service
 
@@ -265,7 +265,7 @@ def _start(
         nonlocal plan
         await _check_anchors(engine, selection)
         if has_validators(plan) and selection is None and not options["deployed"]:
-            from graft.sdk.validated_params import plan_for_cluster
+            from graft.app.flows.validated_params import plan_for_cluster
 
             plan = await plan_for_cluster(engine, plan, warn)
         if options["run_id"] is None:
@@ -334,7 +334,7 @@ def _print_started(run_id: str, location: Location, *, is_active: bool, as_json:
 async def _check_anchors(engine: Service, selection: Selection | None) -> None:
     """Reject a partial run that would fail for lack of an anchor. With one member, `same_as` always holds."""
     if selection is not None and anchor_names(selection.plan) and len(await engine.capacities()) > 1:
-        from graft.analysis.selection import check_anchors
+        from graft.app.analysis.selection import check_anchors
 
         check_anchors(selection)
 
@@ -376,7 +376,7 @@ async def _warn_unschedulable(engine: Service, plan: Plan) -> None:
     nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
     if not any(node.runs_on or node.resources or node.affinity for node in nodes):
         return
-    from graft.analysis.unschedulable import unschedulable_nodes
+    from graft.app.analysis.unschedulable import unschedulable_nodes
     from graft.cli.render.summary import unschedulable_warning
 
     missing = unschedulable_nodes(plan, await engine.capacities())

@@ -6,21 +6,22 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft import exit_codes, formatting
+from graft import formatting
+from graft.api import exit_codes
 from graft.api.json_records import cached_record
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out_json
-from graft.clock import now_ms
 from graft.errors import UsageError
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import Location
+from graft.platform.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
-    from graft.api.results import CachedView
+    from graft.api.resources import CachedView
     from graft.cli.render.styles import Span
 
 HEAD = ("NODE", "SOURCE", "AGE", "TTL", "BYTES")

@@ -10,6 +10,7 @@ import click
 
 from graft import formatting
 from graft.api.json_records import inbox_record
+from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.options.params import metavar
 from graft.cli.options.stale import stale_option
@@ -17,10 +18,9 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render.activity import inbox_label, inbox_subject
 from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.terminal import note, out_json
-from graft.clock import now_ms
-from graft.engine_driver.state.reasons import display_reason
+from graft.engine.driver.state.reasons import display_reason
 from graft.plan.types import parse_type
-from graft.sdk.location import Location
+from graft.platform.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from graft.api.runs import InboxItem

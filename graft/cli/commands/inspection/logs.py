@@ -14,8 +14,11 @@ import click
 
 from graft.api.json_records import event_record, log_record, walk_steps
 from graft.api.protocol import RunReader, ignore_lost
-from graft.api.step_paths import is_in_step
+from graft.api.runs import is_in_step
 from graft.api.timestamps import iso
+from graft.app.data_directory import find_step
+from graft.app.location import Location
+from graft.app.runs import find_target, resolve_run_id, steps_on_removed_members
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, run_argument
 from graft.cli.options.stale import stale_option
@@ -26,9 +29,6 @@ from graft.cli.render.terminal import Paint, note, out, out_chunk, out_json, sto
 from graft.errors import UsageError
 from graft.plan.types import convert
 from graft.safe_text import plain_text
-from graft.sdk.data_directory import find_step
-from graft.sdk.location import Location
-from graft.sdk.runs import find_target, resolve_run_id, steps_on_removed_members
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine

@@ -9,10 +9,13 @@ from typing import TYPE_CHECKING
 import click
 from attrs import evolve
 
-from graft import exit_codes
-from graft.analysis.recordings import read_recording
-from graft.analysis.replay_diff import compare
-from graft.analysis.replay_edits import parse_edit, resolve_step_name
+from graft.api import exit_codes
+from graft.app.analysis.recordings import read_recording
+from graft.app.analysis.replay_diff import compare
+from graft.app.analysis.replay_edits import parse_edit, resolve_step_name
+from graft.app.data_directory import require_data_directory
+from graft.app.location import Location
+from graft.app.runs import find_run
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import run_argument
 from graft.cli.options.stale import stale_option
@@ -30,16 +33,13 @@ from graft.cli.render.styles import paint_line, print_lines
 from graft.cli.render.terminal import Paint, out, out_json, supports_unicode
 from graft.errors import UsageError
 from graft.formatting import timestamp
-from graft.maintenance.log_replay import LogReplay, replay_log
-from graft.sdk.data_directory import require_data_directory
-from graft.sdk.location import Location
-from graft.sdk.runs import find_run
+from graft.service.maintenance.log_replay import LogReplay, replay_log
 from graft.sim.flow.replay import Breakpoint, RunReplayer
 from graft.storage import open_reader
 
 if TYPE_CHECKING:
-    from graft.analysis.replay_diff import Comparison
     from graft.api.protocol import RunReader
+    from graft.app.analysis.replay_diff import Comparison
     from graft.sim.flow.replay import RunRecording
 
 

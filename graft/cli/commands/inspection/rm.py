@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft import exit_codes
+from graft.api import exit_codes
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
+from graft.app.runs import check_removable, remove_runs, resolve_run_id, runs_to_prune
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import runs_argument
 from graft.cli.render.terminal import note, out, out_json
-from graft.clock import now_ms
 from graft.errors import UsageError
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import Location
-from graft.sdk.runs import check_removable, remove_runs, resolve_run_id, runs_to_prune
+from graft.platform.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING
 import click
 from attrs import evolve
 
-from graft.analysis.run_filter import blocked_runs_filter, combine_filters, parse_filter, waiting_reasons
 from graft.api.json_records import summary_record
 from graft.api.run_query import FIELDS, RunQuery
+from graft.app.analysis.run_filter import blocked_runs_filter, combine_filters, parse_filter, waiting_reasons
+from graft.app.flows.loading import flow_name
+from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
@@ -22,11 +24,9 @@ from graft.cli.render.activity import RUN_COLUMNS, run_row, waiting_text
 from graft.cli.render.table import table
 from graft.cli.render.terminal import Paint, note, out, out_json, supports_unicode, width
 from graft.cli.watch import watch_screen
-from graft.clock import now_ms
 from graft.errors import UsageError
 from graft.formatting import join_names
-from graft.sdk.flows import flow_name
-from graft.sdk.location import Location
+from graft.platform.wall_clock import now_ms
 from graft.statuses import PERSON
 
 if TYPE_CHECKING:
@@ -147,7 +147,7 @@ async def find_runs(
 
 
 async def write_workload(source: RunReader, query: RunQuery, limit: int | None) -> None:
-    from graft.sdk.workloads import workload_records
+    from graft.app.simulation.workloads import workload_records
 
     async with aclosing(source.find(query, limit)) as runs, aclosing(workload_records(source, runs)) as records:
         async for record in records:

@@ -10,10 +10,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from graft import exit_codes, formatting
+from graft import formatting
+from graft.api import exit_codes
 from graft.api.deployments import Deploy
 from graft.api.json_records import schedule_record
 from graft.api.timestamps import iso
+from graft.app.data_directory import has_owner, has_scheduler, owner_command
+from graft.app.flows.bundles import prepare_base
+from graft.app.flows.loading import compile_flow, is_deployed_name, is_flow_file
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
+from graft.app.schedules import Backfill, backfill_times, choose_schedule, find_schedule, to_declaration
 from graft.cli.options.common import outside_option, reason_option
 from graft.cli.options.deployed_flow import read_deployed
 from graft.cli.options.location import location_options
@@ -23,24 +30,18 @@ from graft.cli.read_session import read, read_or_stale
 from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json, warn
-from graft.clock import now_ms
-from graft.engine_driver.state.reasons import display_reason
+from graft.engine.driver.state.reasons import display_reason
 from graft.errors import UsageError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.quantities import render_duration
-from graft.sdk.bundles import prepare_base
-from graft.sdk.data_directory import has_owner, has_scheduler, owner_command
-from graft.sdk.flows import compile_flow, is_deployed_name, is_flow_file
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import Location
-from graft.sdk.schedules import Backfill, backfill_times, choose_schedule, find_schedule, to_declaration
+from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
 
 if TYPE_CHECKING:
+    from graft.api.deployments import MomentView, ScheduleView
     from graft.api.protocol import Service
     from graft.api.runs import RunSummary
-    from graft.api.schedules import MomentView, ScheduleView
-    from graft.plan.schedules import DeclaredSchedule
+    from graft.plan.deployment import DeclaredSchedule
 
 HEAD = ("NAME", "WHEN", "NEXT", "LAST")
 NO_SCHEDULER = "no scheduler is running for {data}"
@@ -70,9 +71,9 @@ def add(flow: str, detach: bool, allow_outside: bool, no_bundle: bool, location:
     --detach starts. That process stays alive as long as any schedule is active.
     """
 
-    from graft.analysis.deployment_changes import schedule_warnings
+    from graft.app.analysis.deployment_changes import schedule_warnings
+    from graft.app.flows.validated_params import plan_for_cluster
     from graft.cli.session import run_detached, run_with_service
-    from graft.sdk.validated_params import plan_for_cluster
 
     compiled = compile_flow(flow, allow_outside=allow_outside)
     if not compiled.schedules:

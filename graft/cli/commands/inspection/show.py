@@ -8,12 +8,15 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft.analysis.assessments import assessment_fields, fetch_assessment
-from graft.analysis.outline import plan_path, run_nodes
-from graft.analysis.step_details import StepDetails, fetch_step_details
-from graft.api.anomalies import RunAssessment
+from graft.api.inspection import RunAssessment
 from graft.api.json_records import run_record, step_records, walk_steps
 from graft.api.protocol import RunReader
+from graft.app.analysis.assessments import assessment_fields, fetch_assessment
+from graft.app.analysis.outline import plan_path, run_nodes
+from graft.app.analysis.step_details import StepDetails, fetch_step_details
+from graft.app.data_directory import find_step
+from graft.app.location import Location
+from graft.app.runs import find_target
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, run_argument
 from graft.cli.options.stale import stale_option
@@ -22,10 +25,7 @@ from graft.cli.render.run_details import assessment_lines, run_lines
 from graft.cli.render.step_details import detail_record, step_lines
 from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import out_json, supports_unicode, warn
-from graft.clock import now_ms
-from graft.sdk.data_directory import find_step
-from graft.sdk.location import Location
-from graft.sdk.runs import find_target
+from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
 
 if TYPE_CHECKING:

@@ -7,9 +7,12 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from graft import exit_codes, formatting
+from graft import formatting
+from graft.api import exit_codes
+from graft.api.access import DEFAULT_LIFETIME_SECONDS, SECRET_PREFIX, USER_PREFIX, TokenView, token_id
 from graft.api.json_records import token_record
-from graft.api.tokens import DEFAULT_LIFETIME_SECONDS, SECRET_PREFIX, USER_PREFIX, TokenView, token_id
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.read_session import read
 from graft.cli.render.table import print_table
@@ -18,8 +21,6 @@ from graft.config.units import format_duration
 from graft.errors import UsageError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.quantities import duration_ms
-from graft.sdk.interrupts import Interrupts
-from graft.sdk.location import Location
 from graft.security.grants import are_within, is_grant
 from graft.security.roles import USER_ROLES
 

@@ -12,8 +12,7 @@ from urllib.parse import unquote
 from attrs import evolve
 
 from graft.errors import UsageError
-from graft.plan.sim_environment import HttpRoute
-from graft.plan.world_models import MODELS
+from graft.plan.sim_settings import MODELS, HttpRoute
 from graft.sim.flow.invariants import CREATING
 from graft.sim.flow.models import Declined, StepEffect
 from graft.sim.flow.world import FlowWorld

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from graft.cluster.failover import Done, Participant, Swap
-from graft.cluster.leader_region import LeaderPreference
 from graft.engine.records import Member
+from graft.member.cluster.failover import Done, Participant, Swap
+from graft.member.cluster.leader_region import LeaderPreference
 from graft.raft import events as ev
 from graft.sim.failover import POLL_US, PlannedFailover
 from graft.sim.faults import Fault, Undo

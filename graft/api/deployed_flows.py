@@ -1,0 +1,88 @@
+"""Packaging a compiled flow as a deployed version.
+
+Its files are bundled even for a local data directory, so that editing them does not change a deployed version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from typing import Any, Protocol
+
+from attrs import evolve
+
+from graft.api.bundle_contents import BundleContents, SentBundle, collect_files, single_file
+from graft.api.bundles import absolute_base, bundle_base, reads_files, split_base
+from graft.api.deployments import Deploy
+from graft.api.protocol import RunReader
+from graft.api.starts import Start
+from graft.errors import UnknownRun
+from graft.plan import Plan
+from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, RunRetention
+from graft.usercode.environments.flow_base import with_flow_file
+
+
+class CompiledFlow(Protocol):
+    """The part of `graft_dsl.Compiled` that is deployed."""
+
+    @property
+    def plan(self) -> Plan: ...
+    @property
+    def base(self) -> Path: ...
+    @property
+    def path(self) -> Path | None: ...
+    @property
+    def schedules(self) -> tuple[DeclaredSchedule, ...]: ...
+    @property
+    def triggers(self) -> tuple[DeclaredTrigger, ...]: ...
+    @property
+    def retention(self) -> RunRetention: ...
+
+
+def package_flow(flow: CompiledFlow, *, bundle: bool = True) -> tuple[Deploy, BundleContents]:
+    """Return the request that deploys a flow, and the files to send before it. This blocks. Raises UsageError.
+
+    Without `bundle`, runs use the flow's directory, and only the flow file is stored, for display.
+    """
+    directory = flow.base.resolve()
+    file = flow.path.parent.resolve() / flow.path.name if flow.path and flow.path.is_file() else None
+    name = file.name if file else ""
+    if bundle and reads_files(flow.plan):
+        contents = collect_files(directory, flow.plan, file)
+        if file and file.is_relative_to(directory):
+            name = str(PurePosixPath(contents.subdirectory, file.relative_to(directory)))
+    else:
+        contents = single_file(file) if file else BundleContents((), {}, "", (), (), ())
+    digest = contents.digest
+    source = bundle_base(digest, name) if any(entry.path == name for entry in contents.files) else ""
+    if bundle:
+        base = bundle_base(digest, contents.subdirectory)
+    else:
+        base = with_flow_file(absolute_base(directory), file) if file else absolute_base(directory)
+    return Deploy(flow.plan, base, source, flow.schedules, flow.triggers, flow.retention), contents
+
+
+def with_bundle(request: Deploy, sent: SentBundle) -> Deploy:
+    """Refer to the bundle that was really sent, which lacks directory entries on an older cluster."""
+    source, bundle = split_base(request.source), split_base(sent.base)
+    if not sent.directories or bundle is None:
+        return request
+    return evolve(request, base=sent.base, source=bundle_base(bundle[0], source[1]) if source else "")
+
+
+# Starting a flow by name.
+#
+# The name is resolved to an ordinary `Start`, so the rules for run ids, secrets and environments apply unchanged.
+
+
+async def deployed_start(reader: RunReader, name: str, params: Mapping[str, Any], run_id: str | None = None) -> Start:
+    """Return the request that starts the current version of a flow. Raises UnknownFlow.
+
+    If `run_id` is a run of that flow, its version is used instead, so that a start can be repeated after a deploy.
+    """
+    content = (await reader.deployment(name)).content
+    with suppress(UnknownRun):
+        if run_id and (run := await reader.get(run_id, brief=True, summarize=True)).name == name:
+            return Start(run.plan, params, run.flow_base, run_id)
+    return Start(content.plan, params, content.base, run_id)

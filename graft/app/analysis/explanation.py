@@ -1,0 +1,171 @@
+"""Explanations of a run or a step, as reported by `graft explain`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+import attrs
+from attrs import frozen
+
+from graft.api.timestamps import iso
+from graft.app.analysis.causes import Cause, find_causes, upstream_causes
+from graft.app.analysis.critical_path import PathLink, critical_path
+from graft.app.analysis.run_tree import RunTree
+from graft.app.analysis.time_spent import ACTIVITIES, TimeSpent
+from graft.plan.undo_blocks import undo_paths
+from graft.statuses import FINAL
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
+    from graft.api.runs import EventView, RunView, StepView
+
+
+@frozen
+class RunExplanation:
+    """The causes for each notable step, the critical path, and the time breakdown of each of its links."""
+
+    tree: RunTree
+    causes: Sequence[tuple[StepView, Sequence[Cause]]]
+    path: Sequence[PathLink]
+    spent: Sequence[dict[str, int]]
+
+    @property
+    def elapsed_ms(self) -> int:
+        return self.path[-1].until - self.path[0].since if self.path else 0
+
+    def total(self) -> dict[str, int]:
+        """Return the milliseconds spent on each kind of activity."""
+        return {kind: sum(breakdown.get(kind, 0) for breakdown in self.spent) for kind in ACTIVITIES}
+
+    def records(self) -> Iterator[dict[str, Any]]:
+        view = self.tree.view
+        yield {
+            "type": "run",
+            "run": view.run_id,
+            "name": view.name,
+            "status": view.condition,
+            "reason": view.reason,
+            "waiting": view.waiting,
+            "elapsed_ms": self.elapsed_ms,
+            "spent": self.total(),
+        }
+        for step, step_causes in self.causes:
+            yield _step_record(view, step, step_causes)
+        for link, spent in zip(self.path, self.spent, strict=True):
+            yield {
+                "type": "link",
+                "run": view.run_id,
+                "path": link.path,
+                "since": iso(link.since),
+                "until": iso(link.until),
+                "took_ms": link.until - link.since,
+                "spent": {kind: spent.get(kind, 0) for kind in ACTIVITIES},
+            }
+
+
+def explain_run(view: RunView, events: Sequence[EventView], now: int) -> RunExplanation:
+    """Explain a run from its complete history. `now` is in Unix milliseconds."""
+    tree = RunTree(view)
+    by_path: dict[str, list[EventView]] = {}
+    for event in events:
+        by_path.setdefault(event.path, []).append(event)
+    run_events = by_path.get("", [])
+    step_causes = [
+        (step, find_causes(tree, step, by_path.get(step.path, ()), run_events=run_events))
+        for step in tree.steps.values()
+    ]
+    since = min([view.started_at, *(event.at for event in events[:1])])  # include time spent queued
+    until = view.ended_at or max([now, view.started_at, *(event.at for event in events[-1:])])
+    path = critical_path(tree, since, max(since, until))
+    spent = TimeSpent(tree, path, events)
+    notable = [
+        (step, reasons) for step, reasons in step_causes if reasons or step.status not in ("succeeded", "pending")
+    ]
+    return RunExplanation(tree, notable, path, [spent.breakdown(link) for link in path])
+
+
+@frozen
+class StepExplanation:
+    """The causes of a step's state. `upstream_causes` lists the indirect dependencies that block it."""
+
+    tree: RunTree
+    step: StepView
+    causes: Sequence[Cause]
+    upstream: Sequence[Cause]
+    events: Sequence[EventView]
+
+    def records(self) -> Iterator[dict[str, Any]]:
+        yield _step_record(self.tree.view, self.step, [*self.causes, *self.upstream])
+
+
+async def explain_step(source: RunReader, view: RunView, path: str) -> StepExplanation:
+    """Explain one step. `view` may be limited to the step's neighbourhood."""
+    tree = RunTree(view)
+    step = tree.steps[path]
+    events = list(await source.events(view.run_id, step=path))
+    run_events: list[EventView] = []
+    if any(event.what in FINAL for event in events[:-1]):  # retries are recorded in the run's own events
+        run_events = [event for event in await source.events(view.run_id) if not event.path]
+    undo = await _undo(source, tree, step)
+    step_causes = [
+        *find_causes(tree, step, events, run_events=run_events, undo=undo),
+        *await _changes(source, tree, step),
+        *_placement(tree, step, events),
+    ]
+    return StepExplanation(tree, step, step_causes, list(upstream_causes(tree, step)), events)
+
+
+def _placement(tree: RunTree, step: StepView, events: Sequence[EventView]) -> list[Cause]:
+    """Return the recorded reasons for a step's member, or else the default rule if there were several members."""
+    if step.placement:
+        return [Cause("placement", step.placement)]
+    was_placed = any(event.what == "running" and event.reason == f"on {step.member}" for event in events)
+    if not was_placed or step.status in ("queued", "waiting"):
+        return []
+    node = tree.node(step)
+    eligible = " that match its `runs_on`" if node and node.runs_on else ""
+    rule = f"among the least loaded members{eligible}, the nearest to the run's previous step"
+    if node and node.resources:
+        rule += " with enough free resources, unless one was reserved for it"
+    return [Cause("placement", f"placed on {step.member} by the default rule: {rule}")]
+
+
+async def _changes(source: RunReader, tree: RunTree, step: StepView) -> list[Cause]:
+    """Return the cause of a cache miss, if the step had one."""
+    node = tree.node(step)
+    if node is None or node.cache is None or step.status != "succeeded":
+        return []
+    reason = (await source.step(tree.view.run_id, step.path)).why_ran
+    return [Cause("cache", reason)] if reason else []
+
+
+async def _undo(source: RunReader, tree: RunTree, step: StepView) -> StepView | None:
+    """Look up the step's undo, which a partial view omits."""
+    node, view = tree.node(step), tree.view
+    if node is None or (node.undo is None and not step.children):
+        return None
+    for path in undo_paths(step.path):
+        if path not in tree.steps and (events := list(await source.events(view.run_id, step=path))):
+            return attrs.evolve(step, path=path, status=events[-1].what, reason=events[-1].reason, children=())
+    return None
+
+
+def _step_record(view: RunView, step: StepView, step_causes: Sequence[Cause]) -> dict[str, Any]:
+    return {
+        "type": "step",
+        "run": view.run_id,
+        "path": step.path,
+        "status": view.condition_of(step),
+        "reason": step.reason,
+        "causes": [
+            {
+                "why": cause.code,
+                "text": cause.text,
+                "steps": list(cause.steps),
+                "at": iso(cause.at),
+                "until": iso(cause.until),
+            }
+            for cause in step_causes
+        ],
+    }

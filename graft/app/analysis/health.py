@@ -1,0 +1,144 @@
+"""Detection of failing flows, and of runs and schedules that are late."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import aclosing
+from itertools import takewhile
+from statistics import median
+from typing import Final, Literal
+
+from attrs import Factory, define, frozen
+
+from graft.api.deployments import DeploymentSummary, ScheduleView
+from graft.api.protocol import RunReader
+from graft.api.run_query import RunQuery
+from graft.api.runs import RunSummary
+from graft.engine.driver.state.reasons import plain_reason
+from graft.errors import TOO_OLD, Rejected, UnknownFlow
+from graft.statuses import BAD
+
+GRACE_MS: Final = 60_000  # a shorter delay is never late
+SLOW_FACTOR: Final = 2
+MIN_SAMPLES: Final = 3
+
+
+@frozen
+class LateItem:
+    """A run or a schedule that is late.
+
+    Attributes:
+        kind: `slow` for a run that has taken over twice its flow's usual time, `overdue` for a scheduled time that no
+            scheduler has handled, and `missed` for a latest scheduled time that started no run.
+        name: The name of the flow.
+        since: When it was expected to finish or to start.
+    """
+
+    kind: Literal["slow", "overdue", "missed"]
+    name: str
+    since: int
+    detail: str
+    run_id: str | None = None
+    schedule: str | None = None
+
+
+def _by_flow(runs: Iterable[RunSummary]) -> dict[str, list[RunSummary]]:
+    flows = defaultdict(list)
+    for run in runs:
+        flows[run.name].append(run)
+    return flows
+
+
+def failure_streaks(recent: Iterable[RunSummary]) -> Iterator[list[RunSummary]]:
+    """Yield the runs of each flow that failed since its last success. Runs are ordered newest first."""
+    for runs in _by_flow(run for run in recent if run.status in BAD or run.status == "succeeded").values():
+        if streak := list(takewhile(lambda run: run.status in BAD, runs)):
+            yield streak
+
+
+def slow_runs(live: Iterable[RunSummary], recent: Iterable[RunSummary], now: int) -> Iterator[LateItem]:
+    """Yield the running runs that are much slower than the median of their flow's recent successes."""
+    usual_ms = {
+        name: max(1, int(median(run.took_ms(now) for run in runs)))
+        for name, runs in _by_flow(run for run in recent if run.status == "succeeded").items()
+        if len(runs) >= MIN_SAMPLES
+    }
+    for run in live:
+        usual, took = usual_ms.get(run.name), run.took_ms(now)
+        if usual and run.condition == "running" and took > max(SLOW_FACTOR * usual, usual + GRACE_MS):
+            detail = f"has run {took / usual:.1f} times as long as usual"
+            yield LateItem("slow", run.name, now - took + usual, detail, run_id=run.run_id)
+
+
+def late_schedules(schedules: Iterable[ScheduleView], now: int) -> Iterator[LateItem]:
+    for schedule in schedules:
+        if schedule.paused:
+            continue
+        if schedule.due_at is not None and now > schedule.due_at + schedule.jitter_ms + GRACE_MS:
+            detail = "not started: no scheduler is running, or the schedule's queue is full"
+            yield LateItem("overdue", schedule.flow, schedule.due_at, detail, schedule=schedule.name)
+        elif schedule.past and not (latest := schedule.past[-1]).run_id:
+            yield LateItem("missed", schedule.flow, latest.at, plain_reason(latest.why), schedule=schedule.name)
+
+
+# The flows that a location knows: those that are deployed, have schedules, or have run recently.
+
+SCANNED_RUNS: Final = 1000  # the newest runs, in which flows without a deployment or a schedule are found
+RECENT_RUNS: Final = 12  # per flow
+
+
+@define
+class KnownFlow:
+    """A flow with its most recent runs, newest first."""
+
+    name: str
+    deployment: DeploymentSummary | None = None
+    schedules: list[ScheduleView] = Factory(list)
+    runs: list[RunSummary] = Factory(list)
+
+    @property
+    def next_at(self) -> int | None:
+        return min((schedule.next_at for schedule in self.schedules if schedule.next_at), default=None)
+
+
+async def known_flows(reader: RunReader, after: str, limit: int) -> list[KnownFlow]:
+    """List up to `limit` flows whose names sort after `after`."""
+    flows, runs = await _registered_flows(reader), await reader.list(SCANNED_RUNS)
+    for run in runs:
+        flows.setdefault(run.name, KnownFlow(run.name)).runs.append(run)
+    page = [flows[name] for name in sorted(flows) if name > after][:limit]
+    for flow in page:
+        is_complete = len(runs) < SCANNED_RUNS or len(flow.runs) >= RECENT_RUNS
+        flow.runs = flow.runs[:RECENT_RUNS] if is_complete else await _recent_runs(reader, flow.name)
+    return page
+
+
+async def known_flow(reader: RunReader, name: str) -> KnownFlow:
+    """Return a flow, or raise UnknownFlow."""
+    flow = (await _registered_flows(reader)).get(name, KnownFlow(name))
+    flow.runs = await _recent_runs(reader, name)
+    if not (flow.deployment or flow.schedules or flow.runs):
+        raise UnknownFlow(f"there is no flow {name[:80]}")
+    return flow
+
+
+async def _registered_flows(reader: RunReader) -> dict[str, KnownFlow]:
+    flows = {deployment.name: KnownFlow(deployment.name, deployment) for deployment in await _deployments(reader)}
+    for schedule in await reader.schedules():
+        flows.setdefault(schedule.flow, KnownFlow(schedule.flow)).schedules.append(schedule)
+    return flows
+
+
+async def _deployments(reader: RunReader) -> Sequence[DeploymentSummary]:
+    try:
+        return await reader.deployments()
+    except Rejected as error:
+        if error.reason != TOO_OLD:
+            raise
+        return ()
+
+
+async def _recent_runs(reader: RunReader, name: str) -> list[RunSummary]:
+    async with aclosing(reader.find(RunQuery(name=name), RECENT_RUNS)) as runs:
+        return [run async for run in runs]

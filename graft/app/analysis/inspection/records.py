@@ -1,0 +1,338 @@
+"""The records that describe runs to the HTTP API. Timestamps are Unix time in milliseconds."""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+from attrs import frozen
+
+from graft.api.logs import LogLine
+from graft.api.runs import ArtifactView, EventView
+from graft.app.analysis.causes import Cause
+from graft.app.analysis.step_details import AttemptView
+from graft.plan import ErrorRecord
+
+OperationName = Literal["cancel", "pause", "unpause", "resume", "retry"]
+
+
+@frozen
+class RunLink:
+    """A reference to another run."""
+
+    run_id: str
+    name: str
+    status: str
+
+
+@frozen
+class RunDetail:
+    """A run without its steps.
+
+    Attributes:
+        status: The display status, which can also be `waiting`, `paused` or `interrupted`.
+        waiting: The user input that the run needs, if it cannot continue by itself.
+        started_by: A user, `schedule:NAME` or `trigger:NAME`. Empty if unknown.
+        params: The params, with secrets masked and large values summarized.
+        counts: The number of steps by status. A map item counts as one step.
+        signals: The names of the signals that the flow accepts.
+        operations: The operations that apply to the run in this status.
+        parent: For a hook, the run that triggered it.
+        last_event: The `seq` of the latest event.
+        cost: The cost of its finished attempts.
+    """
+
+    run_id: str
+    name: str
+    status: str
+    reason: str
+    waiting: str | None
+    generation: int
+    started_at: int
+    started_by: str
+    ended_at: int | None
+    took_ms: int
+    schedule: str
+    scheduled_for: int | None
+    plan_hash: str
+    doc: str
+    labels: dict[str, str]
+    params: dict[str, Any]
+    outputs: Any
+    state: dict[str, Any]
+    error: ErrorRecord | None
+    counts: dict[str, int]
+    signals: tuple[str, ...]
+    operations: tuple[OperationName, ...]
+    parent: str | None
+    hooks: tuple[RunLink, ...]
+    last_event: int
+    cost: float
+
+
+@frozen
+class StepNode:
+    """A step in a graph, a timeline or a list of items.
+
+    Attributes:
+        parent: The path of the enclosing step, or "" at the top of the response.
+        name: The last part of the path.
+        label: For a map item, a short form of its value.
+        shape: A `scope` contains other steps. The items of a `map` or `loop` are listed separately.
+        status: The display status, which can also be `interrupted`.
+        counts: The number of items or iterations by status, in which `failed` includes `timed_out`.
+        due_at: When its timer fires.
+    """
+
+    path: str
+    parent: str
+    name: str
+    label: str
+    kind: str
+    shape: Literal["step", "scope", "map", "loop"]
+    role: Literal["body", "finally", "undo"]
+    status: str
+    reason: str
+    attempt: int
+    member: str
+    started_at: int | None
+    ended_at: int | None
+    due_at: int | None
+    counts: dict[str, int]
+    is_undone: bool
+
+
+@frozen
+class GraphEdge:
+    """A dependency between two steps of the same scope, by path."""
+
+    source: str
+    target: str
+    kind: Literal["needs", "after", "catch", "finally", "undo"]
+
+
+@frozen
+class RunGraph:
+    """The steps of a run or a scope, parents first, as of the event `seq`. `status` is the run's at that event."""
+
+    status: str
+    seq: int
+    nodes: tuple[StepNode, ...]
+    edges: tuple[GraphEdge, ...]
+    is_truncated: bool
+
+
+@frozen
+class RunUpdate:
+    """The current state of a watched run."""
+
+    run: RunDetail
+    graph: RunGraph
+
+
+@frozen
+class ItemList:
+    """A page of map items or loop iterations. `counts` covers all pages and ignores the filters."""
+
+    items: tuple[StepNode, ...]
+    counts: dict[str, int]
+    next_cursor: str | None
+
+
+@frozen
+class EventList:
+    """A page of events."""
+
+    items: tuple[EventView, ...]
+    next_cursor: str | None
+
+
+@frozen
+class RunHistory:
+    """Evenly spaced events out of `total`, including the first and the last. A short history is complete."""
+
+    events: tuple[EventView, ...]
+    total: int
+
+
+@frozen
+class TimelineBar:
+    """A step that has started. `critical_ms` is the time that it and its children spent on the critical path."""
+
+    step: StepNode
+    depth: int
+    attempts: tuple[AttemptView, ...]
+    critical_ms: int
+
+
+@frozen
+class CriticalLink:
+    """An interval of the critical path, with its milliseconds by activity. An empty `path` denotes the run."""
+
+    path: str
+    since: int
+    until: int
+    spent: dict[str, int]
+
+
+@frozen
+class Timeline:
+    """The steps of a run over time, parents first. A large map or loop is a single bar."""
+
+    since: int
+    until: int
+    bars: tuple[TimelineBar, ...]
+    critical_path: tuple[CriticalLink, ...]
+    is_truncated: bool
+
+
+@frozen
+class ActivityTime:
+    """The time that the critical path spent on one activity."""
+
+    code: str
+    text: str
+    took_ms: int
+
+
+@frozen
+class StepCauses:
+    """The reasons for the status of a step."""
+
+    path: str
+    status: str
+    reason: str
+    causes: tuple[Cause, ...]
+
+
+@frozen
+class Explanation:
+    """The reasons for the status and the duration of a run."""
+
+    elapsed_ms: int
+    spent: tuple[ActivityTime, ...]
+    steps: tuple[StepCauses, ...]
+    critical_path: tuple[CriticalLink, ...]
+
+
+@frozen
+class StepDetail:
+    """Everything about one step except its log.
+
+    Attributes:
+        summary: A one-line description of the node.
+        unknown_inputs: The reason for each input that is missing from `inputs`.
+        has_output: True if the step has a result, which can be downloaded.
+        output_note: Why `output` omits the result, or "" if it does not.
+        traceback: The Python traceback of the latest failed attempt, or "".
+        causes: Why the step is waiting, was stopped or ran again.
+        progress: The message of its latest heartbeat.
+        cost: The cost of its own finished attempts, or 0 in an earlier state with a different outcome.
+        placement: The recorded reason for its member, or "".
+    """
+
+    step: StepNode
+    doc: str
+    summary: str
+    inputs: dict[str, Any]
+    unknown_inputs: dict[str, str]
+    has_output: bool
+    output: Any
+    output_note: str
+    error: ErrorRecord | None
+    traceback: str
+    attempts: tuple[AttemptView, ...]
+    artifacts: tuple[ArtifactView, ...]
+    causes: tuple[Cause, ...]
+    progress: str
+    cost: float
+    placement: str
+
+
+@frozen
+class LogPage:
+    """Consecutive log lines, oldest first.
+
+    Attributes:
+        before: The cursor for earlier lines, or null at the start of the log.
+        after: The cursor for later lines, including those that are not written yet.
+        has_more: True if later lines already exist.
+        size: The size of the log in bytes.
+        warnings: The reasons why lines may be missing.
+    """
+
+    lines: tuple[LogLine, ...]
+    before: str | None
+    after: str
+    has_more: bool
+    size: int
+    warnings: tuple[str, ...]
+
+
+@frozen
+class LogMatch:
+    """A line that matches a search. The page `after` its cursor starts with it."""
+
+    line: LogLine
+    cursor: str
+
+
+@frozen
+class LogMatches:
+    """A page of search results, ordered by step. `warnings` are the reasons why lines may be missing."""
+
+    items: tuple[LogMatch, ...]
+    next_cursor: str | None
+    warnings: tuple[str, ...]
+
+
+@frozen
+class GridCell:
+    """One step of one run. `counts` has the items of a map or loop by status."""
+
+    status: str
+    took_ms: int | None
+    attempt: int
+    counts: dict[str, int]
+
+
+@frozen
+class GridRow:
+    """A step, with a cell for each run that has it. `median_ms` covers the cells that succeeded."""
+
+    path: str
+    name: str
+    depth: int
+    cells: tuple[GridCell | None, ...]
+    median_ms: int | None
+
+
+@frozen
+class RunDuration:
+    """The outcome of a run, and its duration so far without pauses."""
+
+    run_id: str
+    status: str
+    started_at: int
+    took_ms: int
+
+
+@frozen
+class FlowGrid:
+    """The latest runs of a flow, newest first, by steps."""
+
+    runs: tuple[RunDuration, ...]
+    rows: tuple[GridRow, ...]
+    is_truncated: bool
+
+
+@frozen
+class FlowTrends:
+    """The latest runs of a flow, newest first.
+
+    The percentiles cover successful runs. `success_rate`, from 0 to 1, ignores unfinished and cancelled runs.
+    """
+
+    runs: tuple[RunDuration, ...]
+    median_ms: int | None
+    p95_ms: int | None
+    success_rate: float | None

@@ -1,0 +1,109 @@
+"""The header and the graph of a run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from graft.api.inspection import MAX_STEPS, RunOutline
+from graft.api.json_records import walk_steps
+from graft.api.runs import RunView, StepView
+from graft.app.analysis.inspection.records import GraphEdge, OperationName, RunDetail, RunGraph, RunLink
+from graft.app.analysis.inspection.tree import OutlineTree
+from graft.app.analysis.outline import run_nodes
+from graft.app.analysis.run_tree import is_item
+from graft.ids import HOOK_MARK
+from graft.plan.actions import WaitAction
+from graft.plan.tags import displayed
+from graft.plan.undo_blocks import undone_path
+from graft.statuses import FINAL, GAVE_UP, PERSON
+
+MAX_EDGES: Final = 10 * MAX_STEPS
+
+
+def run_detail(outline: RunOutline, now: int) -> RunDetail:
+    view = outline.view
+    waits = (node.action for node in run_nodes(view).values() if isinstance(node.action, WaitAction))
+    return RunDetail(
+        run_id=view.run_id,
+        name=view.name,
+        status=view.condition,
+        reason=view.reason,
+        waiting=view.waiting,
+        generation=view.generation,
+        started_at=view.started_at,
+        started_by=view.started_by,
+        ended_at=view.ended_at,
+        took_ms=view.took_ms(now),
+        schedule=view.schedule,
+        scheduled_for=view.scheduled_for,
+        plan_hash=view.plan_hash,
+        doc=view.plan.doc,
+        labels=dict(view.plan.labels),
+        params=displayed(view.params),
+        outputs=displayed(view.outputs),
+        state=displayed(view.state),
+        error=view.error,
+        counts=view.counts,
+        signals=tuple(sorted({wait.signal for wait in waits if wait.signal})),
+        operations=tuple(_operations(view)),
+        parent=view.run_id.rpartition(HOOK_MARK)[0] or None,
+        hooks=tuple(RunLink(hook.run_id, hook.name, hook.condition) for hook in view.hooks),
+        last_event=outline.seq,
+        cost=view.cost,
+    )
+
+
+def _operations(view: RunView) -> Iterator[OperationName]:
+    if view.status in FINAL:
+        if view.status != "succeeded":
+            yield "retry"
+        return
+    yield "cancel"
+    if not view.paused:
+        yield "pause"
+    else:
+        yield "unpause" if view.paused == PERSON and not view.is_left else "resume"
+    is_parked = any(step.status == "waiting" and step.reason.startswith(GAVE_UP) for step in walk_steps(view.steps))
+    if is_parked or f": {GAVE_UP}" in (view.waiting or ""):  # the latter covers map items
+        yield "retry"
+
+
+def run_graph(outline: RunOutline, root: str = "") -> RunGraph:
+    """Return the graph of a run, or of the scope at the path `root`. Raises UnknownRun."""
+    tree = OutlineTree(outline)
+    if root:
+        tree.require(root)
+    steps = [step for step, _ in tree.walk(root)]
+    shown = {step.path: step for step in steps[:MAX_STEPS]}
+    edges = (edge for scope in (root, *shown) for edge in _scope_edges(tree, scope))
+    drawn = tuple(islice((edge for edge in edges if edge.source in shown and edge.target in shown), MAX_EDGES))
+    nodes = tuple(tree.describe(step, root) for step in shown.values())
+    is_truncated = outline.is_truncated or len(shown) < len(steps) or len(drawn) == MAX_EDGES
+    return RunGraph(tree.view.condition, outline.seq, nodes, drawn, is_truncated)
+
+
+def _scope_edges(tree: OutlineTree, scope: str) -> Iterator[GraphEdge]:
+    steps = [step for step in tree.steps_in(scope) if not is_item(step)]
+    edges = [edge for step in steps for edge in _incoming(tree, step)]
+    yield from edges
+    finals = [step.path for step in steps if tree.is_final(step)]
+    followed = {edge.source for edge in edges}
+    last = [step.path for step in steps if step.path not in followed and step.path not in finals]
+    dependent = {edge.target for edge in edges if edge.source in finals}
+    yield from (GraphEdge(source, final, "finally") for final in finals if final not in dependent for source in last)
+
+
+def _incoming(tree: OutlineTree, step: StepView) -> Iterator[GraphEdge]:
+    subject, node = undone_path(step.path), tree.node(step)
+    if subject is not None and tree.scope(subject) == tree.scope(step.path):
+        yield GraphEdge(subject, step.path, "undo")
+    if node is None:
+        return
+    for source in tree.needs(step):
+        upstream = tree.node(source)
+        if upstream is not None and any(catch.to == node.name for catch in upstream.catch):
+            yield GraphEdge(source.path, step.path, "catch")
+        else:
+            yield GraphEdge(source.path, step.path, "needs" if source.node in node.needs else "after")

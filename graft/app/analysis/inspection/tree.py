@@ -1,0 +1,110 @@
+"""An indexed outline of a run, from which the other read models take their steps."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Literal
+
+from attrs import evolve
+
+from graft.api.inspection import MAX_STEPS, OutlineQuery, RunOutline
+from graft.api.protocol import RunReader
+from graft.api.runs import StepView
+from graft.app.analysis.inspection.records import StepNode
+from graft.app.analysis.outline import layer_depth, plan_path, run_nodes
+from graft.app.analysis.run_tree import RunTree
+from graft.errors import UnknownRun
+from graft.plan import Node
+from graft.plan.undo_blocks import undone_path
+from graft.statuses import BAD, FINAL, NEVER_STARTED
+
+
+class OutlineTree(RunTree):
+    """A `RunTree` with item counts, and with placeholders for the nodes of groups and sub-flows that have not started.
+
+    The placeholders keep the layout of a graph stable while the run progresses.
+    """
+
+    def __init__(self, outline: RunOutline) -> None:
+        self.outline = outline
+        self.counts = {entry.path: entry.counts for entry in outline.counts}
+        super().__init__(evolve(outline.view, steps=tuple(map(_Placeholders(outline).fill, outline.view.steps))))
+
+    def require(self, path: str) -> StepView:
+        """Return a step, or raise UnknownRun."""
+        if path not in self.steps:
+            raise UnknownRun(f"run {self.view.run_id} has no step {path[:200]}")
+        return self.steps[path]
+
+    def walk(self, scope: str = "", depth: int = 0) -> Iterator[tuple[StepView, int]]:
+        """Yield the descendants of a scope with their depth, parents first."""
+        for step in self.steps_in(scope):
+            yield step, depth
+            yield from self.walk(step.path, depth + 1)
+
+    def shape(self, step: StepView) -> Literal["step", "scope", "map", "loop"]:
+        node = self.node(step)
+        if node is not None and (layer := node.layer(layer_depth(step.path))) is not None:
+            return layer
+        if step.map_total is not None:  # the undo of a map
+            return "map"
+        return "scope" if step.children or (node is not None and node.action.opens() is not None) else "step"
+
+    def describe(self, step: StepView, root: str = "") -> StepNode:
+        """Describe a step for a response that starts at the scope `root`."""
+        parent, undo = self.scope(step.path), self.undos.get(step.path)
+        return StepNode(
+            path=step.path,
+            parent="" if parent == root else parent,
+            name=step.path.rpartition("/")[2],
+            label=step.item,
+            kind=step.kind,
+            shape=self.shape(step),
+            role="undo" if undone_path(step.path) else "finally" if self.is_final(step) else "body",
+            status=self.view.condition_of(step),
+            reason=step.reason,
+            attempt=step.attempt,
+            member=step.member,
+            started_at=step.started_at,
+            ended_at=step.ended_at,
+            due_at=step.due_at,
+            counts=self.counts.get(step.path, {}),
+            is_undone=undo is not None and self._is_complete(undo),
+        )
+
+    def _is_complete(self, undo: StepView) -> bool:
+        """Return whether an undo succeeded in every part."""
+        statuses = {undo.status, *self.counts.get(undo.path, ())}
+        return statuses == {"succeeded"} and all(map(self._is_complete, undo.children))
+
+
+async def read_shape(reader: RunReader, run_id: str, path: str) -> str:
+    """Return the shape of a step, or raise UnknownRun. The empty path is the run's own scope."""
+    if not path:
+        return "scope"
+    tree = OutlineTree(await reader.inspect(OutlineQuery(run_id, path)))
+    return tree.shape(tree.require(path))
+
+
+class _Placeholders:
+    def __init__(self, outline: RunOutline) -> None:
+        self._nodes, self._remaining = run_nodes(outline.view), MAX_STEPS
+        self._members: dict[str, list[Node]] = {}
+        for path, node in self._nodes.items():
+            if undone_path(path) is None:
+                self._members.setdefault(path.rpartition("/")[0], []).append(node)
+
+    def fill(self, step: StepView) -> StepView:
+        children = step.children or self._planned(step)
+        return evolve(step, children=tuple(map(self.fill, children))) if children else step
+
+    def _planned(self, step: StepView) -> tuple[StepView, ...]:
+        if step.status in ("running", "succeeded", *BAD) or (step.started_at and step.status != "queued"):
+            return ()
+        node = self._nodes.get(path := plan_path(step.path))
+        if node is None or node.action.opens() is None or node.layer(layer_depth(step.path)) or self._remaining < 0:
+            return ()
+        members = self._members.get(path, ())
+        self._remaining -= len(members)
+        status, reason = (step.status, step.reason or NEVER_STARTED) if step.status in FINAL else ("pending", "")
+        return tuple(StepView(f"{step.path}/{n.name}", n.name, n.kind, status, reason=reason) for n in members)

@@ -1,0 +1,166 @@
+"""Extraction of the events and user operations that a replay follows.
+
+The engine deletes a step's result when a retry or an upgrade reruns it. A replay therefore cannot cover earlier
+generations, and uses only the events since each step last started.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain, groupby, pairwise, takewhile
+from typing import Final
+
+from attrs import evolve
+
+from graft.api.runs import EventView, RunView, StepResult, StepView
+from graft.plan.actions import TASK_KINDS
+from graft.service.queries.run_views import SEQUENCE_BITS
+from graft.sim.flow.operations import OperationKind, RecordedOperation, milestone
+from graft.statuses import (
+    CHECK_VERDICT_PREFIX,
+    EARLIER_GENERATION,
+    FINAL,
+    GAVE_UP,
+    LOST_MEMBER,
+    NEVER_STARTED,
+    STATUSES,
+)
+
+MICROSECONDS_PER_MS: Final = 1000  # microseconds per millisecond
+CHECK: Final = "/check"
+CANCELLED: Final = "cancelled by "  # prefixes of event reasons
+RETRIED: Final = "retried by "
+
+StepHistories = Mapping[str, Sequence[EventView]]
+
+
+def checked_path(path: str, steps: Mapping[str, StepView]) -> str | None:
+    """Return the path of the step that `path` checks, or None if it is not a check."""
+    step = steps.get(path.removesuffix(CHECK)) if path.endswith(CHECK) else None
+    return step.path if step is not None and step.kind in TASK_KINDS else None
+
+
+def is_leaf(step: StepView) -> bool:
+    """Return whether a step has no children other than its check."""
+    return all(checked_path(child.path, {step.path: step}) is not None for child in step.children)
+
+
+def step_histories(history: Sequence[EventView], steps: Mapping[str, StepView]) -> StepHistories:
+    """Return each step's status changes since it last started. A check keeps all its events for that start."""
+    histories: dict[str, list[EventView]] = {}
+    took: dict[str, int] = {}  # duration (ms) of each step's last attempt before a restart
+    for event in history:
+        path = event.path
+        if not path or event.what not in STATUSES:
+            continue
+        before = histories.get(path, [])
+        if not before or (before[-1].what in FINAL and checked_path(path, steps) is None):
+            for start, end in pairwise(before):
+                if start.what == "running":
+                    took[path] = end.at - start.at
+            histories[path] = []
+            histories.pop(path + CHECK, None)
+        histories[path].append(event)
+    for path in [path for path, events in histories.items() if events[0].reason == EARLIER_GENERATION]:
+        histories[path] = _without_earlier_generation(histories[path], took.get(path, 0))
+        histories[path + CHECK] = [
+            entry for entry in histories.get(path + CHECK, ()) if entry.seq > histories[path][0].seq
+        ]
+    return {
+        path: events
+        for path, events in histories.items()
+        if events and _has_started(steps.get(checked_path(path, steps) or path))
+    }
+
+
+def _without_earlier_generation(events: Sequence[EventView], took_ms: int) -> list[EventView]:
+    """Rewrite the history of a step that is uncertain because an earlier generation ran it.
+
+    If the step had not taken effect, it starts normally. Otherwise a synthetic attempt replaces the earlier one: it
+    succeeds if the step did, and is lost if the step remained uncertain.
+    """
+    uncertain = list(takewhile(lambda entry: entry.what == "uncertain", events))
+    rest = list(events[len(uncertain) :])
+    is_open = not rest or rest[0].what in ("cancelling", "cancelled", "timed_out")
+    if not is_open and rest[0].what != "succeeded":
+        return rest
+    retained = list(events) if is_open else rest
+    return [evolve(retained[0], at=retained[0].at - took_ms, what="running", reason="", attempt=1), *retained]
+
+
+def _has_started(step: StepView | None) -> bool:
+    """Return whether a step started in this generation or was carried over from an earlier one."""
+    return step is not None and step.status != "pending" and step.reason != NEVER_STARTED
+
+
+def recorded_operations(
+    view: RunView, history: Sequence[EventView], by_path: StepHistories, results: Mapping[str, StepResult]
+) -> dict[int, RecordedOperation]:
+    """Return the user operations in order, keyed by the `seq` of their first event."""
+    kinds = dict(_operation_kinds(history, by_path))
+    run_events = [event for event in history if not event.path]
+    operations: dict[int, RecordedOperation] = {}
+    seen, needs, since = Counter[tuple[str, str]](), dict[str, tuple[str, str, int]](), view.started_at
+    for event in sorted(chain(run_events, *by_path.values()), key=lambda entry: entry.seq):
+        if (kind := kinds.get(event.seq)) is not None:
+            at = _paused_at(view, event.at) if kind == "pause" else event.at
+            delay = 0 if kind == "generation" else max(0, at - since) * MICROSECONDS_PER_MS
+            value = results[event.path].out if kind == "did" and event.path in results else None
+            operations[event.seq] = RecordedOperation(
+                kind, event.path, event.reason, tuple(needs.values()), delay, value
+            )
+            needs, since = {}, at
+        if what := milestone(event):
+            seen[event.path, what] += 1
+            needs[event.path] = (event.path, what, seen[event.path, what])
+            since = max(since, _paused_at(view, event.at) if LOST_MEMBER in event.reason else event.at)
+    if view.status not in FINAL:
+        operations[history[-1].seq + 1 if history else 0] = RecordedOperation("now", needs=tuple(needs.values()))
+    return operations
+
+
+def _paused_at(view: RunView, at: int) -> int:
+    """Return the start of the pause that contains `at`. An interruption is recorded late, by the next process."""
+    return next((begin for begin, end in view.idle if begin <= at <= (end or at)), at)
+
+
+def _operation_kinds(history: Sequence[EventView], by_path: StepHistories) -> Iterator[tuple[int, OperationKind]]:
+    """Yield (seq, operation) for events caused by a user. Run-wide operations count since the run last finished."""
+    finishes = [event.seq for event in history[:-1] if not event.path and event.what in FINAL]
+    starts = [event.seq for event in history if not event.path and event.what == "running"]
+    since = max((seq for seq in finishes if starts and seq < starts[-1]), default=0)
+    yield from ((seq, "generation") for seq in starts[1:])
+    before: dict[str, str] = {}
+    for _, group in groupby(
+        (event for event in history if event.seq > since), lambda entry: entry.seq >> SEQUENCE_BITS
+    ):
+        events = list(group)
+        # A cancellation implicitly unpauses the run. Its consequences share its reason, even in later log entries.
+        first = next((event for event in events if event.what != "resumed"), events[0])
+        if first.reason.startswith(CANCELLED) and before.get(first.path) != "cancelling":
+            yield first.seq, "cancel"
+        else:
+            yield from ((event.seq, "pause") for event in events if event.what == "paused")
+            yield from ((event.seq, "unpause") for event in events if event.what == "resumed")
+        before |= {event.path: event.what for event in events if event.what in STATUSES}
+    for changes in by_path.values():
+        for last, event in pairwise(changes):
+            if needs_intervention(last) and (kind := _intervention_kind(event)) is not None:
+                yield event.seq, kind
+
+
+def needs_intervention(event: EventView) -> bool:
+    """Return whether the event leaves its step uncertain or parked."""
+    return event.what == "uncertain" or (event.what == "waiting" and event.reason.startswith(GAVE_UP))
+
+
+def _intervention_kind(event: EventView) -> OperationKind | None:
+    """Return the user operation that unblocked a step, or None if something else did."""
+    if event.reason.startswith(CHECK_VERDICT_PREFIX):
+        return None
+    if event.what == "succeeded":
+        return "did"
+    if event.what == "queued":
+        return "retry" if event.reason.startswith(RETRIED) else "did_not"
+    return None

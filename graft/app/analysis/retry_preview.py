@@ -1,0 +1,368 @@
+"""Preview of a retry: which steps rerun, which are kept, and which failure handlers have run in the meantime.
+
+This mirrors the rules in `graft.engine.operations.reopen`. Handlers matter because one (a refund, say) may have
+reversed the effect of a step that the retry keeps.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Sequence
+from shlex import quote
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from attrs import evolve, frozen
+
+from graft.api.json_records import walk_steps
+from graft.api.protocol import RunReader
+from graft.api.runs import RunView, StepView
+from graft.app.analysis.changes import changed_flow
+from graft.app.analysis.failures import tolerated_errors
+from graft.app.analysis.outline import downstream_nodes, layer_depth, plan_path, run_nodes, topological_order
+from graft.app.analysis.unschedulable import is_unplaceable
+from graft.errors import RunConflict, UnknownRun
+from graft.formatting import MAX_LISTED, join_names
+from graft.plan import ACTIONS
+from graft.plan.actions import SCOPE_KINDS, TASK_KINDS
+from graft.plan.added_nodes import GROUP
+from graft.plan.undo_blocks import undone_path
+from graft.statuses import ANSWERS, BAD, FINAL, NOT_SELECTED
+
+if TYPE_CHECKING:
+    from graft.api.runs import RunView, StepView
+    from graft.plan import Block, Plan
+    from graft.plan.records import Layer
+
+_STEPS = re.compile(r"[/\[]")  # separators before a nested step
+EFFECT_FREE_KINDS: Final = ACTIONS.keys() - TASK_KINDS - SCOPE_KINDS  # kinds without external effects
+MAX_SUGGESTIONS = 4  # `--from` suggestions to show
+
+
+class ReopenedScope(msgspec.Struct, frozen=True):
+    """A scope that a retry reopens.
+
+    Steps in `rerun` restart, those in `inside` contain a step that restarts, and the rest are kept. `block` is None for
+    a map or a loop.
+    """
+
+    block: Block | None
+    steps: tuple[StepView, ...]
+    rerun: frozenset[str]
+    inside: frozenset[str]
+
+    @property
+    def kept(self) -> list[StepView]:
+        return [step for step in self.steps if not self.is_opened(step)]
+
+    def is_opened(self, step: StepView) -> bool:
+        return step.path in self.rerun or step.path in self.inside
+
+    def may_skip_again(self, step: StepView) -> bool:
+        """Return whether the step was skipped by its own condition, and so may be skipped again."""
+        if self.block is None or step.status != "skipped" or step.reason == NOT_SELECTED:
+            return False
+        rerun = {child.node for child in self.steps if self.is_opened(child)}
+        return not any(step.node in downstream_nodes(self.block, name) for name in rerun)
+
+
+def parked_steps(view: RunView) -> list[StepView]:
+    """Return the steps that gave up and are waiting for a manual retry."""
+    waiting = [step for step in walk_steps(view.steps) if step.status == "waiting" and step.due_at is None]
+    return [step for step in waiting if not is_unplaceable(step) and not step.reason.startswith(ANSWERS)]
+
+
+def reopened_scopes(view: RunView, path: str | None) -> Iterator[ReopenedScope]:
+    """Yield every scope that a retry from `path` reopens, starting with the root."""
+    nodes = run_nodes(view)
+    starts = _with_scopes({*undone_steps(view.steps), *([] if path is None else [path])})
+    added = {addition.path: addition.plan for addition in view.added}
+    waiting: list[tuple[Plan, Block | Layer, tuple[StepView, ...], bool]] = [
+        (view.plan, view.plan.root, view.steps, False)
+    ]
+    while waiting:
+        plan, container, steps, whole = waiting.pop()
+        steps = tuple(step for step in steps if undone_path(step.path) is None)
+        all_paths = frozenset(step.path for step in steps)
+        block = None if isinstance(container, str) else container
+        rerun, inside = (all_paths, frozenset[str]()) if whole else _plan_rerun(block, steps, starts)
+        if container == "loop" and not whole:
+            rerun, inside = _iterations_to_rerun(steps, rerun, inside)
+        scope = ReopenedScope(block, steps, rerun, inside)
+        yield scope
+        for step in steps:
+            if step.children and scope.is_opened(step):
+                node, inside_of = nodes[plan_path(step.path)], plan
+                opened: Block | Layer | None = node.layer(layer_depth(step.path))
+                if opened is None:
+                    index = GROUP if step.path in added else node.action.opens()
+                    if index is None:
+                        continue  # its only child is its `check`
+                    inside_of = added.get(step.path, plan)
+                    opened = inside_of.blocks[index]
+                waiting.append((inside_of, opened, step.children, step.path in rerun))
+
+
+def undone_steps(steps: tuple[StepView, ...]) -> list[str]:
+    """Return the paths of the steps that were undone, which a retry reruns."""
+    succeeded = [
+        step for step in walk_steps(steps) if step.status == "succeeded" and step.attempt and not step.children
+    ]
+    return [path for path in (undone_path(step.path) for step in succeeded) if path is not None]
+
+
+def partially_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> dict[str, str]:
+    """Map each undo that was cancelled after starting to its step, if a retry keeps that step."""
+    rerun = {path for scope in scopes for path in scope.rerun}
+    succeeded = {step.path for step in walk_steps(view.steps) if step.status == "succeeded"}
+    started = (step.path for step in walk_steps(view.steps) if step.status == "cancelled" and step.attempt)
+    targets = {undo: path for undo in started if (path := undone_path(undo)) is not None}
+    return {undo: path for undo, path in targets.items() if path in succeeded - rerun}
+
+
+def at_most_once_reruns(view: RunView, scopes: Sequence[ReopenedScope]) -> Iterator[str]:
+    """Yield the at-most-once steps that have already started and that a retry would rerun."""
+    nodes, done = run_nodes(view), set(undone_steps(view.steps))
+    for step in (step for scope in scopes for step in scope.steps if step.path in scope.rerun - done):
+        if step.attempt and step.status != "failed" and nodes[plan_path(step.path)].effect == "once":
+            yield step.path
+
+
+def _with_scopes(paths: set[str]) -> dict[str, bool]:
+    """Map each of `paths` to True and each of their enclosing scopes to False."""
+    around = {path[: match.start()] for path in paths for match in _STEPS.finditer(path)}
+    return dict.fromkeys(around, False) | dict.fromkeys(paths, True)
+
+
+def _plan_rerun(
+    block: Block | None, steps: tuple[StepView, ...], starts: dict[str, bool]
+) -> tuple[frozenset[str], frozenset[str]]:
+    begin = {step.path for step in steps if step.status != "succeeded" or step.path in starts}
+    inside = {step.path for step in steps if step.path in begin and step.children and not starts.get(step.path)}
+    if block is None:
+        return frozenset(begin - inside), frozenset(inside)
+    finals = {node.name for node in block.finals}
+    begin |= {step.path for step in steps if step.node in finals}
+    after = {name for step in steps if step.path in begin for name in downstream_nodes(block, step.node)}
+    rerun = (begin - inside) | {step.path for step in steps if step.node in after}
+    return frozenset(rerun), frozenset(inside - rerun)
+
+
+def _iterations_to_rerun(
+    steps: tuple[StepView, ...], rerun: frozenset[str], inside: frozenset[str]
+) -> tuple[frozenset[str], frozenset[str]]:
+    """Extend the rerun to every iteration after the first affected one."""
+    paths = [step.path for step in steps]
+    first = next((at for at, path in enumerate(paths) if path in rerun or path in inside), len(paths))
+    return frozenset(paths[first + 1 :]) | rerun & {*paths[: first + 1]}, inside & {*paths[: first + 1]}
+
+
+def executed_handlers(scope: ReopenedScope) -> Iterator[tuple[str, str]]:
+    """Yield (path, reason) for the failure handlers and `finally` steps that ran in a scope."""
+    if scope.block is None:
+        return
+    steps = {step.node: step for step in scope.steps}
+    failed = {name for name, step in steps.items() if step.status in BAD}
+    reasons = {catch.to: "catch" for node in scope.block.nodes for catch in node.catch}
+    reasons |= {node.name: "finally" for node in scope.block.finals}
+    for node in (*topological_order(scope.block.nodes), *scope.block.finals):
+        reads = failed.intersection(node.after)
+        if reads or (node.join in ("all_done", "any_failed") and failed.intersection(node.needs)):
+            reasons.setdefault(node.name, "after a failure")
+        elif node.needs and all(dependency in reasons for dependency in node.needs):
+            reasons.setdefault(node.name, reasons[node.needs[0]])
+        step = steps[node.name]
+        if node.name in reasons and step.started_at and step.status != "skipped" and node.kind not in EFFECT_FREE_KINDS:
+            yield step.path, reasons[node.name]
+
+
+def possibly_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> tuple[dict[str, str], list[str]]:
+    """Return the handlers that ran, with reasons, and the kept steps whose effects they may have reversed."""
+    ran = {path: reason for scope in scopes for path, reason in executed_handlers(scope)}
+    retained = [
+        step
+        for scope in scopes
+        for step in scope.kept
+        if step.status == "succeeded" and step.kind not in EFFECT_FREE_KINDS
+    ]
+    near = {path.rpartition("/")[0] for path in ran}  # the handlers' scopes
+    paths = [step.path for step in retained] if ran else []
+    paths = [path for path in paths if path.rpartition("/")[0] in near] or paths
+    half = partially_undone(view, scopes)
+    return ran | dict.fromkeys(half, "cancelled"), list(dict.fromkeys([*half.values(), *paths]))
+
+
+def check_retry(view: RunView, path: str | None) -> None:
+    """Raise RunConflict if there is nothing to retry."""
+    if view.status not in FINAL:
+        if uncertain := next((step.path for step in walk_steps(view.steps) if step.status == "uncertain"), None):
+            hint = f"resolve it with `graft resolve {quote(f'{view.run_id}/{uncertain}')} --did`, or `--did-not`"
+            raise RunConflict(f"the outcome of {uncertain} is uncertain", hint=hint)
+        parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
+        if not parked and path is not None:
+            hint = f"see `graft show {view.run_id}`; only steps that gave up can be retried before the run finishes"
+            raise RunConflict(f"{path} of run {view.run_id} is not waiting for a retry", hint=hint)
+        if not parked:
+            raise RunConflict(f"run {view.run_id} has not finished", hint=f"`graft resume {view.run_id}` continues it")
+    if path is None and view.status == "succeeded":
+        failed = [f"--from {quote(error.node)}" for error in tolerated_errors(view)][:MAX_SUGGESTIONS]
+        what = f"{', '.join(failed)} (tolerated failures)" if failed else "--from NODE"
+        raise RunConflict(f"run {view.run_id} succeeded", hint=f"name a step to rerun from: {what}")
+
+
+def describe_retry(view: RunView, path: str | None) -> list[str]:
+    """Describe what a retry will do. Raises RunConflict if there is nothing to retry."""
+    check_retry(view, path)
+    if view.status not in FINAL:
+        parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
+        return [f"retry {view.run_id} ({view.name}): resets the attempts of {join_names(parked)}", *_file_changed(view)]
+    scopes = list(reopened_scopes(view, path))
+    root, undone = scopes[0], undone_steps(view.steps)
+    lines = [
+        f"retry {view.run_id} ({view.name}), generation {view.generation + 1}",
+        f"  runs again: {join_names([_describe_rerun(step, path, root, undone) for step in _rerun_steps(root)])}",
+        *_inside_lines(scopes),
+    ]
+    if root.kept:
+        lines.append(f"  keeps: {join_names([step.node for step in root.kept])}")
+    nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
+    if checked := [name for name in once if nodes[plan_path(name)].check is not None]:
+        lines.append(f"  may run only once, so its `check` runs first: {join_names(checked)}")
+    if unchecked := [name for name in once if nodes[plan_path(name)].check is None]:
+        lines.append(f"  may run only once, so it needs `graft resolve` first: {join_names(unchecked)}")
+    return lines + _handlers_warning(view, scopes) + _file_changed(view)
+
+
+def _inside_lines(scopes: Sequence[ReopenedScope]) -> Iterator[str]:
+    """List the existing steps that rerun inside each partially rerun map, group or sub-flow."""
+    rerun = {path for scope in scopes for path in scope.rerun}
+    inside = {path for scope in scopes for path in scope.inside}
+
+    def parts(step: StepView) -> Iterator[str]:
+        for child in step.children:
+            if child.path in rerun:
+                yield child.path
+            elif child.path in inside:
+                yield from parts(child)
+
+    for step in [step for step in scopes[0].steps if step.path in inside][:MAX_LISTED]:
+        if paths := list(parts(step)):
+            yield f"    in {step.node}: {join_names(paths)}"
+
+
+def _handlers_warning(view: RunView, scopes: list[ReopenedScope]) -> list[str]:
+    """Warn that a `finally` step, a handler or a cancelled undo may have reversed a kept step."""
+    ran, undone = possibly_undone(view, scopes)
+    if not undone:
+        return []
+    return [
+        f"  handlers that ran: {join_names([f'{path} ({reason})' for path, reason in ran.items()])}",
+        "    they may have reversed a kept step; to rerun it, use one of:",
+        *(f"      --from {quote(path)}" for path in undone[:MAX_SUGGESTIONS]),
+    ]
+
+
+def _file_changed(view: RunView) -> list[str]:
+    file = changed_flow(view)
+    return [] if file is None else upgrade_hint(view, os.path.relpath(file), os.path.relpath(file))
+
+
+def upgrade_hint(view: RunView, file: str, flow: str, fixed: str = "plan") -> list[str]:
+    """Report that a retry ignores the edit to `file`, and suggest an upgrade to `flow`."""
+    return [
+        f"  {file} has changed, but a retry uses the run's existing {fixed}",
+        f"    to use the current file: graft upgrade {view.run_id} --to {quote(flow)}",
+    ]
+
+
+def _rerun_steps(root: ReopenedScope) -> list[StepView]:
+    """Return the top-level steps that rerun, excluding undos."""
+    return [step for step in root.steps if step not in root.kept]
+
+
+def _describe_rerun(step: StepView, path: str | None, root: ReopenedScope, undone: Sequence[str]) -> str:
+    within = (step.path + "/", step.path + "[")
+    if path is not None and path.startswith(within):
+        return f"{step.node} (from {path})"
+    if step.path in root.inside:
+        was_undone = any(other.startswith(within) for other in undone)
+        return f"{step.node} (its {'failed or undone' if was_undone else 'unsuccessful'} steps)"
+    return f"{step.node} (unless it is skipped again)" if root.may_skip_again(step) else step.node
+
+
+# The preview of a retry as a record. `retry_preview` has the rules, and the text form.
+
+MAX_PATHS: Final = 200
+
+
+@frozen
+class RetryPreview:
+    """The effect of a retry. Each list has the first 200 step paths; a scope stands for all steps inside it.
+
+    Attributes:
+        generation: The generation that the run will have.
+        rerun: The steps that run again, unless a condition skips them.
+        kept: The steps whose results are kept.
+    """
+
+    generation: int
+    rerun: list[str]
+    rerun_count: int
+    kept: list[str]
+    kept_count: int
+    warnings: list[str]
+
+
+async def preview_retry(reader: RunReader, run_id: str, path: str | None) -> RetryPreview:
+    """Preview a retry from `path`. Raises RunConflict if there is nothing to retry."""
+    view = await reader.get(run_id, summarize=True)
+    if path is not None and not _has_step(view, path):
+        context = await reader.get(run_id, around=path, summarize=True)  # `view` omits old loop iterations
+        if not _has_step(context, path):
+            raise UnknownRun(f"run {run_id} has no step {path[:200]}")
+        view = evolve(view, steps=_merge(view.steps, context.steps), added=view.added + context.added)
+    check_retry(view, path)
+    if view.status not in FINAL:
+        parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
+        return RetryPreview(view.generation, parked[:MAX_PATHS], len(parked), [], 0, list(_warnings(view, ())))
+    scopes = list(reopened_scopes(view, path))
+    nested = {
+        child.path for scope in scopes for step in scope.steps if step.path in scope.rerun for child in step.children
+    }
+    restarted = {step for scope in scopes for step in scope.rerun} - nested
+    retained = {step.path for scope in scopes for step in scope.kept}
+    paths = [step.path for step in walk_steps(view.steps)]
+    rerun, kept = [step for step in paths if step in restarted], [step for step in paths if step in retained]
+    warnings = list(_warnings(view, scopes))
+    return RetryPreview(view.generation + 1, rerun[:MAX_PATHS], len(rerun), kept[:MAX_PATHS], len(kept), warnings)
+
+
+def _has_step(view: RunView, path: str) -> bool:
+    return any(step.path == path for step in walk_steps(view.steps))
+
+
+def _merge(steps: tuple[StepView, ...], context: tuple[StepView, ...]) -> tuple[StepView, ...]:
+    """Add the old iterations that only `context` has."""
+    extra = {step.path: step for step in context}
+    merged = [
+        evolve(step, children=_merge(step.children, extra.pop(step.path).children)) if step.path in extra else step
+        for step in steps
+    ]
+    return (*extra.values(), *merged)
+
+
+def _warnings(view: RunView, scopes: Sequence[ReopenedScope]) -> Iterator[str]:
+    nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
+    if checked := [path for path in once if nodes[plan_path(path)].check is not None]:
+        yield f"{join_names(checked)} may run only once, so a check runs first."
+    if unchecked := [path for path in once if nodes[plan_path(path)].check is None]:
+        yield f"{join_names(unchecked)} may run only once, and will wait to be resolved."
+    handlers, undone = possibly_undone(view, scopes)
+    if undone:
+        yield f"{join_names(list(handlers))} may have reversed {join_names(undone)}, which will not run again."
+    reopened = (step for scope in scopes for step in scope.steps if step.path in scope.inside)
+    if loops := [step.path for step in reopened if (step.rounds or 0) > len(step.children)]:
+        yield f"Older iterations of {join_names(loops)} are not listed. All after a rerun iteration run again."
+    if changed_flow(view) is not None:
+        yield "The flow file has changed, but a retry uses the run's existing plan. `graft upgrade` migrates the run."

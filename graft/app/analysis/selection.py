@@ -1,0 +1,264 @@
+"""Partial runs that reuse the results of an earlier run: `--from NODE` and `--only NODE`.
+
+All reused results come from a single run (`graft.app.analysis.previous_run`). The nodes that produced them, their code
+and any required output files must be unchanged.
+
+NODE is a top-level node, because groups, sub-flows and maps run as a whole. The exception is a map with `each_key`:
+`--from` can name one item, such as `pick[ord_7]`, and the other results are matched by key, not by position.
+
+An undone result is never reused: `--from` reruns its step and the dependents, and `--only` is rejected.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from pathlib import Path
+from shlex import quote
+from typing import TYPE_CHECKING, Any
+
+import attrs
+from attrs import frozen
+
+from graft.app.analysis.changed_files import changed_files
+from graft.app.analysis.changes import changed_nodes, changed_results
+from graft.app.analysis.outline import downstream_nodes
+from graft.app.analysis.previous_run import find_previous_run, find_undone, nodes_to_redo, undone_error
+from graft.app.analysis.reused_types import check_reused_types
+from graft.app.analysis.suggestions import closest
+from graft.errors import UsageError
+from graft.plan import Action, Block, Node, Plan
+from graft.plan.placement import required_anchors
+from graft.plan.validators import validated_params, validator_name
+from graft.statuses import BAD
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
+    from graft.api.runs import RunView, StepView
+
+
+@frozen
+class Selection:
+    """The part of a plan to run, and the results to reuse.
+
+    `given` maps node names and item paths to reused results. Nodes in `excluded` are skipped.
+    """
+
+    plan: Plan
+    run: tuple[str, ...]
+    given: dict[str, Any]
+    excluded: tuple[str, ...]
+    source: RunView | None  # the run that provides the results, if any are needed
+    undone: tuple[str, ...] = ()  # steps that run again because `source` undid them
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def reused_summary(self) -> str:
+        """A description of the reused nodes and items."""
+        items = Counter(path.partition("[")[0] for path in self.given if "[" in path)
+        names = [path for path in self.given if "[" not in path]
+        names += [f"{count} item{'s' * (count != 1)} of {name}" for name, count in items.items()]
+        return ", ".join(names) or "no node"
+
+
+async def select(
+    source: RunReader,
+    plan: Plan,
+    params: dict[str, Any],
+    *,
+    base: Path,
+    from_node: str | None,
+    only: str | None,
+    accept_changed: bool,
+    sees_files: bool,
+) -> Selection:
+    """Select the nodes to run and fetch the results to reuse.
+
+    `base` is the flow's directory, and `sees_files` is true if the steps' files are on this machine. Raises UsageError
+    if the node is unknown, no earlier run is suitable, or a reused node has changed and `accept_changed` is false.
+    """
+    path = from_node if from_node is not None else only
+    assert path is not None
+    block = plan.root
+    name = path.partition("[")[0] if only is None and _has_keys(block, path) else path
+    _check_name(block, name, is_only=only is not None)
+    if only is not None:
+        chosen, required = {name}, _needs(block, name)
+        plan = _isolate(plan, name)
+    else:
+        chosen = {name} | downstream_nodes(block, name)
+        required = {node.name for node in block.nodes} - chosen
+    chosen, required = _with_validators(block, chosen, required, reuses_items=name != path)
+    rest = {node.name for node in block.nodes} - chosen - required
+    if not required and name == path:
+        return Selection(plan, _ordered(block, chosen), {}, _ordered(block, rest), None)
+    earlier = await find_previous_run(source, plan, params, required)
+    steps = {step.path: step for step in earlier.steps}
+    items = [] if name == path else _other_items(earlier, steps[name], path)
+    indirect = set() if accept_changed else {node for node in rest if name in downstream_nodes(block, node)}
+    reused = [step for step in earlier.steps if step.path in required | indirect]
+    undone = await find_undone(source, earlier, [*reused, *items], accept_changed=accept_changed)
+    if earlier.status == "succeeded":  # it undid only the losers of races, on which nothing depends
+        rest, required, undone = rest | undone, required - undone, set()
+    if undone and only is not None:
+        raise undone_error(min(undone), earlier.run_id)
+    redo = nodes_to_redo(earlier, block, undone & required, chosen)
+    chosen, required = chosen | redo, required - redo
+    warnings: tuple[str, ...] = ()
+    if not accept_changed:
+        warnings = await _check_unchanged(
+            source, earlier, plan, base, _ordered(block, required if name == path else {*required, name})
+        )
+        await check_reused_types(source, earlier, plan, base, required, "--accept-changed")
+    _check_item_errors(earlier, plan, chosen, [steps[name] for name in _ordered(block, required)])
+    succeeded = [root for root in _ordered(block, required) if steps[root].status == "succeeded"]
+    results = {root: await source.output(earlier.run_id, root) for root in succeeded}
+    if name not in redo:
+        results |= {
+            item.path: await source.output(earlier.run_id, item.path) for item in items if item.path not in undone
+        }
+    if sees_files and not accept_changed:
+        _check_output_files(earlier, plan, base, results, chosen)
+    skipped = {root for root in required if steps[root].status == "skipped"}
+    excluded = _ordered(block, rest | skipped)
+    return Selection(plan, _ordered(block, chosen), results, excluded, earlier, tuple(sorted(undone)), warnings)
+
+
+def _with_validators(
+    block: Block, chosen: set[str], required: set[str], *, reuses_items: bool
+) -> tuple[set[str], set[str]]:
+    """Reuse the validators if anything else is reused, so that all results come from the same params."""
+    validators = {validator_name(param) for param in validated_params(block)} - chosen
+    if required - validators or reuses_items:
+        return chosen, required | validators
+    return chosen | validators, set()
+
+
+def check_anchors(selection: Selection) -> None:
+    """Raise UsageError if a selected node has a required affinity rule about a reused one, whose member is unknown."""
+    block, found = selection.plan.root, set[str]()
+    others = {node.name: node for node in block.nodes if node.name in selection.given}
+    waiting = [node for node in block.nodes if node.name in selection.run] + list(block.finals)
+    for node in waiting:  # an anchor may have an anchor of its own
+        names = others.keys() & set(required_anchors(selection.plan, node))
+        found |= names
+        waiting += map(others.pop, names)
+    if anchors := sorted(found, key=lambda name: (-len(downstream_nodes(block, name)), name)):  # upstream first
+        raise UsageError(
+            f"{', '.join(anchors)} must run too, because a required `affinity` cannot refer to a reused result",
+            hint=f"start with --from {anchors[0]} or earlier, or use `graft retry RUN --from NODE` on the original run",
+        )
+
+
+def _has_keys(block: Block, path: str) -> bool:
+    """Return whether `path` names an item of a map with `each_key`."""
+    name, _, rest = path.partition("[")
+    maps = (node.for_each for node in block.nodes if node.name == name)
+    return rest.find("]") == len(rest) - 1 and any(spec is not None and spec.each_key is not None for spec in maps)
+
+
+def _other_items(earlier: RunView, step: StepView, path: str) -> list[StepView]:
+    """Return the items to reuse when `path` is rerun. Raises UsageError if the earlier run had no such item."""
+    paths = [item.path for item in step.children]
+    if path not in paths:
+        hint = f"it had {', '.join(paths[:8])}" if paths else f"rerun the whole map with --from {step.node}"
+        raise UsageError(f"there was no {path} in run {earlier.run_id}", hint=hint)
+    return [item for item in step.children if item.status == "succeeded" and item.path != path]
+
+
+async def _check_unchanged(
+    source: RunReader, earlier: RunView, plan: Plan, base: Path, required: tuple[str, ...]
+) -> tuple[str, ...]:
+    """Raise UsageError if a reused node or its files changed. Return warnings for suspected changes."""
+    nodes = changed_nodes(earlier.plan, plan, required)
+    changes = await changed_files(source, earlier, base, set(required) - set(nodes))
+    files = {change.node.partition("/")[0]: change for change in changes if not change.suspicion}
+    if not nodes and not files:
+        return tuple(
+            f"{change.text} {change.suspicion}, but the result of run {earlier.run_id} is reused" for change in changes
+        )
+    what = [f"the definition of {name}" for name in nodes]
+    what += [attrs.evolve(change, node=name).text for name, change in files.items()]
+    raise UsageError(
+        f"{' and '.join(what)} changed after run {earlier.run_id}, whose results would be reused",
+        hint=f"rerun with --from {next(name for name in required if name in {*nodes, *files})}, or reuse the "
+        "results anyway with --accept-changed",
+    )
+
+
+def _check_output_files(earlier: RunView, plan: Plan, base: Path, results: dict[str, Any], chosen: set[str]) -> None:
+    """Raise UsageError if a selected node needs an output file that was modified or deleted."""
+    needed = {dependency for name in chosen for dependency in _needs(plan.root, name)} & results.keys()
+    for name in _ordered(plan.root, needed):
+        for file, what in changed_results(plan, _node(plan.root, name), base, results[name]):
+            raise UsageError(
+                f"the file {file}, the result of {name} in run {earlier.run_id}, {what}",
+                hint=f"recreate it with --from {name}, or reuse the result anyway with --accept-changed",
+            )
+
+
+def _check_item_errors(earlier: RunView, plan: Plan, chosen: set[str], reused: list[StepView]) -> None:
+    """Raise UsageError if a selected node reads the errors of a reused map, which are not carried over."""
+    read = {name for node in plan.root.nodes if node.name in chosen for name in _names_read(plan, node)}
+    for step in reused:
+        if f"{step.node}.errors" in read and any(item.status in BAD for item in step.children):
+            raise UsageError(
+                f"items of {step.node} failed in run {earlier.run_id}, and their errors cannot be reused",
+                hint=f"rerun with --from {step.node}, or keep them with `graft retry {earlier.run_id} --from NODE`",
+            )
+
+
+def _names_read(plan: Plan, node: Node) -> set[str]:
+    """Return the variables that a node and its children read, such as `fetch.out`."""
+    names: set[str] = set()
+    waiting: list[Any] = [node]
+    while waiting:
+        item = waiting.pop()
+        if isinstance(item, tuple):
+            names.update(item[1:] if item[:1] == ("var",) else ())
+            waiting += item
+        elif attrs.has(type(item)):
+            waiting += (getattr(item, field.name) for field in attrs.fields(type(item)))
+        if isinstance(item, Action) and (index := item.opens()) is not None:
+            block = plan.blocks[index]
+            waiting += (*block.nodes, *block.finals)
+    return names
+
+
+def _isolate(plan: Plan, name: str) -> Plan:
+    """Return a copy of `plan` that outputs only the result of `name` and drops its `catch` handlers."""
+    nodes = tuple(attrs.evolve(node, catch=()) if node.name == name else node for node in plan.root.nodes)
+    result = ("call", "default", (("var", f"{name}.out"), ("const", None)), ())
+    root = attrs.evolve(plan.root, nodes=nodes, outputs=("dict", (("const", name), result)))
+    return attrs.evolve(plan, blocks=(root, *plan.blocks[1:]))
+
+
+def _needs(block: Block, name: str) -> set[str]:
+    node = _node(block, name)
+    return set(node.needs) | set(node.after)
+
+
+def _node(block: Block, name: str) -> Node:
+    return next(node for node in block.nodes if node.name == name)
+
+
+def _check_name(block: Block, name: str, *, is_only: bool) -> None:
+    names = [node.name for node in block.nodes]
+    if name in names:
+        return
+    if "/" in name or "[" in name:
+        hint = "name a top-level node; it runs as a whole"
+        outer = name.partition("[")[0]
+        if is_only and _has_keys(block, name):
+            hint += f"; --from {quote(name)} runs this item and its dependents"
+        elif not is_only and outer in names and _node(block, outer).for_each is not None and "/" not in name:
+            hint += f", unless {outer} sets `each_key`"
+        raise UsageError(f"{name} is inside another node", hint=hint)
+    close = closest(name, names)
+    hint = f"did you mean {close[0]}?" if close else f"it has {', '.join(names[:8])}"
+    raise UsageError(f"the flow {block.name} has no node {name}", hint=hint)
+
+
+def _ordered(block: Block, names: Iterable[str]) -> tuple[str, ...]:
+    chosen = set(names)
+    return tuple(node.name for node in block.nodes if node.name in chosen)

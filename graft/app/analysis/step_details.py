@@ -1,0 +1,129 @@
+"""The details of one step: inputs, attempts, result and log tail."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from contextlib import aclosing, suppress
+from typing import TYPE_CHECKING
+
+from attrs import evolve, field, frozen
+
+from graft.api.json_records import walk_steps
+from graft.api.logs import TRACEBACK_NOTE
+from graft.api.timestamps import iso
+from graft.errors import GraftError, UnknownRun
+
+# Reading the end of a step's log. This does not import Trio, which read-only commands avoid.
+
+if TYPE_CHECKING:
+    from graft.api.logs import LogLine
+    from graft.api.protocol import RunReader
+    from graft.api.runs import RunView
+    from graft.plan import ErrorRecord
+
+GROUP_LINES = 2000  # lines per step in a log group
+
+
+async def last_lines(
+    engine: RunReader, run_id: str, path: str | None, limit: int, *, since: str = ""
+) -> tuple[list[LogLine], int]:
+    """Return the last `limit` lines of a step or run, and the total line count. Read errors are ignored."""
+    last: deque[LogLine] = deque(maxlen=limit)
+    total = 0
+    with suppress(GraftError, OSError):
+        async with aclosing(engine.logs(run_id, path)) as lines:
+            async for line in lines:
+                if line.time >= since:
+                    total += 1
+                    last.append(line)
+    return list(last), total
+
+
+async def failed_attempt_tail(source: RunReader, view: RunView, error: ErrorRecord, limit: int) -> list[str]:
+    """Return the log tail of a failed attempt in the current generation. Very long lines are truncated."""
+    step = next((step for step in walk_steps(view.steps) if step.path == error.node), None)
+    if step is None:
+        return []
+    since = iso(step.started_at) or ""
+    last: deque[str] = deque(maxlen=limit)
+    async with aclosing(source.logs(view.run_id, error.node)) as lines:
+        async for line in lines:
+            if line.attempt == error.attempt and line.time >= since and not line.continues:
+                if line.stream == "graft" and line.text == TRACEBACK_NOTE:  # the error shows the frames itself
+                    break
+                last.append(line.text)
+    return list(last)
+
+
+# The details of one step: inputs, attempts, result and log tail.
+
+if TYPE_CHECKING:
+    from graft.api.logs import LogLine
+    from graft.api.protocol import RunReader
+    from graft.api.runs import EventView, RunView, StepProgress, StepResult, StepView
+
+LOG_LINES = 10
+ATTEMPT_END_EVENTS = (
+    "succeeded",
+    "failed",
+    "cancelled",
+    "timed_out",
+    "skipped",
+    "backing_off",
+    "waiting",
+    "uncertain",
+    "queued",
+)
+
+
+@frozen
+class AttemptView:
+    """One attempt. Times are in Unix milliseconds, and `outcome` is empty while it is running."""
+
+    number: int
+    started_at: int
+    ended_at: int | None = None
+    outcome: str = ""
+    member: str = ""
+    reason: str = ""
+
+
+@frozen
+class StepDetails:
+    """The details of a step. `result` is None if the step has not been created yet."""
+
+    view: RunView
+    step: StepView
+    result: StepResult | None
+    attempts: Sequence[AttemptView]
+    log: Sequence[LogLine] = field(factory=list)
+    progress: StepProgress | None = None  # set for a running step with `heartbeat`
+
+
+async def fetch_step_details(
+    source: RunReader, view: RunView, path: str, updates: Sequence[StepProgress] = (), *, summarize: bool = False
+) -> StepDetails:
+    step = next(entry for entry in walk_steps(view.steps) if entry.path == path)
+    try:
+        result = await source.step(view.run_id, path, summarize=summarize)
+    except UnknownRun:
+        result = None
+    events = list(await source.events(view.run_id, step=path))
+    lines, _ = await last_lines(source, view.run_id, path, LOG_LINES)
+    progress = next((entry for entry in updates if entry.path == path), None)
+    return StepDetails(view, step, result, reconstruct_attempts(events, step), lines, progress)
+
+
+def reconstruct_attempts(events: Sequence[EventView], step: StepView) -> list[AttemptView]:
+    """Reconstruct a step's attempts from its events, including those of earlier generations."""
+    attempts: list[AttemptView] = []
+    for event in events:
+        if event.what == "running" and event.attempt:
+            member = event.reason.removeprefix("on ") if event.reason.startswith("on ") else ""
+            attempts.append(AttemptView(event.attempt, event.at, member=member))
+        elif attempts and not attempts[-1].outcome and event.what in ATTEMPT_END_EVENTS:
+            attempts[-1] = evolve(attempts[-1], ended_at=event.at, outcome=event.what, reason=event.reason)
+    if attempts and not attempts[-1].member and step.member:
+        attempts[-1] = evolve(attempts[-1], member=step.member)
+    return attempts

@@ -1,0 +1,74 @@
+"""Selecting and downloading the artifacts of a run."""
+
+from __future__ import annotations
+
+import os
+from contextlib import aclosing, suppress
+from fnmatch import fnmatchcase
+from hashlib import sha256
+from itertools import count
+from pathlib import Path, PurePosixPath
+from typing import TYPE_CHECKING
+
+from graft.api.protocol import RunReader
+from graft.api.runs import is_in_step
+from graft.errors import StoreCorrupt, UsageError
+from graft.plan.artifacts import PERMISSIONS, below_scratch
+from graft.platform.files import temporary_sibling
+
+if TYPE_CHECKING:
+    from graft.api.runs import ArtifactView
+
+
+def artifact_matches(artifact: ArtifactView, path: str | None, name: str | None) -> bool:
+    is_selected = is_in_step(artifact.path, path or "")
+    names = (artifact.name, PurePosixPath(artifact.name).name)
+    return is_selected and (name is None or name in names or any(fnmatchcase(node_name, name) for node_name in names))
+
+
+def choose_destinations(artifacts: list[ArtifactView], *, by_step: bool) -> dict[ArtifactView, Path]:
+    """Choose a relative path for each artifact, so that none replaces a different one."""
+    preferred = {file: Path(file.path if by_step else "", local_name(file.name)) for file in artifacts}
+    directories = {parent for path in preferred.values() for parent in path.parents}
+    names = set(preferred.values())
+    contents: dict[Path, str] = {}
+    chosen = {}
+    for artifact, path in preferred.items():
+        if path in directories or contents.setdefault(path, artifact.sha256) != artifact.sha256:
+            if not by_step:
+                return choose_destinations(artifacts, by_step=True)
+            numbered = (path.with_stem(f"{path.stem}-{number}") for number in count(2))
+            chosen[artifact] = next(name for name in numbered if name not in names and name not in directories)
+            names.add(chosen[artifact])
+    return preferred | chosen
+
+
+def local_name(name: str) -> str:
+    """Return a relative path for an artifact that cannot escape the destination directory."""
+    name = below_scratch(name) or name
+    path = PurePosixPath(name)
+    return path.name if path.is_absolute() or ".." in path.parts else name
+
+
+async def download_artifact(source: RunReader, artifact: ArtifactView, destination: Path) -> None:
+    """Download an artifact atomically. Raises UsageError on a write failure, StoreCorrupt on a checksum mismatch."""
+    unfinished, digest = temporary_sibling(destination), sha256()
+    try:
+        destination.parent.mkdir(parents=True, exist_ok=True)
+        with open(unfinished, "wb") as file:  # noqa: ASYNC230 - nothing else runs here
+            if artifact.mode is not None:
+                os.fchmod(file.fileno(), artifact.mode & PERMISSIONS)  # noqa: ASYNC232 - fileno() does not block
+            async with aclosing(source.file(artifact.sha256)) as chunks:
+                async for chunk in chunks:
+                    digest.update(chunk)
+                    file.write(chunk)  # noqa: ASYNC232
+        if digest.hexdigest() != artifact.sha256:
+            raise StoreCorrupt(
+                f"{artifact.name} of {artifact.path} does not match its checksum", hint="see `graft doctor`"
+            )
+        os.replace(unfinished, destination)
+    except OSError as error:
+        raise UsageError(f"{destination} cannot be written: {error.strerror or error}") from error
+    finally:
+        with suppress(OSError):
+            unfinished.unlink()

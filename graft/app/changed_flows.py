@@ -1,0 +1,92 @@
+"""What `graft retry` reports about a Python flow that was edited after its run started."""
+
+from __future__ import annotations
+
+import ast
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import trio
+
+from graft.api.bundles import split_base
+from graft.app.analysis.changed_files import bundled_files, walk_nodes
+from graft.app.analysis.changes import MAX_FLOWS
+from graft.app.analysis.retry_preview import upgrade_hint
+from graft.app.flows.loading import compile_flow
+from graft.errors import GraftError
+from graft.plan import plan_hash
+from graft.plan.actions import PythonAction
+from graft.plan.migration import align_plan
+from graft.plan.placement import with_executor
+from graft.platform.files import read_file
+from graft.usercode.by_value.files import is_by_value
+from graft.usercode.importer import source_of
+from graft.worker.cache.imported_modules import target_modules
+from graft_dsl.grammar.names import flow_name
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
+    from graft.api.runs import RunView
+
+
+async def describe_python_changes(source: RunReader, run: RunView) -> list[str]:
+    """Return a notice if a retry would not use the current flow. A bundle is compared with the working directory."""
+    actions = (node.action for _, node, _ in walk_nodes(run.plan, run.plan.root))
+    targets = {action.target for action in actions if isinstance(action, PythonAction)}
+    if any(map(is_by_value, targets)):
+        return [
+            "  its tasks were sent from a script or notebook, and a retry uses those copies",
+            f"    to upgrade it to edited tasks, call `graft.get_run({run.run_id!r}, FLOW).retry()` there",
+        ]
+    below = run.flow_base.partition("/")[2] or "."
+    bundled = {os.path.relpath(file.path, below): file.sha256 for file in await bundled_files(source, run)}  # noqa: ASYNC240
+    with suppress(OSError):
+        if not trio.lowlevel.in_trio_run():  # `--plan` reads a data directory without an event loop
+            return _describe(run, targets, bundled)
+        return await trio.to_thread.run_sync(_describe, run, targets, bundled)
+    return []
+
+
+def _describe(run: RunView, targets: set[str], bundled: dict[str, str]) -> list[str]:
+    base = Path.cwd() if split_base(run.flow_base) else Path(run.flow_base)
+    task_files = {file for target in targets if (file := source_of(target, base)) and file.is_relative_to(base)}
+    files = task_files.union(sorted(base.glob("*.py"))[:MAX_FLOWS])
+    matches = [(file, name) for file in files for name in _flows_in(file, run.name)]
+    if len(matches := [match for match in matches if match[0] in task_files] or matches) != 1:
+        return []
+    file, name = matches[0]
+    target = f"{'.'.join(file.relative_to(base).with_suffix('').parts)}:{name}"
+    flow = f"{os.path.relpath(file)}:{name}" if file.parent == base else target
+    modules = target_modules(target, base)
+    if split_base(run.flow_base):
+        digests = {os.path.relpath(module, base): sha256(read_file(module)).hexdigest() for module in modules}
+        edited = [path for path, digest in digests.items() if bundled.get(path, digest) != digest]
+        return upgrade_hint(run, edited[0], flow, "plan and files") if edited else []
+    edited = [os.path.relpath(module) for module in modules if module.stat().st_ctime * 1000 > run.started_at]
+    # Any other file may be a script that runs the flow when it is imported.
+    if not edited or (file in task_files and _has_same_plan(run, flow)):
+        return []
+    return upgrade_hint(run, edited[0], flow)
+
+
+def _flows_in(file: Path, name: str) -> Iterator[str]:
+    """Yield the functions in `file` that define a flow called `name`."""
+    with suppress(OSError, SyntaxError, ValueError, RecursionError):
+        for node in ast.parse(read_file(file)).body:
+            if isinstance(node, ast.FunctionDef):
+                for decorator in map(ast.unparse, node.decorator_list):
+                    is_named = flow_name(node.name) == name or f"name={name!r}" in decorator
+                    if is_named and decorator.partition("(")[0].endswith("flow"):
+                        yield node.name
+
+
+def _has_same_plan(run: RunView, flow: str) -> bool:
+    try:
+        plan = with_executor(compile_flow(flow, allow_outside=True).plan, run.plan.executor)
+        return plan_hash(run.plan) in (plan_hash(plan), plan_hash(align_plan(run.plan, plan)))
+    except GraftError:
+        return False

@@ -1,0 +1,1 @@
+"""Administration of clusters, and the processes of `graft serve` and `graft dev`."""

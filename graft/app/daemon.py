@@ -1,0 +1,72 @@
+"""The background process that `graft COMMAND --detach` starts: `python -m graft.app.daemon DIRECTORY LOCK COMMAND`.
+
+LOCK is an inherited file descriptor whose lock prevents other commands from spawning a second daemon during start-up.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from graft.api import exit_codes
+from graft.app.connection import POLL_SECONDS, open_as_owner, run_in_loop
+from graft.app.interrupts import Interrupts
+from graft.errors import GraftError, StoreHeld
+from graft.member.embedded.socket import SOCKET_NAME
+from graft.storage import LOCK, read_holder
+from graft.worker.hosts.caller import CallerEnvironment
+
+IDLE_SECONDS: Final = 5.0
+
+
+def _log(text: str) -> None:
+    with suppress(OSError):  # a full disk must not stop the daemon
+        print(text, file=sys.stderr, flush=True)
+
+
+async def _serve(data: Path, lock: int, *, for_schedules: bool) -> int:
+    """Own `data` until there have been no runs, callers or active schedules for `IDLE_SECONDS`."""
+    environment = CallerEnvironment.capture()
+    async with open_as_owner(data, environment, _log) as (engine, calls):
+        if for_schedules and engine.environments is not None:
+            engine.environments.server_environment = environment
+        if not (data / SOCKET_NAME).is_socket():  # some file systems do not support sockets
+            raise GraftError("the background process cannot run without a socket in the data directory")
+        os.close(lock)
+        engine.host.start_schedules()
+        idle_since = time.monotonic()
+        while time.monotonic() - idle_since < IDLE_SECONDS:
+            await trio.sleep(POLL_SECONDS)
+            if calls.active or engine.active_runs() or engine.has_schedules() or engine.active_hooks():
+                idle_since = time.monotonic()
+    return exit_codes.SUCCEEDED
+
+
+def main() -> int:
+    data, lock, command = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
+    sys.argv[:] = ["graft", f"{command} --detach"]  # recorded in the lock file, where other processes read it
+    os.set_inheritable(lock, False)
+    try:
+        with Interrupts() as interrupts:
+            return run_in_loop(lambda: _serve(data, lock, for_schedules=command != "run"), interrupts)
+    except KeyboardInterrupt:
+        _log("interrupted")
+        return exit_codes.INTERRUPTED
+    except GraftError as error:
+        if isinstance(error, StoreHeld):
+            # Losing the race is fine, unless the owner is on another machine or only an orphan still holds its lock.
+            owner = read_holder(data / LOCK)
+            if owner is None or owner.closed_at is not None or owner.is_alive():
+                return exit_codes.SUCCEEDED
+        _log("\n  ".join([f"error: {error.message}", *(error.hint or "").splitlines()]))
+        return error.exit_code
+
+
+if __name__ == "__main__":
+    sys.exit(main())

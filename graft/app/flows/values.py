@@ -1,0 +1,62 @@
+"""Typed values in the params and outputs of a run, as seen by the program that starts it.
+
+Only that program has the user's classes, while another process may hold the connection. So conversion and transfer are
+separate steps, with a blob directory between them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import aclosing, closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from graft.plan.spilled import load, spill
+from graft.plan.tags import has_tags, tags_in
+from graft.storage.blobs import BlobDirectory
+from graft.storage.blobs.payloads import BlobPayloads
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
+    from graft.plan.python_types import ValuePath
+
+
+def payload_store(directory: Path) -> BlobPayloads:
+    """Return the store to pass to `graft.values.decode`."""
+    return BlobPayloads(BlobDirectory(directory))
+
+
+def encode_param(value: Any, directory: Path, mapped: Iterable[ValuePath] = ()) -> msgspec.Raw:
+    """Encode a param that has no JSON form, and return a reference to it. Raises CodecError or StorageError.
+
+    Pass `directory` to `Service.send_values` before the start. Even a small value is spilled, because a tag that
+    appears in a param itself is only data. `mapped` selects the arrays that the flow maps over.
+    """
+    from graft.values import Encoder
+
+    store = payload_store(directory)
+    encoder = Encoder(store)
+    return msgspec.Raw(spill(msgspec.json.encode(encoder.list_items(encoder.exact(value), mapped)), store.write))
+
+
+def load_params(params: dict[str, Any], directory: Path) -> dict[str, Any]:
+    """Replace the references that `encode_param` has returned with their values in stored form."""
+    blobs = BlobDirectory(directory)
+    data = load(msgspec.json.encode(params), lambda sha256, _: b"".join(blobs.read(sha256)))
+    return msgspec.json.decode(data, type=dict[str, Any])
+
+
+async def download_payloads(source: RunReader, stored: Any, directory: Path) -> None:
+    """Copy the payloads of a stored value that `directory` lacks. Raises StorageError."""
+    import trio
+
+    blobs = BlobDirectory(directory)
+    for body in tags_in(stored) if has_tags(stored) else ():
+        if "blob" in body and not blobs.has(sha256 := body["blob"]["sha256"]):
+            with closing(blobs.create()) as writer:
+                async with aclosing(source.file(sha256)) as chunks:
+                    async for chunk in chunks:
+                        await trio.to_thread.run_sync(writer.write, chunk)
+                await trio.to_thread.run_sync(writer.commit, sha256)

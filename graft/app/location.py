@@ -1,0 +1,96 @@
+"""The location of a set of runs: a local data directory or a cluster."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from attrs import Factory, evolve, frozen
+
+from graft.app.current_namespace import NAMESPACE_VARIABLE, current_namespace
+from graft.errors import UsageError
+from graft.namespaces import DEFAULT_NAMESPACE
+
+if TYPE_CHECKING:
+    from graft.client import Client
+    from graft.security.tls import ClientSecurity
+
+DEFAULT_DATA_DIRECTORY: Final = ".graft"
+RETRY_SECONDS: Final = 10.0  # outlasts an election, yet reports a mistyped address reasonably soon
+
+
+@frozen
+class Location:
+    """A data directory, or the addresses and credentials of a cluster.
+
+    Attributes:
+        inherited: The options that came from environment variables, which `flags` need not repeat.
+        accepts_environment: True if a run may continue in an environment that differs from its original one.
+    """
+
+    data: str = DEFAULT_DATA_DIRECTORY
+    servers: tuple[str, ...] = ()
+    tls_ca: str | None = None
+    tls_cert: str | None = None
+    tls_key: str | None = None
+    no_tls: bool = False
+    inherited: frozenset[str] = frozenset()
+    accepts_environment: bool = False
+    namespace: str = Factory(current_namespace)
+
+    def accepting_environment(self) -> Location:
+        """Return this location for a command that explicitly continues a run in the current environment."""
+        return evolve(self, accepts_environment=True)
+
+    @property
+    def is_remote(self) -> bool:
+        return bool(self.servers)
+
+    @property
+    def flags(self) -> str:
+        """The command-line flags that select this location, with a leading space."""
+        is_implied = self.namespace == (os.environ.get(NAMESPACE_VARIABLE) or DEFAULT_NAMESPACE)
+        return self._address_flags() + ("" if is_implied else f" --namespace {self.namespace}")
+
+    def _address_flags(self) -> str:
+        if not self.servers:
+            return "" if self.data == DEFAULT_DATA_DIRECTORY else f" --data {shlex.quote(self.data)}"
+        options = [("server", ",".join(self.servers)), ("tls_ca", self.tls_ca)]
+        options += [("tls_cert", self.tls_cert), ("tls_key", self.tls_key)]
+        explicit = [(name.replace("_", "-"), value) for name, value in options if value and name not in self.inherited]
+        flags = "".join(f" --{flag} {shlex.quote(value)}" for flag, value in explicit)
+        return flags + (" --no-tls" if self.no_tls else "")
+
+    def client(self, *, stale: bool = False) -> Client:
+        """Return an unopened client for the servers. With `stale`, its reads need no quorum."""
+        from graft.client import Client
+
+        return Client(*self.servers, read="stale" if stale else "linearizable", **self.client_options())
+
+    def client_options(self) -> dict[str, Any]:
+        """Return the keyword arguments for a `Client` of the servers."""
+        return {"security": self._load_security(), "patience_seconds": RETRY_SECONDS, "namespace": self.namespace}
+
+    def _load_security(self) -> ClientSecurity | None:
+        """Load the TLS files, or return None for plaintext. Raises UsageError if they are required but missing."""
+        from graft.client.addresses import is_local, parse_addresses
+
+        remote = [address for address in parse_addresses(self.servers) if not is_local(address)]
+        files = [Path(file) for file in (self.tls_cert, self.tls_key, self.tls_ca) if file]
+        if self.no_tls or not (files or remote):
+            return None
+        if not files:
+            raise UsageError(
+                f"{remote[0]} is not on this machine, so a certificate is required",
+                hint="pass --tls-ca, --tls-cert and --tls-key, or --no-tls to connect in plaintext",
+            )
+        if len(files) < 3:
+            raise UsageError("--tls-ca, --tls-cert and --tls-key must be used together", hint="pass all three")
+        from graft.security.tls import ClientSecurity, TlsFiles
+
+        certificate, key, authority = files
+        security = ClientSecurity(TlsFiles(certificate, key, authority))
+        security.current()  # report unusable files before connecting
+        return security

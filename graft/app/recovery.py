@@ -1,0 +1,162 @@
+"""Previewing and applying the operations that recover a run: retry, resolve and upgrade."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from graft.api.json_records import walk_steps
+from graft.api.operations import Resolve, Resume, Retry, Upgrade
+from graft.app.analysis.outline import plan_path, run_nodes
+from graft.app.analysis.retry_preview import describe_retry, parked_steps
+from graft.app.analysis.upgrade_preview import describe_upgrade
+from graft.app.data_directory import find_step
+from graft.app.runs import find_target, resolve_run_id
+from graft.errors import RunConflict, UsageError
+from graft.formatting import join_names
+from graft.plan import Plan
+from graft.plan.result_use import expected_result, readers
+from graft.plan.undo_blocks import undone_path
+from graft.statuses import FINAL, INTERRUPTED, PERSON
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader, Service
+    from graft.api.runs import RunView
+    from graft.app.analysis.changed_files import FileChange
+    from graft.app.analysis.upgrade_files import StaleSteps
+    from graft_dsl import Compiled
+
+
+async def retry_run(engine: Service, run_id: str, from_node: str | None, reason: str) -> None:
+    view = await engine.get(run_id)
+    if view.status not in FINAL and view.paused not in ("", PERSON):  # interrupted
+        await engine.submit(Resume(run_id))
+    path = None if from_node is None else await _resolve_step_path(engine, run_id, from_node)
+    await engine.submit(Retry(run_id, path, reason))
+
+
+async def preview_retry(source: RunReader, run: str, from_node: str | None) -> list[str]:
+    from graft.app.changed_flows import describe_python_changes
+
+    view = await source.get(await resolve_run_id(source, run))
+    path = None if from_node is None else await _resolve_step_path(source, view.run_id, from_node)
+    return describe_retry(view, path) + await describe_python_changes(source, view)
+
+
+async def _resolve_step_path(source: RunReader, run_id: str, name: str) -> str:
+    """Resolve a step name, even that of an iteration that the default view omits."""
+    return find_step(await source.get(run_id, around=name), name)
+
+
+async def preview_resolution(
+    source: RunReader, run: str, step_name: str | None, did: bool, result: str | None, remaining: bool = False
+) -> tuple[str, str, str, str]:
+    """Validate a resolution and return (run id, step path, description, warning or "")."""
+    view, name = await find_target(source, run, step_name)
+    if remaining and name is None:
+        from graft.service.resolution import REMAINING_STEPS
+
+        return (
+            view.run_id,
+            REMAINING_STEPS,
+            f"resolve {view.run_id} ({view.name}): its remaining steps run normally",
+            "",
+        )
+    if name is None:
+        raise UsageError(f"specify a step of run {view.run_id}", hint=f"`graft show {view.run_id}` lists them")
+    if view.status in FINAL:
+        raise RunConflict(f"run {view.run_id} has already finished: {view.status}")
+    path = find_step(view, name)
+    _check_answer(view, path, did, result)
+    warning = _check_missing_result(view, path) if did and not result else ""
+    what = "counts as succeeded" if did else "runs again"
+    return view.run_id, path, f"resolve {view.run_id} ({view.name}): {path} {what}", warning
+
+
+def _answer(did: bool) -> str:
+    return "did" if did else "did_not"
+
+
+def _check_answer(view: RunView, path: str, did: bool, result: str | None) -> None:
+    """Raise the errors that the engine would. An interrupted step passes, since resuming may make it uncertain."""
+    from graft.engine.uncertainty import NOT_UNCERTAIN
+    from graft.service.resolution import validate_resolution
+
+    validate_resolution(run_nodes(view)[plan_path(path)], _answer(did), result or "")
+    step = next(scope for scope in walk_steps(view.steps) if scope.path == path)
+    if view.condition_of(step) not in ("uncertain", INTERRUPTED) and step not in parked_steps(view):
+        raise RunConflict(f"run {view.run_id}: {NOT_UNCERTAIN}", hint=f"see `graft show {view.run_id}`")
+
+
+def _check_missing_result(view: RunView, path: str) -> str:
+    """Return a warning if a step's result would wrongly be null, or "". Raises UsageError if another node reads it."""
+    if undone_path(path) is not None:
+        return ""
+    *around, name = plan_path(path).split("/")
+    block = view.plan.root
+    for scope in around:
+        opened = next(node.action.opens() for node in (*block.nodes, *block.finals) if node.name == scope)
+        if opened is None:
+            return ""
+        block = view.plan.blocks[opened]
+    if names := readers(block, name):
+        raise UsageError(
+            f"{join_names(names)} read{'s' * (len(names) == 1)} the result of {path}, so a result is required",
+            hint="--result JSON; `--result null` if it had none",
+        )
+    has_result = any(step.path == path and step.has_out for step in walk_steps(view.steps))  # from before a retry
+    if has_result or not (expected := expected_result(block, run_nodes(view)[plan_path(path)])):
+        return ""
+    problem = "it may have returned a value" if expected == "any" else f"it returns {expected}"
+    return f"warning: {path} gets the result null, but {problem}; give the result with `--result JSON` (or `null`)"
+
+
+async def resolve_step(engine: Service, run_id: str, path: str, *, did: bool, result: str | None, reason: str) -> None:
+    from graft.engine.suspects import MAY_BE_UNDONE
+
+    view = await engine.get(run_id)
+    if view.paused and view.reason.endswith(MAY_BE_UNDONE):
+        hint = f"run `graft unpause {run_id}` if none was undone, or else cancel it and start a new run"
+        raise RunConflict(f"run {run_id} is {view.reason}", hint=hint)
+    if view.paused:
+        await engine.submit(Resume(run_id))
+    answer = _answer(did)
+    await engine.submit(Resolve(run_id, path=path, answer=answer, reason=reason, result=result or ""))
+
+
+async def find_stale_steps(source: RunReader, run: RunView, compiled: Compiled, keep: tuple[str, ...]) -> StaleSteps:
+    """Compare the files that a run has used with those of a flow, which may be deployed."""
+    from tempfile import TemporaryDirectory
+
+    from graft.app.analysis.upgrade_files import stale_steps
+    from graft.app.flows.deployments import flow_directory
+
+    with TemporaryDirectory(prefix="graft-") as scratch:
+        base = await flow_directory(source, str(compiled.base), Path(scratch))
+        return await stale_steps(source, run, compiled.plan, base, keep)
+
+
+async def preview_upgrade(
+    source: RunReader, run: str, compiled: Compiled, keep: tuple[str, ...], flags: str
+) -> list[str]:
+    from graft.app.analysis.upgrade_files import stale_warning
+
+    view = await source.get(await resolve_run_id(source, run))
+    stale = await find_stale_steps(source, view, compiled, keep)
+    warnings = [stale_warning(change, view.run_id, flags) for change in stale.kept]
+    return [*describe_upgrade(view, compiled.plan, keep, stale.reasons), *warnings]
+
+
+async def upgrade_run(
+    engine: Service, run_id: str, plan: Plan, base: str, keep: tuple[str, ...], stale: StaleSteps, reason: str
+) -> Sequence[FileChange]:
+    """Move a run to `plan`. Return the file changes that were ignored: release 0.1 compares only the plans."""
+    try:
+        await engine.submit(Upgrade(run_id, plan, base, keep, reason, list(stale.reasons)))
+    except UsageError as error:
+        if not (stale.rerun and error.message.startswith("this member cannot do")):
+            raise
+        await engine.submit(Upgrade(run_id, plan, base, keep, reason))  # noqa: ASYNC120
+        return stale.rerun
+    return ()

@@ -1,0 +1,132 @@
+"""Source locations and syntax for the advice and findings of a simulation."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Generator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from attrs import evolve
+
+from graft.errors import UsageError
+from graft.sim.flow.advice import Advice
+from graft.sim.flow.advice_rules import RerunCommand, missed_deadline, rank_advice
+from graft.sim.flow.coverage import CoverageReport
+from graft.sim.flow.invariants import Finding
+from graft.sim.flow.sweep import FlowSimulator, FlowSweep
+from graft.sim.flow.world import FlowResult, Scenario
+
+# Python syntax for the settings that a simulation's hints suggest.
+#
+# The simulator sees only the plan, so it writes every setting as TOML. Hints contain placeholders such as `…`, which
+# rules out a TOML parser.
+
+_SIM_SETTING: Final = re.compile(
+    r'\[(?P<array>\[)?sim(?P<tables>(?:\.(?:\w+|"[^"]*"))*)\]\]? '
+    r'(?P<key>\w+) = (?P<value>\{[^}]*\}|\[".*?"\]|"[^"]*"|true|…)'
+)
+_REWRITES: Final = {
+    r'when = "default\(([\w-]+)\.out\.approved, false\)"': r".when(fn.default(\1.approved, False))",
+    r'when = "([\w-]+)\.out\.approved"': r".when(\1.approved)",
+    r"\bapproved = true": '"approved": True',
+    r"\bretry = \{ attempts = (\d+) \}": r'retry={"attempts": \1}',
+    r'\beffect = "': 'effect="',
+    r"`\$\{ \S+\.key \}`": r"`ctx.undoes_key` (outside a task, \g<0>)",
+}
+
+
+def hint_for_file(hint: str, file: str) -> str:
+    """Return a hint in the syntax of the file that it suggests changing."""
+    if not file.endswith(".py"):
+        return hint
+    for pattern, replacement in _REWRITES.items():
+        hint = re.sub(pattern, replacement, hint)
+    return _SIM_SETTING.sub(_sim_argument, hint)
+
+
+def _sim_argument(setting: re.Match[str]) -> str:
+    value = "True" if setting["value"] == "true" else setting["value"]
+    if value.startswith("{"):
+        entries = re.sub(r'"?([\w.-]+)"? = ', r'"\1": ', value[1:-1].strip())
+        value = f"{{{entries}}}"
+    value = f'{{"{setting["key"]}": {value}}}'
+    if setting["array"]:
+        value = f"[{value}]"
+    for bare, quoted in reversed(re.findall(r'(\w+)|"([^"]*)"', setting["tables"])):
+        value = f'{{"{bare or quoted}": {value}}}'
+    return f"@flow(sim={value})"
+
+
+# Source locations and syntax for the advice and findings of a simulation.
+
+if TYPE_CHECKING:
+    from graft_dsl.declarations import FlowDecl as FlowDecl  # for `graft.testing`
+    from graft_dsl.diagnostics import SourcePlace
+
+SETTINGS: Final = {"repeated": "effect", "once": "retry", "left_behind": "undo", "cut_short": "retry"}
+"""The setting to change for each built-in invariant whose subject is a step."""
+
+
+def advise(flow: FlowDecl, simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand) -> list[Advice]:
+    """Return the ranked advice for a sweep, with the lines to change."""
+    located = []
+    for advice in rank_advice(simulator, sweep, rerun):
+        source = _locate(flow, advice.step, advice.key)
+        fix = hint_for_file(advice.fix, source.file)
+        located.append(evolve(advice, fix=fix, file=source.file, line=source.line, source_line=source.source_line))
+    return located
+
+
+def explain_finding(flow: FlowDecl, scenario: Scenario, finding: Finding, result: FlowResult) -> Finding:
+    """Add the line to change to a built-in finding's hint, and for a timeout also its cause."""
+    if finding.rule in SETTINGS:
+        hint, source = finding.hint, _locate(flow, finding.subject, SETTINGS[finding.rule])
+    elif finding.rule == "calm" and (advice := _timeout_advice(scenario, result)) is not None:
+        hint, source = f"{advice.message}; {advice.fix}", _locate(flow, advice.step, "timeout")
+    else:
+        return evolve(finding, hint=hint_for_file(finding.hint, flow.source.name))
+    return evolve(finding, hint=f"{hint_for_file(hint, source.file)} ({source.file}:{source.line})")
+
+
+def explain_coverage(flow: FlowDecl, report: CoverageReport) -> CoverageReport:
+    """Return the report with its hints in the flow's syntax."""
+    gaps = tuple(evolve(gap, hint=hint_for_file(gap.hint, flow.source.name)) for gap in report.gaps)
+    return evolve(report, gaps=gaps)
+
+
+@contextmanager
+def explain_errors(flow: FlowDecl) -> Generator[None]:
+    """Rewrite the hint of a `UsageError` in the flow's syntax."""
+    try:
+        yield
+    except UsageError as error:
+        error.hint = error.hint and hint_for_file(error.hint, flow.source.name)
+        raise
+
+
+def _timeout_advice(scenario: Scenario, result: FlowResult) -> Advice | None:
+    names = sorted(symptom.step for symptom in result.symptoms if symptom.kind == "timeout")
+    for name in names:
+        step = scenario.planned.get(name)
+        if step is not None and step.node.timeout_ms is not None and not step.node.action.is_scope:
+            return Advice("deadline", name, f"`{name}` can outlast its time limit", "extend it, or speed up the step")
+    return missed_deadline(scenario, result.trial) if names or result.status == "timed_out" else None
+
+
+def _locate(flow: FlowDecl, step: str, key: str) -> SourcePlace:
+    """Locate a setting of a step, or of the flow if `step` is "". Fall back to the nearest enclosing definition."""
+    block, source, at = flow.root, flow.source, tuple[str | int, ...]()
+    for name in step.split("/"):
+        if (node := block.find(name.removesuffix(".undo"))) is None:
+            break
+        source, at = flow.source, (*node.at, "undo") if name.endswith(".undo") else tuple(node.at)
+        if node.flow is not None:
+            flow, block = node.flow, node.flow.root
+            if key not in node.keys:  # the sub-flow's own setting
+                source, at = flow.source, ()
+        elif node.block is not None:
+            block = node.block
+        else:
+            break
+    return source.place((*at, key) if key else at, "key", None)

@@ -1,0 +1,78 @@
+"""Compiling a flow with parameters and mocks supplied from Python in place of its `[sim]` table."""
+
+from __future__ import annotations
+
+import linecache
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from attrs import evolve, frozen
+
+from graft.app.flows.loading import compile_flow
+from graft.app.flows.validated_params import run_validators
+from graft.plan.python_types import is_model
+from graft.plan.sim_settings import Expectation
+from graft.plan.tags import describe, map_children, view
+from graft.plan.validators import without_validators
+from graft.sim.flow.cases import CaseResult, run_case
+from graft.values import encode
+from graft.values.registry import LIBRARIES, registered
+from graft_dsl.diagnostics import At, Part, SourcePlace
+from graft_dsl.python.references import fields_of, simplified
+from graft_dsl.python.steps import FlowFunction
+from graft_dsl.reader.sim_override import SIM, SimOverride
+
+if TYPE_CHECKING:
+    from graft_dsl import Compiled
+
+NamedFlow = str | Path | FlowFunction
+"""A FLOW argument or a `@flow` function."""
+
+
+@frozen
+class CallingLine:
+    """The caller's source line, where errors in the supplied values are reported."""
+
+    name: str
+    line: int
+
+    def place(self, at: At, part: Part, span: tuple[int, int] | None) -> SourcePlace:
+        text = linecache.getline(self.name, self.line).rstrip()
+        start = len(text) - len(text.lstrip())
+        return SourcePlace(self.name, self.line, start + 1, max(len(text), start + 1) + 1, text)
+
+
+def compile_mocked(flow: str, params: Mapping[str, Any], mock: Mapping[str, Any], caller: CallingLine) -> Compiled:
+    """Compile a flow with the given parameters and mocks. Raises the same errors as `compile_flow`."""
+    table = _to_flow_value({"params": params, "mock": mock})
+    return compile_flow(flow, splice=SimOverride(table, caller, {(SIM,): ()}), allow_outside=True)
+
+
+def run_mocked(compiled: Compiled, expected: Expectation) -> CaseResult:
+    """Run a flow once with mocked steps, on its validated params. Invalid ones are kept: a test may omit fields."""
+    simulation = compiled.simulation
+    params = {**simulation.params, **run_validators(compiled, simulation.params)[0]}
+    return run_case(without_validators(compiled.plan), evolve(simulation, params=params), expected)
+
+
+def _is_library_value(value: Any) -> bool:
+    return type(value) in registered or type(value).__module__.partition(".")[0] in LIBRARIES
+
+
+def _mocked_view(stored: Any, _: None = None) -> Any:
+    """Return what expressions can see of a typed value. Of a frame or an array, that is only its length."""
+    opened = view(stored, lambda body: f"${{ range({body['length']}) }}" if "length" in body else describe(body))
+    return map_children(_mocked_view, opened)
+
+
+def _to_flow_value(value: Any) -> Any:
+    """Convert enums, paths, records and exception classes to their flow-file representation."""
+    if isinstance(value, type) and issubclass(value, BaseException):
+        return f"python.{value.__name__}"
+    if is_model(type(value)) or _is_library_value(value):
+        return _mocked_view(encode(value))
+    if (fields := fields_of(value)) is not None:
+        return {str(simplified(key)): _to_flow_value(item) for key, item in fields}
+    value = simplified(value)  # a set becomes a list
+    return list(map(_to_flow_value, value)) if isinstance(value, (list, tuple)) else value

@@ -1,0 +1,104 @@
+"""Fingerprints of the environments of local runs: one small file per run in `DATA/environments`.
+
+The file marks a run as local, so that the next owner of the directory does not continue it in its own environment. It
+holds the names of the variables with a salted 24-bit digest of each value, which reveals which of them have changed.
+It also holds the run's working directory.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from graft.ids import HOOK_MARK
+from graft.platform.files import sync_directory
+from graft.storage.failures import translate
+from graft.usercode.environments import ENV_FILE_VARIABLE
+from graft.worker.hosts.caller import CallerEnvironment, is_session_variable
+
+ENVIRONMENTS: Final = "environments"
+INTERPRETER: Final = "the Python interpreter"
+DIGEST_BYTES: Final = 3
+
+
+def root_run_id(run_id: str) -> str:
+    """Return the id of the run whose environment applies: a hook shares that of the run that triggered it."""
+    return run_id.partition(HOOK_MARK)[0]
+
+
+def name_of(variable: bytes) -> str:
+    """Return a variable's name as a fingerprint stores it."""
+    return variable.decode(errors="backslashreplace")
+
+
+class Fingerprint(msgspec.Struct, frozen=True):
+    """Salted digests by variable name."""
+
+    salt: bytes
+    digests: dict[str, bytes]
+    owner_pid: int = 0  # of the process that has the environment in memory
+    env_files: bytes = b""  # the paths from `--env-file`, which are read again when the run continues
+    directory: bytes = b""  # empty if an earlier release started the run
+    is_on_server: bool = False  # the run has moved to the server's environment, and only `directory` remains
+
+    @classmethod
+    def of(cls, environment: CallerEnvironment, salt: bytes | None = None) -> Fingerprint:
+        salt = os.urandom(16) if salt is None else salt
+        values = {name_of(name): value for name, value in environment.variables.items()}
+        values[INTERPRETER] = os.path.dirname(environment.interpreter)  # `python` and `python3` are the same
+        digests = {name: blake2b(salt + value, digest_size=DIGEST_BYTES).digest() for name, value in values.items()}
+        return cls(salt, digests, os.getpid(), values.get(ENV_FILE_VARIABLE, b""), environment.directory)
+
+    def with_directory(self, environment: CallerEnvironment) -> CallerEnvironment:
+        """Return `environment` with the run's working directory, unless that no longer exists."""
+        if self.directory == environment.directory or not os.path.isdir(self.directory):
+            return environment
+        variables = environment.variables | {b"PWD": self.directory}
+        return msgspec.structs.replace(environment, directory=self.directory, variables=variables)
+
+    def differences(self, environment: CallerEnvironment) -> list[str]:
+        """Return the names of the variables that are changed, added or missing in `environment`."""
+        changed = self.digests.items() ^ Fingerprint.of(environment, self.salt).digests.items()
+        return sorted({name for name, _ in changed if not is_session_variable(name)})
+
+
+class FingerprintFiles:
+    """The fingerprints of a data directory. Only its owner writes them."""
+
+    def __init__(self, data: Path) -> None:
+        self._directory = data.absolute() / ENVIRONMENTS
+
+    def _path(self, run_id: str) -> Path:
+        return self._directory / blake2b(root_run_id(run_id).encode(), digest_size=16).hexdigest()
+
+    def read(self, run_id: str) -> Fingerprint | None:
+        """Return None unless the run is local."""
+        fingerprint = self.load(run_id)
+        return None if fingerprint is None or fingerprint.is_on_server else fingerprint
+
+    def load(self, run_id: str) -> Fingerprint | None:
+        """Return None unless the run has ever been local. A damaged fingerprint matches no environment."""
+        try:
+            return msgspec.msgpack.decode(self._path(run_id).read_bytes(), type=Fingerprint)
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError):
+            return Fingerprint(b"", {})
+
+    def write(self, run_id: str, fingerprint: Fingerprint) -> None:
+        """Store a fingerprint. Only the file's existence has to survive a power loss. Raises StorageError."""
+        try:
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            self._path(run_id).write_bytes(msgspec.msgpack.encode(fingerprint))
+            sync_directory(self._directory)
+        except OSError as error:
+            raise translate(error, self._directory.parent) from error
+
+    def remove(self, run_id: str) -> None:
+        with suppress(OSError):
+            self._path(run_id).unlink()

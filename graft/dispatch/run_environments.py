@@ -1,0 +1,315 @@
+"""Routing of attempts to the environment of their run.
+
+A local command *binds* its environment to the runs that it starts or continues. Bindings exist only in memory, so a
+new owner of the data directory finds the live local runs *orphaned*: they stay interrupted until a command binds them.
+The working directory is not part of what that command supplies: a run keeps the one in which it was started.
+
+======================================  ==========================================================
+run                                     its attempts execute in
+======================================  ==========================================================
+bound by the command of this process    this process's worker
+bound by another command                a worker host with that command's environment
+orphaned                                nothing: the run is interrupted
+scheduled, triggered or remote          the server's environment
+======================================  ==========================================================
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+from attrs import Factory, frozen
+from msgspec.structs import replace
+
+from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles, root_run_id
+from graft.dispatch.jobs.service import JobService
+from graft.dispatch.python_environments import PythonEnvironments
+from graft.engine.commands import PauseRun, UnpauseRun
+from graft.engine.driver.host import AttemptRunner, Host
+from graft.engine.driver.observer import MemberObserver
+from graft.engine.records import Run
+from graft.errors import GraftError, StorageError
+from graft.ids import StepKey
+from graft.plan import ErrorRecord
+from graft.plan.actions import PythonAction
+from graft.plan.deployment import scheduled_run_id
+from graft.service.anomalies import unassessed_runs
+from graft.statuses import FINAL, INTERRUPTED
+from graft.worker import Assignment, Outcome, Settle
+from graft.worker.heartbeat import ProgressNote
+from graft.worker.hosts.caller import CallerEnvironment
+from graft.worker.hosts.caller_hosts import CallerHosts
+
+SWEEP_SECONDS: Final = 1.0
+START_SECONDS: Final = 60.0  # how long a binding waits for its run to appear
+REOPENING: Final = frozenset({"retry", "upgrade"})
+CONTINUING: Final = REOPENING | {"resume", "unpause", "cancel"}
+"""Operations by which a remote client moves an interrupted run to the server's environment."""
+
+
+@frozen
+class _Binding:
+    environment: CallerEnvironment
+    created_at: float = Factory(trio.current_time)
+
+
+class RunEnvironments(MemberObserver):
+    """An `AttemptRunner` that chooses the worker by run.
+
+    `worker` executes in `own`, the environment of this process's command. Under `graft serve`, `own` is None and
+    `worker` has the server's configured environment.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        worker: AttemptRunner,
+        hosts: CallerHosts,
+        jobs: JobService,
+        data: Path,
+        own: CallerEnvironment | None = None,
+    ) -> None:
+        self._host, self._hosts, self.own = host, hosts, own
+        self._worker = PythonEnvironments(host, worker, hosts, jobs, is_server=own is None, own=own)
+        self._fingerprints = FingerprintFiles(data)
+        self._bindings: dict[str, _Binding] = {}
+        self._schedules: dict[str, CallerEnvironment] = {}
+        self._flows: dict[str, CallerEnvironment] = {}
+        self._orphans: set[str] = set()
+        self._requests: dict[str, trio.Event] = {}  # in progress, by run
+        self.server_environment: CallerEnvironment | None = None  # None: that of a default `graft serve`
+        host.observers.append(self)
+
+    def _interrupt_orphans(self) -> None:
+        """Find the runs whose environment was lost with the previous owner."""
+        for run in list(self._host.engine.state.live_runs()):
+            root = root_run_id(run.id)
+            if self._has_server_environment(root):
+                continue
+            self._orphans.add(root)
+            if run.caller and self.own is not None:
+                self._adopt_if_unchanged(root, [self.own])
+            # `Host.serve_standalone` interrupts everything but hooks.
+            if root in self._orphans and (run.caller or self.own is None):
+                self._interrupt(run)
+
+        for run_id in self._unassessed():
+            if not self._has_server_environment(run_id):
+                self._orphans.add(run_id)
+                self._adopt_if_unchanged(run_id, [] if self.own is None else [self.own])
+
+    def _unassessed(self) -> set[str]:
+        """Return the finished runs that still need their environment, for an `anomaly` hook."""
+        return {run.id for run in self._host.view.heads_of(unassessed_runs(self._host)) if run.status in FINAL}
+
+    def _has_server_environment(self, run_id: str) -> bool:
+        if self._fingerprints.read(run_id) is not None:
+            return False
+        run = self._host.view.run_by_id(run_id)
+        return self.own is None or (run is not None and bool(run.schedule or run.trigger))
+
+    def _schedule_of(self, run_id: str) -> str:
+        run = self._host.view.run_by_id(run_id)
+        return "" if run is None else run.schedule
+
+    def _adopt_if_unchanged(self, run_id: str, candidates: Iterable[CallerEnvironment]) -> None:
+        """Bind an orphan to an environment that equals the one it lost, if there is one."""
+        fingerprint = self._fingerprints.read(run_id)
+        for environment in candidates:
+            if fingerprint is not None and not fingerprint.differences(environment):
+                self._bindings[run_id] = _Binding(fingerprint.with_directory(environment))
+                self._orphans.discard(run_id)
+                return
+
+    def _interrupt(self, run: Run) -> None:
+        if not run.paused:
+            self._host.submitter.submit(PauseRun(run.no, INTERRUPTED, 0, **self._host.stamp()))
+
+    # Binding
+
+    @property
+    def is_standalone(self) -> bool:
+        """True if all steps run on this member. Environments are never sent to other members."""
+        return len(self._host.driver.configuration.members) <= 1
+
+    @property
+    def runs_schedules(self) -> bool:
+        return self._host.orchestrator.scheduler.is_enabled
+
+    @asynccontextmanager
+    async def request(self, operation: str, run_id: str, caller: CallerEnvironment | None) -> AsyncIterator[None]:
+        """Wrap `operation` ("start", or a key of `OPERATIONS`), and bind the run to `caller` if necessary.
+
+        `caller` is None for a remote client. A rejected operation leaves the binding unchanged.
+        """
+        root = root_run_id(run_id)
+        while root in self._requests:
+            await self._requests[root].wait()
+        if not self.rebinds(operation, run_id, is_remote=caller is None):
+            yield
+            return
+        binding, fingerprint = self._bindings.get(root), self._fingerprints.load(root)
+        was_orphan = root in self._orphans
+        if caller is None:
+            directory = b"" if fingerprint is None or operation == "start" else fingerprint.directory
+            self._store(root, None, Fingerprint(b"", {}, directory=directory, is_on_server=True) if directory else None)
+        else:
+            if fingerprint is not None and operation != "start":
+                caller = fingerprint.with_directory(caller)
+            self._store(root, _Binding(caller), Fingerprint.of(caller))
+        self._orphans.discard(root)
+        self._requests[root] = trio.Event()
+        try:
+            yield
+        except GraftError:
+            if was_orphan:
+                self._orphans.add(root)
+            with suppress(StorageError):
+                self._store(root, binding, fingerprint)
+            raise
+        finally:
+            self._requests.pop(root).set()
+        if was_orphan:
+            self._resume_hooks(root)
+
+    def caller_of(self, run_id: str) -> CallerEnvironment | None:
+        """Return the environment of the local command that a run is bound to, if any."""
+        binding = self._bindings.get(root_run_id(run_id))
+        return None if binding is None else binding.environment
+
+    def rebinds(self, operation: str, run_id: str, *, is_remote: bool) -> bool:
+        """Return whether the operation gives the run a new environment. An active run keeps the one it has."""
+        run, root = self._host.view.run_by_id(run_id), root_run_id(run_id)
+        if run is None or operation == "start":
+            return run is None and operation == "start"
+        if operation == "pause" or (is_remote and operation not in CONTINUING):
+            return False
+        if self.runs_schedules and self._has_server_environment(root):
+            return False
+        if run.status in FINAL:
+            return operation in REOPENING
+        if root not in self._bindings or run.paused == INTERRUPTED:
+            return True
+        # Retrying a parked step is how a user corrects a variable.
+        is_idle = not any(step.member for step in self._host.engine.state.steps_of_run(run.no))
+        return operation == "retry" and is_idle and not is_remote
+
+    def _store(self, run_id: str, binding: _Binding | None, fingerprint: Fingerprint | None) -> None:
+        if binding is None:
+            self._bindings.pop(run_id, None)
+        if fingerprint is None:
+            self._fingerprints.remove(run_id)
+        else:
+            self._fingerprints.write(run_id, fingerprint)
+        if binding is not None:
+            self._bindings[run_id] = binding
+
+    def _resume_hooks(self, run_id: str) -> None:
+        for run in list(self._host.engine.state.live_runs()):
+            if run.caller and run.paused == INTERRUPTED and root_run_id(run.id) == run_id:
+                self._host.submitter.submit(UnpauseRun(run.no, run.paused_at, **self._host.stamp()))
+
+    def bind_new_nowait(self, run_id: str, caller: CallerEnvironment) -> None:
+        """Bind a run from a stream of starts, without the cost of syncing a fingerprint to disk."""
+        if run_id not in self._requests and self._host.view.run_no(run_id) is None:
+            self._bindings[run_id] = _Binding(caller)
+
+    def bind_backfill_nowait(self, schedule: str, times: Iterable[int], caller: CallerEnvironment) -> None:
+        """Bind the new runs of a backfill, unless a running scheduler determines the schedule's environment."""
+        now = self._host.environment.clock.wall()
+        for at in () if self.runs_schedules else times:
+            if 0 <= at <= now:
+                self.bind_new_nowait(scheduled_run_id(schedule, at), caller)
+
+    def bind_schedules(self, names: Iterable[str], caller: CallerEnvironment) -> None:
+        """Give the runs of these schedules the environment of `graft schedule add --detach`."""
+        self._schedules |= dict.fromkeys(names, caller)
+
+    def bind_flow(self, name: str, caller: CallerEnvironment) -> None:
+        """Give the scheduled and triggered runs of a flow the environment of `graft deploy --detach`."""
+        self._flows[name] = caller
+        self._schedules = {key: bound for key, bound in self._schedules.items() if key.partition(":")[0] != name}
+
+    # Releasing
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Interrupt the orphans, then periodically release unused bindings. Start this before any attempt."""
+        if self.is_standalone:
+            self._interrupt_orphans()
+        task_status.started()
+        while True:
+            await trio.sleep(SWEEP_SECONDS)
+            if self._bindings or self._orphans or any(self._hosts):
+                self._sweep()
+
+    def _sweep(self) -> None:
+        runs = list(self._host.engine.state.live_runs())
+        live = {root_run_id(run.id) for run in runs} | self._requests.keys() | self._unassessed()
+        if not self.is_standalone:  # a member has joined, and would run steps in its own environment
+            for run in runs:
+                if root_run_id(run.id) in self._bindings:
+                    self._interrupt(run)
+            self._bindings.clear()
+        oldest = trio.current_time() - START_SECONDS
+        self._bindings = {id: bound for id, bound in self._bindings.items() if id in live or bound.created_at > oldest}
+        self._orphans &= live
+        self._hosts.retire_unused(live)
+
+    def run_removed(self, run_id: str, plans: Sequence[str] = ()) -> None:
+        if run_id == root_run_id(run_id) and run_id not in self._requests:
+            self._store(run_id, None, None)
+            self._orphans.discard(run_id)
+
+    def lease_renewed(self, until: float) -> None:
+        clock = self._host.environment.clock
+        self._hosts.lease(clock.boottime() + until - clock.monotonic())
+
+    # Attempts
+
+    def start(self, assignment: Assignment, settle: Settle) -> None:
+        root = root_run_id(assignment.run_id)
+        if root in self._orphans and self.is_standalone:  # the engine woke it, for example to cancel it for a newer run
+            self._adopt_if_unchanged(root, [binding.environment for binding in self._bindings.values()])
+            if root in self._orphans:
+                trio.lowlevel.current_trio_token().run_sync_soon(self._reject_orphan, assignment, settle)
+                return
+        binding = self._bindings.get(root)
+        environment = self._unbound_environment(root) if binding is None else binding.environment
+        directory = b""
+        if environment is None and isinstance(assignment.node.action, PythonAction) and assignment.workspace.is_shared:
+            moved = self._fingerprints.load(root)
+            directory = moved.directory if moved is not None and os.path.isdir(moved.directory) else b""
+        self._worker.start(assignment, settle, None if environment is self.own else environment, directory)
+
+    def _unbound_environment(self, run_id: str) -> CallerEnvironment | None:
+        if self.own is None:
+            return None
+        if self.server_environment is None:
+            from graft.worker.hosts.environment import host_environment
+
+            variables = {os.fsdecode(name): os.fsdecode(value) for name, value in self.own.variables.items()}
+            self.server_environment = replace(self.own, variables=host_environment(variables, (), {}, None))
+        run = self._host.view.run_by_id(run_id)
+        bound = None if run is None else self._schedules.get(run.schedule) or self._flows.get(run.name)
+        return bound or self.server_environment
+
+    def _reject_orphan(self, assignment: Assignment, settle: Settle) -> None:
+        run = self._host.engine.state.runs.get(assignment.key[0])
+        if run is not None and root_run_id(run.id) in self._orphans and self._host.attempts.is_serving:
+            self._interrupt(run)
+        title = "the run's environment was lost with the process that ran it"
+        settle(assignment, Outcome("lost", error=ErrorRecord("lost_member", title, "", assignment.path)))
+
+    def cancel(self, key: StepKey, token: int) -> None:
+        self._worker.cancel(key, token)
+
+    def limit_slots(self, count: int | None) -> None:
+        self._worker.limit_slots(count)
+
+    def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
+        return self._worker.progress(run_no)

@@ -1,0 +1,218 @@
+"""Construction of assignments. An assignment is self-contained, because workers do not read the state."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from pathlib import Path
+
+from attrs import evolve
+from msgspec.structs import replace
+
+from graft.engine import Engine, StartAttempt
+from graft.engine.driver.result_limits import ResultLimits
+from graft.engine.driver.state.bounded_cache import LruCache
+from graft.engine.driver.state.cached_results import NeededKeys, cache_lookup
+from graft.engine.driver.state.evaluation import CACHED_PLANS, Decider
+from graft.engine.driver.state.hooks import lookup_of
+from graft.engine.driver.state.idempotency_keys import IdempotencyKeys
+from graft.engine.driver.state.paths import Paths
+from graft.engine.driver.state.undo_inputs import UndoInputs
+from graft.engine.driver.state.values import Lookup, Values
+from graft.engine.driver.state.view import StateView
+from graft.engine.graph import PlanGraph, plan_graph
+from graft.engine.records import NONE, Run, Scope
+from graft.engine.registries.defaults import with_defaults
+from graft.errors import PlanError
+from graft.plan import Block, ErrorRecord, Node, Plan, encode
+from graft.plan.added_nodes import (
+    COPIES,
+    MAX_ADDED_BYTES,
+    InvalidAddition,
+    NextNode,
+    embed_plan,
+    plan_of_next,
+    read_added,
+)
+from graft.plan.placement import with_executor
+from graft.usercode.environments.flow_base import base_directory
+from graft.worker.assignment import Assignment, Outcome
+
+# Compilation of dynamically added nodes into a plan.
+#
+# Node names resolve like names in expressions: through the enclosing blocks, up to the step's flow.
+
+
+def added_plan(values: Values, scope: Scope, adds: bytes) -> bytes:
+    """Return the encoded plan of the nodes that a step of `scope` adds, or raise InvalidAddition."""
+    added, enclosing = read_added(adds), list(_enclosing_blocks(values, scope))
+    flow = enclosing[-1][1]
+    plan = (
+        embed_plan(added, flow) if isinstance(added, Plan) else plan_of_next(flow, _resolve_requests(enclosing, added))
+    )
+    parent = values.plan(scope.run).plan
+    try:
+        plan = evolve(with_executor(plan, parent.executor), namespace=parent.namespace)
+    except PlanError as error:
+        raise InvalidAddition(error.message) from None
+    try:
+        plan_graph(plan, "")
+    except Exception as error:  # user code may have corrupted the sending process
+        raise InvalidAddition(f"the added nodes do not form a valid graph: {error!r}") from None
+    data = encode(plan)
+    if len(data) > MAX_ADDED_BYTES:
+        raise InvalidAddition(f"the added nodes take {len(data)} bytes; the limit is {MAX_ADDED_BYTES}")
+    return data
+
+
+def _enclosing_blocks(values: Values, scope: Scope) -> Iterator[tuple[Plan, Block]]:
+    """Yield the enclosing blocks with their plans, from the innermost to the flow."""
+    while True:
+        plan = values.plan_in(scope)
+        block = plan.blocks[scope.block].block
+        if scope.node == NONE and not (scope.added and plan.plan.doc == COPIES):
+            yield plan.plan, block
+        if block.kind == "flow" and scope.kind == "body":
+            return
+        scope = values.scope(scope.run, scope.parent_scope)
+
+
+def _resolve_requests(
+    enclosing: list[tuple[Plan, Block]], requests: Iterable[NextNode]
+) -> Iterator[tuple[Plan, Node, NextNode]]:
+    """Yield each request with the node that it names and that node's plan."""
+    known: dict[str, tuple[Plan, Node]] = {}
+    for plan, block in enclosing:
+        for node in block.nodes:
+            known.setdefault(node.name, (plan, node))
+    for request in requests:
+        if request.name not in known:
+            from difflib import get_close_matches
+
+            matches = get_close_matches(request.name, known, 1)
+            hint = f"did you mean `{matches[0]}`?" if matches else f"nodes in scope: {', '.join([*known][:12])}"
+            raise InvalidAddition(f"unknown next node `{request.name}`\n{hint}")
+        yield *known[request.name], request
+
+
+# Construction of assignments.
+
+
+@lru_cache(maxsize=256)
+def _directory(base: str, relative: str) -> Path:
+    """Return a path shared by all steps of a flow, so that it is parsed and hashed only once."""
+    return Path(base_directory(base), relative)
+
+
+class Assigner:
+    """A builder of assignments from `StartAttempt` effects."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        view: StateView,
+        values: Values,
+        paths: Paths,
+        decider: Decider,
+        limits: ResultLimits,
+    ) -> None:
+        self._engine, self._view, self._values, self._paths, self._decider = engine, view, values, paths, decider
+        self._limits = limits
+        self._keys = IdempotencyKeys(view, values, paths)
+        self.needed_keys = NeededKeys(engine, values)
+        self._caching_plans = LruCache[str, bool](CACHED_PLANS)
+        self._undo_inputs = UndoInputs(view, values)
+        self._last: tuple[int, Assignment | None] = (0, None)  # with the log index it was built at
+
+    def assignment(self, effect: StartAttempt) -> Assignment:
+        """Build an assignment. Map items that start together reuse most of the previous one."""
+        run_no, scope_no, ordinal = effect.key
+        state = self._engine.state
+        run, scope = state.runs[run_no], state.scopes[run_no, scope_no]
+        path = self._paths.path(run_no, scope_no, ordinal)
+        applied, last = self._last
+        if last is None or applied != self._engine.applied or scope.node == NONE or last.key[:2] != (run_no, scope_no):
+            assignment = self._build(effect, run, scope, path)
+            self._last = (
+                self._engine.applied,
+                assignment if scope.of == NONE and not (run.caller or assignment.is_check) else None,
+            )
+            return assignment
+        key = self._keys.for_step(run, path, last.node)
+        return replace(
+            last,
+            key=effect.key,
+            token=effect.token,
+            attempt=effect.attempt,
+            path=path,
+            lookup=Lookup(self._values, run_no, scope_no, ordinal, key),
+            idempotency_key=key,
+            recall=cache_lookup(self._view, state, self.needed_keys, last.node, effect.key, path),
+        )
+
+    def _build(self, effect: StartAttempt, run: Run, scope: Scope, path: str) -> Assignment:
+        state = self._engine.state
+        plan = state.plan_in(scope)
+        graph = plan.blocks[scope.block]
+        flow = self._flow_block(scope, graph.block)
+        is_check = graph.role == "check"
+        is_regular = scope.of == NONE and not is_check  # neither an undo nor a check
+        node = self._paths.node(scope, effect.key[2])
+        is_replaced = False
+        if scope.of != NONE:
+            node, lookup, subject, is_replaced = self._undo_inputs.restore(run, effect.key, node)
+        else:
+            subject = self._keys.for_step(run, path, node) if is_regular else self._keys.for_subject(run, effect.key)
+            lookup = lookup_of(self._values, self._paths, effect.key, subject)
+        return Assignment(
+            run_id=run.id,
+            key=effect.key,
+            token=effect.token,
+            attempt=effect.attempt,
+            path=path,
+            node=with_defaults(node, state.meta.config),
+            lookup=lookup,
+            secrets={secret.name: secret for secret in flow.secrets},
+            base=_directory(run.base, flow.directory),
+            idempotency_key=subject if is_check or is_regular else self._keys.for_undo(run, path),
+            undoes_key=subject if scope.of != NONE else "",
+            undoes_replaced=is_replaced,
+            is_check=is_check,
+            programs=self._decider.programs(plan),
+            dataflow=self._decider.dataflow(plan, node),
+            max_result_bytes=self._limits.max_bytes,
+            may_spill=self._limits.may_spill,
+            may_tag=self._limits.may_tag,
+            may_hint=self._limits.may_hint,
+            limits_payloads=bool(self._limits.configured),
+            hidden=lookup.secrets(),
+            state=flow.state if is_regular else (),
+            recall=cache_lookup(self._view, state, self.needed_keys, node, effect.key, path),
+            flow_caches_functions=node.kind == "python" and self._caches_functions(plan),
+        )
+
+    def _caches_functions(self, plan: PlanGraph) -> bool:
+        """Return whether a plan has a cached Python step, or can add one."""
+        if (caches := self._caching_plans.get(plan.hash)) is None:
+            nodes = (node for block in plan.blocks for node in block.nodes if node.kind == "python")
+            caches = self._caching_plans.put(plan.hash, any(node.cache is not None or node.expands for node in nodes))
+        return caches
+
+    def _flow_block(self, scope: Scope, block: Block) -> Block:
+        """Return the block of the flow that encloses `scope`, whose own block is `block`."""
+        while block.kind != "flow":
+            scope = self._values.scope(scope.run, scope.parent_scope if scope.of == NONE else scope.of)
+            block = self._values.graph(scope).block
+        return block
+
+    def with_plan(self, assignment: Assignment, outcome: Outcome) -> Outcome:
+        """Compile the nodes that an outcome adds. Return a failed outcome if they are invalid."""
+        run, scope, _ = assignment.key
+        if outcome.adds is None or (run, scope) not in self._engine.state.scopes:
+            return replace(outcome, adds=None)  # the run has finished and will reject the result
+        try:
+            return replace(outcome, adds=added_plan(self._values, self._values.scope(run, scope), outcome.adds))
+        except InvalidAddition as invalid:
+            title, _, detail = str(invalid).partition("\n")
+            error = ErrorRecord("output_schema", title, detail, assignment.path, assignment.attempt)
+            return Outcome("failed", error=error)

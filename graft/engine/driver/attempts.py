@@ -1,0 +1,356 @@
+"""Tracking of the attempts assigned to this incarnation of the member.
+
+::
+
+    StartAttempt --lease held--> running --worker--> settled --AttemptSettled applied--> forgotten
+         |                        ^
+         +--no lease yet--> held -+
+                              +--cancelled--> settled without running
+
+Effects are only hints. After a snapshot is installed, `reconcile` compares the running attempts with the state.
+
+An external job is never stopped because this member loses it. It is detached, and held again if only the lease expired.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final, NamedTuple, Protocol
+
+from attrs import define, evolve
+from msgspec.structs import replace
+
+from graft.engine import CancelAttempt, Engine, StartAttempt
+from graft.engine.commands import (
+    CACHE_DEPENDENCIES_SINCE,
+    OUTCOMES_SINCE,
+    AttemptSettled,
+    Command,
+    SucceedAttempts,
+    Success,
+    as_settled,
+)
+from graft.engine.driver.assignments import Assigner
+from graft.engine.driver.engine_time import EngineTime
+from graft.engine.driver.environment import MemberEnvironment
+from graft.engine.driver.orders import BeginAttempt, DetachJob, Order, StopAttempt, SubmitCommand
+from graft.engine.jobs import DETACHED
+from graft.engine.records import JobRecord
+from graft.engine.registries.cache import key_digest
+from graft.ids import StepKey
+from graft.interfaces import Counter
+from graft.statuses import PARTLY_UNDONE
+from graft.worker.assignment import Assignment, JobHandle, Outcome
+
+# The attempts of this incarnation that run as external jobs (see `graft.engine.jobs`).
+
+
+@define
+class JobAttempt:
+    """An attempt whose job this member tracks.
+
+    `may_run` is true from just before submission until the job's end is confirmed. An outcome in between, such as a
+    failure to unpack the bundle after a handover, says nothing about the job and only detaches the attempt.
+    """
+
+    effect: StartAttempt
+    may_run: bool
+    has_ended: bool = False
+    cost: float = 0.0  # set when it has ended
+
+
+class JobRunner(Protocol):
+    """The runner of jobs. The host calls it directly, since the workers around it would settle a waiting attempt."""
+
+    def cancel(self, key: StepKey, token: int) -> None:
+        """Cancel the job. The attempt settles once the executor confirms its end."""
+
+    def detach(self, key: StepKey, token: int) -> None:
+        """Stop tracking the job, without touching it or settling the attempt."""
+
+
+# Tracking of the attempts assigned to this incarnation of the member.
+
+SETTLED: Final = Counter("graft_attempts_settled_total", "Attempts finished on this member, by status.", ("status",))
+MAX_SUBMITTED_BYTES: Final = 8 << 20
+"""The limit on result bytes in flight through the log, which makes several copies of each result."""
+MAX_UNBATCHED: Final = 8
+"""The number of outcomes in flight at which later ones wait and are batched, as in Nagle's algorithm (RFC 896)."""
+MAX_BATCH_SIZE: Final = 128  # attempts per log entry
+MAX_BATCH_BYTES: Final = 64 << 10  # result bytes per log entry
+REPLACED_ITEM: Final = "for an item that a retry or an upgrade replaced; the current item is not undone yet either"
+
+STOPPED_TYPES: Final = frozenset(
+    {"signal.SIGTERM", "signal.SIGINT", "signal.SIGHUP", "exit.143", "exit.130", "exit.129"}
+)
+"""The error types of a command terminated by a signal. Shells report 128 plus the signal number."""
+
+
+class _PendingOutcome(NamedTuple):
+    size: int
+    result: AttemptSettled | Success
+
+
+class Attempts:
+    """The running attempts of this process, and their outcomes until they are recorded.
+
+    Attributes:
+        incarnation: The identity of this process. It changes if the cluster declares the member down.
+        jobs: The attempts whose external jobs this member tracks.
+        is_serving: True while a worker is attached. Otherwise outcomes are discarded.
+        is_stopping: True during shutdown.
+        may_start: Returns whether the member holds a lease.
+        may_batch: Returns whether all members can decode `SucceedAttempts`.
+    """
+
+    def __init__(self, site: MemberEnvironment, engine: Engine, assigner: Assigner, time: EngineTime) -> None:
+        self._member, self._entropy, self._instruments = site.member, site.entropy, site.instruments
+        self._engine, self._assigner, self._time = engine, assigner, time
+        self._running: dict[tuple[StepKey, int], bool] = {}  # True if it must be reported as lost
+        # Result sizes of finished attempts whose outcomes have not been applied yet.
+        self._settling: dict[tuple[StepKey, int], int] = {}
+        self.unrecorded_bytes = 0  # their total
+        self._waiting: deque[_PendingOutcome] = deque()  # not submitted yet
+        self._waiting_bytes = 0
+        self._held: list[StartAttempt] = []  # waiting for a lease
+        self.jobs: dict[StepKey, JobAttempt] = {}
+        self._suspended: set[StartAttempt] = set()  # jobs that were detached when the lease expired
+        self.incarnation = site.entropy.u64() >> 1
+        self.is_serving = self.is_stopping = False
+        self.may_start: Callable[[], bool] = lambda: True
+        self.may_batch: Callable[[], bool] = lambda: True
+
+    @property
+    def running(self) -> int:
+        return len(self._running)
+
+    @property
+    def has_lost(self) -> bool:
+        """True while an attempt that was marked as lost is still running."""
+        return any(self._running.values())
+
+    @property
+    def are_recorded(self) -> bool:
+        """True if the outcome of every finished attempt has been applied."""
+        return not self._settling
+
+    def is_last(self, command: Command) -> bool:
+        """Return whether `command` settles the only remaining attempt."""
+        return isinstance(command, AttemptSettled) and len(self._settling) == 1 and not (self._running or self.jobs)
+
+    # Engine events
+
+    def start(self, effect: StartAttempt) -> Order | None:
+        if effect.member != self._member or effect.incarnation != self.incarnation or not self.is_serving:
+            return self._detach(effect.key) if effect.key in self.jobs else None
+        if (effect.key, effect.token) in self._settling:
+            return None  # it already ran, but the installed snapshot predates its outcome
+        if not self.may_start():
+            self._held.append(effect)
+            return None
+        step = self._engine.state.steps.get(effect.key)
+        if step is None or step.token != effect.token or step.member != self._member:
+            return None
+        if step.job:
+            return self._begin_job(effect, self._engine.state.jobs[step.job])
+        if step.status == "cancelling" and (effect.key, effect.token) not in self._running:
+            return self._cancel_unstarted(effect)
+        self._running.setdefault((effect.key, effect.token), False)
+        return BeginAttempt(self._assigner.assignment(effect))
+
+    def _begin_job(self, effect: StartAttempt, job: JobRecord) -> Order | None:
+        if self.job_attempt(effect.key, effect.token) is not None:
+            return None
+        self.jobs[effect.key] = JobAttempt(effect, may_run=effect.token != job.token or effect in self._suspended)
+        self._suspended.discard(effect)
+        return BeginAttempt(
+            replace(self._assigner.assignment(effect), job=JobHandle(job.name, job.owner, job.executor))
+        )
+
+    def job_attempt(self, key: StepKey, token: int) -> JobAttempt | None:
+        """Return an attempt on an external executor, unless it has settled or was detached."""
+        job = self.jobs.get(key)
+        return job if job is not None and job.effect.token == token else None
+
+    def _detach(self, key: StepKey) -> Order:
+        return DetachJob(key, self.jobs.pop(key).effect.token)
+
+    def _cancel_unstarted(self, effect: StartAttempt) -> Order:
+        """Settle an attempt that was cancelled while held. The engine will not repeat the cancellation."""
+        self._instruments.add(SETTLED, 1, "cancelled")
+        self._settling[effect.key, effect.token] = 0
+        stamp = self._time.stamp()
+        return SubmitCommand(AttemptSettled(*effect.key, token=effect.token, status="cancelled", **stamp))
+
+    def cancel(self, effect: CancelAttempt) -> Order | None:
+        if self.job_attempt(effect.key, effect.token) is not None:
+            step = self._engine.state.steps.get(effect.key)
+            if step is None or not step.job or step.token != effect.token:  # a user has resolved it
+                return self._detach(effect.key)
+        is_here = effect.incarnation == self.incarnation and self.is_serving
+        return StopAttempt(effect.key, effect.token) if is_here else None
+
+    def applied(self, command: Command) -> None:
+        """Forget the attempts that `command` settles."""
+        if isinstance(command, AttemptSettled):
+            self._forget(((command.run, command.scope, command.ordinal), command.token))
+        elif isinstance(command, SucceedAttempts) and self._settling:
+            for success in command.successes:
+                self._forget((success.key, success.token))
+
+    def _forget(self, attempt: tuple[StepKey, int]) -> None:
+        self.unrecorded_bytes -= self._settling.pop(attempt, 0)
+
+    def reconcile(self) -> list[Order]:
+        """Start and stop attempts to match the state's assignments to this incarnation."""
+        self._held.clear()
+        effects = [effect for effect in self._engine.outstanding() if isinstance(effect, (StartAttempt, CancelAttempt))]
+        assigned = {(e.key, e.token) for e in effects if e.member == self._member and e.incarnation == self.incarnation}
+        for attempt in self._settling.keys() - assigned:  # already recorded
+            self._forget(attempt)
+        orders: list[Order | None] = [StopAttempt(*attempt) for attempt in self._running if attempt not in assigned]
+        orders += [self._detach(key) for key, job in list(self.jobs.items()) if (key, job.effect.token) not in assigned]
+        orders += [
+            self.start(effect) if isinstance(effect, StartAttempt) else self.cancel(effect) for effect in effects
+        ]
+        return [order for order in orders if order is not None]
+
+    # Lease events
+
+    def start_held(self) -> list[Order]:
+        """Start the attempts that waited for a lease and are still assigned to this member."""
+        held, self._held = self._held, []
+        return [order for order in map(self.start, held) if order is not None]
+
+    def lose(self) -> list[Order]:
+        """Stop all attempts and report them as lost instead of cancelled. External jobs are only detached."""
+        self._running = dict.fromkeys(self._running, True)
+        self._held += (job.effect for job in self.jobs.values())
+        self._suspended.update(job.effect for job in self.jobs.values())
+        return [*(StopAttempt(*attempt) for attempt in self._running), *map(self._detach, list(self.jobs))]
+
+    def new_incarnation(self) -> list[Order]:
+        """Stop all attempts and draw a new incarnation after being declared down. The caller must register it."""
+        orders = self.lose()
+        self._held.clear()
+        self._suspended.clear()
+        self.incarnation = self._entropy.u64() >> 1
+        return orders
+
+    # Worker events
+
+    def settled(self, assignment: Assignment, outcome: Outcome, version: int) -> None:
+        """Queue an outcome in a form that cluster `version` supports. Call `submit` afterwards."""
+        is_lost = self._running.pop((assignment.key, assignment.token), False) and outcome.status == "cancelled"
+        is_detached, cost = False, 0.0
+        if assignment.job is not None:
+            if self.job_attempt(assignment.key, assignment.token) is None:
+                return
+            job = self.jobs.pop(assignment.key)
+            is_detached, cost = job.may_run, job.cost
+            outcome = Outcome("lost", error=outcome.error) if is_detached else outcome
+        elif self.is_stopping and outcome.error is not None and outcome.error.type in STOPPED_TYPES:
+            is_lost = True  # the shutdown signal also reached the child process
+        if not self.is_serving:
+            return
+        if version < OUTCOMES_SINCE.get(outcome.status, 1):
+            outcome = _downgrade_to_failure(outcome, version)
+        if outcome.cache_key or outcome.key_digest:
+            outcome = self._with_needed_keys(assignment, outcome, version)
+        if outcome.adds is not None:
+            outcome = self._assigner.with_plan(assignment, outcome)
+        if assignment.is_check and outcome.value == b"null" and getattr(assignment.node.action, "output", "") == "none":
+            outcome = replace(outcome, value=None)  # it happened; `null` would say that the check cannot tell
+        status: str = DETACHED if is_detached else "lost" if is_lost else outcome.status
+        self._instruments.add(SETTLED, 1, status)
+        if assignment.undoes_replaced and status in ("succeeded", "skipped"):
+            status, outcome = PARTLY_UNDONE, Outcome("succeeded")
+        elif assignment.undoes_replaced and outcome.error is not None:
+            outcome = replace(outcome, error=evolve(outcome.error, title=f"{outcome.error.title} ({REPLACED_ITEM})"))
+        size = len(outcome.value or b"") + len(outcome.state or b"") + len(outcome.adds or b"")
+        size += sum(len(name) + len(digest) for name, digest in outcome.dependencies)
+        self._settling[(assignment.key, assignment.token)] = size
+        self.unrecorded_bytes += size
+        is_plain = status == "succeeded" and outcome.is_only_a_value and not cost
+        result = (
+            Success(*assignment.key, assignment.token, outcome.value)
+            if is_plain
+            else self._settle_command(assignment, outcome, status, cost)
+        )
+        self._waiting.append(_PendingOutcome(size, result))
+        self._waiting_bytes += size
+
+    def _with_needed_keys(self, assignment: Assignment, outcome: Outcome, version: int) -> Outcome:
+        """Complete the dependencies of a result to cache. An older cluster cannot store those, so it is not cached."""
+        if version < CACHE_DEPENDENCIES_SINCE:
+            return replace(
+                outcome, cache_key=() if outcome.dependencies else outcome.cache_key, dependencies=(), key_digest=0
+            )
+        if not outcome.cache_key or assignment.key not in self._engine.state.steps:
+            return outcome
+        dependencies = (*self._assigner.needed_keys.of(assignment.key, assignment.node), *outcome.dependencies)
+        return replace(outcome, dependencies=dependencies, key_digest=key_digest(outcome.cache_key, dependencies))
+
+    def _settle_command(self, assignment: Assignment, outcome: Outcome, status: str, cost: float) -> AttemptSettled:
+        return AttemptSettled(
+            *assignment.key,
+            token=assignment.token,
+            status=status,
+            jitter=self._entropy.u64() & 0xFFFFFFFF if outcome.error is not None else 0,
+            value=outcome.value,
+            error=outcome.error,
+            retry_after_ms=outcome.retry_after_ms,
+            state=outcome.state,
+            cache_key=outcome.cache_key,
+            path=assignment.path if outcome.cache_key else "",
+            reason=outcome.source,
+            artifacts=outcome.artifacts,
+            adds=outcome.adds,
+            cost=cost or None,
+            dependencies=outcome.dependencies if outcome.cache_key else (),
+            key_digest=outcome.key_digest,
+            **self._time.stamp(),
+        )
+
+    def submit(self, *, everything: bool = False) -> list[Order]:
+        """Submit as many queued outcomes as backpressure allows, or all of them if `everything` is set."""
+        if not self._waiting:
+            return []
+        is_busy = (self._running or self.jobs) and len(self._settling) - len(self._waiting) >= MAX_UNBATCHED
+        if is_busy and not everything and self.may_batch():
+            return []
+        orders: list[Order] = []
+        while self._waiting and (everything or self.unrecorded_bytes - self._waiting_bytes < MAX_SUBMITTED_BYTES):
+            orders.append(SubmitCommand(self._next_command()))
+        return orders
+
+    def _next_command(self) -> Command:
+        """Pop the oldest outcome, batched with any that can share its log entry."""
+        waiting = self._waiting
+        size, first = waiting.popleft()
+        self._waiting_bytes -= size
+        if isinstance(first, AttemptSettled):
+            return first
+        successes, limit = [first], MAX_BATCH_SIZE if waiting and self.may_batch() else 1
+        while waiting and len(successes) < limit:
+            next_size, result = waiting[0]
+            size += next_size
+            if size > MAX_BATCH_BYTES or isinstance(result, AttemptSettled):
+                break
+            waiting.popleft()
+            self._waiting_bytes -= next_size
+            successes.append(result)
+        stamp = self._time.stamp()
+        return SucceedAttempts(tuple(successes), **stamp) if len(successes) > 1 else as_settled(first, **stamp)
+
+
+def _downgrade_to_failure(outcome: Outcome, version: int) -> Outcome:
+    """Convert an outcome that the cluster version does not support into a failure."""
+    if outcome.error is None:
+        return outcome
+    detail = (
+        f"the outcome `{outcome.status}` requires cluster version {OUTCOMES_SINCE[outcome.status]}, but it is "
+        f"{version}; upgrade all members, then run `graft member finalize-upgrade`"
+    )
+    return Outcome("failed", error=evolve(outcome.error, detail=detail))

@@ -1,0 +1,169 @@
+"""The leader's queue of expressions that the engine is waiting for.
+
+Expressions are evaluated in time slices and proposed per run. The queue is not persisted: a new leader rebuilds it from
+the state.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from graft.engine import Decide, Engine
+from graft.engine.commands import Decided, Decision
+from graft.engine.driver.engine_time import EngineTime
+from graft.engine.driver.orders import ProposeCommand
+from graft.engine.driver.state.evaluation import Decider
+from graft.engine.driver.state.spilled_values import NeedsThread
+from graft.engine.records import NONE
+from graft.interfaces import Clock
+from graft.plan import Block, Node
+
+MAX_DECIDED_BYTES: Final = 256 << 10  # per batched command
+MAX_DECIDING_SECONDS: Final = 0.005  # per time slice; this blocks Raft, and proposing takes as long again
+RETRY_SECONDS: Final = 0.05
+
+
+class DecisionRequest(NamedTuple):
+    """The arguments of `Decider.decide`."""
+
+    effect: Decide
+    block: Block
+    node: Node | None
+
+
+class Decisions:
+    """Pending decisions. In a cluster a proposal can be rejected and retried; a standalone log accepts them all."""
+
+    def __init__(self, engine: Engine, decider: Decider, time: EngineTime, clock: Clock) -> None:
+        self._engine, self._decider, self._time, self._clock = engine, decider, time, clock
+        self._waiting: deque[Decide] = deque()
+        self._backlog: Iterator[Decide] = iter(())  # left by earlier leaders
+        self._rejected: list[Decide] = []  # evaluated, but rejected by the log
+        self._large: deque[Decide] = deque()  # the host evaluates these in a thread
+        self._retry_at = math.inf
+        self.is_standalone = False
+        self.has_more = False  # the last time slice left work to do
+
+    def begin_term(self) -> None:
+        self._backlog, self.has_more = self._engine.undecided(), True
+
+    def end_term(self) -> None:
+        self._backlog, self._retry_at, self.has_more = iter(()), math.inf, False
+        self._waiting.clear()
+        self._large.clear()
+        self._rejected.clear()
+
+    def add(self, effect: Decide) -> None:
+        """Queue a decision if this member is the leader."""
+        if self._time.leads:
+            self._waiting.append(effect)
+
+    @property
+    def has_pending(self) -> bool:
+        return bool(self._waiting)
+
+    @property
+    def next_deadline(self) -> float:
+        """The monotonic time of the next poll."""
+        return self._retry_at
+
+    def poll(self) -> list[ProposeCommand]:
+        """Evaluate decisions for one time slice, and set `has_more` if any remain."""
+        now = self._clock.monotonic()
+        if now >= self._retry_at:
+            self._waiting.extend(self._rejected)
+            self._rejected.clear()
+            self._retry_at = math.inf
+        if not (self._waiting or self.has_more):
+            return []
+        self.has_more = False
+        by_run: dict[tuple[int, int], list[tuple[Decide, Decision]]] = {}
+        while (effect := self._next()) is not None:
+            decision = self._decide(effect)
+            if decision is not None:
+                by_run.setdefault((effect.key[0], effect.generation), []).append((effect, decision))
+            if self._clock.monotonic() >= now + MAX_DECIDING_SECONDS:
+                self.has_more = True
+                break
+        return [self._proposal(*run, batch) for run, decided in by_run.items() for batch in batches(decided)]
+
+    def _next(self) -> Decide | None:
+        return self._waiting.popleft() if self._waiting else next(self._backlog, None)
+
+    def _decide(self, effect: Decide) -> Decision | None:
+        """Evaluate a decision, or return None if it is obsolete or large."""
+        request = self._request(effect)
+        try:
+            return None if request is None else self._decider.decide(*request)
+        except NeedsThread:
+            self._large.append(effect)
+            return None
+
+    @property
+    def has_large(self) -> bool:
+        return bool(self._large)
+
+    def next_large(self) -> DecisionRequest | None:
+        """Take the next decision that involves spilled values. Pass its result to `finish_large`."""
+        while self._large:
+            if (request := self._request(self._large.popleft())) is not None:
+                return request
+        return None
+
+    def finish_large(self, effect: Decide, decision: Decision) -> ProposeCommand | None:
+        """Return the proposal for a large decision, unless it has become obsolete."""
+        if not self.is_awaited(effect):
+            return None
+        return self._proposal(effect.key[0], effect.generation, [(effect, decision)])
+
+    def is_awaited(self, effect: Decide) -> bool:
+        return self._time.leads and self._request(effect) is not None
+
+    def _request(self, effect: Decide) -> DecisionRequest | None:
+        """Return what to evaluate, or None if the decision is obsolete. A paused run requests it again on resume."""
+        run_no, scope_no, ordinal = effect.key
+        state = self._engine.state
+        run, scope = state.runs.get(run_no), state.scopes.get((run_no, scope_no))
+        if run is None or scope is None or run.paused or run.generation != effect.generation:
+            return None
+        step = state.steps.get(effect.key)
+        if scope.status != "concluding" if ordinal == NONE else step is None or step.status != "ready":
+            return None
+        graph = state.graph_of(scope)
+        if step is not None:
+            return DecisionRequest(effect, graph.block, state.node_of(step))
+        return DecisionRequest(effect, graph.block, None if scope.node == NONE else graph.nodes[scope.node])
+
+    def _proposal(self, run: int, generation: int, decided: list[tuple[Decide, Decision]]) -> ProposeCommand:
+        command = Decided(run, generation, tuple(decision for _, decision in decided), **self._time.stamp())
+        on_rejected = None if self.is_standalone else partial(self._on_rejected, [effect for effect, _ in decided])
+        return ProposeCommand(command, _ignore_result, on_rejected)
+
+    def _on_rejected(self, effects: list[Decide], error: Exception) -> None:
+        """Schedule a retry if this member still leads, since the log may only have been full."""
+        if self._time.leads:
+            self._rejected += effects
+            self._retry_at = min(self._retry_at, self._clock.monotonic() + RETRY_SECONDS)
+            self.has_more = True  # wake the host so that it sees the new deadline
+
+
+def _ignore_result(applied: Any) -> None:
+    """Discard the result. The consequences of a decision arrive as effects."""
+
+
+def batches(decided: list[tuple[Decide, Decision]]) -> Iterator[list[tuple[Decide, Decision]]]:
+    """Split decisions into batches that fit in a log entry."""
+    batch: list[tuple[Decide, Decision]] = []
+    size = 0
+    for effect, decision in decided:
+        data = len(decision.data or b"") + sum(len(value) for _, value in decision.given)
+        if batch and size + data > MAX_DECIDED_BYTES:
+            yield batch
+            batch, size = [], 0
+        batch.append((effect, decision))
+        size += data
+    yield batch

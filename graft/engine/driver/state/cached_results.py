@@ -1,0 +1,249 @@
+"""Lookup and listing of cached results, and explanation of cache misses."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from typing import Final
+from urllib.parse import unquote
+
+from graft.api.resources import CachedView
+from graft.engine import Engine
+from graft.engine.commands import CACHE_DEPENDENCIES_SINCE, rules_for
+from graft.engine.driver.state.bounded_cache import LruCache
+from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
+from graft.engine.records import NONE, Run, Scope, Step
+from graft.engine.registries.cache import CachedResult, key_digest, node_prefix, result_key, value_key_of
+from graft.engine.state import State
+from graft.engine.undo import is_under_undo
+from graft.expressions import free_vars
+from graft.ids import KeyParts, StepKey
+from graft.namespaces import belongs_to, unqualified
+from graft.plan import Node
+from graft.plan.quantities import DURATION_UNITS
+from graft.plan.records import DEFAULT_PARTS
+from graft.statuses import CACHED
+from graft.worker.assignment import CacheHit, CacheLookup
+from graft.worker.cache.values import digest_of
+from graft.worker.inputs import names_read
+
+# The keys of the cached steps that a step needs without reading their results.
+#
+# Such a step passes its work on by other means, usually a file, so its key stands in for a result. A step also needs
+# what its groups need, and what the uncached steps among its needs do.
+
+NEEDS: Final = "needs:"
+"""The prefix of these entries among the dependencies of a cached result."""
+
+MAX_POSITIONS: Final = 1024
+_RULES: Final = rules_for(CACHE_DEPENDENCIES_SINCE)
+
+
+class NeededKeys:
+    """A reader of the keys that steps need. The items of a map share the work."""
+
+    def __init__(self, engine: Engine, values: Values) -> None:
+        self._engine, self._values = engine, values
+        self._digests = LruCache[tuple[object, ...], bytes](MAX_POSITIONS)
+
+    def of(self, key: StepKey, node: Node) -> KeyParts:
+        """Return an entry for each unread need that involves a cached step, if the node's key has the default parts."""
+        if (
+            node.cache is None
+            or self._engine.state.meta.rules < _RULES
+            or not set(DEFAULT_PARTS) <= set(node.cache.key)
+        ):
+            return ()
+        read: set[str] = set()
+        parts = []
+        for scope, ordinal in self._positions(key):
+            graph = self._values.graph(scope)
+            outer = graph.nodes[ordinal]
+            read |= _results_read(outer)
+            needs = (name for name in (*outer.needs, *outer.after) if name not in read)
+            parts += [(NEEDS + name, self._digest(scope, graph.ordinals[name])) for name in needs]
+        return tuple(part for part in parts if part[1])
+
+    def has_dependents(self, key: StepKey) -> bool:
+        """Return whether a later step needs this one, or one of its groups, without reading the result."""
+        for scope, ordinal in self._positions(key):
+            graph = self._values.graph(scope)
+            successors = (graph.nodes[successor] for successor, _ in graph.successors[ordinal])
+            if any(graph.nodes[ordinal].name not in _results_read(node) for node in successors):
+                return True
+        return False
+
+    def _positions(self, key: StepKey) -> Iterator[tuple[Scope, int]]:
+        """Yield the position of a step's node, then those of the nodes around it."""
+        run, number, ordinal = key
+        while number != NONE:
+            scope = self._values.scope(run, number)
+            if scope.node == NONE:  # not a map or a loop
+                yield scope, ordinal
+            number, ordinal = scope.parent_scope, scope.parent_ordinal
+
+    def _digest(self, scope: Scope, ordinal: int) -> bytes:
+        run = self._values.run(scope.run)
+        position = (run.id, run.started_wall, run.generation, scope.no, ordinal)
+        if (digest := self._digests.get(position)) is not None:
+            return digest
+        graph, keys = self._values.graph(scope), list[object]()
+        ordinals, seen, is_final = [ordinal], {ordinal}, True
+        for current in ordinals:
+            node, step = graph.nodes[current], self._values.step(scope.run, scope.no, current)
+            keys += self._keys(node, step)
+            is_final &= step is not None and bool(step.ended_wall)  # the loser of a race may still be running
+            earlier = () if node.cache else (graph.ordinals[name] for name in (*node.needs, *node.after))
+            ordinals += (new := [other for other in earlier if other not in seen])
+            seen.update(new)
+        digest = digest_of(keys) if keys else b""
+        return self._digests.put(position, digest) if is_final else digest
+
+    def _keys(self, node: Node, step: Step | None) -> Iterator[object]:
+        """Yield the key of a cached step, or those of the cached steps inside it."""
+        if step is not None and step.child != NONE and (node.cache or node.expands or node.action.opens() is not None):
+            scope = self._values.scope(step.run, step.child)
+            graph = self._values.graph(scope)
+            for ordinal in (*graph.body, *graph.finals) if scope.node == NONE else range(scope.created):
+                inner = graph.nodes[ordinal] if scope.node == NONE else node
+                yield from self._keys(inner, self._values.step(step.run, scope.no, ordinal))
+        elif node.cache is not None and (step is None or step.status != "succeeded"):
+            yield None
+        elif node.cache is not None and step is not None:  # without a key, what it did is unique
+            yield step.key_digest or (self._values.run(step.run).id, step.token, step.ended_wall)
+
+
+def _results_read(node: Node) -> set[str]:
+    trees = [tree for tree in (node.when, node.for_each.items if node.for_each else None) if tree]
+    names = set(names_read(node)).union(*map(free_vars, trees))
+    return {name.removesuffix(".out") for name in names if name.endswith(".out")}
+
+
+# Lookup and listing of cached results, and explanation of cache misses.
+
+DELETE_BATCH_SIZE: Final = 200  # per command
+MAX_COMPARED: Final = 1000  # cached results examined to explain a miss
+LARGEST_FIRST: Final = ("d", "h", "m", "s")
+
+
+def cache_lookup(
+    view: StateView, state: State, needed: NeededKeys, node: Node, key: StepKey, path: str
+) -> CacheLookup | None:
+    """Return the cache lookup for an attempt, or None if its node is not cached."""
+    if node.cache is None:
+        return None
+    step = state.steps[key]
+    if is_under_undo(state, step):
+        return lambda _parts, take: take(None)
+    run, name = state.run_of(step), state.name_of(step)
+    return partial(_look_up, view, state, run, name, path, needed.of(key, node), needed.has_dependents(key))
+
+
+def _look_up(
+    view: StateView,
+    state: State,
+    run: Run,
+    node: str,
+    path: str,
+    needs: KeyParts,
+    has_dependents: bool,
+    parts: KeyParts,
+    take: Callable[[CacheHit | None], None],
+) -> None:
+    """Look up a cached result. A step never reuses its own, because a rerun is always deliberate."""
+    key = result_key(node, parts)
+    cached = None if run.no_cache else view.cached_result(key)
+    if cached is None or cached.until <= state.meta.wall or (cached.run, cached.path) == (run.id, path):
+        take(None)
+        return
+    files = tuple(entry for entry in cached.dependencies if not entry[0].startswith(NEEDS))
+    value = view.get("values", value_key_of(key)) if cached.dependencies == (*needs, *files) else None
+    age = _format_age(state.meta.wall - cached.created_at)
+    source = f"{_origin(cached.run, cached.path)}{age} old"
+    created_at, digest = cached.created_at + state.meta.clock_offset, key_digest(parts, cached.dependencies)
+    take(None if value is None else CacheHit(value, source, created_at, files, has_dependents, digest))
+
+
+def _origin(run_id: str, path: str) -> str:
+    """Return the start of the reason of each step that reuses this step's result."""
+    return f"{CACHED}{unqualified(run_id)}/{path}, "
+
+
+def _format_age(milliseconds: int) -> str:
+    """Format a duration in its largest whole unit."""
+    unit = next((name for name in LARGEST_FIRST if milliseconds >= DURATION_UNITS[name]), "s")
+    return f"{milliseconds // DURATION_UNITS[unit]}{unit}"
+
+
+def cached_views(view: StateView, node: str, limit: int, namespace: str | None = None) -> list[CachedView]:
+    """List the cached results under `node`, newest first. It names a node, group or flow; "" matches all."""
+    offset = view.meta().clock_offset
+    views = [_to_view(result, offset) for _, result in results_of(view, node, namespace)]
+    return sorted(views, key=lambda result: (-result.made_at, result.node, result.path))[:limit]
+
+
+def results_of(view: StateView, node: str, namespace: str | None = None) -> Iterator[tuple[bytes, CachedResult]]:
+    """Yield the storage keys and cached results under `node`, in no particular order."""
+    for key, result in view.cached_results():
+        if (not node or f"{result.node}/".startswith(f"{node}/")) and belongs_to(namespace, result.node):
+            yield key, result
+
+
+def _to_view(result: CachedResult, offset: int) -> CachedView:
+    return CachedView(
+        node=result.node,
+        run_id=result.run,
+        path=result.path,
+        made_at=result.created_at + offset,
+        until=result.until + offset,
+        size=result.size,
+        parts={name: digest.hex() for name, digest in result.parts},
+    )
+
+
+def results_to_compare(view: StateView, node: str) -> list[CachedResult]:
+    """Return a bounded number of a node's cached results."""
+    return [result for _, result in islice(view.cached_results(node_prefix(node)), MAX_COMPARED)]
+
+
+def file_dependencies(results: Sequence[CachedResult], run: Run, path: str, reason: str) -> dict[str, str]:
+    """Return the digests of the files behind the entry that a step stored or reused, if it is among `results`."""
+    for result in results:
+        if (result.run, result.path) == (run.id, path) or reason.startswith(_origin(result.run, result.path)):
+            return {name: digest.hex() for name, digest in result.dependencies if not name.startswith(NEEDS)}
+    for result in results:
+        if result.replaces and not result.replaces[0].startswith(NEEDS):
+            name, earlier_run, earlier_path = result.replaces
+            if (earlier_run, earlier_path) == (run.id, path) or reason.startswith(_origin(earlier_run, earlier_path)):
+                return {name: "00"}  # its digest is gone, but it has changed since, and this one matches nothing
+    return {}
+
+
+def explain_cache_miss(results: Sequence[CachedResult], run: Run, path: str) -> str:
+    """Explain a cache miss by comparing the step's key with the most similar earlier one.
+
+    Returns "" if there is no earlier result, or the step's own has been cleared.
+    """
+    if run.no_cache:
+        return "caching is disabled for this run"
+    current = next((result for result in results if (result.run, result.path) == (run.id, path)), None)
+    if current is not None and current.is_renewal:
+        return "it ran because its cached result had expired"
+    if current is not None and current.replaces:
+        dependency, earlier_run, earlier_path = current.replaces
+        name = unquote(dependency.partition(":")[2])
+        subject = f"`{name}`" if name else "the working directory"
+        return f"it ran because {subject} changed since {unqualified(earlier_run)}/{earlier_path}"
+    earlier = [
+        result
+        for result in results
+        if current is not None and result is not current and result.created_at <= current.created_at
+    ]
+    if current is None or not earlier:
+        return ""
+    nearest = max(earlier, key=lambda result: (len(set(result.parts) & set(current.parts)), result.created_at))
+    changed = [name for name, _ in set(current.parts) - set(nearest.parts)]
+    names = ", ".join(f"`{name}`" for name, _ in current.parts if name in changed) or "`cache.key`"
+    return f"it ran because {names} changed since {unqualified(nearest.run)}/{nearest.path}"

@@ -1,0 +1,453 @@
+"""Evaluation of the expressions that control a run.
+
+These include `when`, `for_each`, `value`, `sleep`, `fail`, `until`, sub-flow params and flow outputs. The results are
+logged as `Decided`, so replay does not depend on the evaluator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import cache
+from hashlib import blake2b
+from typing import Any, Final
+
+import msgspec
+from attrs import evolve
+from msgspec.structs import replace
+
+from graft.engine.commands import Decision
+from graft.engine.driver.result_limits import ResultLimits
+from graft.engine.driver.state.answers import encode_question, timeout_answer
+from graft.engine.driver.state.bounded_cache import LruCache
+from graft.engine.driver.state.map_items import encode_items
+from graft.engine.driver.state.paths import Paths
+from graft.engine.driver.state.reasons import brief_value, reason_of
+from graft.engine.driver.state.secret_params import plaintext_secrets, redact_decision, redactor_of
+from graft.engine.driver.state.spilled_values import (
+    DecisionBlobs,
+    LoadingPrograms,
+    NeedsThread,
+    require_thread,
+    spill_decision,
+)
+from graft.engine.driver.state.undo_inputs import OVERFLOWED, find_moved_item, find_replaced_item
+from graft.engine.driver.state.values import Lookup, Values
+from graft.engine.effects import Decide
+from graft.engine.graph import PlanGraph, is_item, needs_decision
+from graft.engine.records import NONE
+from graft.errors import ExpressionError, InvalidParams, StorageError, UsageError
+from graft.expressions import Program, ProgramCache, compile_tree, render
+from graft.expressions.dataflow import NO_DATAFLOW, PlanDataflow, StepDataflow
+from graft.plan import Block, ErrorRecord, ForEach, Node, Plan
+from graft.plan.actions import FailAction, FlowAction, SleepAction, UntilAction, ValueAction, WaitAction
+from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
+from graft.plan.params import limit_problems
+from graft.plan.pools import key_text
+from graft.plan.quantities import MAX_DURATION_MS
+from graft.plan.spilled import INLINE_BYTES, MAX_ENTRY_BYTES, decode_stored, spill_fields, with_json_forms
+from graft.plan.tags import displayed, escape_input, exported, for_validation, listed_items, plain, view
+from graft.plan.types import convert, kind, parse_timestamp, problems
+from graft.statuses import NO_ANSWER, WHEN_FALSE
+from graft.worker.spilled_inputs import InputLoader
+
+# Evaluation of `each_key`, which names map items independently of their position.
+
+
+def item_keys(
+    items: list[Any] | dict[str, Any], name: str, program: Program, lookup: Callable[[str], Any]
+) -> list[str]:
+    """Evaluate `program` with each item bound to `name`. Raises ExpressionError for an invalid or duplicate key."""
+    indexes: dict[str, int | str] = {}
+    outside = cache(lookup)  # the same for every item
+    for index, item in items.items() if isinstance(items, dict) else enumerate(items):
+        own = {name: item, "index": index}
+        key = program(lambda variable, own=own: own[variable] if variable in own else outside(variable))  # type: ignore[misc]
+        key = plain(key)
+        text = str(key) if isinstance(key, (str, int)) and not isinstance(key, bool) else ""
+        if not text:
+            raise ExpressionError(
+                f"`each_key` returned {brief_value(key)} for item {index}: expected a non-empty string or an integer"
+            )
+        if text in indexes:
+            raise ExpressionError(f"`each_key` returned {brief_value(text)} for two items: {indexes[text]} and {index}")
+        indexes[text] = index
+    return list(indexes)
+
+
+# Evaluation of the expressions that control a run.
+
+CACHED_PLANS: Final = 64
+MAX_PRIORITY: Final = 100
+MAX_INITIAL: Final = 100  # steps evaluated before a run starts
+MAX_INITIAL_BYTES: Final = 64 << 10  # total size of their results
+MAX_TIMESTAMP_MS: Final = 253_402_128_000_000  # 9999-12-30, which is representable in every time zone
+
+_encode = msgspec.json.Encoder().encode
+
+
+class InvalidValue(Exception):
+    """An expression produced an unusable value."""
+
+    def __init__(self, error: ErrorRecord) -> None:
+        super().__init__(error.title)
+        self.error = error
+
+
+class NotKnownYet(Exception):
+    """An expression reads a value that does not exist before the run starts."""
+
+
+class StartLookup(Lookup):
+    """The variables available before a run starts: only its params."""
+
+    __slots__ = ("_graph", "_id", "_params_json")
+
+    def __init__(self, values: Values, graph: PlanGraph, run_id: str, params: bytes) -> None:
+        super().__init__(values, 0, 0)
+        self._graph, self._id, self._params_json = graph, run_id, params
+
+    def __call__(self, name: str) -> Any:
+        if name != "params":
+            raise NotKnownYet(name)
+        return escape_input(decode_stored(self._params_json))
+
+    def reused_items(self, ordinal: int) -> dict[str, Any]:
+        raise NotKnownYet(ordinal)
+
+    def block(self, index: int) -> Block:
+        return self._graph.blocks[index].block
+
+    def secrets(self) -> frozenset[str]:
+        return frozenset()
+
+    @property
+    def run_id(self) -> str:
+        return self._id
+
+
+class Decider:
+    """An evaluator of `Decide` effects, with caches of compiled expressions.
+
+    Without `blobs`, a decision that reads or writes a spilled value raises NeedsThread.
+    """
+
+    def __init__(self, values: Values, paths: Paths, limits: ResultLimits, blobs: DecisionBlobs | None = None) -> None:
+        self._values, self._paths = values, paths
+        self._limits, self._blobs = limits, blobs
+        self._programs = LruCache[str, tuple[PlanGraph, ProgramCache]](CACHED_PLANS)
+        self._dataflows = LruCache[str, PlanDataflow](CACHED_PLANS)
+
+    def programs(self, graph: PlanGraph) -> ProgramCache:
+        """Return a plan's compiled expressions. They are keyed by identity, so equal plans cannot share them."""
+        cached = self._programs.get(graph.hash)
+        if cached is None or cached[0] is not graph:
+            cached = self._programs.put(graph.hash, (graph, ProgramCache()))
+        return cached[1]
+
+    def dataflow(self, graph: PlanGraph, node: Node) -> StepDataflow:
+        """Return how the plan uses the result of a node. Like `programs`, this belongs to one plan object."""
+        if node.kind != "python":
+            return NO_DATAFLOW
+        cached = self._dataflows.get(graph.hash)
+        if cached is None or cached.plan is not graph.plan:
+            cached = self._dataflows.put(graph.hash, PlanDataflow(graph.plan))
+        return cached.of(node.action)
+
+    def decide(self, effect: Decide, block: Block, node: Node | None) -> Decision:
+        """Evaluate a step's expressions or, for ordinal NONE, a loop's `until` or (without `node`) a flow's outputs."""
+        lookup = self._values.lookup(*effect.key)
+        run, scope, ordinal = effect.key
+        iterations = self._values.scope(run, scope).created  # read first: in a thread, the loop may advance meanwhile
+        hidden = lookup.secrets()
+        programs = self._loading_programs(self._values.plan_in(self._values.scope(run, scope)), redacts=bool(hidden))
+        try:
+            decision = self._decide(effect, lookup, block, node, programs)
+            decision = self._spill(redact_decision(decision, hidden) if hidden else decision)
+        except (ExpressionError, InvalidValue) as error:
+            decision = self._failure(effect, error, hidden)
+        except StorageError as error:
+            if self._blobs is None:  # the state itself is damaged
+                raise
+            problem = ExpressionError(f"a large value cannot be read or stored: {error.message}", hint=error.hint)
+            decision = self._failure(effect, problem, hidden)
+        return replace(decision, number=iterations) if node is not None and ordinal == NONE else decision
+
+    def _loading_programs(self, graph: PlanGraph, *, redacts: bool) -> LoadingPrograms:
+        return LoadingPrograms(self.programs(graph), self._blobs, may_spill=self._limits.may_spill, redacts=redacts)
+
+    def _decide(
+        self, effect: Decide, lookup: Lookup, block: Block, node: Node | None, programs: LoadingPrograms
+    ) -> Decision:
+        _, scope_no, ordinal = effect.key
+        if node is None:
+            assert block.outputs is not None
+            outputs = self._encode_checked(programs.forward(block.outputs, lookup), "outputs")
+            return Decision(scope_no, NONE, "outputs", data=outputs)
+        if ordinal == NONE:
+            return self._until(effect, node, lookup, programs)
+        return self._decide_step(effect, node, lookup, programs)
+
+    def _spill(self, decision: Decision) -> Decision:
+        if not self._limits.may_spill:
+            return decision
+        decision = spill_decision(decision, self._blobs)
+        if len(decision.data or b"") > MAX_ENTRY_BYTES:
+            title = f"the item names, secrets and file references of this step exceed {MAX_ENTRY_BYTES} bytes"
+            hint = "a map can have about 300,000 items, or fewer with keys; process them in batches"
+            raise InvalidValue(ErrorRecord("too_large", title, hint))
+        return decision
+
+    def _failure(self, effect: Decide, error: ExpressionError | InvalidValue, hidden: frozenset[str]) -> Decision:
+        if isinstance(error, InvalidValue):
+            record = error.error
+        else:
+            record = ErrorRecord("expression", error.message, error.hint or error.where or "")
+        record = evolve(record, node=self._paths.path(*effect.key))
+        decision = Decision(effect.key[1], effect.key[2], "fail", reason=reason_of(record), error=record)
+        return redact_decision(decision, hidden) if hidden else decision
+
+    def decide_initial(self, graph: PlanGraph, run_id: str, params: bytes) -> tuple[Decision, ...]:
+        """Evaluate the initial decisions that depend only on params, which saves a log entry.
+
+        All other decisions, and those that fail, are left to the leader.
+        """
+        block = graph.blocks[0]
+        undecided = [ordinal for ordinal in block.sources if needs_decision(block.nodes[ordinal], 0)]
+        if not undecided or len(undecided) > MAX_INITIAL or any(param.secret for param in block.block.params):
+            return ()
+        lookup, programs = (
+            StartLookup(self._values, graph, run_id, params),
+            self._loading_programs(graph, redacts=False),
+        )
+        decisions: list[Decision] = []
+        for ordinal in undecided:
+            with suppress(NotKnownYet, NeedsThread, ExpressionError, InvalidValue):
+                decisions.append(self._decide_step(Decide((0, 0, ordinal), 1), block.nodes[ordinal], lookup, programs))
+        return tuple(decisions) if sum(len(decision.data or b"") for decision in decisions) <= MAX_INITIAL_BYTES else ()
+
+    def _decide_step(self, effect: Decide, node: Node, lookup: Lookup, programs: LoadingPrograms) -> Decision:
+        decision = self._decide_node(effect, node, lookup, programs)
+        proceeds = decision.kind in ("go", "params") and is_item(node, effect.level)
+        return with_scheduling(decision, node, lookup, programs) if proceeds else decision
+
+    def _decide_node(self, effect: Decide, node: Node, lookup: Lookup, programs: LoadingPrograms) -> Decision:
+        _, scope, ordinal = effect.key
+        if isinstance(node.action, WaitAction) and self._has_timed_out(effect):
+            assert node.action.default is not None, f"{node.name} has no `on_timeout` value"
+            return self._timeout_result(effect, node, node.action, programs[node.action.default](lookup))
+        if effect.level == 0 and node.when is not None and not view(programs[node.when](lookup)):
+            return Decision(scope, ordinal, "skip", reason=f"{WHEN_FALSE}{render(node.when)}"[:200])
+        if node.layer(effect.level) == "loop":
+            return Decision(scope, ordinal, "go")
+        if effect.level == 0 and node.for_each is not None:
+            return self._items(effect, node.for_each, lookup, programs)
+        match node.action:
+            case ValueAction(value):
+                result = programs.forward(value, lookup) if node.returns in (None, "any") else programs[value](lookup)
+                return Decision(scope, ordinal, "value", data=self._encode_checked(result, "value", node))
+            case SleepAction(duration):
+                return Decision(scope, ordinal, "sleep", number=_milliseconds(exported(programs[duration](lookup))))
+            case UntilAction(timestamp):
+                return Decision(scope, ordinal, "until", number=_epoch_ms(exported(programs[timestamp](lookup))))
+            case WaitAction() as wait:
+                data, line = encode_question("" if wait.ask is None else _text(programs[wait.ask](lookup)))
+                return Decision(scope, ordinal, "wait", data=data, reason=line)
+            case FailAction(message, error_type):
+                raise InvalidValue(ErrorRecord(error_type, _text(programs[message](lookup))[:INLINE_BYTES]))
+            case FlowAction(block, with_):
+                params = self._params(lookup.block(block), programs.forward(with_, lookup), programs)
+                return Decision(scope, ordinal, "params", data=self._encode_params(lookup, lookup.block(block), params))
+        return Decision(scope, ordinal, "go")
+
+    def _has_timed_out(self, effect: Decide) -> bool:
+        """Return whether the step's wait has timed out."""
+        step = self._values.step(*effect.key)
+        return step is not None and step.reason == NO_ANSWER
+
+    def _timeout_result(self, effect: Decide, node: Node, wait: WaitAction, value: Any) -> Decision:
+        """Build the result of an expired wait from its `on_timeout` value."""
+        if wait.what == "approval":
+            try:
+                value = escape_input(timeout_answer(wait, exported(value), self._values.clock))
+            except InvalidParams as error:
+                raise InvalidValue(ErrorRecord("output_schema", error.message)) from None
+        return Decision(effect.key[1], effect.key[2], "value", data=self._encode_checked(value, "on_timeout", node))
+
+    def _encode_params(self, lookup: Lookup, block: Block, params: dict[str, Any]) -> bytes:
+        """Encode sub-flow params for storage: encrypt the secret ones and redact the caller's secrets from the rest."""
+        secret = {param.name for param in block.params if param.secret}
+        if hidden := lookup.secrets():
+            redactor = redactor_of(hidden)
+            params = {name: value if name in secret else redactor.value(value) for name, value in params.items()}
+        try:
+            params = self._values.encrypt_params(lookup.run_id, block, params)
+        except UsageError as error:
+            raise InvalidValue(ErrorRecord("expression", error.message, error.hint or "")) from None
+        data = _check_depth(_encode(params), "`with`")
+        if len(data) <= INLINE_BYTES or not self._limits.may_spill:
+            return data
+        return _encode(spill_fields(params, INLINE_BYTES, require_thread(self._blobs).write, secret))
+
+    def _until(self, effect: Decide, node: Node, lookup: Lookup, programs: LoadingPrograms) -> Decision:
+        """Decide whether a loop is done. Attach an error if it is not, and has no iterations left."""
+        run, no, _ = effect.key
+        assert node.repeat is not None, "only loops conclude with a node"
+        if view(programs[node.repeat.until](lookup)):
+            return Decision(no, NONE, "done")
+        scope = self._values.scope(run, no)
+        if scope.created < scope.total:
+            return Decision(no, NONE, "again")
+        last = brief_value(self._values.out(run, no, scope.created - 1))
+        iterations = f"{scope.created} iteration{'s' * (scope.created != 1)}"
+        title = f"`until` was still false after {iterations}; the last result was {last}"
+        error = ErrorRecord("failed", title, f"until: {render(node.repeat.until)}", self._paths.path(*effect.key))
+        return Decision(no, NONE, "again", reason=reason_of(error), error=error)
+
+    def _items(self, effect: Decide, for_each: ForEach, lookup: Lookup, programs: LoadingPrograms) -> Decision:
+        _, scope, ordinal = effect.key
+        items = view(programs.open(programs.forward(for_each.items, lookup)), listed_items)
+        if not isinstance(items, (list, dict)):
+            raise InvalidValue(ErrorRecord("expression", f"for_each: expected a list or a table, got {kind(items)}"))
+        keys, reusable = None, {}
+        if for_each.each_key is not None:
+            program = programs.compiled[for_each.each_key]  # its inputs are loaded once, not for each item
+            loaded = programs.load(items) if for_each.name in program.variables else items
+            keys = item_keys(loaded, for_each.name, program, lambda name: programs.load(lookup(name)))
+            if (hidden := lookup.secrets()) and any(redactor_of(hidden).text(key) != key for key in keys):
+                raise InvalidValue(
+                    ErrorRecord("expression", "`each_key` must not contain a secret, because keys appear in paths")
+                )
+            reusable = lookup.reused_items(ordinal) if scope == 0 and effect.generation <= 1 else {}  # not on a rerun
+        data, count = encode_items(items, keys)
+        self._check_limits(data, "for_each")
+        if effect.generation > 1:
+            self._check_rerun(effect, data)
+        reused = tuple((i, _encode(reusable[key])) for i, key in enumerate(keys or ()) if key in reusable)
+        return Decision(scope, ordinal, "items", data=data, number=count, given=reused)
+
+    def _check_rerun(self, effect: Decide, items: bytes) -> None:
+        """Reject new map items that would repeat a `once` effect, or hide an effect from its undo."""
+        hint = "Keep such items in place, and add new ones at the end."
+        if moved := find_moved_item(self._values, effect.key, items):
+            title = f"{moved} may run only once and has run, but `for_each` now has it at another position"
+            raise InvalidValue(ErrorRecord("expression", title, hint))
+        is_overflowed = self._values.undo_inputs(effect.key[0]) == OVERFLOWED
+        if is_overflowed and (replaced := find_replaced_item(self._values, effect.key, items)):
+            title = f"`for_each` cannot replace {replaced}: the inputs needed to undo it were too large to save"
+            raise InvalidValue(ErrorRecord("too_large", title, hint))
+
+    def _encode_checked(self, value: Any, label: str, node: Node | None = None) -> bytes:
+        if node is not None and node.returns is not None and (errors := problems(node.returns, for_validation(value))):
+            raise InvalidValue(ErrorRecord("output_schema", f"the {label} does not match `returns`", "; ".join(errors)))
+        data = _encode(value)
+        self._check_limits(data, label)
+        return data
+
+    def _check_limits(self, data: bytes, label: str) -> None:
+        if len(data) > (limit := self._limits.max_bytes):
+            raise InvalidValue(ErrorRecord("too_large", f"{label} has {len(data)} bytes; the limit is {limit}"))
+        if len(data) > INLINE_BYTES and self._limits.may_spill:
+            require_thread(self._blobs)
+        _check_depth(data, label)
+
+    def _params(self, block: Block, arguments: dict[str, Any], programs: LoadingPrograms) -> dict[str, Any]:
+        """Validate a sub-flow's `with` values and fill in defaults."""
+        params: dict[str, Any] = {}
+        errors: list[str] = []
+        for param in block.params:
+            if param.name in arguments:
+                value = arguments[param.name]
+                if param.type != "any" or param.secret or param.values:
+                    value = programs.load(value)
+                type_errors = problems(param.type, for_validation(value), param.name)
+                limited = for_validation(value, finite=False)
+                errors += type_errors or [f"`{param.name}`: {problem}" for problem in limit_problems(param, limited)]
+                params[param.name] = value if param.secret else arguments[param.name]
+            elif param.default is not None:
+                params[param.name] = convert(param.type, msgspec.json.decode(param.default))
+            else:
+                errors.append(f"`{param.name}` is missing")
+        if errors:
+            raise InvalidValue(ErrorRecord("expression", f"invalid params for flow `{block.name}`", "; ".join(errors)))
+        return params
+
+
+def _check_depth(data: bytes, label: str) -> bytes:
+    """Reject JSON that is too deep for every member to decode. A loop can deepen a value on each iteration."""
+    if nests_deeper(data, MAX_JSON_DEPTH):
+        raise InvalidValue(ErrorRecord("output_schema", f"the {label} nests deeper than {MAX_JSON_DEPTH} levels"))
+    return data
+
+
+def _text(value: Any) -> str:
+    """Return a string unchanged and any other value as JSON."""
+    value = displayed(value)
+    return value if isinstance(value, str) else _encode(value).decode()
+
+
+def with_scheduling(decision: Decision, node: Node, lookup: Lookup, programs: LoadingPrograms) -> Decision:
+    """Add the step's priority and concurrency key to a decision."""
+    priority, key = 0, ""
+    if node.priority is not None:
+        priority = exported(programs[node.priority](lookup))
+        if type(priority) is not int or not -MAX_PRIORITY <= priority <= MAX_PRIORITY:
+            expected = f"an integer from -{MAX_PRIORITY} to {MAX_PRIORITY}"
+            raise InvalidValue(ErrorRecord("expression", f"priority: expected {expected}, got {brief_value(priority)}"))
+    if node.concurrency is not None and node.concurrency.key is not None:
+        key = redact_key(programs[node.concurrency.key](lookup), lookup.secrets())
+    return replace(decision, priority=priority, key=key) if priority or key else decision
+
+
+def redact_key(value: Any, hidden: frozenset[str]) -> str:
+    """Return a concurrency key that is safe to display: a digest if it contains a secret param."""
+    value = exported(value)
+    text, whole = key_text(value), str(value)
+    is_secret = any(secret and secret in whole for secret in hidden) or redactor_of(hidden).value(value) != value
+    return blake2b(text.encode(), digest_size=16).hexdigest() if is_secret else text
+
+
+def concurrency_key(plan: Plan, run_id: str, params: Mapping[str, Any], started: int) -> str:
+    """Evaluate the flow's `concurrency.key` for a run that starts at `started` (Unix ms). Raises ExpressionError."""
+    concurrency = plan.root.concurrency
+    if concurrency is None or concurrency.key is None:
+        return ""
+    started_at = datetime.fromtimestamp(started / 1000, UTC).isoformat(timespec="milliseconds")
+    names = {
+        "params": escape_input(with_json_forms(params)),
+        "run": {"id": run_id, "name": plan.name, "started_at": started_at},
+    }
+    key = InputLoader(_reject_large_param).evaluate(compile_tree(concurrency.key), names.__getitem__)
+    return redact_key(key, plaintext_secrets(plan.root.params, params))
+
+
+def _reject_large_param(sha256: str, size: int) -> bytes:
+    raise ExpressionError("`concurrency.key` cannot read a large param", hint="pass the key as a separate param")
+
+
+def _epoch_ms(value: Any) -> int:
+    """Convert a timestamp with a time zone to Unix ms."""
+    timestamp = parse_timestamp("datetime", value) if isinstance(value, str) else None
+    if not isinstance(timestamp, datetime) or timestamp.tzinfo is None:
+        title = f"until: expected a timestamp with a time zone, such as 2026-03-01T12:00:00Z, got {brief_value(value)}"
+        raise InvalidValue(ErrorRecord("expression", title))
+    return min(round(timestamp.timestamp() * 1000), MAX_TIMESTAMP_MS)
+
+
+def _milliseconds(value: Any) -> int:
+    """Convert a number of milliseconds, or a string such as "15m", to milliseconds."""
+    try:
+        if type(value) is int:
+            millis = value
+        elif isinstance(value, float):
+            millis = int(convert("float", value))
+        else:
+            millis = round(convert("duration", value) * 1000)
+    except (ValueError, TypeError) as error:
+        raise InvalidValue(
+            ErrorRecord("expression", f"sleep: expected a duration, got {brief_value(value)}")
+        ) from error
+    if millis > MAX_DURATION_MS:
+        raise InvalidValue(ErrorRecord("expression", f"sleep: expected at most a century, got {brief_value(value)}"))
+    return max(0, millis)

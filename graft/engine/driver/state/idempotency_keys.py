@@ -1,0 +1,84 @@
+"""Idempotency keys that steps pass to external services.
+
+All attempts of a step share one key, even across retries of the run, because the effect may still exist. Once a step is
+undone, it and its undo get a new key, such as `order-1:charge~2`. Otherwise a service would return the refunded payment
+and ignore the next refund. The number of undos is read from the run's history.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+
+from graft.engine.driver.state.bounded_cache import LruCache
+from graft.engine.driver.state.paths import Paths
+from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
+from graft.engine.records import UNDO, Run
+from graft.errors import StoreCorrupt
+from graft.ids import StepKey
+from graft.plan import Node
+from graft.plan.actions import HttpAction
+from graft.plan.idempotency import KEYED_METHODS, header_key
+from graft.plan.undo_blocks import undone_path
+
+CACHED_RUNS = 256
+
+
+class IdempotencyKeys:
+    def __init__(self, view: StateView, values: Values, paths: Paths) -> None:
+        self._view, self._values, self._paths = view, values, paths
+        self._undone = LruCache[tuple[int, int], Counter[str]](CACHED_RUNS)  # by run and generation
+
+    def for_step(self, run: Run, path: str, node: Node) -> str:
+        """Return a step's key, based on its path or on the key that it was added with."""
+        key = node.key
+        if key and (item := re.search(r"\[[^/]*$", path)) is not None:
+            key += item[0]
+        key = (key or f"{run.id}:{path}") + self._suffix(run, path)
+        if isinstance(node.action, HttpAction) and node.action.method in KEYED_METHODS:
+            return header_key(key)  # its check and undo must see the key that the server saw
+        return key
+
+    def for_subject(self, run: Run, step: StepKey) -> str:
+        """Return the key of the step that `step` undoes or checks."""
+        _, scope, ordinal = self._paths.subject(*step)
+        node = self._paths.node(self._values.scope(run.no, scope), ordinal)
+        return self.for_step(run, self._paths.path(run.no, scope, ordinal), node)
+
+    def for_undo(self, run: Run, path: str) -> str:
+        """Return the key of the undo step at `path`."""
+        return f"{run.id}:{path}{self._suffix(run, undone_path(path) or path)}"
+
+    def _suffix(self, run: Run, path: str) -> str:
+        """Return the `~N` suffix for a step that was undone before, or ""."""
+        if run.generation == 1 or not self._values.plan(run.no).blocks[0].undoable:
+            return ""
+        undone = self._undone.get((run.no, run.generation))
+        if undone is None:
+            undone = self._undone.put((run.no, run.generation), self._count_undos(run))
+        times = sum(undone[ancestor] for ancestor in _with_ancestors(path))
+        return f"~{times + 1}" if times else ""
+
+    def _count_undos(self, run: Run) -> Counter[str]:
+        """Count the completed undos by path. A sub-flow counts only if it was undone as a whole."""
+        succeeded, scopes = Counter[str](), set[str]()
+        for batch in self._view.history(run):
+            for event in batch.events:
+                try:
+                    path = undone_path(self._paths.path(run.no, event.scope, event.ordinal))
+                except StoreCorrupt:
+                    continue  # older releases kept no record of the scopes that a retry dropped
+                if path is not None and event.ordinal != UNDO:
+                    succeeded[path] += event.kind == "succeeded"
+                    scopes.update(ancestor for ancestor in _with_ancestors(path) if ancestor != path)
+        return Counter({path: times for path, times in succeeded.items() if path not in scopes})
+
+
+def _with_ancestors(path: str) -> Iterator[str]:
+    """Yield a path and its ancestors: `pick[1]/pack`, `pick[1]`, `pick`."""
+    yield path
+    while (end := max(path.rfind("/"), path.rfind("["))) > 0:
+        path = path[:end]
+        yield path

@@ -1,0 +1,109 @@
+"""Loading of stored records into the engine: live runs at start-up, and others when a command needs them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import Any, Final
+
+from graft.engine import Applied, Engine
+from graft.engine.commands import Command
+from graft.engine.driver.state.view import StateView, missing_error
+from graft.engine.engine import HASH_KEY
+from graft.engine.records import RESULTS, run_key
+from graft.interfaces import Reader
+
+MAX_RANGE: Final = 1000  # runs
+
+
+def consecutive_ranges(runs: Iterable[int]) -> list[tuple[int, int]]:
+    """Group consecutive run numbers into inclusive ranges, each of which is read in one scan."""
+    ranges: list[tuple[int, int]] = []
+    for run in runs:
+        if ranges and run == ranges[-1][1] + 1 and run - ranges[-1][0] < MAX_RANGE:
+            ranges[-1] = (ranges[-1][0], run)
+        else:
+            ranges.append((run, run))
+    return ranges
+
+
+class Loader:
+    """A record loader for one engine. `view` must include changes that are not yet stored."""
+
+    def __init__(self, engine: Engine, view: StateView) -> None:
+        self._engine, self._view = engine, view
+
+    def load(self, store: Reader) -> None:
+        """Load all live records."""
+        engine = self._engine
+        engine.load(("members", data) for _, data in store.scan("members"))
+        meta_rows = (*store.scan("meta", stop=RESULTS[0]), *store.scan("meta", RESULTS[1]))
+        engine.load(("meta", data) for key, data in meta_rows if key != HASH_KEY)
+        for first, last in consecutive_ranges(self._view.live_runs()):
+            self._load_runs(first, last)
+        engine.load_removed(self._view.removed_runs())
+        stored = store.get("meta", HASH_KEY)
+        engine.restore(store.bounds().applied, 0 if stored is None else int.from_bytes(stored, "big"))
+
+    def apply(self, index: int, command: Command) -> Applied:
+        """Load the records that `command` needs, and apply it."""
+        requests = self._engine.wants(command)
+        if requests:  # earlier entries of this batch may have removed them
+            self._view.stage(*self._engine.preview())
+        for request in requests:
+            self._LOADERS[request.what](self, request.key)
+        return self._engine.apply(index, command)
+
+    def _load_runs(self, first: int, last: int) -> None:
+        """Load the records and plans of a range of runs."""
+        state = self._engine.state
+        for table in ("runs", "scopes", "steps"):
+            self._engine.load((table, data) for _, data in self._view.scan(table, run_key(first), run_key(last + 1)))
+        for run in range(first, last + 1):
+            record = state.runs.get(run)
+            if record is None:
+                raise missing_error(f"the record of run {run}")
+            for number in range(len(record.previous_plans) + 1):
+                if record.plan_at(number) not in state.plans:
+                    self._engine.load_plan(self._view.plan_of(record, number))
+            for scope in state.scopes_of_run(run) if record.added else ():
+                if scope.added:
+                    self._engine.load_added(scope, self._view.added_plan(run, scope.no))
+
+    def _load_id(self, key: bytes) -> None:
+        data = self._view.get("keys", key)
+        self._engine.load_id(key, 0 if data is None else int.from_bytes(data, "big"))
+
+    def _load_plan(self, plan_hash: str) -> None:
+        """Load a plan only if it is in the replicated state. The local cache may still hold a dropped one."""
+        if self._view.get("plans", bytes.fromhex(plan_hash)) is not None:
+            plan = self._view.plan(plan_hash)
+            assert plan is not None, "the plan disappeared from the store"
+            self._engine.load_plan(plan)
+
+    def _load_run(self, run: int) -> None:
+        if self._view.run(run) is not None:
+            self._load_runs(run, run)
+
+    def _load_record(self, run: int) -> None:
+        self._view.stage(self._engine.drain())
+        if (data := self._view.get("runs", run_key(run))) is not None:
+            self._engine.load([("runs", data)])
+
+    def _load_rows(self, key: tuple[int, int]) -> None:
+        self._view.stage(self._engine.drain())
+        self._engine.load_rows(list(islice(self._view.unswept_rows(key[0]), key[1])))
+
+    def _load_results(self, keys: tuple[bytes, ...]) -> None:
+        self._view.stage(self._engine.drain())
+        rows = ((key, self._view.get("meta", key)) for key in keys)
+        self._engine.load_rows([("meta", key, data) for key, data in rows if data is not None])
+
+    _LOADERS: Final[dict[str, Callable[[Loader, Any], None]]] = {
+        "id": _load_id,
+        "plan": _load_plan,
+        "record": _load_record,
+        "results": _load_results,
+        "rows": _load_rows,
+        "run": _load_run,
+    }

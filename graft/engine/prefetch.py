@@ -1,0 +1,93 @@
+"""The stored data that each command needs in memory."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from graft.engine.commands import (
+    ActivateVersion,
+    AddLogChunks,
+    AnswerWait,
+    AttemptSettled,
+    Command,
+    Decided,
+    DeployFlow,
+    FireSchedule,
+    FireTrigger,
+    ForgetResults,
+    ReleaseClaims,
+    RemoveRuns,
+    ReportAnomalies,
+    RetryRun,
+    SetSchedules,
+    StartRun,
+    SucceedAttempts,
+    SweepRun,
+    UpgradeRun,
+    anomaly_key,
+)
+from graft.engine.operations import answers
+from graft.engine.records import id_key
+from graft.engine.registries import cache, triggers
+from graft.engine.state import State
+from graft.statuses import FINAL
+
+
+class Want(msgspec.Struct, frozen=True):
+    """Data that the driver must load before a command is applied.
+
+    The kinds and their keys are `id` (a key of the `keys` table), `plan` (a hash), `run` (a number; all its records),
+    `record` (only the `Run`), `rows` (a removed run and a row limit) and `results` (cache keys). For the last three,
+    the driver must first drain the engine.
+    """
+
+    what: str
+    key: Any
+
+
+def wants(s: State, command: Command) -> list[Want]:
+    loads: list[Want] = []
+    is_uncached_outcome = isinstance(command, AttemptSettled) and not command.cache_key
+    if is_uncached_outcome or isinstance(command, (Decided, SucceedAttempts)):
+        return loads  # the common case
+    match command:
+        case StartRun() | FireSchedule():
+            if command.run_id and id_key(command.run_id) not in s.known_ids:
+                loads.append(Want("id", id_key(command.run_id)))
+            if command.plan not in s.plans:
+                loads.append(Want("plan", command.plan))
+        case FireTrigger(plan=plan):
+            loads += [Want("id", key) for key in triggers.keys_of(command) if key not in s.known_ids]
+            loads += [Want("plan", plan)] if plan not in s.plans else []
+        case SetSchedules(plan=plan) | DeployFlow(plan=plan) if plan not in s.plans:
+            loads.append(Want("plan", plan))
+        case ActivateVersion(flow=flow, number=number) if flow in s.deployments:
+            if (version := s.deployments[flow].version(number)) is not None and version.plan not in s.plans:
+                loads.append(Want("plan", version.plan))
+        case AttemptSettled() if command.cache_key:
+            if (result := cache.key_to_replace(s, command)) is not None:
+                loads.append(Want("results", (result,)))
+        case ForgetResults(results=results):
+            loads.append(Want("results", tuple(key for key, _ in results)))
+        case AnswerWait():
+            loads += [Want("id", key) for key in answers.keys_of(command) if key not in s.known_ids]
+        case AddLogChunks(chunks=chunks):
+            loads += [Want("id", key) for run_id, _, _ in chunks if (key := id_key(run_id)) not in s.known_ids]
+        case ReleaseClaims(claims=claims):
+            loads += [Want("id", key) for key in claims if key not in s.known_ids]
+        case ReportAnomalies(run_no=run, plan=plan, anomalies=anomalies):
+            loads.append(Want("record", run))  # first, since its drain may evict the plan and the ids
+            loads += [Want("plan", plan)] if plan else []
+            loads += [Want("id", anomaly_key(run, anomaly_id)) for anomaly_id, _ in anomalies]
+        case RemoveRuns(runs=runs):
+            loads += [Want("record", run) for run, _ in runs]
+        case SweepRun(run=run, limit=limit) if run in s.removed:
+            loads.append(Want("rows", (run, limit)))
+        case RetryRun(run=run) if run not in s.runs or s.runs[run].status in FINAL:
+            loads.append(Want("run", run))  # even if it is in memory, its finished steps may be evicted
+        case UpgradeRun(run=run, plan=plan):
+            loads += [Want("plan", plan)] if plan not in s.plans else []
+            loads.append(Want("run", run))
+    return loads

@@ -1,0 +1,97 @@
+"""Replicated deployment state.
+
+A deployment is a list of immutable versions and a pointer to the current one. Moving the pointer switches the flow's
+schedules, triggers, pools and retention policy in the same command. A run copies its plan and base when it starts, so
+nothing here affects it.
+
+A rollback moves the pointer instead of appending a copy, so that repeated rollbacks go further back rather than
+alternate between two versions.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from graft.engine.commands import ActivateVersion, DeployFlow, RemoveDeployment, RemoveSchedules, SetSchedules
+from graft.engine.effects import PlansReleased
+from graft.engine.operations.removal import set_retention
+from graft.engine.records import DeployedVersion, Deployment
+from graft.engine.registries import schedules, triggers
+from graft.engine.scheduler import pools
+from graft.engine.state import State
+from graft.errors import PlanError
+from graft.namespaces import unqualified
+from graft.plan.deployment import check_names, check_triggers, decode_schedule, decode_trigger
+
+MAX_VERSIONS: Final = 20  # per flow
+STALE: Final = "the deployment was changed in the meantime"
+OWNS_SCHEDULES: Final = "the flow is deployed, so use `graft deploy` to change its schedules"
+UNKNOWN_VERSION: Final = "there is no such version"
+
+
+def deploy(s: State, command: DeployFlow) -> int | str:
+    """Return the number of the activated version, or a rejection reason. Unchanged content adds no version."""
+    flow = s.plans[command.plan].plan.stored_name
+    deployment = s.deployments.get(flow) or Deployment(name=flow)
+    if command.revision != deployment.revision:
+        return STALE
+    try:
+        check_names(map(decode_schedule, command.schedules), unqualified(flow))
+        check_triggers(map(decode_trigger, command.triggers), flow)
+    except PlanError as error:
+        return str(error)
+    if flow not in s.deployments:
+        s.add(deployment)
+    s.edit(deployment)
+    content = command.plan, command.base, command.source, command.schedules, command.triggers, command.retention
+    number = deployment.versions[-1].number + 1 if deployment.versions else 1
+    version = DeployedVersion(*content, number, deployment.number, s.meta.clock, command.why)
+    if version == deployment.version(deployment.number):
+        version = deployment.current
+    else:
+        _append(s, deployment, version)
+    _activate(s, deployment, version, command.why)
+    return version.number
+
+
+def _append(s: State, deployment: Deployment, version: DeployedVersion) -> None:
+    """Add a version. At the limit, drop the oldest one that a rollback of it does not need."""
+    versions = [*deployment.versions, version]
+    if len(versions) > MAX_VERSIONS:
+        dropped = versions.pop(1 if versions[0].number == version.replaced else 0)
+        s.effects.append(PlansReleased((dropped.plan,)))
+    deployment.versions = tuple(versions)
+
+
+def activate(s: State, command: ActivateVersion) -> str | None:
+    deployment = s.deployments.get(command.flow)
+    if deployment is None or deployment.revision != command.revision:
+        return STALE
+    version = deployment.version(command.number)
+    if version is None:
+        return UNKNOWN_VERSION
+    _activate(s, deployment, version, command.why)
+    return None
+
+
+def _activate(s: State, deployment: Deployment, version: DeployedVersion, note: str) -> None:
+    s.edit(deployment)
+    deployment.revision = s.index
+    if deployment.number != version.number:
+        deployment.number, deployment.activated_at, deployment.note = version.number, s.meta.clock, note
+    schedules.declare(s, SetSchedules(version.plan, version.base, version.schedules))
+    triggers.declare(s, deployment.name, version.triggers)
+    pools.declare(s, pools.declared(s.plans[version.plan]).items())
+    set_retention(s, deployment.name, version.retention)
+
+
+def remove(s: State, command: RemoveDeployment) -> str | None:
+    deployment = s.deployments.get(command.flow)
+    if deployment is None or deployment.revision != command.revision:
+        return STALE
+    names = sorted(name for name, schedule in s.schedules.items() if schedule.flow == command.flow)
+    schedules.remove(s, RemoveSchedules(tuple(names)))
+    triggers.declare(s, command.flow, ())
+    s.effects.append(PlansReleased(tuple(version.plan for version in deployment.versions)))
+    s.delete(deployment)
+    return None

@@ -1,0 +1,175 @@
+"""Replicated schedule state.
+
+The leader computes scheduled times (`graft.engine.driver.scheduler`) and may report one repeatedly. A schedule accepts
+only times after the last one it handled, so none fires twice despite clock jumps or failovers. Its runs share a
+concurrency key, and `overlap` decides what happens when that key is held.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from attrs import evolve
+
+from graft.engine import suspects
+from graft.engine.commands import FireSchedule, PauseSchedule, RemoveSchedules, SetSchedules, StartRun
+from graft.engine.records import Schedule, ScheduleFiring, schedule_key
+from graft.engine.scheduler import concurrency
+from graft.engine.scheduler.admission import EXISTS
+from graft.engine.scheduler.concurrency import GO, WAIT
+from graft.engine.state import State
+from graft.errors import PlanError
+from graft.namespaces import qualify
+from graft.plan import Concurrency
+from graft.plan.deployment import DeclaredSchedule, check_names, decode_schedule
+
+MAX_WAITING: Final = 100  # queued runs per schedule
+MAX_PAST: Final = 20  # firings remembered per schedule
+MAX_PAUSES: Final = 100  # of removed schedules, remembered per deployment
+UNKNOWN_SCHEDULE: Final = "there is no such schedule"
+CHANGED: Final = "the schedule was changed in the meantime"
+ALREADY_FIRED: Final = "this moment is over"
+PAUSED: Final = "the schedule is paused"
+BY_FILE: Final = "by its flow"  # `paused = true`
+SKIPPED: Final = "the run before it goes on"
+FULL: Final = f"{MAX_WAITING} runs of it wait already"
+
+QUEUE: Final = Concurrency(when_full="queue", max_queue=MAX_WAITING)
+OVERLAPS: Final[dict[str, Concurrency]] = {
+    "skip": Concurrency(when_full="reject"),
+    "queue": QUEUE,
+    "cancel_running": Concurrency(when_full="cancel_running"),
+}
+
+
+def declare(s: State, command: SetSchedules) -> str | None:
+    plan = s.plans[command.plan].plan
+    flow = plan.stored_name
+    try:
+        declarations = [decode_schedule(rule) for rule in command.schedules]
+        check_names(declarations, plan.name)
+    except PlanError as error:
+        return str(error)
+    names = [qualify(plan.namespace, declared.name) for declared in declarations]
+    removed = [stored for name, stored in sorted(s.schedules.items()) if stored.flow == flow and name not in names]
+    added = {name: declared for name, declared in zip(names, declarations, strict=True) if name not in s.schedules}
+    recovery_pause = suspects.retain_pause(s, flow)
+    pauses = _transfer_pauses(s, flow, removed, added) if s.meta.rules >= 9 else {}
+    for stored in removed:
+        s.delete(stored)
+    for name, declared, rule in zip(names, declarations, command.schedules, strict=True):
+        schedule = s.schedules.get(name)
+        if schedule is None:
+            schedule = Schedule(name=name, flow=flow, paused=pauses.get(name) or recovery_pause)
+            s.add(schedule)
+        s.edit(schedule)
+        if schedule.rule != rule:
+            schedule.last_time = max(schedule.last_time, s.meta.clock)
+        schedule.plan, schedule.base, schedule.rule = command.plan, command.base, rule
+        schedule.overlap = declared.overlap
+        if declared.paused:
+            schedule.paused = (_lasting_pause(schedule) if recovery_pause else schedule.paused) or BY_FILE
+    return None
+
+
+def _lasting_pause(schedule: Schedule) -> str:
+    """Return a schedule's pause, unless `ResumeFirings` would end it."""
+    return "" if schedule.paused == suspects.PAUSED else schedule.paused
+
+
+def _transfer_pauses(
+    s: State, flow: str, removed: list[Schedule], added: dict[str, DeclaredSchedule]
+) -> dict[str, str]:
+    """Return the pauses with which new schedules start, by name.
+
+    One that differs from a removed schedule only in its name keeps that one's state. Any other paused schedule may have
+    been both renamed and edited, so it pauses the remaining new ones. Its deployment also remembers it for a rollback.
+    """
+    deployment = s.deployments.get(flow)
+    remembered = dict(deployment.pauses if deployment else ())
+    pauses = {name: remembered.pop(name) for name in added if name in remembered}
+    unmatched, orphaned = dict(added), dict[str, str]()
+    for schedule in removed:
+        old = decode_schedule(schedule.rule)
+        twins = [name for name, new in unmatched.items() if evolve(new, name=old.name, paused=old.paused) == old]
+        if twins:
+            del unmatched[twins[0]]
+            pauses.setdefault(twins[0], _lasting_pause(schedule))
+        elif _lasting_pause(schedule):
+            orphaned[schedule.name] = schedule.paused
+    if deployment is not None:
+        s.edit(deployment)
+        deployment.pauses = tuple((remembered | orphaned).items())[-MAX_PAUSES:]
+    return dict.fromkeys(unmatched, next(iter(orphaned.values()), "")) | pauses
+
+
+def remove(s: State, command: RemoveSchedules) -> None:
+    for name in command.schedules:
+        if name in s.schedules:
+            suspects.retain_pause(s, s.schedules[name].flow)
+            s.delete(s.schedules[name])
+
+
+def pause(s: State, command: PauseSchedule) -> str | None:
+    schedule = s.schedules.get(command.schedule)
+    if schedule is None:
+        return UNKNOWN_SCHEDULE
+    s.edit(schedule)
+    if schedule.paused and not command.paused:
+        schedule.last_time = max(schedule.last_time, s.meta.clock)
+    schedule.paused = (command.why or "by a person") if command.paused else ""
+    return None
+
+
+def overlap_of(schedule: Schedule, *, waits: bool) -> Concurrency:
+    return QUEUE if waits else OVERLAPS[schedule.overlap]
+
+
+def is_full(s: State, schedule: Schedule, *, waits: bool) -> bool:
+    """Return whether the schedule's queue is full, in which case the leader retries later."""
+    waiting = len(s.keys.queue.waiting(schedule_key(schedule.name)))
+    return overlap_of(schedule, waits=waits) == QUEUE and waiting >= MAX_WAITING
+
+
+def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency], str | None]) -> str | None:
+    """Handle a scheduled time. `start` starts the run or returns a rejection reason."""
+    schedule = s.schedules.get(command.schedule)
+    if schedule is None:
+        return UNKNOWN_SCHEDULE
+    if schedule.paused:
+        return PAUSED
+    if command.moment <= schedule.last_time:
+        return ALREADY_FIRED
+    if command.plan != schedule.plan:
+        return CHANGED
+    run_id, reason = command.run_id, command.why
+    if run_id:
+        if is_full(s, schedule, waits=command.waits):
+            return FULL
+        reason = _start(s, schedule, command, start) or ""
+        if reason == EXISTS:  # a user already started the run for this time
+            reason = ""
+    s.edit(schedule)
+    schedule.last_time = command.moment
+    past = ScheduleFiring(command.moment, "" if reason else run_id, reason, command.missed)
+    schedule.past = (*schedule.past, past)[-MAX_PAST:]
+    return None
+
+
+def _start(
+    s: State, schedule: Schedule, command: FireSchedule, start: Callable[[StartRun, Concurrency], str | None]
+) -> str | None:
+    policy = overlap_of(schedule, waits=command.waits)
+    if concurrency.check_key(s, schedule_key(schedule.name), policy) not in (GO, WAIT):
+        return SKIPPED
+    run = StartRun(
+        command.run_id,
+        command.plan,
+        command.params,
+        schedule.base,
+        key=command.key,
+        schedule=schedule.name,
+        moment=command.moment,
+    )
+    return start(run, policy)

@@ -1,0 +1,162 @@
+"""Replicated trigger state. Members report each event at least once, and the engine accepts it at most once.
+
+Accepting a delivery or a file writes a *receipt* in the entry that starts its run. Receipts are timestamped rows of the
+`keys` table, so they use no memory, and outlive both the run and the deployment. The run id alone would not do, since
+removing a run frees it.
+
+A finishing run writes a `Completion` for each trigger that follows its flow, and accepting the event deletes that. The
+run cannot be removed in between, because the leader still has to read its params and outputs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from hashlib import blake2b
+from typing import Final
+
+from graft.engine.commands import FireTrigger, ReportTrigger, StartRun, UpdateReceipts
+from graft.engine.records import Completion, Run, Trigger, TriggerFiring, id_key
+from graft.engine.state import State
+from graft.engine.suspects import PAUSED, retain_pause
+from graft.namespaces import namespace_of, unqualified
+from graft.plan.deployment import decode_trigger
+
+MAX_PAST: Final = 20  # firings remembered per trigger
+MAX_TEXT_LENGTH: Final = 500
+RECEIPTS: Final = b"receipt:"  # the key prefix
+
+STARTED: Final = "started"
+IGNORED: Final = "ignored"
+FAILED: Final = "failed"  # leaves no receipt, so the event can be reported again after a fix
+DUPLICATE: Final = "duplicate"
+CHANGED: Final = "the flow was redeployed in the meantime"
+
+
+def receipt_prefix(trigger: str) -> bytes:
+    return RECEIPTS + blake2b(trigger.encode(), digest_size=8).digest()
+
+
+def receipt_key(trigger: str, event: str) -> bytes:
+    return receipt_prefix(trigger) + id_key(f"{trigger} {event}")
+
+
+def keys_of(command: FireTrigger) -> tuple[bytes, bytes]:
+    """Return the rows of the `keys` table that firing reads."""
+    return receipt_key(command.trigger, command.event), id_key(command.run_id)
+
+
+def declare(s: State, flow: str, rules: Iterable[bytes]) -> None:
+    """Replace a flow's triggers with valid `rules`. One that keeps its name and source keeps its pending events."""
+    by_name = {f"{flow}:{decode_trigger(rule).name}": rule for rule in rules}
+    pause = retain_pause(s, flow)
+    for name, trigger in sorted(s.triggers.items()):
+        if trigger.flow == flow and (name not in by_name or _source(by_name[name]) != _source(trigger.rule)):
+            for completion in pending(s, name):
+                s.delete(completion)
+            if name not in by_name:
+                s.delete(trigger)
+    for name, rule in by_name.items():
+        if name not in s.triggers:
+            s.add(Trigger(name=name, flow=flow, problem=pause))
+        trigger = s.triggers[name]
+        s.edit(trigger)
+        trigger.rule, trigger.problem = rule, PAUSED if trigger.problem == PAUSED else ""
+
+
+def _source(rule: bytes) -> tuple[str, str]:
+    declared = decode_trigger(rule)
+    return declared.kind, declared.source
+
+
+def names_of(s: State, *kinds: str) -> set[str]:
+    """Return the names of all triggers of these kinds."""
+    return {name for name, trigger in s.triggers.items() if decode_trigger(trigger.rule).kind in kinds}
+
+
+def pending(s: State, trigger: str) -> list[Completion]:
+    """Return the completions that a trigger has yet to handle, oldest first."""
+    completions = [completion for completion in s.completions.values() if completion.trigger == trigger]
+    return sorted(completions, key=lambda completion: (completion.index, completion.name))
+
+
+def pinned_runs(s: State) -> dict[int, str]:
+    """Return the numbers of the runs that cannot be removed yet, each with a trigger that needs it."""
+    return {completion.run: completion.trigger for completion in s.completions.values()}
+
+
+def run_finished(s: State, run: Run) -> None:
+    """Queue an event for each trigger that follows the run's flow, unless that would close a loop."""
+    if run.caller:
+        return
+    chain = (*run.upstream, run.name)
+    for name, trigger in sorted(s.triggers.items()):
+        declared = decode_trigger(trigger.rule)
+        if namespace_of(name) != namespace_of(run.id):
+            continue
+        if (declared.kind, declared.source) != ("flow", unqualified(run.name)) or run.status not in declared.statuses:
+            continue
+        if trigger.flow in chain:
+            _record(s, trigger, run.id, IGNORED, "", f"trigger loop: {' -> '.join((*chain, trigger.flow))}")
+            continue
+        event = f"{name} {run.no} {run.generation}"
+        s.add(Completion(event, name, s.index, run.no, run.generation, run.status, run.reason, chain))
+
+
+def fire(s: State, command: FireTrigger, start: Callable[[StartRun, None, bool], str | None]) -> str | None:
+    """Handle an event. If `start` rejects the run, nothing is recorded, and the event can be reported again."""
+    trigger = s.triggers.get(command.trigger)
+    if trigger is None:
+        return CHANGED
+    version = s.deployments[trigger.flow].current
+    if (version.number, version.plan) != (command.version, command.plan):
+        return CHANGED
+    receipt, run_key = keys_of(command)
+    follows_flow = decode_trigger(trigger.rule).kind == "flow"
+    completion = s.completions.get(command.event) if follows_flow else None
+    if (completion is None) if follows_flow else (s.known_ids.get(receipt) or s.known_ids.get(run_key)):
+        return DUPLICATE
+    if trigger.problem == PAUSED:
+        return PAUSED
+    if command.outcome == STARTED:
+        new = StartRun(command.run_id, version.plan, command.params, version.base, key=command.key, audit=command.audit)
+        if rejection := start(new, None, command.may_repeat):
+            return rejection
+        run = s.runs[s.known_ids[run_key]]
+        run.trigger, run.upstream = trigger.name, () if completion is None else completion.chain
+    if completion is not None:
+        s.delete(completion)
+    elif command.outcome != FAILED and command.event:
+        s.claim_id(receipt, _receipt_value(s, has_run=command.outcome == STARTED))
+    _record(s, trigger, command.label, command.outcome, command.run_id, command.reason)
+    return None
+
+
+def _receipt_value(s: State, *, has_run: bool) -> int:
+    return max(1, s.meta.wall) << 1 | has_run
+
+
+def read_receipt(data: bytes) -> tuple[int, bool]:
+    """Return the wall time of a stored receipt, and whether it started a run. A renewed one no longer records that."""
+    wall, has_run = divmod(int.from_bytes(data, "big"), 2)
+    return wall, bool(has_run)
+
+
+def _record(s: State, trigger: Trigger, label: str, outcome: str, run_id: str, reason: str) -> None:
+    s.edit(trigger)
+    firing = TriggerFiring(s.meta.clock, label[:MAX_TEXT_LENGTH], outcome, run_id, reason[:MAX_TEXT_LENGTH])
+    trigger.past = (*trigger.past, firing)[-MAX_PAST:]
+
+
+def report(s: State, command: ReportTrigger) -> None:
+    if (trigger := s.triggers.get(command.trigger)) is not None and trigger.problem != PAUSED:
+        s.edit(trigger)
+        trigger.problem = command.problem
+
+
+def update_receipts(s: State, command: UpdateReceipts) -> None:
+    for key in command.receipts:
+        if command.renew:
+            s.claim_id(key, _receipt_value(s, has_run=False))
+        else:
+            s.write("keys", key, None)
+            s.known_ids[key] = 0

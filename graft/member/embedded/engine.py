@@ -1,0 +1,281 @@
+"""The in-process, single-member cluster behind `graft run`."""
+
+from __future__ import annotations
+
+import math
+import tempfile
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from graft.dispatch.blob_claims import ClaimingWorker
+from graft.dispatch.jobs.service import open_jobs
+from graft.dispatch.jobs.settings import JobSettings
+from graft.dispatch.python_environments import PythonEnvironments
+from graft.dispatch.run_environments import RunEnvironments
+from graft.dispatch.workspaces import WorkspaceWorker
+from graft.engine.commands import CLUSTER_VERSION
+from graft.engine.driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer, machine_capacity
+from graft.engine.driver.host import AttemptRunner, Host
+from graft.engine.driver.leader_tasks import run_forever
+from graft.engine.driver.observer import MemberObserver
+from graft.engine.records import Run
+from graft.engine.registries.triggers import names_of
+from graft.errors import StorageError
+from graft.ids import LOCAL_MEMBER
+from graft.interfaces import Store
+from graft.observability.audit import (
+    AUDIT_FILE,
+    REMOVED,
+    TOKENS_CHANGED,
+    Audit,
+    AuditRecord,
+    file_audit_sink,
+    log_audit_record,
+)
+from graft.plan.actions import SLOTS as KIND_SLOTS
+from graft.platform.system import SystemClock, SystemEntropy
+from graft.raft.driver import Founding, RaftDriver, sole_member
+from graft.security.encryption import KEY_FILE, SecretCipher
+from graft.service.anomalies import AnomalyHooks
+from graft.service.maintenance.blob_collector import FileCollector
+from graft.service.maintenance.file_encryption import encrypt_files
+from graft.service.maintenance.indexer import Indexer
+from graft.service.maintenance.retention import Pruner
+from graft.service.maintenance.store_space import SpaceMonitor
+from graft.service.maintenance.sweeper import Sweeper
+from graft.service.queries.history import FILES, LOGS
+from graft.service.runs import Runs
+from graft.service.triggers.watcher import POLLED_KINDS, TriggerWatcher
+from graft.statuses import FINAL, PERSON
+from graft.storage import LOCK, MemoryStore, keep_alive, last_alive, open_store
+from graft.storage.blobs import BlobDirectory
+from graft.storage.space import check_disk
+from graft.worker import WorkerSettings, open_worker
+from graft.worker.hosts.caller import CallerEnvironment
+from graft.worker.hosts.caller_hosts import open_caller_hosts
+from graft.worker.settings import HostSettings
+
+ALIVE_SECONDS: Final = 1.0
+RECORD_SECONDS: Final = 2.0  # at shutdown, how long to wait for pending step results to be recorded
+QUOTA: Final = 16 << 30  # store quota in bytes
+SLOTS: Final = (("*", 1024), *KIND_SLOTS.items())  # concurrent attempts, in total and per node kind
+
+
+class Embedded(Runs):
+    """The runs of the in-process engine."""
+
+    def __init__(self, host: Host, space: SpaceMonitor, sweeper: Sweeper, collector: FileCollector) -> None:
+        super().__init__(host)
+        self.host, self.space = host, space
+        self.collector, self._sweeper = collector, sweeper
+        self.anomalies = AnomalyHooks(host, self)
+        self.environments: RunEnvironments | None = None
+        self._started_at = host.engine.state.meta.now  # engine time
+
+    async def remove(self, run_ids: Sequence[str], reason: str = "", *, by: str = "") -> list[str]:
+        """Delete runs, and clean up their files at once because this process may be about to exit."""
+        removed = await super().remove(run_ids, reason, by=by)
+        await self._sweeper.wait_swept()
+        await self.collector.collect()
+        return removed
+
+    def has_schedules(self) -> bool:
+        """Return whether any schedule is active, or any trigger needs polling."""
+        state = self.host.engine.state
+        return any(not schedule.paused for schedule in state.schedules.values()) or bool(names_of(state, *POLLED_KINDS))
+
+    def active_runs(self) -> list[str]:
+        """Return the ids of the runs, excluding hooks, that are progressing or were paused in this process."""
+        return [run.id for run in self.host.engine.state.live_runs() if not run.caller and self._is_active(run)]
+
+    def active_hooks(self, within_seconds: float = math.inf) -> list[str]:
+        """Return the ids of the active hooks, except those that are backing off for longer than `within_seconds`."""
+        live = [run for run in self.host.engine.state.live_runs() if run.caller and self._is_active(run)]
+        return [run.id for run in live if self._seconds_until_retry(run) <= within_seconds]
+
+    def _seconds_until_retry(self, run: Run) -> float:
+        """Return the time until the run's next retry, or 0 if a step is not backing off."""
+        steps = [step for step in self.host.engine.state.steps_of_run(run.no) if step.status not in FINAL]
+        now = self.host.orchestrator.time.now()
+        waits = [step.due - now if step.status == "backing_off" else 0 for step in steps]
+        return min(waits, default=0) / 1000
+
+    def _is_active(self, run: Run) -> bool:
+        if run.paused:
+            return run.paused == PERSON and run.paused_at > self._started_at
+        return not self._only_waits(run.no) or self._summary(run).waiting is None
+
+
+class _Observer(MemberObserver):
+    def __init__(self, notify: Callable[[str], None], audit: Audit) -> None:
+        self._notify, self._audit = notify, audit
+
+    def tokens_changed(self, text: str, by: str) -> None:
+        self._audit(AuditRecord(TOKENS_CHANGED, text, identity=by))
+
+    def runs_removed(self, text: str, by: str) -> None:
+        self._audit(AuditRecord(REMOVED, text, identity=by))
+
+    def space_changed(self, text: str, *, is_short: bool) -> None:
+        self._notify(f"warning: {text}" if is_short else text)
+
+
+@asynccontextmanager
+async def open_embedded(
+    data: Path,
+    *,
+    ephemeral: bool = False,
+    max_result_bytes: int = MAX_RESULT_BYTES,
+    notify: Callable[[str], None] = lambda text: None,
+    caller: CallerEnvironment | None = None,
+) -> AsyncIterator[Embedded]:
+    """Take ownership of a data directory, and run an engine in it until the block exits.
+
+    Runs that earlier processes left unfinished stay interrupted until they are resumed.
+
+    Args:
+        data: The data directory, which is created if necessary.
+        ephemeral: Keep the state in memory, and logs and files in a temporary directory.
+        notify: Receives messages for the user.
+        caller: This command's environment. If set, each run executes in the environment that is bound to it (see
+            `Embedded.environments`). Otherwise, all runs execute in this process.
+
+    Raises:
+        StorageError: If the store cannot be opened, or fails while the block is running.
+    """
+    with _step_directory(data, ephemeral) as directory:
+        async with _open_engine(data, directory, ephemeral, max_result_bytes, notify, caller) as engine:
+            yield engine
+
+
+@contextmanager
+def _step_directory(data: Path, ephemeral: bool) -> Iterator[Path | None]:
+    """Yield the directory for step logs and files, or None if a temporary one cannot be created."""
+    if not ephemeral:
+        yield data
+        return
+    with ExitStack() as stack:
+        directory: Path | None = None
+        with suppress(OSError):
+            temporary = tempfile.TemporaryDirectory(prefix="graft-steps-", ignore_cleanup_errors=True)
+            directory = Path(stack.enter_context(temporary))
+        yield directory
+
+
+@asynccontextmanager
+async def _open_engine(
+    data: Path,
+    directory: Path | None,
+    ephemeral: bool,
+    max_result_bytes: int,
+    notify: Callable[[str], None],
+    caller: CallerEnvironment | None,
+) -> AsyncIterator[Embedded]:
+    lock = data / LOCK
+    stopped_at = None if ephemeral else last_alive(lock)
+    if not ephemeral:
+        check_disk(data)
+    store: Store = MemoryStore() if ephemeral else open_store(data, quota_bytes=QUOTA)
+    try:
+        if not ephemeral:
+            encrypt_files(data)
+        member = LOCAL_MEMBER if store.hard_state() is None else sole_member(store).id  # `graft serve` may name it
+        logs = None if directory is None else directory / LOGS
+        blobs = None if directory is None else BlobDirectory(directory / FILES)
+        site = MemberEnvironment(
+            Founding(member), store, SystemClock(), SystemEntropy(), log_directory=logs, blobs=blobs
+        )
+        host = Host(site, Offer(SLOTS, resources=machine_capacity()), max_result_bytes=max_result_bytes)
+        host.observers.append(_Observer(notify, log_audit_record if ephemeral else file_audit_sink(data / AUDIT_FILE)))
+        host.values.sealer = (
+            SecretCipher.ephemeral() if ephemeral else SecretCipher(file=data / KEY_FILE, create_key=True)
+        )
+        space, sweeper, collector = SpaceMonitor(host), Sweeper(host), FileCollector(host)
+        indexer = Indexer(host, None if ephemeral else data)
+        if blobs is not None:
+            blobs.clear_leftovers()
+        try:
+            async with trio.open_nursery() as nursery:
+                await nursery.start(host.driver.run)
+                await _raise_version(host.driver)
+                settings = WorkerSettings(logs, None if blobs is None else blobs.directory)
+                async with (
+                    open_jobs(host, JobSettings(directory or data, settings, is_ephemeral=ephemeral)) as jobs,
+                    open_caller_hosts(HostSettings(settings)) as hosts,
+                    open_worker(settings) as worker,
+                ):
+                    environments = None if caller is None else RunEnvironments(host, worker, hosts, jobs, data, caller)
+                    if environments is not None:
+                        await nursery.start(environments.run)
+                    runner = environments or PythonEnvironments(host, worker, hosts, jobs)
+                    await host.serve_standalone(_with_bundles(runner, host, directory, nursery), stopped_at)
+                    if not ephemeral:
+                        nursery.start_soon(_record_liveness, lock)
+                    engine = Embedded(host, space, sweeper, collector)
+                    engine.candidates, engine.environments = indexer, environments
+                    for task in (host.lead, space.run, sweeper.run, collector.run, indexer.run, engine.anomalies.run):
+                        nursery.start_soon(task)
+                    for duty in (space.lead, sweeper.lead, sweeper.expire_results_periodically, Pruner(host).lead):
+                        nursery.start_soon(run_forever, duty)
+                    nursery.start_soon(TriggerWatcher(host).lead)
+                    nursery.start_soon(run_forever, engine.quotas.lead)  # clears those that `graft serve` left
+                    try:
+                        yield engine
+                    finally:
+                        host.stop_serving()
+                        with trio.move_on_after(RECORD_SECONDS, shield=True):
+                            await host.wait_recorded()
+                        if not ephemeral:
+                            _report_detached_jobs(host, notify)
+                nursery.cancel_scope.cancel()
+        except BaseExceptionGroup as group:
+            raise _root_cause(group) from None
+    finally:
+        store.close()
+
+
+def _report_detached_jobs(host: Host, notify: Callable[[str], None]) -> None:
+    """Warn that jobs outlive this process, since local steps do not."""
+    for run in sorted({key[0] for key in host.attempts.jobs}):
+        run_id = host.engine.state.runs[run].id
+        notify(f"jobs may still be running: `graft resume {run_id}` reattaches, and `graft cancel {run_id}` stops them")
+
+
+async def _raise_version(driver: RaftDriver) -> None:
+    """Move to the newest cluster version, and so to the newest rules. There is no other member to wait for."""
+    if driver.version >= CLUSTER_VERSION:
+        return
+    while not driver.leads:  # its vote has to be on disk before it is elected
+        await driver.wait_role()
+    await driver.read_index()  # after a crash, the log tail may hold a version change that has to commit first
+    if driver.version < CLUSTER_VERSION:
+        await driver.raise_version(CLUSTER_VERSION)
+
+
+def _with_bundles(worker: AttemptRunner, host: Host, directory: Path | None, nursery: trio.Nursery) -> AttemptRunner:
+    """Add bundle support, for runs that came from a cluster or were uploaded by a client."""
+    if directory is None:
+        return worker
+    return WorkspaceWorker(ClaimingWorker(worker, host, nursery), host, directory, nursery)
+
+
+async def _record_liveness(lock: Path) -> None:
+    """Record how long this process has been alive, in case it is killed."""
+    while True:
+        keep_alive(lock)
+        await trio.sleep(ALIVE_SECONDS)
+
+
+def _root_cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
+    """Unwrap an exception group, preferring a storage error because it causes the others."""
+    storage, _ = group.split(StorageError)
+    if storage is not None:
+        group = storage
+    leaf: BaseException = group
+    while isinstance(leaf, BaseExceptionGroup) and len(leaf.exceptions) == 1:
+        leaf = leaf.exceptions[0]
+    return leaf

@@ -1,0 +1,136 @@
+"""A member's HTTP endpoints.
+
+* `/livez`: the event loop is responsive. Restart the member if this fails.
+* `/readyz`: the member has joined its cluster, knows a leader and can run steps. A failure lists the reasons.
+* `/metrics`: Prometheus metrics.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from http import HTTPStatus
+from logging import INFO
+from typing import TYPE_CHECKING, Final
+
+import trio
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+from graft.interfaces import Counter, Gauge, Store, Usage
+from graft.observability.instruments import Reading, measure
+from graft.observability.prometheus import CONTENT_TYPE, MemberCollector
+from graft.service.metrics import collect_metrics
+from graft.transport.http.limits import HttpLimits
+from graft.transport.http.requests import text_response
+from graft.transport.http.server import open_http
+from graft.transport.peers import PeerHub, PeerStatus
+from graft.version import __version__
+
+if TYPE_CHECKING:
+    from graft.member.cluster.standby import Lag
+    from graft.member.server.lifecycle import MemberProcess
+
+
+def _standby_lags(serving: MemberProcess) -> list[tuple[str, Lag]]:
+    return [] if serving.standbys is None else list(serving.standbys.lags().items())
+
+
+PROCESS_METRICS: Final[tuple[Reading[MemberProcess], ...]] = (
+    Reading(Gauge("graft_info", "Graft version; always 1.", ("version",)), lambda serving: {__version__: 1}),
+    Reading(Gauge("graft_ready", "Whether /readyz succeeds."), lambda serving: not serving.unready_reasons()),
+    Reading(
+        Gauge("graft_connections", "Open member and client connections."),
+        lambda serving: 0 if serving.server is None else len(serving.server.connections),
+    ),
+    Reading(
+        Gauge("graft_certificate_expires_timestamp_seconds", "Expiry of the certificate chain, in Unix seconds."),
+        lambda serving: {} if (at := serving.certificate_expires_at()) is None else at.timestamp(),
+    ),
+    Reading(
+        Gauge("graft_standby_lag_seconds", "Age of a standby's recovery point; +Inf if unknown.", ("peer",)),
+        lambda serving: {id: lag.seconds for id, lag in _standby_lags(serving)},
+    ),
+    Reading(
+        Gauge("graft_standby_missing_files", "Stored files that a standby has yet to copy, if known.", ("peer",)),
+        lambda serving: {id: lag.missing_files for id, lag in _standby_lags(serving) if lag.missing_files is not None},
+    ),
+)
+
+STORE_METRICS: Final[tuple[Reading[Usage], ...]] = (
+    Reading(Gauge("graft_store_used_bytes", "Size of the store."), lambda usage: usage.used_bytes),
+    Reading(Gauge("graft_store_quota_bytes", "Quota of the store."), lambda usage: usage.quota_bytes),
+    Reading(
+        Gauge("graft_store_free_bytes", "Free space on the store's file system."),
+        lambda usage: {} if usage.free_bytes is None else usage.free_bytes,
+    ),
+)
+
+PEER_METRICS: Final[tuple[Reading[tuple[PeerStatus, ...]], ...]] = (
+    Reading(
+        Gauge("graft_peer_connected", "Whether the peer is connected.", ("peer",)),
+        lambda peers: {peer.member: peer.connected for peer in peers},
+    ),
+    Reading(
+        Gauge("graft_peer_queued_messages", "Messages queued for the peer.", ("peer",)),
+        lambda peers: {peer.member: peer.queued for peer in peers},
+    ),
+    Reading(
+        Counter("graft_peer_dropped_messages_total", "Messages dropped before sending.", ("peer",)),
+        lambda peers: {peer.member: peer.dropped for peer in peers},
+    ),
+)
+
+
+@asynccontextmanager
+async def open_endpoints(serving: MemberProcess, store: Store, hub: PeerHub) -> AsyncIterator[None]:
+    """Serve the endpoints on `observability.http_listen`."""
+    endpoints = MemberEndpoints(serving, store, hub)
+    async with open_http(serving.settings.observability.http_listen, "observability.http_listen") as listener:
+        listener.serve(endpoints, HttpLimits())
+        serving.http_addresses = listener.addresses
+        addresses, paths = ", ".join(listener.addresses), ", ".join(endpoints.by_path)
+        serving.log(INFO, f"{serving.identity.member} serves HTTP on {addresses}: {paths}")
+        yield
+
+
+class MemberEndpoints:
+    """The ASGI application of the read-only endpoints."""
+
+    def __init__(self, serving: MemberProcess, store: Store, hub: PeerHub) -> None:
+        self._serving, self._store, self._hub = serving, store, hub
+        self.by_path = {"/livez": self.live, "/readyz": self.ready, "/metrics": self.metrics}
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        response = await self._respond(scope["method"], scope["path"])
+        await response(scope, receive, send)
+
+    async def _respond(self, method: str, path: str) -> Response:
+        if path not in self.by_path:
+            return text_response(f"not found; available paths: {', '.join(self.by_path)}\n", HTTPStatus.NOT_FOUND)
+        if method not in ("GET", "HEAD"):
+            return text_response(
+                "method not allowed; use GET or HEAD\n", HTTPStatus.METHOD_NOT_ALLOWED, allow="GET, HEAD"
+            )
+        return await self.by_path[path]()
+
+    async def live(self) -> Response:
+        return text_response("ok\n")
+
+    async def ready(self) -> Response:
+        reasons = self._serving.unready_reasons()
+        if not reasons:
+            return text_response("ok\n")
+        return text_response("".join(f"{reason}\n" for reason in reasons), HTTPStatus.SERVICE_UNAVAILABLE)
+
+    async def metrics(self) -> Response:
+        member = self._serving.member
+        usage = await trio.to_thread.run_sync(self._store.usage if member is None else member.space.usage)
+        sampled = measure(PROCESS_METRICS, self._serving) | measure(STORE_METRICS, usage)
+        sampled |= measure(PEER_METRICS, self._hub.statuses())
+        text = MemberCollector(sampled).render()
+        if self._serving.member is not None:
+            text += collect_metrics(self._serving.member.host).render()
+        by_flow = MemberCollector(*self._serving.monitor.snapshot())
+        text += await trio.to_thread.run_sync(by_flow.render)  # thousands of series would delay Raft's heartbeats
+        return Response(text, headers={"Cache-Control": "no-store"}, media_type=CONTENT_TYPE)

@@ -1,0 +1,192 @@
+"""Metrics by flow.
+
+Only the leader counts events, and only those of its own term, so a sum over members includes none twice. Gauges are
+reported by every member, so alerts on them survive a failover. These metrics have their own registry, because the
+member's is also shown by `graft status`, to users of any namespace.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Final
+
+from attrs import Factory, define
+
+from graft.api.inspection import KINDS
+from graft.engine.driver.host import Host
+from graft.engine.driver.observer import MemberObserver
+from graft.engine.driver.scheduler import next_start
+from graft.engine.effects import Happened, HistoryEvent
+from graft.engine.records import NONE, Run, Step
+from graft.engine.state import State
+from graft.engine.steps import GENERATION_BITS
+from graft.interfaces import Counter, Gauge, Histogram
+from graft.member.server.monitoring.spans import ENDS_ATTEMPT, error_type, starts_attempt
+from graft.namespaces import namespace_of, unqualified
+from graft.observability.instruments import Labels, Measurements, Registry
+from graft.statuses import BAD, FINAL
+
+OTHER: Final = "(other)"  # replaces the label values beyond a limit
+MAX_ERROR_TYPES: Final = 20  # per flow
+MAX_ERROR_TYPE_CHARS: Final = 100
+
+FLOW: Final = ("flow_namespace", "flow")  # Kubernetes scrapers attach their own `namespace`
+BOUNDS: Final = (0.01, 0.1, 0.5, 1, 5, 15, 60, 300, 900, 3600, 14400, 86400)
+RUN_OUTCOMES: Final = sorted(FINAL - {"skipped"})
+
+RUNS: Final = Counter("graft_runs_finished_total", "Finished runs.", (*FLOW, "status"))
+RUN_SECONDS: Final = Histogram("graft_run_duration_seconds", "Time from a run's first start to its end.", BOUNDS, FLOW)
+COST: Final = Counter("graft_run_cost_total", "Cost of finished attempts, in the currency of `hourly_cost`.", FLOW)
+LAST_RUN: Final = Gauge(
+    "graft_run_last_finished_timestamp_seconds", "End of the latest run, in Unix seconds.", (*FLOW, "status")
+)
+STEPS: Final = Counter(
+    "graft_steps_finished_total", "Finished steps. Maps and groups count as their children.", (*FLOW, "status")
+)
+ERRORS: Final = Counter("graft_step_errors_total", "Step errors, including retried ones.", (*FLOW, "type"))
+ATTEMPT_SECONDS: Final = Histogram("graft_step_duration_seconds", "Duration of a step's attempt.", BOUNDS, FLOW)
+QUEUE_SECONDS: Final = Histogram(
+    "graft_step_queue_wait_seconds", "Time that an attempt waited for a slot, pool or concurrency key.", BOUNDS, FLOW
+)
+ANOMALIES: Final = Counter("graft_anomalies_total", "Anomalies detected in runs.", (*FLOW, "kind"))
+BLOCKED: Final = Gauge(
+    "graft_steps_blocked", "Steps that are `parked`, `uncertain` or `unplaceable`.", (*FLOW, "reason")
+)
+LATE_SECONDS: Final = Gauge("graft_schedule_late_seconds", "How long a scheduled run is overdue or queued.", FLOW)
+SKIPPED: Final = Gauge("graft_schedules_skipped", "Active schedules whose latest time started no run.", FLOW)
+
+
+@define
+class _LiveRun:
+    """The times (Unix ms) at which a run's steps were queued and started, by scope and ordinal."""
+
+    flow: Labels
+    queued: dict[tuple[int, int], int] = Factory(dict)
+    started: dict[tuple[int, int], int] = Factory(dict)
+
+
+class FlowMetrics(MemberObserver):
+    """An observer that records run and step metrics. The first `max_flows` flows get their own labels."""
+
+    def __init__(self, host: Host, registry: Registry, max_flows: int) -> None:
+        self._host, self._registry, self._max_flows = host, registry, max_flows
+        self._flows: dict[str, Labels] = {}
+        self._error_types: dict[Labels, set[str]] = defaultdict(set)
+        self._live: dict[int, _LiveRun] = {}
+
+    def _labels(self, flow: str) -> Labels:
+        if flow not in self._flows and len(self._flows) < self._max_flows:
+            labels = self._flows[flow] = (namespace_of(flow), unqualified(flow))
+            for status in RUN_OUTCOMES:  # `increase()` misses the first event of a series that does not start at zero
+                self._registry.add(RUNS, 0, *labels, status)
+            for kind in KINDS:
+                self._registry.add(ANOMALIES, 0, *labels, kind)
+        return self._flows.get(flow, (OTHER, OTHER))
+
+    def _run(self, number: int) -> Run | None:
+        return self._host.engine.state.runs.get(number) or self._host.view.run(number)
+
+    # Events
+
+    def run_finished(self, number: int) -> None:
+        if (run := self._run(number)) is not None and run.status in FINAL:
+            self._registry.set(LAST_RUN, run.ended_wall / 1000, *self._labels(run.name), run.status)
+
+    def count_anomaly(self, flow: str, kind: str) -> None:
+        self._registry.add(ANOMALIES, 1, *self._labels(flow), kind)
+
+    def state_replaced(self) -> None:
+        self._live.clear()
+
+    def run_changed(self, batch: Happened) -> None:
+        if not self._host.leads:
+            self._live.clear()
+            return
+        live = self._live.get(batch.run)
+        if live is None:
+            if (run := self._run(batch.run)) is None:
+                return
+            live = self._live[batch.run] = _LiveRun(self._labels(run.name))
+        if batch.cost:
+            self._registry.add(COST, batch.cost, *live.flow)
+        for event in batch.events:
+            if event.ordinal != NONE:
+                self._record_step(live, batch, event)
+            elif event.kind in FINAL:
+                self._record_run(live, batch, event.kind)
+
+    def _record_run(self, live: _LiveRun, batch: Happened, status: str) -> None:
+        self._live.pop(batch.run, None)
+        self._registry.add(RUNS, 1, *live.flow, status)
+        if (run := self._run(batch.run)) is not None:
+            self._registry.observe(RUN_SECONDS, _seconds(run.started_wall, batch.wall), *live.flow)
+
+    def _record_step(self, live: _LiveRun, batch: Happened, event: HistoryEvent) -> None:
+        key, kind, now = event[:2], event.kind, batch.wall
+        if kind in ENDS_ATTEMPT:
+            if (started := live.started.pop(key, None)) is not None:
+                self._registry.observe(ATTEMPT_SECONDS, _seconds(started, now), *live.flow)
+            if kind in FINAL:
+                live.queued.pop(key, None)
+                self._record_outcome(live, batch, event)
+            elif (started is not None or kind == "backing_off") and (error := error_type(event)):
+                self._record_error(live.flow, error)
+            if kind == "queued":
+                live.queued.setdefault(key, now)
+        elif starts_attempt(event):
+            live.started[key] = now
+            queued = live.queued.pop(key, None) or self._ready_at(batch, event)
+            self._registry.observe(QUEUE_SECONDS, _seconds(queued, now), *live.flow)
+
+    def _ready_at(self, batch: Happened, event: HistoryEvent) -> int:
+        """Estimate when a step was queued, if that happened in the same log entry or under another leader."""
+        step = self._host.engine.state.steps.get((batch.run, event.scope, event.ordinal))
+        return step.started_wall if step is not None and step.token % (1 << GENERATION_BITS) == 1 else batch.wall
+
+    def _record_outcome(self, live: _LiveRun, batch: Happened, event: HistoryEvent) -> None:
+        if event.kind in BAD or not event.attempt:
+            step = self._host.values.step(batch.run, event.scope, event.ordinal)
+            is_parent = step is not None and step.child != NONE
+            if is_parent and not event.attempt:
+                return
+            if event.kind in BAD and not is_parent:
+                self._record_error(live.flow, step.error.type if step and step.error else error_type(event))
+        self._registry.add(STEPS, 1, *live.flow, event.kind)
+
+    def _record_error(self, flow: Labels, error: str) -> None:
+        known = self._error_types[flow]
+        if len(known) < MAX_ERROR_TYPES and len(error) <= MAX_ERROR_TYPE_CHARS:
+            known.add(error)
+        self._registry.add(ERRORS, 1, *flow, error if error in known else OTHER)
+
+    # Gauges
+
+    def sample(self) -> Measurements:
+        """Return the gauges that describe the current state."""
+        state, now = self._host.engine.state, self._host.environment.flow_clock.wall()
+        gauges = Registry().totals
+        for key in state.blocked:
+            if reason := _blocked_reason(state.steps[key]):
+                gauges[BLOCKED][*self._labels(state.runs[key[0]].name), reason] += 1
+        queued = (run for run in state.runs.values() if run.status == "queued" and run.schedule)
+        due = [(run.name, run.started_wall) for run in queued if not (run.backfill or run.paused)]
+        for schedule in state.schedules.values():
+            if not schedule.paused:
+                due.append((schedule.flow, next_start(schedule.rule, schedule.last_time) or now))
+                gauges[SKIPPED][self._labels(schedule.flow)] += bool(schedule.past and not schedule.past[-1].run_id)
+        for flow, since in due:
+            labels = self._labels(flow)
+            gauges[LATE_SECONDS][labels] = max(gauges[LATE_SECONDS][labels], _seconds(since, now))
+        return gauges
+
+
+def _blocked_reason(step: Step) -> str:
+    if step.status == "uncertain":
+        return "uncertain"
+    if State.is_stranded(step):
+        return "unplaceable"
+    return "parked" if State.is_parked(step) else ""
+
+
+def _seconds(start_ms: int, end_ms: int) -> float:
+    return (end_ms - start_ms) / 1000 if end_ms > start_ms else 0.0

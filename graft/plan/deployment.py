@@ -1,0 +1,159 @@
+"""A flow's `[[schedules]]`, which are not part of the plan or its hash. `graft.calendars` computes their times."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from datetime import UTC, datetime
+from functools import lru_cache
+from typing import Final, Literal
+
+import msgspec
+from attrs import evolve, frozen
+
+from graft.errors import PlanError
+from graft.plan.codec import frozen as without_lists
+from graft.plan.records import DeclaredSecret
+from graft.plan.trees import Tree
+
+Overlap = Literal["skip", "queue", "cancel_running"]
+CatchUp = Literal["none", "last", "all"]
+
+LOCAL_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,49}")
+"""The pattern of a schedule's name within its flow. It is short because run ids include it."""
+
+
+@frozen
+class DeclaredSchedule:
+    """A schedule named `FLOW` or `FLOW:NAME`, with either `cron` and `tz`, or `every_ms`.
+
+    `params` evaluates to a table and may read `schedule`. `jitter_ms` is the maximum start delay.
+    """
+
+    name: str
+    cron: str = ""
+    tz: str = "UTC"
+    every_ms: int = 0
+    overlap: Overlap = "skip"
+    catch_up: CatchUp = "none"
+    jitter_ms: int = 0
+    params: Tree = ("dict",)
+    paused: bool = False
+
+
+_encode = msgspec.json.Encoder(order="sorted").encode
+_decode = msgspec.json.Decoder(DeclaredSchedule).decode
+
+
+def encode_schedule(schedule: DeclaredSchedule) -> bytes:
+    """Encode a schedule as canonical JSON."""
+    return _encode(schedule)
+
+
+def decode_schedule(data: bytes) -> DeclaredSchedule:
+    """Decode a schedule, or raise PlanError."""
+    try:
+        schedule = _decode(data)
+        return evolve(schedule, params=without_lists(schedule.params))
+    except (ValueError, RecursionError) as error:
+        raise PlanError(f"not a schedule: {error}") from None
+
+
+def check_names(schedules: Iterable[DeclaredSchedule], flow: str) -> None:
+    """Raise PlanError unless the schedule names are unique and valid for `flow`."""
+    names = [schedule.name for schedule in schedules]
+    for name in names:
+        own = name.removeprefix(f"{flow}:")
+        if not (name == flow or (own != name and LOCAL_NAME.fullmatch(own))) or names.count(name) > 1:
+            raise PlanError(f"the flow {flow} cannot have the schedule {name[:80]}")
+
+
+def scheduled_run_id(schedule: str, scheduled_time: int) -> str:
+    """Return the run id for a scheduled time (Unix ms)."""
+    return f"{schedule}@{datetime.fromtimestamp(scheduled_time // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+# A flow's `[[triggers]]`. They belong to its deployment, and are not part of the plan or its hash.
+
+TriggerKind = Literal["webhook", "file", "flow"]
+
+MAX_TRIGGERS: Final = 32  # per flow
+
+
+@frozen
+class DeclaredTrigger:
+    """A rule that starts a deployed flow when an event occurs. Its expressions read the event as `trigger`.
+
+    Attributes:
+        name: Its name within the flow.
+        kind: The kind of event.
+        source: A webhook's authentication (`token` or `hmac`), an absolute file pattern, or the upstream flow's name.
+        params: An expression for the table of params.
+        when: A condition that an event must meet.
+        secret: The secret that authenticates a webhook. The path of a file is absolute.
+        header: The header that carries a webhook's token or signature, if it is not the default one.
+        delivery_id: An expression for a webhook's delivery id.
+        settle_ms: How long a file must stay unchanged to count as complete.
+        statuses: The final statuses of the upstream run that count as an event.
+        marker: The suffix of the marker file that must accompany a file.
+    """
+
+    name: str
+    kind: TriggerKind
+    source: str
+    params: Tree = ("dict",)
+    when: Tree | None = None
+    secret: DeclaredSecret | None = None
+    header: str = ""
+    delivery_id: Tree | None = None
+    settle_ms: int = 0
+    statuses: tuple[str, ...] = ()
+    marker: str = ""
+
+    def describe(self) -> str:
+        """Return a one-line description of the event."""
+        detail = f" {' or '.join(self.statuses)}" if self.statuses else ""
+        return f"webhook ({self.source})" if self.kind == "webhook" else f"{self.kind} {self.source}{detail}"
+
+
+_decode_trigger = msgspec.json.Decoder(DeclaredTrigger).decode
+
+
+def encode_trigger(trigger: DeclaredTrigger) -> bytes:
+    """Encode a trigger as canonical JSON."""
+    return _encode(trigger)
+
+
+@lru_cache(maxsize=1024)
+def decode_trigger(data: bytes) -> DeclaredTrigger:
+    """Decode a trigger, or raise PlanError."""
+    try:
+        trigger = _decode_trigger(data)
+        params, when, delivery_id = map(without_lists, (trigger.params, trigger.when, trigger.delivery_id))
+        return evolve(trigger, params=params, when=when, delivery_id=delivery_id)
+    except (ValueError, RecursionError) as error:
+        raise PlanError(f"not a trigger: {error}") from None
+
+
+def check_triggers(triggers: Iterable[DeclaredTrigger], flow: str) -> None:
+    """Raise PlanError unless the triggers of `flow` have unique, valid names."""
+    names = [trigger.name for trigger in triggers]
+    if len(names) > MAX_TRIGGERS:
+        raise PlanError(f"the flow {flow} has {len(names)} triggers; the limit is {MAX_TRIGGERS}")
+    for name in names:
+        if not LOCAL_NAME.fullmatch(name) or names.count(name) > 1:
+            raise PlanError(f"the flow {flow} cannot have the trigger {name[:80]}")
+
+
+# A flow's `retention` policy for finished runs. It is not part of the plan or its hash.
+
+
+@frozen
+class RunRetention:
+    """Count and age limits; 0 is unlimited. `keep` applies separately to successful and unsuccessful runs."""
+
+    keep: int = 0
+    age_ms: int = 0
+
+
+KEEP_ALL: Final = RunRetention()

@@ -1,0 +1,228 @@
+"""The library's functions, re-exported by `graft`."""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+from attrs import evolve
+
+from graft.api.starts import new_run_id
+from graft.api.validation import validate_run_id
+from graft.app.data_directory import LAST
+from graft.app.flows.executors import EXECUTOR_VARIABLE, choose_executor
+from graft.app.location import Location
+from graft.errors import RunConflict, UnknownRun, UsageError
+from graft.platform.wall_clock import now_ms
+from graft.sdk.arguments import Data, Server, check_caller, resolve_location
+from graft.sdk.calls import call, post, transfer_directory
+from graft.sdk.handles import AsyncRun, Run
+from graft.sdk.loading import Flow, LoadedFlow, load_flow
+from graft.sdk.messages import Program
+from graft.sdk.params import prepare_params
+from graft.sdk.processes import engines
+from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
+
+Params = Mapping[str, Any] | None
+
+
+def run(
+    flow: Flow,
+    params: Params = None,
+    *,
+    id: str | None = None,
+    data: Data = None,
+    server: Server = None,
+    executor: str | None = None,
+    namespace: str | None = None,
+) -> Any:
+    """Run a flow durably, and return what it returns. A TOML flow returns its outputs as a dict.
+
+    Ctrl-C cancels the run, unless it has an `id` by which it can be resumed.
+
+    Args:
+        flow: A function decorated with `flow`, or a target of `graft run`: `"etl.toml"`, `"etl.py:load"` or the name
+            of a deployed flow.
+        params: Values for the flow's params.
+        id: The id of the run. Repeating it resumes that run, or returns its result if it has finished.
+        data: The data directory. Defaults to `GRAFT_DATA`, or `.graft` in the current directory.
+        server: The members of a cluster to use instead, as `HOST:PORT`. Defaults to `GRAFT_SERVER`.
+        executor: Where to run all functions and commands, as in `graft run --executor`. Defaults to `GRAFT_EXECUTOR`.
+        namespace: The namespace of the run. Defaults to `GRAFT_NAMESPACE`, or `default`.
+
+    Raises:
+        RunFailed: If the run failed, timed out or was cancelled.
+        RunBlocked: If it needs an operator to resolve or retry a step.
+        RunConflict: If `id` belongs to a run with a different flow or different params.
+        InvalidFlow: If the flow does not compile.
+        InvalidParams: If `params` does not match the flow.
+
+    Example::
+
+        report = graft.run(nightly, {"day": date(2026, 3, 2)}, id="nightly-2026-03-02")
+    """
+    return complete(_run(BLOCKING, flow, params, id, resolve_location(data, server, namespace), executor))
+
+
+async def arun(
+    flow: Flow,
+    params: Params = None,
+    *,
+    id: str | None = None,
+    data: Data = None,
+    server: Server = None,
+    executor: str | None = None,
+    namespace: str | None = None,
+) -> Any:
+    """Run a flow like `run`, under asyncio or Trio. Cancelling the call cancels the run, unless it has an `id`."""
+    return await _run(EVENT_LOOP, flow, params, id, resolve_location(data, server, namespace), executor)
+
+
+def start(
+    flow: Flow,
+    params: Params = None,
+    *,
+    id: str | None = None,
+    data: Data = None,
+    server: Server = None,
+    executor: str | None = None,
+    namespace: str | None = None,
+) -> Run:
+    """Start or resume a run like `run`, but return a handle as soon as the start is durable."""
+    return Run(complete(_start(BLOCKING, flow, params, id, resolve_location(data, server, namespace), executor)))
+
+
+async def astart(
+    flow: Flow,
+    params: Params = None,
+    *,
+    id: str | None = None,
+    data: Data = None,
+    server: Server = None,
+    executor: str | None = None,
+    namespace: str | None = None,
+) -> AsyncRun:
+    """Start or resume a run like `start`, under asyncio or Trio."""
+    return await _start(EVENT_LOOP, flow, params, id, resolve_location(data, server, namespace), executor)
+
+
+def get_run(
+    id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None, namespace: str | None = None
+) -> Run:
+    """Return a handle of an existing run. Raises UnknownRun.
+
+    `flow` supplies the types of the result. Without it, dataclasses, dates and the like stay in their JSON form.
+    """
+    return Run(complete(_get_run(BLOCKING, id, flow, resolve_location(data, server, namespace))))
+
+
+async def aget_run(
+    id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None, namespace: str | None = None
+) -> AsyncRun:
+    """Return a handle like `get_run`, under asyncio or Trio."""
+    return await _get_run(EVENT_LOOP, id, flow, resolve_location(data, server, namespace))
+
+
+def resume_runs(flow: Flow, *, data: Data = None, server: Server = None, namespace: str | None = None) -> list[Run]:
+    """Resume the interrupted runs of a flow, and return all its unfinished runs. A service calls this at start-up."""
+    return [Run(handle) for handle in complete(_resume_runs(BLOCKING, flow, resolve_location(data, server, namespace)))]
+
+
+async def aresume_runs(
+    flow: Flow, *, data: Data = None, server: Server = None, namespace: str | None = None
+) -> list[AsyncRun]:
+    """Resume runs like `resume_runs`, under asyncio or Trio."""
+    return await _resume_runs(EVENT_LOOP, flow, resolve_location(data, server, namespace))
+
+
+def shutdown() -> None:
+    """Stop this program's engine processes, as its exit does. Their unfinished runs can be resumed."""
+    engines.shutdown()
+
+
+async def _load(
+    waiter: Waiter, flow: Flow, location: Location, run_id: str | None = None
+) -> tuple[Program, LoadedFlow | None]:
+    """Compile a flow, or look up a deployed one, which has no source from which to restore result types."""
+    if isinstance(flow, str) and (location.is_remote or os.path.isdir(location.data)):  # noqa: ASYNC240 - one stat
+        from graft.app.flows.loading import is_deployed_name
+
+        if is_deployed_name(flow):
+            return await call(waiter, location, "deployed", flow, run_id), None
+    loaded = await waiter.compute(lambda: load_flow(flow))
+    return loaded.program, loaded
+
+
+async def _prepare(
+    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location, executor: str | None
+) -> tuple[AsyncRun, Callable[[], Awaitable[None]]]:
+    """Return the handle of a run, and the function that starts it."""
+    check_caller()
+    if run_id is not None and validate_run_id(run_id := str(run_id)) in LAST:
+        raise UsageError(f"the id {run_id!r} is reserved for the newest run", hint="choose another id")
+    program, loaded = await _load(waiter, flow, location, run_id)
+    plan = choose_executor(program.plan, os.environ.get(EXECUTOR_VARIABLE) if executor is None else executor)
+    program = evolve(program, plan=plan) if plan.executor else program
+    is_new = run_id is None
+    # A repeated id would return another run's result, and a service can start hundreds of runs in one second.
+    run_id = run_id or new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
+
+    async def submit() -> None:
+        with transfer_directory() as uploads:
+            sent = await waiter.compute(lambda: prepare_params(program, flow, params, uploads))
+            if sent.error is not None and (is_new or not await _exists(waiter, location, run_id)):
+                raise sent.error
+            await call(waiter, location, "start", program, sent.params, run_id, uploads, sent.json_forms)
+
+    return AsyncRun(run_id, location, loaded, waiter), submit
+
+
+async def _exists(waiter: Waiter, location: Location, run_id: str) -> bool:
+    try:
+        await call(waiter, location, "summary", run_id)
+    except UnknownRun:
+        return False
+    return True
+
+
+async def _start(
+    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location, executor: str | None
+) -> AsyncRun:
+    handle, submit = await _prepare(waiter, flow, params, run_id, location, executor)
+    await submit()
+    return handle
+
+
+async def _run(
+    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location, executor: str | None
+) -> Any:
+    handle, submit = await _prepare(waiter, flow, params, run_id, location, executor)
+    try:
+        await submit()
+        return await handle.result()
+    except (Exception, GeneratorExit):
+        raise
+    except BaseException as interruption:  # Ctrl-C, or the cancellation of either event loop
+        if run_id is None:
+            complete((call if waiter is BLOCKING else post)(BLOCKING, location, "abandon", handle.id))
+        elif isinstance(interruption, KeyboardInterrupt):
+            interruption.add_note(f"run {run_id} was not cancelled; repeat the call to get its result")
+        raise
+
+
+async def _get_run(waiter: Waiter, run_id: str, flow: Flow | None, location: Location) -> AsyncRun:
+    check_caller()
+    program, loaded = (None, None) if flow is None else await _load(waiter, flow, location)
+    summary = await call(waiter, location, "summary", str(run_id))
+    if program is not None and summary.name != program.plan.name:
+        raise RunConflict(f"run {run_id} belongs to the flow {summary.name}, not {program.plan.name}")
+    return AsyncRun(summary.run_id, location, loaded, waiter)
+
+
+async def _resume_runs(waiter: Waiter, flow: Flow, location: Location) -> list[AsyncRun]:
+    check_caller()
+    program, loaded = await _load(waiter, flow, location)
+    run_ids = await call(waiter, location, "recover", program.plan.name)
+    return [AsyncRun(run_id, location, loaded, waiter) for run_id in run_ids]

@@ -1,0 +1,188 @@
+"""The handles of runs. `AsyncRun` has the implementation, and `Run` drives it without an event loop."""
+
+from __future__ import annotations
+
+import secrets
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import nullcontext, suppress
+from datetime import UTC, datetime
+from functools import cache, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from graft.api import operations
+from graft.app.flows.values import payload_store
+from graft.expressions.dataflow import uses_pickle
+from graft.safe_text import plain_text
+from graft.sdk.arguments import to_json
+from graft.sdk.calls import call, notify, transfer_directory
+from graft.sdk.messages import Outputs
+from graft.sdk.results import ResultType, import_result_module
+from graft.sdk.waiters import Waiter, complete
+from graft.values import Decoder
+
+if TYPE_CHECKING:
+    from graft.api.logs import LogLine
+    from graft.api.runs import EventView
+    from graft.app.location import Location
+    from graft.sdk.loading import LoadedFlow
+
+
+class AsyncRun:
+    """A `Run` whose methods are coroutines, for asyncio and Trio. `astart` and `aget_run` return one.
+
+    Cancelling a method does not cancel the run.
+    """
+
+    def __init__(self, id: str, location: Location, flow: LoadedFlow | None, waiter: Waiter) -> None:
+        self.id = id
+        self._location, self._flow, self._waiter = location, flow, waiter
+        self._printed: Counter[str] = Counter()  # log lines, by step
+        self._since = datetime.now(UTC).isoformat(timespec="milliseconds")  # earlier ones are not shown
+
+    def __repr__(self) -> str:
+        return f"<graft.AsyncRun {self.id}>"
+
+    async def _call(self, method: str, *arguments: Any) -> Any:
+        return await call(self._waiter, self._location, method, *arguments, on_item=self._print)
+
+    def _print(self, line: LogLine) -> None:
+        self._printed[line.path] += 1
+        if line.time >= self._since:
+            notify(plain_text(f"[{line.path}] {line.text}"))
+
+    async def result(self, timeout: float | None = None) -> Any:  # noqa: ASYNC109 - shared with `Run`
+        """Wait for the result. See `Run.result`."""
+        with transfer_directory() if self._location.is_remote else nullcontext() as downloads:
+            outputs = await self._call("result", self.id, timeout, self._printed, downloads)
+            return await self._waiter.compute(lambda: self._decode(outputs))
+
+    def _decode(self, outputs: Outputs) -> Any:
+        flow, base, pickle = self._flow, outputs.base, outputs.uses_pickle
+        if self._location.is_remote:  # only the caller's own flow can opt in to loading a server's pickles
+            base = flow.program.base if flow else Path.cwd()
+            pickle = flow is not None and uses_pickle(flow.program.plan)
+        decoder = Decoder(
+            payload_store(outputs.payloads), pickle=pickle, importer=cache(partial(import_result_module, base))
+        )
+        return (flow.result_type if flow else ResultType.guess(outputs.stored)).restore(outputs.stored, decoder)
+
+    async def status(self) -> str:
+        """Return the current status. See `Run.status`."""
+        return str((await self._call("summary", self.id)).condition)
+
+    def events(self, *, follow: bool = False) -> AsyncIterator[EventView]:
+        """Iterate over the history with `async for`. See `Run.events`."""
+        return _Events(lambda after: self._call("events", self.id, after, follow))
+
+    async def cancel(self, reason: str = "") -> None:
+        """Request cancellation. See `Run.cancel`."""
+        await self._call("submit", operations.Cancel(self.id, reason=reason))
+
+    async def retry(self, step: str | None = None) -> None:
+        """Run failed steps again. See `Run.retry`."""
+        await self._call("retry", self.id, step, self._flow and self._flow.program)
+
+    async def approve(self, step: str | None = None, data: Any = None, *, reason: str = "") -> None:
+        """Grant an approval. See `Run.approve`."""
+        data, path = to_json(data, "`data`"), await self._approval(step)
+        await self._call("submit", operations.Approve(self.id, path, data, reason, secrets.token_hex(8)))
+
+    async def reject(self, step: str | None = None, *, reason: str = "") -> None:
+        """Reject an approval. See `Run.reject`."""
+        await self._call("submit", operations.Reject(self.id, await self._approval(step), reason, secrets.token_hex(8)))
+
+    async def _approval(self, step: object) -> str:
+        if step is not None and not isinstance(step, str):
+            raise TypeError("`step` must be the name of a step; pass the fields of a form as `data`")
+        return step or str(await self._call("pending_approval", self.id))
+
+    async def signal(self, name: str, data: Any = None, *, id: str | None = None) -> None:
+        """Send a signal. See `Run.signal`."""
+        await self._call(
+            "submit", operations.Signal(self.id, name, to_json(data, "`data`"), id or secrets.token_hex(8))
+        )
+
+
+class _Events(AsyncIterator["EventView"]):
+    """An iterator that, unlike an async generator, needs no cleanup when its consumer stops early."""
+
+    def __init__(self, fetch: Callable[[int], Awaitable[list[EventView]]]) -> None:
+        self._fetch, self._cursor = fetch, 0
+        self._events: deque[EventView] = deque()
+
+    async def __anext__(self) -> EventView:
+        if not self._events:
+            self._events += await self._fetch(self._cursor)
+        if not self._events:
+            raise StopAsyncIteration
+        self._cursor = self._events[0].seq
+        return self._events.popleft()
+
+
+class Run:
+    """A handle of a run, returned by `start` and `get_run`. It holds no resources, and any thread can use it.
+
+    A method that waits for the run or changes it also resumes it, if it was interrupted.
+
+    Attributes:
+        id: The id of the run, for `get_run` and the command line.
+    """
+
+    def __init__(self, run: AsyncRun) -> None:
+        self.id, self._run = run.id, run
+
+    def __repr__(self) -> str:
+        return f"<graft.Run {self.id}>"
+
+    def result(self, timeout: float | None = None) -> Any:
+        """Wait until the run finishes, and return what its flow returns. Step output is printed on standard error.
+
+        Raises:
+            RunFailed: If the run failed, timed out or was cancelled.
+            RunBlocked: If it needs an operator to resolve or retry a step.
+            TimeoutError: If it has not finished after `timeout` seconds. The run continues.
+        """
+        return complete(self._run.result(timeout))
+
+    def status(self) -> str:
+        """Return the status that `graft runs` shows, such as `running`, `waiting`, `interrupted` or `succeeded`."""
+        return complete(self._run.status())
+
+    def events(self, *, follow: bool = False) -> Iterator[EventView]:
+        """Yield the run's history, oldest first. With `follow`, keep yielding events until the run finishes."""
+        events = self._run.events(follow=follow)
+        with suppress(StopAsyncIteration):
+            while True:
+                yield complete(anext(events))
+
+    def cancel(self, reason: str = "") -> None:
+        """Request cancellation. Undo and `finally` steps still run. Raises RunConflict if the run has finished."""
+        complete(self._run.cancel(reason))
+
+    def retry(self, step: str | None = None) -> None:
+        """Run `step` again, or by default the steps that did not succeed. Raises RunConflict if there are none."""
+        complete(self._run.retry(step))
+
+    def approve(self, step: str | None = None, data: Any = None, *, reason: str = "") -> None:
+        """Grant an approval.
+
+        Args:
+            step: The name or path of the step. By default, wait until the run requests an approval, and grant that one.
+            data: Values for the fields of its form.
+            reason: A note for the run's history.
+
+        Raises:
+            InvalidParams: If `data` does not match the form.
+            RunConflict: If the step is no longer waiting.
+        """
+        complete(self._run.approve(step, data, reason=reason))
+
+    def reject(self, step: str | None = None, *, reason: str = "") -> None:
+        """Reject an approval, so that its step fails. Otherwise like `approve`."""
+        complete(self._run.reject(step, reason=reason))
+
+    def signal(self, name: str, data: Any = None, *, id: str | None = None) -> None:
+        """Send a signal to the first step that waits for it, now or later. Repeating an `id` has no effect."""
+        complete(self._run.signal(name, data, id=id))

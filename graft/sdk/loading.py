@@ -1,0 +1,114 @@
+"""Turning the `flow` argument of the library's functions into a program and its result type."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import time
+from collections.abc import Hashable
+from functools import lru_cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from attrs import frozen
+
+from graft.app.flows.validated_params import param_types
+from graft.errors import GraftError, UsageError
+from graft.sdk.calls import notify
+from graft.sdk.messages import Program, pop_message
+from graft.sdk.processes import child_command, host_state
+from graft.sdk.results import ResultType
+from graft_dsl.python.steps import FlowFile, FlowFunction
+
+if TYPE_CHECKING:
+    from graft_dsl import Compiled
+
+Flow = FlowFunction | FlowFile | str | os.PathLike[str]
+MAX_CACHED: Final = 64
+
+
+@frozen
+class LoadedFlow:
+    program: Program
+    result_type: ResultType
+    warnings: str
+
+    @classmethod
+    def of(cls, compiled: Compiled, function: FlowFunction | None = None) -> LoadedFlow:
+        from graft_dsl import render
+
+        path = compiled.path if function is None else Path(function.function.__code__.co_filename)
+        path = path.absolute() if path and path.is_file() else None
+        base, types = compiled.base.absolute(), param_types(compiled)
+        program = Program(compiled.plan, base, path, compiled.retention, function is not None, param_types=types)
+        return cls(program, ResultType.of(compiled, function), render(compiled.warnings) if compiled.warnings else "")
+
+
+def load_flow(flow: object) -> LoadedFlow:
+    """Compile a flow. Raises UsageError."""
+    if isinstance(flow, FlowFunction):
+        loaded = _flow_object(flow).load()
+    elif isinstance(flow, (FlowFile, str, os.PathLike)):
+        loaded = _flow_file(os.fspath(flow.path if isinstance(flow, FlowFile) else flow), host_state()).load()
+    else:
+        hint = "pass a function that is decorated with `@flow`, without calling it, or the path of a flow file"
+        raise UsageError(f"{getattr(flow, '__name__', type(flow).__name__)} is not a flow", hint=hint)
+    if loaded.warnings:
+        _warn_once(loaded.warnings)
+    return loaded
+
+
+_warn_once = lru_cache(MAX_CACHED)(notify)
+
+
+class _CachedObject:
+    """A flow object. `compile_object` traces it every time, and returns the same plan if nothing has changed."""
+
+    def __init__(self, function: FlowFunction) -> None:
+        self._function = function
+        self._cached: LoadedFlow | None = None
+
+    def load(self) -> LoadedFlow:
+        from graft.app.flows.flow_objects import compile_object
+
+        compiled, loaded = compile_object(self._function), self._cached
+        if loaded is None or loaded.program.plan is not compiled.plan:
+            loaded = self._cached = LoadedFlow.of(compiled, self._function)
+        return loaded
+
+
+_flow_object = lru_cache(MAX_CACHED)(_CachedObject)
+
+
+class _CachedFile:
+    """A flow file that is compiled again whenever one of its inputs has changed."""
+
+    def __init__(self, target: str) -> None:
+        self._target = target
+        self._cached: tuple[LoadedFlow, dict[str, int]] | None = None
+
+    def load(self) -> LoadedFlow:
+        if (cached := self._cached) and all(_changed_at(file) == stamp for file, stamp in cached[1].items()):
+            return cached[0]
+        started_at = time.time_ns()
+        done = subprocess.run(child_command("compiler"), input=os.fsencode(self._target), capture_output=True)
+        match pop_message(bytearray(done.stdout)):
+            case (LoadedFlow() as loaded, inputs):
+                stamps = {file: _changed_at(file) for file in inputs or ()}
+                self._cached = (loaded, stamps) if stamps and max(stamps.values()) < started_at else None
+                return loaded
+            case (error, _):
+                raise error
+        raise GraftError(f"could not compile {self._target}", hint=done.stderr.decode(errors="replace").strip() or None)
+
+
+@lru_cache(MAX_CACHED)
+def _flow_file(target: str, state: Hashable) -> _CachedFile:
+    return _CachedFile(target)
+
+
+def _changed_at(file: str) -> int:
+    try:
+        return os.stat(file).st_ctime_ns
+    except OSError:
+        return 0

@@ -1,0 +1,83 @@
+"""The messages between a host and its children.
+
+They are pickled. That is safe because they travel over anonymous socket pairs, between processes that run the same
+code as the same user.
+"""
+
+from __future__ import annotations
+
+import pickle
+import struct
+from functools import cached_property, lru_cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Literal
+
+from attrs import astuple, frozen
+
+from graft.plan.python_types import ANY, PythonType
+
+if TYPE_CHECKING:
+    from graft.plan import Plan
+    from graft.plan.deployment import RunRetention
+
+CALL: Final = b"c"  # on the control socket, along with the socket of a new call
+RETIRE: Final = b"r"  # on the control socket: exit as soon as there is no work
+DETACHED: Final = b"d"  # the response to closing it, if the engine stays for the runs of other processes
+READ_BYTES: Final = 1 << 18
+_LENGTH: Final = struct.Struct("!Q")
+
+ReplyKind = Literal["notice", "item", "result", "error"]
+"""The first element of a reply. `result` and `error` end the call."""
+
+
+@frozen
+class Program:
+    """The parts of a compiled flow that are needed to start it.
+
+    The receiver gets the same object for the same content, because the service caches the hash of a plan by identity.
+    """
+
+    plan: Plan
+    base: Path
+    path: Path | None
+    retention: RunRetention | None
+    is_object: bool  # it comes from a flow object, and not from a file
+    is_deployed: bool = False  # the service already has `base`
+    param_types: PythonType = ANY
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _load_program, (self._pickled,)
+
+    @cached_property
+    def _pickled(self) -> bytes:
+        return pickle.dumps(astuple(self, recurse=False))
+
+
+@frozen
+class Outputs:
+    """The stored outputs of a run, and what is needed to decode them."""
+
+    stored: Any
+    payloads: Path
+    base: Path
+    uses_pickle: bool
+
+
+@lru_cache(16)
+def _load_program(data: bytes) -> Program:
+    return Program(*pickle.loads(data))
+
+
+def encode(message: object) -> bytes:
+    """Return `message` as a length-prefixed frame."""
+    data = pickle.dumps(message, pickle.HIGHEST_PROTOCOL)
+    return _LENGTH.pack(len(data)) + data
+
+
+def pop_message(buffer: bytearray) -> Any | None:
+    """Remove the first message from `buffer` and return it, or return None if it is incomplete."""
+    if len(buffer) < _LENGTH.size or len(buffer) < (end := _LENGTH.size + _LENGTH.unpack_from(buffer)[0]):
+        return None
+    message = pickle.loads(buffer[_LENGTH.size : end])
+    del buffer[:end]
+    return message

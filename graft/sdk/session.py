@@ -1,0 +1,324 @@
+"""The methods that a host calls in its engine process. All can be repeated safely."""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+from attrs import evolve
+
+from graft.api.deployed_flows import deployed_start
+from graft.api.json_records import walk_steps
+from graft.api.operations import Approve, Cancel, Operation, Reject, Resume, Retry, Upgrade
+from graft.api.protocol import Service
+from graft.api.run_query import RunQuery
+from graft.api.runs import END_CURSOR, EventView, RunSummary, RunView
+from graft.api.spilled_values import reported_params
+from graft.api.starts import Start
+from graft.app.data_directory import find_step
+from graft.app.flows.bundles import prepare_base
+from graft.app.flows.deployments import check_path_params
+from graft.app.flows.executors import check_same_executor
+from graft.app.flows.validated_params import OLD_CLUSTER, predates_validators
+from graft.app.flows.values import download_payloads, load_params
+from graft.app.location import Location
+from graft.app.working_directory import directory_warnings
+from graft.errors import GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.expressions.dataflow import uses_pickle
+from graft.formatting import join_names
+from graft.plan.migration import align_plan, align_validators, compare_plans
+from graft.plan.placement import with_executor
+from graft.plan.spilled import is_spilled
+from graft.plan.validators import has_validators, validated_params, without_validators
+from graft.sdk.exceptions import RunBlocked, failure_of
+from graft.sdk.messages import Outputs, Program, ReplyKind
+from graft.service.queries.history import FILES
+from graft.statuses import APPROVAL, FINAL
+from graft_dsl import Compiled
+
+Reply = Callable[[ReplyKind, object], Awaitable[None]]
+
+FOLLOW_SECONDS: Final = 0.25  # shorter runs print their output at the end, which is cheaper than polling for it
+MAX_PRINTED_LINES: Final = 5000  # per step; a command's result is logged too, and can flood a notebook
+POLL_SECONDS: Final = 0.05
+WAITING_POLL_SECONDS: Final = 1.0
+_ITEM: Final = re.compile(r"\[[^]]*]")  # in the path of a step
+
+
+def _find_approval(view: RunView, name: str) -> str:
+    """Resolve a step like `find_step`. In a loop, a name selects the iteration that is waiting."""
+    try:
+        return find_step(view, name)
+    except UsageError:
+        paths = [step.path for step in walk_steps(view.steps) if step.node == name and step.reason.startswith(APPROVAL)]
+        if len(paths) != 1:
+            raise
+        return paths[0]
+
+
+def _changed_tasks(run: RunView, program: Program) -> list[str] | None:
+    from graft.app.flows.flow_objects import changed_tasks
+
+    plan = with_executor(program.plan, run.plan.executor)
+    return changed_tasks(run.plan, align_plan(run.plan, plan) if run.upgrades else align_validators(run.plan, plan))
+
+
+class Session:
+    """A host's view of a service.
+
+    `runs` has the ids of the local runs that the host started or continued, as an ordered set. It outlives the session,
+    so that they continue under the next owner of the data directory.
+    """
+
+    WAITS: Final = frozenset({"result", "events", "pending_approval"})
+    """The methods that are cancelled when the host stops waiting for them."""
+
+    def __init__(self, service: Service, location: Location, runs: dict[str, None]) -> None:
+        self._service, self._location, self._runs = service, location, runs
+        self._starting: list[str] = []
+        self._warned: set[str] = set()
+
+    async def resume_runs(self, notify: Callable[[str], None]) -> None:
+        for run_id in list(self._runs):
+            try:
+                await self._resume(run_id)
+            except UsageError as error:
+                del self._runs[run_id]
+                notify(str(error))
+
+    async def has_unfinished_runs(self) -> bool:
+        """Check the runs in rotation, and forget those that have finished."""
+        for run_id in list(self._runs):
+            with suppress(UnknownRun):
+                if (await self._service.summary(run_id)).status not in FINAL:
+                    self._runs[run_id] = self._runs.pop(run_id)
+                    return True
+            del self._runs[run_id]
+        return False
+
+    def _track(self, run_id: str) -> None:
+        if not self._location.is_remote:
+            self._runs[run_id] = None
+
+    async def _resume(self, run_id: str) -> None:
+        if (await self._service.summary(run_id)).is_interrupted:
+            try:
+                await self._service.submit(Resume(run_id))
+            except RunConflict:
+                if (await self._service.summary(run_id)).is_interrupted:  # noqa: ASYNC120 - otherwise another caller was faster
+                    raise
+            self._track(run_id)
+
+    async def deployed(self, reply: Reply, name: str, run_id: str | None) -> Program:
+        """Return the current version of a deployed flow, or the one that `run_id` already has."""
+        try:
+            start = await deployed_start(self._service, name, {}, run_id)
+        except UnknownFlow as error:
+            raise UnknownFlow(f"there is no file or deployed flow {name}", hint=error.hint) from None
+        return Program(start.plan, Path(start.base), path=None, retention=None, is_object=False, is_deployed=True)
+
+    async def start(
+        self, reply: Reply, program: Program, params: dict[str, Any], run_id: str, uploads: Path, forms: dict[str, Any]
+    ) -> None:
+        """Start or resume a run. `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`."""
+        self._starting.append(run_id)
+        try:
+            if (forms or has_validators(program.plan)) and await predates_validators(self._service):
+                await reply("notice", f"warning: {OLD_CLUSTER}")
+                program, params = evolve(program, plan=without_validators(program.plan)), params | forms
+            if any(map(is_spilled, params.values())):
+                await self._service.send_values(uploads)
+            try:
+                existing = await self._service.get(run_id, brief=True)
+            except UnknownRun:
+                base = await self._prepare_base(reply, program)
+                if program.is_deployed:
+                    for text in await check_path_params(self._service, program.plan, str(base), params):
+                        await reply("notice", f"warning: {text}")
+                elif not self._location.is_remote:
+                    await self._warn_about_directories(reply, program)
+                await self._service.start_run(Start(program.plan, params, base, run_id, retention=program.retention))
+                self._track(run_id)
+                return
+            await self._check_is_same(reply, existing, program, params, forms, uploads)
+            await self._resume(run_id)
+        finally:
+            self._starting.remove(run_id)
+
+    async def _warn_about_directories(self, reply: Reply, program: Program) -> None:
+        def fix(directory: Path) -> str:
+            return f"call `os.chdir({str(directory)!r})` before starting the run"
+
+        for text in directory_warnings(program.plan, program.base, Path.cwd(), fix):
+            if text not in self._warned:
+                self._warned.add(text)
+                await reply("notice", f"warning: {text}")
+
+    async def _prepare_base(self, reply: Reply, program: Program) -> Path:
+        if program.is_deployed:
+            return program.base
+        # Without a file to declare dependencies, a flow object stays in the interpreter that defined it.
+        path = Path(os.devnull) if program.is_object and not self._location.is_remote else program.path
+        compiled, notices = Compiled(program.plan, program.base, None, (), path), list[str]()
+        base = await prepare_base(self._service, compiled, self._location, notices.append, no_bundle=False)
+        for text in notices if len(notices) > 1 else ():  # files were skipped
+            await reply("notice", text)
+        return base
+
+    async def _check_is_same(
+        self, reply: Reply, run: RunView, program: Program, params: dict[str, Any], forms: dict[str, Any], uploads: Path
+    ) -> None:
+        """Raise RunConflict if the run has another graph or other params, and warn if only its tasks were redefined."""
+        check_same_executor(run, program.plan)
+        changed = _changed_tasks(run, program)
+        is_same = changed is not None and await self._has_params(run, params, uploads)
+        if changed is not None and not is_same and forms and not validated_params(run.plan.root):
+            is_same = await self._has_params(run, params | forms, uploads)  # an earlier release may have started it
+        if not is_same:
+            raise RunConflict(
+                f"run {run.run_id} already exists with {'a different flow' if changed is None else 'different params'}",
+                hint=f"choose another `id`, or use `graft.get_run({run.run_id!r})` for the existing run",
+            )
+        if changed:
+            await reply("notice", f"warning: run {run.run_id} keeps its earlier version of {join_names(changed)}")
+
+    async def _has_params(self, run: RunView, params: dict[str, Any], uploads: Path) -> bool:
+        if run.upgrades:  # the service would compare them together with the original plan
+            params = reported_params(params, await trio.to_thread.run_sync(load_params, params, uploads))
+            return all(param.secret or run.params[param.name] == params[param.name] for param in run.plan.root.params)
+        try:
+            await self._service.start_run(Start(run.plan, params, run_id=run.run_id))  # this covers secret ones too
+        except RunConflict:
+            return False
+        return True
+
+    async def retry(self, reply: Reply, run_id: str, step: str | None, program: Program | None) -> None:
+        """Retry a run. Tasks that were sent by value are part of the plan, so their new code takes an upgrade."""
+        view = await self._service.get(run_id, brief=True)
+        path = step and find_step(view, step)
+        if program is None or not _changed_tasks(view, program):
+            await self.submit(reply, Retry(run_id, path))
+        else:
+            steps = [(_ITEM.sub("", step.path), step.status) for step in walk_steps(view.steps)]
+            rerun = [_ITEM.sub("", path)] if path else []
+            unfinished = {node for node, status in steps if status != "succeeded"}
+            nodes = {change.path for change in compare_plans(view.plan, align_plan(view.plan, program.plan), (), ())}
+            keep = sorted(nodes & {node for node, _ in steps} - unfinished - set(rerun))
+            program = evolve(program, plan=with_executor(program.plan, view.plan.executor))
+            base = str(await self._prepare_base(reply, program))
+            await self.submit(reply, Upgrade(run_id, program.plan, base, keep, data=rerun))
+        self._track(run_id)
+
+    async def recover(self, reply: Reply, name: str) -> list[str]:
+        """Resume the interrupted runs of a flow, and return the ids of its unfinished ones, oldest first."""
+        run_ids = [run.run_id async for run in self._service.find(RunQuery(name=name, live=True))][::-1]
+        for run_id in run_ids:
+            try:
+                await self._resume(run_id)
+            except UsageError as error:
+                await reply("notice", f"warning: {error}")
+        return run_ids
+
+    async def summary(self, reply: Reply, run_id: str) -> RunSummary:
+        return await self._service.summary(run_id)
+
+    async def submit(self, reply: Reply, operation: Operation) -> None:
+        if isinstance(operation, (Approve, Reject)):
+            with suppress(UsageError):  # the service also accepts the paths of steps that do not exist yet
+                view = await self._service.get(operation.run_id, brief=True)
+                operation = evolve(operation, path=_find_approval(view, operation.path))
+        await self._service.submit(operation)
+        await self._resume(operation.run_id)
+
+    async def pending_approval(self, reply: Reply, run_id: str) -> str:
+        """Wait until the run requests an approval, and return its path. Raises UsageError unless there is just one."""
+        while True:
+            view = await self._service.get(run_id, brief=True)
+            if view.status in FINAL:
+                raise RunConflict(f"run {run_id} has already finished: {view.status}")
+            paths = [step.path for step in walk_steps(view.steps) if step.reason.startswith(APPROVAL)]
+            if len(paths) == 1:
+                return paths[0]
+            if paths:
+                raise UsageError(f"run {run_id} is waiting for {join_names(paths)}", hint="pass one of them as `step`")
+            if view.waiting is not None:
+                raise RunConflict(f"run {run_id} is not waiting for an approval: {view.waiting}")
+            await self._resume(run_id)
+            await trio.sleep(POLL_SECONDS)
+
+    async def abandon(self, reply: Reply, run_id: str) -> None:
+        """Cancel a run whose start may still be in progress, and wait for its cleanup."""
+        await trio.sleep(POLL_SECONDS)
+        while run_id in self._starting:  # noqa: ASYNC110 - too rare to need an event
+            await trio.sleep(POLL_SECONDS)
+        with suppress(UnknownRun, RunConflict):
+            await self.submit(reply, Cancel(run_id, reason="its caller was interrupted"))
+            while (run := await self._service.summary(run_id)).status not in FINAL and run.waiting is None:  # noqa: ASYNC110
+                await trio.sleep(POLL_SECONDS)
+
+    async def events(self, reply: Reply, run_id: str, after: int, follow: bool) -> list[EventView]:
+        """Return the events after a cursor. With `follow`, the result is empty only if the run has finished."""
+        if follow:
+            await self._resume(run_id)
+            async with aclosing(self._service.watch(run_id, after)) as events:
+                await anext(events, None)
+        return list(await self._service.events(run_id, after))
+
+    async def result(
+        self, reply: Reply, run_id: str, seconds: float | None, printed: Counter[str], downloads: Path | None
+    ) -> Outputs:
+        """Stream a run's log until it finishes, and return its outputs. `printed` counts the lines to skip by step."""
+        await self._resume(run_id)
+        async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.relative_deadline = math.inf if seconds is None else max(0.0, seconds)
+            nursery.start_soon(self._send_log, reply, run_id, printed, True)
+            nursery.start_soon(self._report_waiting, reply, run_id)
+            async with aclosing(self._service.watch(run_id, END_CURSOR)) as events:
+                await anext(events, None)
+            nursery.cancel_scope.cancel()
+        view = await self._service.get(run_id, brief=True)
+        await self._send_log(reply, run_id, printed, False)
+        if view.status not in FINAL:
+            if seconds is None:  # it was retried in the meantime
+                return await self.result(reply, run_id, seconds, printed, downloads)
+            raise TimeoutError(f"run {run_id} is still {view.condition} after {seconds:g} s")
+        if view.signal_warning:
+            await reply("notice", f"warning: {view.signal_warning}")
+        if view.status != "succeeded":
+            raise failure_of(view)
+        payloads = downloads or Path(self._location.data, FILES)
+        await download_payloads(self._service, view.outputs, payloads)
+        return Outputs(view.hinted_outputs or view.outputs, payloads, Path(view.flow_base), uses_pickle(view.plan))
+
+    async def _send_log(self, reply: Reply, run_id: str, printed: Counter[str], follow: bool) -> None:
+        if follow:
+            await trio.sleep(FOLLOW_SECONDS)
+        read: Counter[str] = Counter()
+        notice = f"further output is not shown; see `graft logs {run_id}`"
+        with suppress(GraftError):  # the result does not depend on the log
+            async with aclosing(self._service.logs(run_id, follow=follow)) as lines:
+                async for line in lines:
+                    read[line.path] += 1
+                    if printed[line.path] < read[line.path] <= MAX_PRINTED_LINES + 1:
+                        printed[line.path] += 1
+                        await reply("item", evolve(line, text=notice) if read[line.path] > MAX_PRINTED_LINES else line)
+
+    async def _report_waiting(self, reply: Reply, run_id: str) -> None:
+        """Explain why the host is blocked. Raises RunBlocked if that is a failure, and not part of the flow."""
+        reported = None
+        while True:
+            await trio.sleep(WAITING_POLL_SECONDS)
+            waiting = (await self._service.summary(run_id)).waiting
+            if waiting not in (None, reported):
+                for item in await self._service.inbox():
+                    if item.run_id == run_id and item.kind in ("doubt", "parked"):
+                        raise RunBlocked(item, self._location.flags)
+                await reply("notice", f"run {run_id} is waiting: {waiting}")
+            reported = waiting

@@ -1,0 +1,96 @@
+"""Enforcement of run retention by the leader.
+
+The policy comes from the flow (`graft.plan.deployment`) or else from the leader's settings. Each pass is a stateless
+scan, newest first, so leader changes and partial passes are harmless. Successful and unsuccessful runs are counted
+separately, so that frequent successes do not evict last night's failure.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+
+from graft.engine.commands import SINCE, RemoveRuns
+from graft.engine.driver.host import Host
+from graft.engine.driver.state.view import RunHead, StateView
+from graft.engine.records import Run
+from graft.ids import HOOK_MARK
+from graft.plan.deployment import KEEP_ALL, RunRetention
+from graft.statuses import FINAL
+
+# Ordering and batching of run removals.
+
+REMOVAL_BATCH_SIZE: Final = 200  # runs per command
+
+
+def removal_batches(view: StateView, runs: Sequence[Run]) -> list[Sequence[Run]]:
+    """Split the runs into batches. Hooks go first, because removing a run frees the id that theirs derive from."""
+    hooks = [hook for run in runs for hook in view.hooks_of(run, run.hooks)]
+    return [
+        group[start : start + REMOVAL_BATCH_SIZE]
+        for group in (hooks, runs)
+        for start in range(0, len(group), REMOVAL_BATCH_SIZE)
+    ]
+
+
+def removal_command(runs: Sequence[Run], **stamp: int) -> RemoveRuns:
+    """Build a command that removes the runs unless they have since been reopened."""
+    return RemoveRuns(tuple((run.no, run.generation) for run in runs), **stamp)
+
+
+# Enforcement of run retention by the leader.
+
+INTERVAL_SECONDS: Final = 60.0
+IDLE_FACTOR: Final = 50  # ratio of idle time to scan time
+CHECKPOINT_INTERVAL: Final = 200  # runs between checkpoints
+
+
+class Pruner:
+    """A member's retention task. `default` applies to flows without a policy."""
+
+    def __init__(self, host: Host) -> None:
+        self._host, self.default = host, KEEP_ALL
+
+    async def lead(self) -> None:
+        """Prune periodically while this member is the leader. Raises Rejected."""
+        while True:
+            started_at = trio.current_time()
+            await self.prune()
+            await trio.sleep(max(INTERVAL_SECONDS, IDLE_FACTOR * (trio.current_time() - started_at)))
+
+    async def prune(self) -> None:
+        """Scan all runs once, removing expired ones in batches."""
+        host = self._host
+        rules = {
+            name: RunRetention(policy.keep, policy.age_ms) for name, policy in host.engine.state.retentions.items()
+        }
+        if (not rules and self.default == KEEP_ALL) or host.driver.version < SINCE[RemoveRuns]:
+            return
+        now, newer, expired = host.orchestrator.time.clock(), Counter[tuple[str, bool]](), list[RunHead]()
+        for number, run in enumerate(host.view.heads()):
+            if number % CHECKPOINT_INTERVAL == 0:
+                await trio.lowlevel.checkpoint()
+            if run.status not in FINAL or HOOK_MARK in run.id:  # hooks are removed with their parent
+                continue
+            rule, kind = rules.get(run.name, self.default), (run.name, run.status == "succeeded")
+            newer[kind] += 1
+            if 0 < rule.keep < newer[kind] or 0 < rule.age_ms <= now - run.ended_wall:
+                expired.append(run)
+            if len(expired) == REMOVAL_BATCH_SIZE:
+                await self._remove(expired)
+                expired = []
+        await self._remove(expired)
+
+    async def _remove(self, expired: Sequence[RunHead]) -> None:
+        """Remove the runs, except any that were reopened or have a running hook."""
+        runs = [run for head in expired if (run := self._host.view.run(head.no)) is not None]
+        numbers = set[int]()
+        for batch in removal_batches(self._host.view, runs):
+            numbers.update((await self._host.propose(removal_command(batch, **self._host.stamp()))).result)
+        removed = [head for head in expired if head.no in numbers]
+        counts = ", ".join(f"{count} of {flow}" for flow, count in Counter(head.name for head in removed).most_common())
+        for observer in self._host.observers if removed else ():
+            observer.runs_removed(f"removed by retention: {counts} ({', '.join(head.id for head in removed)})", "")

@@ -1,0 +1,300 @@
+"""Disk space monitoring and admission control.
+
+Each member polls its own store. Past a threshold it logs a warning, compacts its log and notifies the other members, so
+that any of them can report it. The leader acts on the fullest member, since quotas can differ. It first rejects new
+work, before proposing it so that applying a command never depends on a disk, and then pauses active runs. Removing runs
+is always allowed (see `docs/how-to/manage-disk-space.md`).
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+import trio
+from attrs import frozen
+from msgspec.structs import replace
+
+from graft.engine.commands import (
+    AddLogChunks,
+    DeployFlow,
+    FireSchedule,
+    FireTrigger,
+    PauseRun,
+    RegisterPlan,
+    RetryRun,
+    StartRun,
+    UnpauseRun,
+)
+from graft.engine.driver.host import Host
+from graft.engine.records import id_key
+from graft.errors import MAKE_ROOM, NoRoom, StorageError
+from graft.interfaces import Usage
+from graft.service.maintenance.blob_collector import referenced_values
+from graft.service.maintenance.retention import IDLE_FACTOR
+from graft.statuses import FINAL, STORE_FULL
+from graft.storage.blobs import BlobDirectory
+from graft.storage.space import Level, describe, level_of
+
+# The disk space of large values, which counts toward a member's quota although they are blobs. Artifacts do not.
+
+INTERVAL_SECONDS: Final = 1.0
+MIN_BLOB_BYTES: Final = 1 << 20  # less than this in total is not worth a scan
+
+
+class ValueUsage:
+    """A periodic measurement. Telling values from artifacts takes a scan, so that waits until blobs add up."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._bytes = 0
+
+    def usage(self) -> Usage:
+        """Return the usage of the store and the values together."""
+        return self._with(self._bytes)
+
+    def _with(self, size: int) -> Usage:
+        usage = self._host.environment.store.usage()
+        return replace(usage, used_bytes=usage.used_bytes + size)
+
+    async def run(self) -> None:
+        """Measure after changes, until cancelled."""
+        host, blobs, applied = self._host, self._host.environment.blobs, 0
+        while isinstance(blobs, BlobDirectory):
+            started_at = trio.current_time()
+            if applied != host.driver.applied:
+                applied = host.driver.applied
+                with suppress(StorageError):
+                    sizes = await trio.to_thread.run_sync(blobs.sizes)
+                    values = await referenced_values(host) if sum(sizes.values()) >= MIN_BLOB_BYTES else ()
+                    self._bytes = sum(sizes.get(sha256, 0) for sha256 in values)
+            await trio.sleep(max(INTERVAL_SECONDS, IDLE_FACTOR * (trio.current_time() - started_at)))
+
+
+# Disk space monitoring and admission control.
+
+if TYPE_CHECKING:
+    from graft.transport.rpc import PeerRpc
+    from graft.transport.rpc_endpoint import RpcRequest
+
+KIND: Final = "room"
+POLL_SECONDS: Final = 0.2  # large results fill a small store fast
+IDLE_SECONDS: Final = 1.0  # poll interval while nothing is being written
+USAGE_TTL_SECONDS: Final = 0.02  # how long admission checks reuse a reading, which costs a tenth of a start
+REPORT_SECONDS: Final = 1.0  # before repeating an unchanged report
+REPORT_TTL_SECONDS: Final = 5.0  # after this, the sender is assumed to be down or healthy
+DEBOUNCE_SECONDS: Final = 30.0  # delay before logging an improvement, since compaction makes usage flap
+RETAINED_ENTRIES: Final = 64  # log entries retained while space is low
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+@frozen
+class SpaceReport:
+    """A member's usage level and its description."""
+
+    level: int
+    text: str
+
+
+_decode = msgspec.msgpack.Decoder(tuple[int, str]).decode
+
+
+class SpaceMonitor:
+    """A member's disk space monitor. `rpc` is None for an embedded engine."""
+
+    def __init__(self, host: Host, rpc: PeerRpc | None = None) -> None:
+        self._host, self._rpc = host, rpc
+        self._values, self._clock = ValueUsage(host), host.environment.clock
+        self._logged_level, self._improved_at = Level.FREE, math.inf
+        self._reports: dict[str, tuple[SpaceReport, float]] = {}  # by peer, with the time of receipt
+        self._sent_level, self._sent_at = 0, 0.0  # the last report sent
+        self._paused: set[int] = set()  # runs that this process paused
+        self._polled, self._checked_at = trio.Event(), -math.inf
+        self._own = self._report(self._values.usage())
+        host.admission_check = self.check_admission
+        if rpc is not None:
+            rpc.on(KIND, self._receive_report)
+
+    # Usage
+
+    def usage(self) -> Usage:
+        """Return what counts toward the quota: the store and, on a member, its large values."""
+        return self._values.usage()
+
+    def _report(self, usage: Usage) -> SpaceReport:
+        full = self._host.driver.full
+        if full is not None:
+            return SpaceReport(Level.PAUSING, full.message)
+        return SpaceReport(level_of(usage), describe(usage))
+
+    def _current_reports(self) -> dict[str, SpaceReport]:
+        now = self._clock.monotonic()
+        known = {member: report for member, (report, at) in self._reports.items() if now - at < REPORT_TTL_SECONDS}
+        known[self._host.member] = self._own
+        return known
+
+    def _is_standby(self, member: str) -> bool:
+        peer = self._host.driver.configuration.find(member)
+        return peer is not None and peer.role == "standby"
+
+    def _fullest(self) -> tuple[str, SpaceReport]:
+        """Return the report that limits the cluster, which is never another member's if that is a standby."""
+        reports = self._current_reports().items()
+        limiting = (pair for pair in reports if pair[0] == self._host.member or not self._is_standby(pair[0]))
+        return max(limiting, key=lambda pair: (pair[1].level, pair[0]))
+
+    def warnings(self) -> tuple[str, ...]:
+        """Return warnings about the fullest store and those of standbys, if they are low on space."""
+        fullest, _ = self._fullest()
+        return tuple(
+            self._describe(member, report)
+            for member, report in self._current_reports().items()
+            if report.level and (member == fullest or self._is_standby(member))
+        )
+
+    def _describe(self, member: str, report: SpaceReport) -> str:
+        where = "the store" if self._rpc is None else f"the store of {member}"
+        full = "full" if report.level == Level.PAUSING else "nearly full"
+        consequence = "" if self._is_standby(member) else _CONSEQUENCES[Level(report.level)]
+        return f"{where} is {full}: {report.text}{consequence}"
+
+    # Admission control
+
+    def check_admission(self, command: Any) -> NoRoom | None:
+        """Return an error if there is no space for `command`. The leader checks this before proposing."""
+        threshold = _LIMITS.get(type(command))
+        if threshold is None:
+            return None
+        now = self._clock.monotonic()
+        if now - self._checked_at >= USAGE_TTL_SECONDS:  # many runs may have started since the last poll
+            self._checked_at, self._own = now, self._report(self._values.usage())
+            self._log_change()  # compaction may hide the cause of a rejection from the next poll
+        member, report = self._fullest()
+        if report.level < threshold or self._is_existing_work(command):
+            return None
+        return NoRoom(self._describe(member, report), hint=MAKE_ROOM)
+
+    def _is_existing_work(self, command: Any) -> bool:
+        """Return whether the command is a duplicate start, or a retry of a run that is still active."""
+        if isinstance(command, StartRun):
+            return self._host.view.get("keys", id_key(command.run_id)) is not None
+        if isinstance(command, RetryRun):
+            run = self._host.engine.state.runs.get(command.run)
+            return run is not None and run.status not in FINAL
+        return False
+
+    # Every member
+
+    async def run(self) -> None:
+        """Poll the store and report changes until cancelled."""
+        async with trio.open_nursery() as nursery:
+            if self._rpc is not None:  # an embedded engine's quota is fixed, so only the disk limits its values
+                nursery.start_soon(self._values.run)
+            await self._poll_forever()
+
+    async def _poll_forever(self) -> None:
+        applied = 0
+        while True:
+            self._own = self._report(self._values.usage())
+            self._log_change()
+            if self._own.level >= Level.WARNING:
+                self._compact_log()
+            if max(self._own.level, self._sent_level) >= Level.WARNING:  # includes one report after recovery
+                self._broadcast()
+            self._polled.set()
+            self._polled = trio.Event()
+            applied, seen = self._host.driver.applied, applied
+            await trio.sleep(IDLE_SECONDS if applied == seen else POLL_SECONDS)
+
+    def _log_change(self) -> None:
+        level, now = Level(self._own.level), self._clock.monotonic()
+        if level >= self._logged_level:
+            self._improved_at = math.inf
+        else:
+            self._improved_at = min(self._improved_at, now)
+        if level <= self._logged_level and now - self._improved_at < DEBOUNCE_SECONDS:
+            return
+        self._logged_level, self._improved_at = level, math.inf
+        if level > Level.FREE:
+            text = f"{self._describe(self._host.member, self._own)}; {MAKE_ROOM}"
+        else:
+            text = f"the store has free space again: {self._own.text}"
+        for observer in self._host.observers:
+            observer.space_changed(text, is_short=level > Level.FREE)
+
+    def _compact_log(self) -> None:
+        """Compact the log. Followers that lag further will need a snapshot."""
+        driver = self._host.driver
+        driver.compact(driver.applied - RETAINED_ENTRIES)
+
+    def _broadcast(self) -> None:
+        level, now = self._own.level, self._clock.monotonic()
+        if self._rpc is None or (level == self._sent_level and now - self._sent_at < REPORT_SECONDS):
+            return
+        self._sent_level, self._sent_at = level, now
+        for member in self._host.driver.configuration.members:
+            if member.id != self._host.member:
+                self._rpc.notify(member.id, KIND, _encode((int(level), self._own.text)))
+
+    def _receive_report(self, request: RpcRequest) -> None:
+        try:
+            level, text = _decode(request.body)
+            report = SpaceReport(Level(level), text)
+        except ValueError:
+            return  # an unknown level from a newer release
+        self._reports[request.source] = (report, self._clock.monotonic())
+
+    # The leader
+
+    async def lead(self) -> None:
+        """Pause runs when space runs out and resume them when it recovers, while this member is the leader.
+
+        Scanning for paused runs is expensive, so it happens once for earlier leaders' pauses, and then only after this
+        leader has paused some.
+        """
+        may_be_paused = True
+        while True:
+            level = self._fullest()[1].level
+            if level >= Level.PAUSING:
+                may_be_paused = True
+                await self._pause_runs()
+            elif level < Level.REFUSING and may_be_paused:
+                await self._resume_runs()
+                may_be_paused = False
+            await self._polled.wait()
+
+    async def _pause_runs(self) -> None:
+        for run in self._host.engine.state.live_runs():
+            if not run.paused:
+                self._paused.add(run.no)
+                await self._host.propose(PauseRun(run.no, STORE_FULL, **self._host.stamp()))
+
+    async def _resume_runs(self) -> None:
+        """Resume the runs paused for space. An embedded engine leaves those paused by an earlier process."""
+        for run in self._host.engine.state.live_runs():
+            if run.paused == STORE_FULL and (self._rpc is not None or run.no in self._paused):
+                await self._host.propose(UnpauseRun(run.no, run.paused_at, **self._host.stamp()))
+        self._paused.clear()
+
+
+_LIMITS: Final[dict[type, Level]] = {
+    RegisterPlan: Level.REFUSING,
+    DeployFlow: Level.REFUSING,
+    StartRun: Level.REFUSING,
+    FireSchedule: Level.REFUSING,
+    FireTrigger: Level.REFUSING,
+    RetryRun: Level.REFUSING,
+    AddLogChunks: Level.REFUSING,
+    UnpauseRun: Level.PAUSING,
+}
+"""The level at which each command that starts new work, or can wait, is rejected."""
+
+_CONSEQUENCES: Final = {
+    Level.FREE: "",
+    Level.WARNING: "",
+    Level.REFUSING: "; new runs are rejected",
+    Level.PAUSING: "; new runs are rejected, and active runs start no new steps",
+}

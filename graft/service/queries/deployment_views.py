@@ -1,0 +1,143 @@
+"""Conversion of stored deployments to response records."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from difflib import get_close_matches
+from urllib.parse import quote
+
+from graft.api.deployments import (
+    Deploy,
+    DeploymentSummary,
+    DeploymentView,
+    FiringView,
+    MomentView,
+    ScheduleView,
+    TriggerView,
+    VersionView,
+)
+from graft.calendars import scheduled_times
+from graft.engine.driver.state.view import StateView, missing_error
+from graft.engine.records import Completion, DeployedVersion, Deployment, Schedule, Trigger, decode_record
+from graft.errors import UnknownFlow
+from graft.namespaces import belongs_to, namespace_of, unqualified
+from graft.plan import Plan
+from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
+
+# Construction of trigger views.
+
+
+def trigger_views(view: StateView, flow: str, rules: Iterable[bytes]) -> tuple[TriggerView, ...]:
+    """Describe the triggers of a flow's current version."""
+    keys = [Trigger(name=f"{flow}:{decode_trigger(rule).name}").key() for rule in rules]
+    records = [decode_record("meta", data) for key in keys if (data := view.get("meta", key)) is not None]
+    triggers = [record for record in records if isinstance(record, Trigger)]
+    follows_flow = any(decode_trigger(trigger.rule).kind == "flow" for trigger in triggers)
+    pending = _pending_counts(view) if follows_flow else Counter()
+    return tuple(_describe(trigger, pending[trigger.name]) for trigger in triggers)
+
+
+def _pending_counts(view: StateView) -> Counter[str]:
+    records = (decode_record("meta", data) for _, data in view.scan("meta", b"completion:", b"completion;"))
+    return Counter(record.trigger for record in records if isinstance(record, Completion))
+
+
+def _describe(trigger: Trigger, pending: int) -> TriggerView:
+    declared = decode_trigger(trigger.rule)
+    path = f"/api/v1/flows/{quote(trigger.flow, safe='')}/triggers/{declared.name}"
+    return TriggerView(
+        name=declared.name,
+        kind=declared.kind,
+        description=declared.describe(),
+        url_path=path if declared.kind == "webhook" else "",
+        problem=trigger.problem,
+        pending=pending,
+        firings=tuple(FiringView(*firing) for firing in reversed(trigger.past)),
+    )
+
+
+# Conversion of stored deployments to response records.
+
+
+def deployment_summary(view: StateView, deployment: Deployment) -> DeploymentSummary:
+    version = deployment.current
+    return DeploymentSummary(
+        deployment.name,
+        _plan(view, version).doc,
+        version.number,
+        deployment.activated_at,
+        deployment.note,
+        len(version.schedules),
+        len(version.triggers),
+    )
+
+
+def deployment_view(view: StateView, name: str, number: int = 0) -> DeploymentView:
+    """Return a deployment with version `number`, or the current one for 0. Raises UnknownFlow."""
+    deployment = find_deployment(view, name)
+    version = find_version(deployment, number or deployment.number)
+    content = Deploy(
+        _plan(view, version),
+        version.base,
+        version.source,
+        tuple(map(decode_schedule, version.schedules)),
+        tuple(map(decode_trigger, version.triggers)),
+        RunRetention(*version.retention),
+    )
+    versions = tuple(
+        VersionView(stored.number, stored.replaced, stored.deployed_at, stored.note, stored.plan)
+        for stored in reversed(deployment.versions)
+    )
+    triggers = trigger_views(view, name, deployment.current.triggers)
+    return DeploymentView(deployment_summary(view, deployment), versions, version.number, content, triggers)
+
+
+def find_deployment(view: StateView, name: str) -> Deployment:
+    """Return a deployment, or raise UnknownFlow."""
+    deployment = view.deployment(name)
+    if deployment is None:
+        names = [unqualified(other.name) for other in view.deployments() if belongs_to(namespace_of(name), other.name)]
+        similar = get_close_matches(unqualified(name)[:200], names, n=1)
+        hint = f"did you mean {similar[0]}?" if similar else "`graft flows` lists them, and `graft deploy` adds one"
+        raise UnknownFlow(f"there is no deployed flow {name[:80]}", hint=hint)
+    return deployment
+
+
+def find_version(deployment: Deployment, number: int) -> DeployedVersion:
+    """Return a stored version, or raise UnknownFlow."""
+    version = deployment.version(number)
+    if version is None:
+        hint = f"stored versions: {', '.join(str(stored.number) for stored in deployment.versions)}"
+        raise UnknownFlow(f"the flow {deployment.name} has no version {number}", hint=hint)
+    return version
+
+
+def _plan(view: StateView, version: DeployedVersion) -> Plan:
+    graph = view.plan(version.plan)
+    if graph is None:
+        raise missing_error(f"the plan of deployed version {version.number}")
+    return graph.plan
+
+
+# Construction of schedule views.
+
+
+def schedule_view(schedule: Schedule, now: int) -> ScheduleView:
+    """Describe a schedule, with its next time after `now` (wall ms)."""
+    declared = decode_schedule(schedule.rule)
+    next_at = None if schedule.paused else next(scheduled_times(declared, max(schedule.last_time, now)), None)
+    return ScheduleView(
+        name=schedule.name,
+        flow=schedule.flow,
+        cron=declared.cron,
+        tz=declared.tz,
+        every_ms=declared.every_ms,
+        overlap=declared.overlap,
+        catch_up=declared.catch_up,
+        jitter_ms=declared.jitter_ms,
+        paused=schedule.paused,
+        next_at=next_at,
+        past=tuple(MomentView(firing.moment, firing.run_id, firing.why, firing.missed) for firing in schedule.past),
+        due_at=None if schedule.paused else next(scheduled_times(declared, schedule.last_time), None),
+    )

@@ -1,0 +1,482 @@
+"""Read access to runs and their history.
+
+`open_history` does not import Trio, and works while another process owns the data directory.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+from contextlib import closing, contextmanager
+from functools import cached_property, partial
+from itertools import chain, islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from attrs import evolve
+
+from graft.api.deployments import ScheduleView
+from graft.api.resources import CachedView, ResourceView
+from graft.api.run_query import CandidateRun, RunQuery
+from graft.api.runs import NO_INPUTS, ArtifactView, EventView, InboxItem, MapView, RunSummary, RunView, StepResult
+from graft.engine import Engine, Happened
+from graft.engine.commands import Command, decode_command
+from graft.engine.driver.state.cached_results import (
+    cached_views,
+    explain_cache_miss,
+    file_dependencies,
+    results_to_compare,
+)
+from graft.engine.driver.state.hooks import lookup_of
+from graft.engine.driver.state.loader import Loader
+from graft.engine.driver.state.paths import Paths
+from graft.engine.driver.state.undo_inputs import UndoInputs
+from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
+from graft.engine.graph import level_in
+from graft.engine.records import NONE, Run, Scope, Step
+from graft.errors import StoreCorrupt, UnknownRun
+from graft.interfaces import BlobStore, Reader
+from graft.namespaces import belongs_to
+from graft.plan import Node
+from graft.service.queries.artifacts import list_artifacts
+from graft.service.queries.brief_events import brief_events
+from graft.service.queries.candidates import FULL_SCAN, CandidateSource, StoredIndex
+from graft.service.queries.deployment_views import schedule_view
+from graft.service.queries.inbox import WebhookUrl, paused_firings, paused_runs, waiting_steps
+from graft.service.queries.inputs import evaluate_inputs
+from graft.service.queries.run_index import CandidatePage
+from graft.service.queries.run_views import (
+    MAX_HOOKS,
+    blocking_reason,
+    event_views,
+    index_before,
+    map_view,
+    no_queue_reason,
+    run_view,
+    summary,
+)
+from graft.service.queries.search import RunFilter, run_details
+from graft.service.queries.waits import WaitInspector
+from graft.statuses import FINAL
+from graft.storage import DiskReader, open_reader
+from graft.worker.spilled_inputs import InputLoader
+
+if TYPE_CHECKING:
+    from graft.api.access import AuditPage, TokenView
+    from graft.api.deployments import DeploymentSummary, DeploymentView
+    from graft.api.inspection import Inspection, RunAssessment
+    from graft.raft.driver.overlay import Overlay
+    from graft.service.queries.anomalies.assessor import Assessor
+    from graft.service.queries.inspection.inspector import Inspector
+
+MAX_INBOX = 1000
+MAX_CACHED = 10_000
+CHECKPOINT_INTERVAL = 50  # runs between checkpoints
+LOGS = "logs"  # subdirectory for step logs
+FILES = "files"  # subdirectory for artifacts
+BUNDLES = "bundles"  # subdirectory for unpacked bundles
+POLL_SECONDS = 0.005
+
+
+Mark = Callable[[RunSummary], RunSummary]
+
+
+class RunReader:
+    """Read-only queries over runs. Without `waits`, the reasons for queueing are omitted.
+
+    Names are stored names (`graft.namespaces`), and listings cover all namespaces unless they are given one.
+    """
+
+    def __init__(self, view: StateView, values: Values, paths: Paths, waits: WaitInspector | None = None) -> None:
+        self._view, self._values, self._paths, self._waits = view, values, paths, waits
+        self.blobs: BlobStore | None = None
+        self.address_of: WebhookUrl | None = None  # builds a step's webhook URL
+        self.candidates: CandidateSource | None = None  # narrows searches
+        self.checkpoint: Callable[[], Awaitable[None]] | None = None  # lets other tasks run during long scans
+        self.expired_by = 0  # wall ms: waits that expired by then are shown as timed out before that is recorded
+
+    def runs(
+        self,
+        limit: int | None = None,
+        *,
+        prefix: str = "",
+        name: str = "",
+        hooks: bool = False,
+        namespace: str | None = None,
+    ) -> list[RunSummary]:
+        """List runs, newest first, filtered by id `prefix` and flow `name`. `hooks` includes hook runs."""
+        runs = self._view.runs(prefix=prefix, name=name, hooks=hooks, namespace=namespace)
+        return [self._summary(run) for run in islice(runs, limit)]
+
+    async def found(
+        self,
+        query: RunQuery,
+        now: int,
+        below: int | None = None,
+        mark: Mark = lambda summary: summary,
+        namespace: str | None = None,
+    ) -> AsyncGenerator[tuple[int, RunSummary | None], None]:
+        """Yield `(number, summary)` for each run examined, newest first. The summary is None if it does not match.
+
+        Only runs numbered under `below` are examined. `mark` can adjust a summary before matching, and `now` is in
+        wall-clock milliseconds. Raises UsageError for an invalid query.
+        """
+        run_filter = RunFilter(query)
+        low = below
+        while low is None or low > 1:
+            page = FULL_SCAN
+            if query.live:
+                page = CandidatePage(0, [no for no in reversed(self._view.live_runs()) if low is None or no < low])
+            elif run_filter.terms and self.candidates is not None:
+                page = await self.candidates.lookup(run_filter.terms, low)
+            heads = self._view.heads(low, page.low)
+            if page.numbers is not None:
+                heads = self._view.heads_of(page.numbers)
+            low = page.low
+            for count, head in enumerate(heads, 1):
+                run = self._view.run(head.no) if run_filter.may_match(head) and belongs_to(namespace, head.id) else None
+                summary = None if run is None else mark(self._summary(run))
+                if run is not None and summary is not None:
+                    candidate = CandidateRun(summary, partial(run_details, self._view, run), now)
+                    summary = summary if run_filter.matches(candidate) else None
+                yield head.no, summary
+                if count % CHECKPOINT_INTERVAL == 0:
+                    await self._checkpoint()
+
+    def log_chunks(self, run_id: str) -> list[bytes]:
+        """Return the records of a run's archived logs. Raises UnknownRun."""
+        return self._view.log_chunks(self._run(run_id).no)
+
+    async def _checkpoint(self) -> None:
+        if self.checkpoint is not None:
+            await self.checkpoint()
+
+    def live_runs(self, namespace: str | None = None) -> list[RunSummary]:
+        """List unfinished runs, newest first."""
+        runs = map(self._values.run, reversed(self._view.live_runs()))
+        return [self._summary(run) for run in runs if belongs_to(namespace, run.id)]
+
+    def _summary(self, run: Run) -> RunSummary:
+        if run.status in FINAL:
+            return summary(run)
+        if run.status == "queued" and not run.paused and self._waits is not None:
+            return evolve(summary(run, self._waits.blocking_run(run)), reason=self._waits.run_reason(run))
+        wall = self.expired_by and self.expired_by - self._view.meta().clock_offset
+        return summary(run, blocking_reason(self._view, run, self._steps_of(run), self._paths, wall))
+
+    def _steps_of(self, run: Run) -> Iterable[Step]:
+        return self._view.live_steps(run.no)
+
+    def _inbox_candidates(self) -> Iterable[Step]:
+        return (step for no in self._view.live_runs() for step in self._view.live_steps(no))
+
+    def run_ids(self) -> list[str]:
+        """List run ids, newest first."""
+        return [run.id for run in self._view.runs()]
+
+    def run_view(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
+        """Return a view of the run, limited to the context of the step `around` if that exists."""
+        run = self._run(run_id)
+        key = self._paths.find(run.no, around) if around else None
+
+        def queue_reason(step: Step) -> str:
+            if self._waits is None:
+                return no_queue_reason(step)
+            return self._waits.step_reason(step, with_position=(step.run, step.scope, step.ordinal) == key)
+
+        view = run_view(
+            self._view, self._values, self._paths, run, queue_reason, around=key, brief=brief, now=self.expired_by
+        )
+        if run.hooks:
+            view = evolve(view, hooks=tuple(map(self._summary, self._view.hooks_of(run, MAX_HOOKS))))
+        if run.status != "queued" or run.paused or self._waits is None:
+            return view
+        return evolve(
+            view, reason=self._waits.run_reason(run, with_position=True), waiting=self._waits.blocking_run(run)
+        )
+
+    async def inspect(self, query: Inspection[Any]) -> Any:
+        """Return a bounded part of a run. Raises UnknownRun."""
+        await self._checkpoint()
+        try:
+            return await self._inspector.inspect(self._run(query.run_id), query, self.expired_by)
+        except StoreCorrupt:
+            self._run(query.run_id)  # it may have been removed during the scan
+            raise
+
+    @cached_property
+    def _inspector(self) -> Inspector:
+        from graft.service.queries.inspection.inspector import Inspector  # lazy: most commands do not need it
+
+        return Inspector(self._view, self._values, self._waits, self._summary, self._checkpoint)
+
+    async def assess(self, run_id: str, now: int | None) -> RunAssessment:
+        """Compare a run with earlier ones. `now` (wall ms) is None if the engine has stopped. Raises UnknownRun."""
+        try:
+            assessment = await self.assessor.assess(self._run(run_id), now)
+        except StoreCorrupt:
+            self._run(run_id)  # it may have been removed during the scan
+            raise
+        if assessment.remaining_ms is not None and self.summary(run_id).waiting is not None:
+            return evolve(assessment, remaining_ms=None)
+        return assessment
+
+    @cached_property
+    def assessor(self) -> Assessor:
+        from graft.service.queries.anomalies.assessor import Assessor  # lazy: most commands do not need it
+
+        return Assessor(self._view, self._values, lambda: self.candidates, self._checkpoint)
+
+    def resources(self, namespace: str | None = None) -> list[ResourceView]:
+        """List pools, concurrency keys and machine resources."""
+        return [] if self._waits is None else list(self._waits.resources(namespace))
+
+    def inbox(self, now: int = 0, namespace: str | None = None, limit: int | None = MAX_INBOX) -> list[InboxItem]:
+        """List what awaits user action, oldest first, omitting the waits that expired by `now` (wall ms)."""
+        waits = chain(
+            waiting_steps(self._view, self._values, self._paths, self._inbox_candidates(), self.address_of),
+            paused_runs(map(self._values.run, self._view.live_runs())),
+            paused_firings(self._view),
+        )
+        items = [
+            item
+            for item in waits
+            if (item.until is None or item.until > now) and belongs_to(namespace, item.run_id or item.name)
+        ]
+        return sorted(items, key=lambda item: (item.since, item.run_id, item.path))[:limit]
+
+    def audit_page(self, chain: str, start: int = 0) -> AuditPage:
+        from graft.service.queries.audit import audit_page
+
+        return audit_page(self._view, chain, start)
+
+    def tokens(self, now: int) -> list[TokenView]:
+        from graft.service.queries.tokens import token_view
+
+        return [token_view(token) for token in self._view.tokens() if token.expires_at > now]
+
+    def schedules(self, now: int) -> list[ScheduleView]:
+        """List schedules by name, with their next time after `now` (wall ms)."""
+        return [schedule_view(schedule, now) for schedule in self._view.schedules()]
+
+    def deployments(self) -> list[DeploymentSummary]:
+        """List the deployed flows by name."""
+        from graft.service.queries.deployment_views import deployment_summary
+
+        return [deployment_summary(self._view, deployment) for deployment in self._view.deployments()]
+
+    def deployment(self, name: str, version: int = 0) -> DeploymentView:
+        """Return a deployed flow with one version, by default the current one. Raises UnknownFlow."""
+        from graft.service.queries.deployment_views import deployment_view
+
+        return deployment_view(self._view, name, version)
+
+    def cached(self, node: str = "", limit: int = MAX_CACHED, namespace: str | None = None) -> list[CachedView]:
+        """List cached results, newest first, optionally for one flow, group or `FLOW/NODE`."""
+        return cached_views(self._view, node, limit, namespace)
+
+    def last_event_at(self) -> int:
+        """Return the time of the last recorded event, in wall-clock milliseconds."""
+        return self._view.meta().clock
+
+    def status(self, run_id: str) -> str:
+        return self._run(run_id).status
+
+    def summary(self, run_id: str) -> RunSummary:
+        return self._summary(self._run(run_id))
+
+    def events(self, run_id: str, after: int = 0, *, brief: bool = False) -> Iterator[EventView]:
+        """Iterate over the events after the cursor `after`, oldest first. For `brief`, see `brief_events`."""
+        history = self._view.history(self._run(run_id), index_before(after))
+        if not brief:  # lazy, so that reading only the first events is cheap
+            return self._events(history, after)
+        return iter(brief_events(list(history), (), after, self._values))
+
+    def _events(self, history: Iterable[Happened], after: int) -> Iterator[EventView]:
+        for batch in history:
+            for event in event_views(batch, self._paths):
+                if event.seq > after:
+                    yield event
+
+    def step_events(self, run_id: str, path: str) -> list[EventView]:
+        """List a step's events, oldest first. The list is empty if the step does not exist."""
+        run = self._run(run_id)
+        key = self._paths.find(run.no, path)
+        step = None if key is None else self._values.step(*key)
+        if key is None or step is None:
+            return []
+        started_at = step.started_wall or step.ended_wall
+        if run.generation == 1 and started_at:  # earlier generations would fall outside this time range
+            batches = self._view.history_of(run, key, started_at, step.ended_wall)
+            events = [event for batch in batches for event in event_views(batch, self._paths, key)]
+            if events and events[0].at == started_at and step.ended_wall in (0, events[-1].at):
+                return events  # both ends are present, so no clock adjustment hid any events
+        if run.generation > 1:  # a retry may have dropped the step's scope
+            canonical_path = self._paths.path(*key)
+            return [event for event in self.events(run_id) if event.path == canonical_path]
+        return [event for batch in self._view.history(run) for event in event_views(batch, self._paths, key)]
+
+    def artifacts(self, run_id: str) -> list[ArtifactView]:
+        return list(list_artifacts(self._view, self._values, self._paths, self._run(run_id)))
+
+    def output(self, run_id: str, path: str) -> Any:
+        """Return a step's result. Raises AbsentValue if it has none, or UnknownRun if the step does not exist."""
+        return self._load(self.stored_output(run_id, path))
+
+    def _load(self, value: Any) -> Any:
+        """Load the spilled parts of a value from the local blob store. Raises StorageError."""
+        return InputLoader(lambda sha256, _: b"".join(self._read_blob(sha256))).load(value)
+
+    def _read_blob(self, sha256: str) -> Iterator[bytes]:
+        if self.blobs is None:
+            raise StoreCorrupt(f"the stored value {sha256} is not available here")
+        return self.blobs.read(sha256)
+
+    def stored_output(self, run_id: str, path: str) -> Any:
+        """Like `output`, with references in place of spilled values."""
+        run = self._run(run_id)
+        key = self._paths.find(run.no, path)
+        if key is None:
+            raise UnknownRun(f"run {run_id} has no step {path}", hint=f"see `graft show {run_id}`")
+        return self._values.out(*key)
+
+    def map_items(self, run_id: str, path: str) -> MapView | None:
+        """Return a mapped step's items, or None if it is not mapped or not yet expanded."""
+        run = self._run(run_id)
+        key = self._paths.find(run.no, path)
+        step = None if key is None else self._values.step(*key)
+        if step is None or step.child == NONE:
+            return None
+        scope = self._values.scope(run.no, step.child)
+        return map_view(self._values, run, scope) if scope.kind == "map" and scope.of == NONE else None
+
+    def step_result(self, run_id: str, path: str) -> StepResult:
+        """Return a step's current status, inputs and result. Raises UnknownRun if it does not exist."""
+        run = self._run(run_id)
+        key = self._paths.find(run.no, path)
+        step = None if key is None else self._values.step(*key)
+        if key is None or step is None:
+            raise UnknownRun(f"run {run_id} has no step {path}", hint=f"see `graft show {run_id}`")
+        out = msgspec.json.encode(self._values.out(*key)) if step.status == "succeeded" else None
+        scope = self._values.scope(run.no, step.scope)
+        node = self._paths.node(scope, step.ordinal)
+        # otherwise the inputs belong to its items or iterations
+        is_leaf = node.layer(level_in(scope, node)) is None
+        lookup = lookup_of(self._values, self._paths, key)
+        if scope.of != NONE:
+            node, lookup, *_ = UndoInputs(self._view, self._values).restore(run, key, node)
+        inputs = evaluate_inputs(node, lookup) if is_leaf else NO_INPUTS
+        result = StepResult(step.status, out, self.map_items(run_id, path), inputs, "", step.state_update or None)
+        if node.cache is None:
+            return result
+        cached, path = results_to_compare(self._view, self._name_of(scope, node)), self._paths.path(*key)
+        files = file_dependencies(cached, run, path, step.reason)
+        return evolve(result, why_ran=explain_cache_miss(cached, run, path), dependencies=files)
+
+    def _name_of(self, scope: Scope, node: Node) -> str:
+        """Return `FLOW/GROUP/NODE`, matching the engine's name for the node."""
+        return "/".join((*self._values.graph(scope).path, node.name))
+
+    def _run(self, run_id: str) -> Run:
+        no = self._view.run_no(run_id)
+        run = None if no is None else self._view.run(no)
+        if run is None:
+            raise UnknownRun(f"there is no run {run_id}", hint="see `graft runs`")
+        return run
+
+
+class StoredWaitInspector(WaitInspector):
+    """A `WaitInspector` that lazily loads the engine from a store, which another process may be writing."""
+
+    def __init__(self, store: DiskReader, view: StateView, paths: Paths) -> None:
+        super().__init__(Engine(), paths)
+        self._store, self._view, self._is_loaded = store, view, False
+
+    @property
+    def engine(self) -> Engine:
+        if not self._is_loaded:
+            self._is_loaded = True
+            Loader(self._engine, self._view).load(self._store)
+        return self._engine
+
+
+def iter_commands(store: Reader, after: int, last: int) -> Iterator[tuple[int, Command]]:
+    """Yield `(index, command)` for the log entries in `(after, last]`."""
+    from graft.raft import EntryKind
+    from graft.raft.driver.hard_state import from_stored
+
+    index = after
+    while index < last:
+        for stored in store.entries(index + 1, last):
+            index, entry = stored.index, from_stored(stored)
+            if entry.kind == EntryKind.COMMAND:
+                yield index, decode_command(entry.data)
+
+
+@contextmanager
+def open_history(data: Path, timeout_seconds: float = 0.0) -> Iterator[RunReader]:
+    """Open a data directory for reading, whether or not a process owns it.
+
+    If the owner crashed, unapplied log entries are replayed in memory. If it is running, the stored state lags the log
+    slightly, so wait up to `timeout_seconds` for it to catch up.
+    """
+    store = open_reader(data)
+    try:
+        _await_state(store, timeout_seconds)
+        with history_of(data, store, replay_unapplied(store)) as history:
+            yield history
+    finally:
+        store.close()
+
+
+@contextmanager
+def history_of(data: Path, store: DiskReader, replay: tuple[Engine, Overlay] | None) -> Iterator[RunReader]:
+    """Read an open store together with the result of `replay_unapplied`."""
+    engine, view = (Engine(), StateView(store)) if replay is None else (replay[0], StateView(store, replay[1]))
+    values = Values(engine, view)
+    paths = values.paths
+    history = RunReader(
+        view, values, paths, WaitInspector(engine, paths) if replay else StoredWaitInspector(store, view, paths)
+    )
+    with closing(StoredIndex(data, view, store, is_replayed=replay is not None)) as history.candidates:
+        yield history
+
+
+def _await_state(store: DiskReader, timeout_seconds: float) -> None:
+    """Wait until the state reaches the current end of the log, or the owner exits."""
+    if not timeout_seconds or not store.is_held():
+        return
+    deadline, last = time.monotonic() + timeout_seconds, store.bounds().last
+    while store.applied() < last and store.is_held() and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+
+
+def replay_unapplied(store: DiskReader, *, strict: bool = False) -> tuple[Engine, Overlay] | None:
+    """Replay the unapplied log of a sole voter, all of which is committed. Return the engine and its changes.
+
+    Return None if there is nothing to replay, the directory is in use, or it belongs to a multi-member cluster. A
+    corrupt log also returns None, or raises StoreCorrupt if `strict`.
+    """
+    if store.is_held():
+        return None
+    bounds = store.bounds()  # reads the log
+    if bounds.last <= bounds.applied:
+        return None
+    from graft.raft.driver import Overlay, is_of_many  # lazy: rarely needed
+
+    overlay, engine = Overlay(), Engine()
+    try:
+        if is_of_many(store):
+            return None
+        loading = Loader(engine, StateView(store, overlay))
+        loading.load(store)
+        for command in iter_commands(store, bounds.applied, bounds.last):
+            loading.apply(*command)
+            overlay.take(engine.drain())
+    except StoreCorrupt:
+        if strict:
+            raise
+        return None
+    return engine, overlay

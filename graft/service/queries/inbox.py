@@ -1,0 +1,130 @@
+"""The steps, runs, schedules and triggers that await user action."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+import msgspec
+
+from graft.api.runs import InboxItem
+from graft.engine.driver.state.paths import Paths
+from graft.engine.driver.state.reasons import display_reason
+from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
+from graft.engine.records import NONE, Run, Step
+from graft.engine.state import BLOCKED, State
+from graft.engine.suspects import MAY_BE_UNDONE, PAUSED, is_suspect_in
+from graft.formatting import counted
+from graft.namespaces import unqualified
+from graft.plan.actions import WaitAction
+from graft.plan.result_use import expected_result
+from graft.plan.types import render_type
+from graft.service.queries.run_views import step_reason
+from graft.statuses import FINAL, INTERNAL, PAUSES, PERSON, STORE_FULL
+
+WebhookUrl = Callable[[str, str], str]  # (run id, step path) -> webhook URL
+
+REVIEW: Final = (
+    f"{display_reason(f'paused {MAY_BE_UNDONE}')}; use `graft unpause` if none was, or else `graft cancel` and start a "
+    "run with a new id"
+)
+MAY_BE_LOST: Final = "; if it was sent before the restore or forced failover, send it again"
+
+
+def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
+    """Yield an item for each of `runs` whose pause only a user can end."""
+    for run in runs:
+        if run.status in FINAL or run.paused not in (PERSON, INTERNAL, STORE_FULL):
+            continue
+        since = run.pauses[-1][0] if run.pauses else run.started_wall
+        if run.paused == INTERNAL:
+            reason = f"paused by {PAUSES[INTERNAL]}; use `graft resume` or `graft cancel`"
+            yield InboxItem(run.id, run.name, "", "quarantined", reason, since)
+        elif run.paused == STORE_FULL:
+            reason = (
+                "paused because the store is nearly full; free disk space, use `graft prune` or raise `storage.quota`"
+            )
+            yield InboxItem(run.id, run.name, "", STORE_FULL, reason, since)
+        else:
+            manual = f"paused {run.pause_note or 'by a user'}; use `graft unpause` or `graft cancel`"
+            yield InboxItem(
+                run.id, run.name, "", "paused", REVIEW if run.pause_note == MAY_BE_UNDONE else manual, since
+            )
+
+
+def paused_firings(view: StateView) -> Iterator[InboxItem]:
+    """Yield an item for each schedule and trigger that a restore or a forced failover has paused."""
+    if not (since := view.meta().failover_at):
+        return
+    for schedule in view.schedules():
+        if schedule.paused == PAUSED:
+            yield InboxItem("", schedule.flow, unqualified(schedule.name), "schedule", display_reason(PAUSED), since)
+    for trigger in view.triggers():
+        if trigger.problem == PAUSED:
+            yield InboxItem("", trigger.flow, unqualified(trigger.name), "trigger", display_reason(PAUSED), since)
+
+
+def waiting_steps(
+    view: StateView, values: Values, paths: Paths, steps: Iterable[Step], address_of: WebhookUrl | None
+) -> Iterator[InboxItem]:
+    """Yield the inbox items among `steps`, which must include all waiting and uncertain steps.
+
+    Signal waits are listed if webhooks are enabled, so that a user can pass the URL on to the sender, and in suspect
+    runs, whose signals may have been lost. The unplaceable steps of a run share one item for each reason, so that a
+    wide map does not crowd out the rest. Those with a timeout are omitted, since they fail without an operator.
+    """
+    meta = view.meta()
+    offset = meta.clock_offset
+    stranded = defaultdict[tuple[int, str], list[Step]](list)
+    for step in steps:
+        if step.status not in BLOCKED:
+            continue
+        run, key = values.run(step.run), (step.run, step.scope, step.ordinal)
+        if step.awaits_answer:
+            wait = paths.node(values.scope(run.no, step.scope), step.ordinal).action
+            if isinstance(wait, WaitAction) and not wait.signal:
+                yield InboxItem(
+                    run.id,
+                    run.name,
+                    paths.path(*key),
+                    "approval",
+                    msgspec.json.decode(view.question(*key) or b'""', type=str),
+                    step.started_wall,
+                    step.wake + offset if step.wake else None,
+                    {field.name: render_type(field.type) for field in wait.fields},
+                    wait.by,
+                )
+            elif isinstance(wait, WaitAction) and (address_of is not None or is_suspect_in(meta, run)):
+                path, until = paths.path(*key), step.wake + offset if step.wake else None
+                lost = wait.signal if is_suspect_in(meta, run) else ""
+                reason = f"waits for the signal {wait.signal}{MAY_BE_LOST if lost else ''}"
+                address = "" if address_of is None else address_of(run.id, path)
+                yield InboxItem(
+                    run.id,
+                    run.name,
+                    path,
+                    "signal",
+                    reason,
+                    step.started_wall,
+                    until,
+                    address=address,
+                    lost_signal=lost,
+                )
+        elif State.is_stranded(step) and step.needs_user:
+            stranded[run.no, step.reason].append(step)
+        elif step.status == "uncertain" and step.child != NONE and values.scope(run.no, step.child).status != "ended":
+            continue  # its check is still running
+        elif step.status == "uncertain" or State.is_parked(step):
+            kind = "doubt" if step.status == "uncertain" else "parked"
+            scope, reason, returns = values.scope(run.no, step.scope), step_reason(view, step), ""
+            if kind == "doubt" and scope.of == NONE:  # an undo has no result
+                returns = expected_result(values.graph(scope).block, paths.node(scope, step.ordinal))
+            yield InboxItem(run.id, run.name, paths.path(*key), kind, reason, step.started_wall, returns=returns)
+    for (no, reason), group in stranded.items():
+        run, first = values.run(no), min(group, key=lambda step: (step.scope, step.ordinal))
+        others = f" (also {counted(len(group) - 1, 'other step')})" if len(group) > 1 else ""
+        text = f"{reason}{others}; start a member that can run it, or use `graft cancel`"
+        path, since = paths.path(no, first.scope, first.ordinal), first.started_wall or run.started_wall
+        yield InboxItem(run.id, run.name, path, "unplaceable", text, since)

@@ -1,0 +1,184 @@
+"""A SQLite search index of finished runs.
+
+The index is derived data, and is rebuilt if deleted. Matches are verified against the state, so false positives are
+harmless, and `Coverage` records exactly which runs are indexed to rule out false negatives.
+
+Each run is a set of terms: its words, plus a hash of each field-value pair such as `status=failed`. FTS5 intersects
+these sets quickly and returns the newest runs first. An encrypted directory stores keyed hashes of the terms.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from hashlib import blake2b
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from attrs import frozen
+
+from graft.security.keys.file_keys import file_key
+
+if TYPE_CHECKING:
+    import sqlite3  # imported lazily at run time
+
+DIRECTORY: Final = "search"  # in the data directory
+FILE: Final = "runs-1.sqlite"  # includes the schema version; other versions are ignored
+HASHED_FILE: Final = "hashed-" + FILE
+PAGE_SIZE: Final = 200  # runs per lookup
+BUSY_SECONDS: Final = 1.0
+
+_SCHEMA: Final = """
+create virtual table if not exists runs using fts5(terms, detail=none, columnsize=0, tokenize="ascii tokenchars '_'");
+create table if not exists reopened (run integer primary key, generation integer not null);
+create table if not exists live (run integer primary key);
+create table if not exists coverage (one integer primary key, applied integer, floor integer, next_run integer);
+"""
+
+
+@frozen
+class Coverage:
+    """The indexed runs: those numbered in `[floor, next_run)` that had finished at log index `applied`."""
+
+    applied: int
+    floor: int
+    next_run: int
+
+
+class IndexedRun(msgspec.Struct, frozen=True):
+    """A run in the index. `terms` are separated by spaces."""
+
+    run: int
+    generation: int
+    terms: str
+
+
+@frozen
+class CandidatePage:
+    """The candidates among runs numbered `low` and up, newest first. `numbers` is None if all are candidates."""
+
+    low: int
+    numbers: Sequence[int] | None = None
+
+
+class IndexFailed(Exception):
+    """The index is corrupt, locked or closed, or the disk is full."""
+
+
+class RunIndex:
+    """The thread-safe index of a data directory. Every method except `close` can raise IndexFailed."""
+
+    def __init__(self, data: Path, *, create: bool = False) -> None:
+        """Open the index, which must exist unless `create` is set."""
+        import sqlite3
+
+        directory = data / DIRECTORY
+        self._key = file_key(directory)
+        file = directory / (HASHED_FILE if self._key else FILE)
+        self._errors, self._lock = (sqlite3.Error, OSError), threading.Lock()
+        try:
+            if create:
+                directory.mkdir(mode=0o700, exist_ok=True)
+            self._connection = sqlite3.connect(
+                f"{file.absolute().as_uri()}?mode={'rwc' if create else 'rw'}",
+                uri=True,
+                timeout=BUSY_SECONDS,
+                isolation_level=None,
+                check_same_thread=False,
+            )
+        except self._errors as error:
+            raise IndexFailed(str(error)) from error
+        if create:
+            try:
+                with self._locked() as connection:
+                    # A power failure may lose recent writes, but their coverage is lost with them.
+                    connection.executescript(f"pragma journal_mode = wal; pragma synchronous = normal; {_SCHEMA}")
+            except IndexFailed:
+                self.close()
+                raise
+
+    def close(self) -> None:
+        with self._lock:
+            self._connection.close()
+
+    @contextmanager
+    def _locked(self) -> Iterator[sqlite3.Connection]:
+        with self._lock:
+            try:
+                yield self._connection
+            except self._errors as error:
+                raise IndexFailed(str(error)) from error
+
+    def _stored(self, terms: str) -> str:
+        """Return the stored form of space-separated terms."""
+        if not self._key:
+            return terms
+        words = terms.encode(errors="surrogatepass").lower().split()
+        return " ".join(blake2b(word, key=self._key, person=b"search", digest_size=8).hexdigest() for word in words)
+
+    def coverage(self) -> Coverage | None:
+        """Return the coverage, or None if the index is empty."""
+        with self._locked() as connection:
+            row = connection.execute("select applied, floor, next_run from coverage").fetchone()
+        return None if row is None else Coverage(*row)
+
+    def live(self) -> set[int]:
+        """Return the runs that were unfinished when the coverage was recorded."""
+        with self._locked() as connection:
+            return {run for (run,) in connection.execute("select run from live")}
+
+    def reopened(self) -> Mapping[int, int]:
+        """Return the generation of each indexed run that has been reopened."""
+        with self._locked() as connection:
+            return dict(connection.execute("select run, generation from reopened").fetchall())
+
+    def write(
+        self, entries: Iterable[IndexedRun], removed: Iterable[int] = (), coverage: Coverage | None = None
+    ) -> None:
+        """Atomically upsert `entries` and delete the `removed` runs."""
+        entries = list(entries)
+        numbers = [(run,) for run in (*(entry.run for entry in entries), *removed)]
+        with self._locked() as connection, connection:
+            run = connection.executemany
+            connection.execute("begin immediate")
+            run("delete from runs where rowid = ?", numbers)
+            run("delete from reopened where run = ?", numbers)
+            run("insert into runs (rowid, terms) values (?, ?)", [(e.run, self._stored(e.terms)) for e in entries])
+            run("insert into reopened values (?, ?)", [(e.run, e.generation) for e in entries if e.generation > 1])
+            if coverage is not None:
+                _write_coverage(connection, coverage)
+
+    def update_coverage(self, coverage: Coverage, *, started: Iterable[int], finished: Iterable[int]) -> None:
+        """Atomically update the coverage, given the runs that started and finished since the last update."""
+        with self._locked() as connection, connection:
+            connection.execute("begin immediate")
+            connection.executemany("delete from live where run = ?", [(number,) for number in finished])
+            connection.executemany("insert into live values (?)", [(number,) for number in started])
+            _write_coverage(connection, coverage)
+
+    def compact(self) -> None:
+        with self._locked() as connection:
+            connection.execute("insert into runs (runs) values ('optimize')")
+            connection.execute("vacuum")
+            connection.execute("pragma wal_checkpoint(truncate)")
+
+    def lookup(self, terms: Iterable[str], below: int, floor: int) -> CandidatePage:
+        """Return the newest page of runs numbered in `[floor, below)` that contain all `terms`."""
+        expression = " AND ".join(f'"{self._stored(term)}"' for term in terms)
+        query = "select rowid from runs where runs match ? and rowid < ? and rowid >= ? order by rowid desc limit ?"
+        with self._locked() as connection:
+            numbers = [run for (run,) in connection.execute(query, (expression, below, floor, PAGE_SIZE))]
+        return CandidatePage(numbers[-1] if len(numbers) == PAGE_SIZE else floor, numbers)
+
+
+def _write_coverage(connection: sqlite3.Connection, coverage: Coverage) -> None:
+    row = (coverage.applied, coverage.floor, coverage.next_run)
+    connection.execute("insert or replace into coverage values (1, ?, ?, ?)", row)
+
+
+def compact_index(data: Path) -> None:
+    """Reclaim the disk space of deleted runs. Raises IndexFailed."""
+    with closing(RunIndex(data)) as index:
+        index.compact()

@@ -1,0 +1,459 @@
+"""Construction of the run and step views that the CLI and API return."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Generator, Iterable, Iterator
+from itertools import islice
+from typing import Any, Final
+
+import msgspec
+from attrs import asdict
+from msgspec.structs import replace
+
+from graft import formatting
+from graft.api.runs import WIDE_MAP, AddedNodes, EventView, MapView, RunSummary, RunView, StepView
+from graft.engine.driver.state.paths import Paths
+from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.driver.state.secret_params import mask
+from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
+from graft.engine.effects import Happened
+from graft.engine.operations.answers import addressee
+from graft.engine.records import MILLIONTHS, NONE, UNDO, Choice, Run, Scope, Step
+from graft.engine.state import State
+from graft.errors import StoreCorrupt
+from graft.ids import StepKey
+from graft.namespaces import unqualified
+from graft.plan import Node, plan_hash
+from graft.plan.artifacts import is_file
+from graft.plan.error_types import UNPLACEABLE_ERROR
+from graft.plan.migration import as_written
+from graft.plan.spilled import MARK, decode_stored
+from graft.plan.tags import may_hold_tags, without_hints
+from graft.statuses import FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
+from graft.usercode.environments.flow_base import base_directory
+
+# Descriptions of recorded placement decisions.
+
+_TIE_BREAKS: Final = {
+    "load": "it had the lowest load",
+    "near": "it ran the run's previous step",
+    "zone": "it was in the zone of the run's previous step",
+}
+
+
+def describe_placement(step: Step) -> str:
+    """Describe a step's latest placement, or return "" if none was recorded or it has needed another since."""
+    if step.choice is None or step.status == "queued" or State.is_stranded(step):
+        return ""
+    if step.error is not None and step.error.type == UNPLACEABLE_ERROR:
+        return ""
+    rules = step.affinity.describe() if step.affinity else ""
+    return _describe_choice(step.choice) + (f" ({rules})" if rules else "")
+
+
+def _describe_choice(choice: Choice) -> str:
+    """Describe why an attempt got its member, listing the criteria in the order in which they applied."""
+    prefix = f"placed on {choice.member}"
+    if not choice.free:
+        return f"{prefix}, which was reserved for it after a long wait for resources"
+    if choice.eligible == 1:
+        return f"{prefix}, the only eligible member"
+    if choice.free == 1:
+        return f"{prefix}, the only one of {choice.eligible} eligible members with free capacity"
+    reasons = ["it best matched the preferred affinity"] if choice.is_preferred else []
+    if choice.input_region:
+        reasons.append(f"its region {choice.input_region} held the most input data")
+    if choice.hourly_cost is not None:
+        reasons.append(f"it was the cheapest ({formatting.cost(choice.hourly_cost / MILLIONTHS)} per hour)")
+    if choice.leader_region:
+        reasons.append(f"it was in the leader's region {choice.leader_region}")
+    if choice.tie_break:
+        reasons.append(_TIE_BREAKS[choice.tie_break])
+    candidates = f"{choice.free} of {choice.eligible} eligible members had free capacity"
+    return f"{prefix}: {'; of those, '.join([candidates, *reasons])}"
+
+
+# Construction of the run and step views that the CLI and API return.
+
+MAX_HOOKS: Final = 20  # most recent hook runs shown with their parent
+MAX_NAME: Final = 40  # characters
+MAX_NAMED: Final = 1000  # items of larger maps are not named
+MAX_ITERATIONS: Final = 1000  # only the latest iterations of a loop are read
+
+
+def item_name(value: Any) -> str:
+    """Return a short label for a map item, such as `3.10` or `py=3.10 os=debian`, or "" if it is too complex."""
+    if MARK in msgspec.json.encode(value):
+        return ""
+    if is_file(value):
+        value = value["path"]
+    if isinstance(value, dict):
+        if not 0 < len(value) <= 4 or any(isinstance(field, (dict, list)) for field in value.values()):
+            return ""
+        text = " ".join(f"{name}={_format_scalar(field)}" for name, field in value.items())
+    elif value is None or isinstance(value, list):
+        return ""
+    else:
+        text = _format_scalar(value)
+    text = " ".join(text.split())
+    return text if len(text) <= MAX_NAME else text[: MAX_NAME - 1] + "…"
+
+
+def _format_scalar(value: Any) -> str:
+    return value if isinstance(value, str) else msgspec.json.encode(value).decode()
+
+
+def map_view(values: Values, run: Run, scope: Scope) -> MapView:
+    """Describe a map scope. Item names are omitted if the run has secret params, which they could leak."""
+    is_secret = any(param.secret for param in values.plan(run.no).plan.root.params)
+    if is_secret or scope.total > MAX_NAMED or (items := values.items(run.no, scope.no)).names is not None:
+        return MapView(scope.total)
+    return MapView(scope.total, tuple(item_name(items.item(i)) for i in range(scope.total)))
+
+
+SEQUENCE_BITS = 20  # allows a million events per run and log entry
+
+
+def event_views(
+    batch: Happened, paths: Paths, step: StepKey | None = None, only: Container[int] | None = None
+) -> Iterator[EventView]:
+    """Yield the events of one log entry, optionally filtered by `step` or by the cursors in `only`."""
+    for seq, (scope, ordinal, status, reason, attempt) in enumerate(batch.events, batch.index << SEQUENCE_BITS):
+        if only is not None and seq not in only:
+            continue
+        if ordinal == UNDO or (step is not None and step != (batch.run, scope, ordinal)):
+            continue  # the undo steps emit their own events
+        try:
+            path = paths.path(batch.run, scope, ordinal)
+        except StoreCorrupt:
+            continue  # an older release dropped its scope on retry
+        yield EventView(seq, batch.run_id, batch.wall, path, status, reason and plain_reason(reason), attempt)
+
+
+def index_before(cursor: int) -> int:
+    """Return a log index that precedes every event after `cursor`."""
+    return max(0, (cursor >> SEQUENCE_BITS) - 1)
+
+
+def summary(run: Run, waiting: str | None = None) -> RunSummary:
+    return RunSummary(
+        run_id=run.id,
+        name=run.name,
+        status=run.status,
+        generation=run.generation,
+        started_at=run.started_wall,
+        ended_at=run.ended_wall or None,
+        paused=run.paused,
+        reason=f"paused {run.pause_note}" if run.pause_note else plain_reason(run.reason),
+        idle=run.pauses,
+        waiting=waiting,
+        schedule=run.schedule,
+        scheduled_for=run.scheduled_time or None,
+        started_by=run.started_by or _automatic_starter(run),
+        cost=run.cost,
+    )
+
+
+def _automatic_starter(run: Run) -> str:
+    if run.trigger:
+        return f"trigger:{unqualified(run.trigger)}"
+    return f"schedule:{unqualified(run.schedule)}" if run.schedule_lock and not run.backfill else ""
+
+
+QueueReason = Callable[[Step], str]
+
+
+def no_queue_reason(step: Step) -> str:
+    """Return no reason, for readers that lack membership information."""
+    return ""
+
+
+def run_view(
+    view: StateView,
+    values: Values,
+    paths: Paths,
+    run: Run,
+    queue_reason: QueueReason = no_queue_reason,
+    *,
+    around: StepKey | None = None,
+    brief: bool = False,
+    now: int = 0,
+) -> RunView:
+    """Build the view of a run in O(steps). Loops are limited to their latest iterations.
+
+    Args:
+        queue_reason: Explains why a step is queued.
+        around: Read only this step's descendants, ancestors and their sibling nodes, skipping the other items and
+            iterations of enclosing maps and loops.
+        brief: In large maps, count the items that succeeded uneventfully instead of reading them.
+        now: Show approvals and signals that expired by this time (wall ms) as timed out.
+    """
+    wall = now and now - view.meta().clock_offset
+    reader = TreeBuilder(view, values, paths, run, queue_reason, wall, is_brief=brief)
+    if around is None:
+        reader.read_all()
+    else:
+        reader.read_around(*around)
+    waiting = blocking_reason(view, run, reader.live, paths, wall)
+    return reader.run_view(summary(run, waiting))
+
+
+class TreeBuilder:
+    """A builder of a run's step tree that reads each record once."""
+
+    def __init__(
+        self,
+        view: StateView,
+        values: Values,
+        paths: Paths,
+        run: Run,
+        queue_reason: QueueReason,
+        wall: int,
+        *,
+        is_brief: bool = False,
+    ) -> None:
+        self._view, self._values, self._paths, self._run = view, values, paths, run
+        self._queue_reason, self._is_brief, self._wall = queue_reason, is_brief, wall
+        self._omitted: dict[int, int] = {}  # by scope
+        self.scopes: dict[int, Scope] = {}
+        self._steps: dict[int, dict[int, Step]] = {}
+        self.counts: dict[str, int] = {}
+        self._meta = view.meta()
+        self.live: Iterable[Step] = ()  # a superset of the live steps
+
+    def read_all(self) -> None:
+        plan = self._values.plan(self._run.no).plan
+        nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
+        if self._is_brief or any(node.repeat is not None for node in nodes):
+            self.live = self._view.live_steps(self._run.no)
+            self._read_subtree(0)
+            return
+        self.scopes = {scope.no: scope for scope in self._view.scopes_of(self._run.no)}
+        self._steps = {no: {} for no in self.scopes}
+        self.live = self._view.steps_of(self._run.no)
+        for step in self.live:
+            if step.scope in self._steps:  # the writer may have opened a scope concurrently
+                self._steps[step.scope][step.ordinal] = step
+
+    def read_around(self, run: int, scope: int, ordinal: int) -> None:
+        step = self._values.step(run, scope, ordinal)
+        assert step is not None, "its path was found"
+        self.live = self._view.live_steps(run)
+        self._read_subtree(step.child)
+        while scope != NONE:
+            record = self._values.scope(run, scope)
+            if record.node != NONE:
+                item = self._values.step(run, scope, ordinal)
+                self.scopes[scope], self._steps[scope] = record, {} if item is None else {ordinal: item}
+            else:
+                self._read_scope(scope)
+            scope, ordinal = record.parent_scope, record.parent_ordinal
+
+    def _read_subtree(self, scope: int) -> None:
+        """Read a scope and its descendants. NONE is ignored."""
+        stack = [scope]
+        while stack:
+            if (child := stack.pop()) != NONE:
+                stack += (step.child for step in self._read_scope(child))
+
+    def _read_scope(self, no: int) -> Iterable[Step]:
+        scope = self.scopes[no] = self._values.scope(self._run.no, no)
+        steps = (step for step in self._view.steps_in(self._run.no, no) if not step.earlier)  # newest first
+        if self._is_brief and scope.kind == "map" and scope.of == NONE and scope.total > WIDE_MAP:
+            steps = self._notable_steps(scope, steps)
+        limit = MAX_ITERATIONS if scope.kind == "loop" else None
+        self._steps[no] = {step.ordinal: step for step in islice(steps, limit)}
+        return self._steps[no].values()
+
+    def _notable_steps(self, scope: Scope, steps: Iterable[Step]) -> Generator[Step]:
+        """Yield a map's steps except uneventful successes, stopping early based on the scope's counters."""
+        others, plain = scope.total - scope.remaining + scope.open - scope.plain, 0
+        for step in steps:
+            if step.ordinal == UNDO:
+                yield step
+            elif not others:
+                plain = scope.plain
+                break
+            elif step.is_plain:
+                plain += 1
+            elif step.ordinal < scope.created:  # the writer may have created more concurrently
+                others -= 1
+                yield step
+        self._omitted[scope.no] = plain
+        if plain:
+            self._count("succeeded", plain)
+
+    def add(self, scope: Scope, steps: Iterable[Step]) -> None:
+        """Include some steps of a scope, for callers that select the records themselves."""
+        self.scopes[scope.no] = scope
+        self._steps.setdefault(scope.no, {}).update((step.ordinal, step) for step in steps)
+
+    def run_view(self, head: RunSummary) -> RunView:
+        """Return the view of the steps that were read."""
+        view, run = self._view, self._run
+        plan = as_written(view.plan_of(run).plan)
+        steps = self.scope_steps(self.scopes[0]) if self.scopes else ()
+        params = None if run.caller else view.params(run.no, 0)  # a hook's params appear on its step
+        data = view.outputs(run.no) if run.out else None
+        stored = None if data is None else decode_stored(data)
+        outputs = without_hints(stored) if data is not None and may_hold_tags(data) else stored
+        unread = run.buffered_answers if run.status in FINAL else ()
+        return RunView(
+            **asdict(head, recurse=False),
+            params={} if params is None else mask(plan.root.params, decode_stored(params)),
+            outputs=outputs,
+            hinted_outputs=None if outputs == stored else stored,
+            error=None if run.error is None else self._paths.resolve_error(run.no, run.error),
+            plan=plan,
+            plan_hash=plan_hash(plan) if run.previous_plans else run.plan,
+            flow_base=base_directory(run.base),
+            steps=steps,
+            counts=self.counts,
+            state=self._values.state(run.no, 0) if plan.root.state else {},
+            added=tuple(self.added()),
+            upgrades=len(run.previous_plans),
+            unread_signals=tuple(answer.to for answer in unread if addressee(answer) is None),
+        )
+
+    def added(self) -> Iterator[AddedNodes]:
+        """Yield the dynamically added nodes of the scopes that were read."""
+        for no, scope in sorted(self.scopes.items()):
+            if scope.added:
+                yield AddedNodes(self._paths.path(self._run.no, no, NONE), self._values.plan_in(scope).plan)
+
+    def scope_steps(self, scope: Scope) -> tuple[StepView, ...]:
+        """Return a scope's steps: the body, then undo steps, then `finally`."""
+        steps = {i: step for i, step in self._steps[scope.no].items() if step.reason != NOTHING_TO_UNDO}
+        undoing = steps.pop(UNDO, None)
+        undo = None if undoing is None else self.scopes.get(undoing.child)
+        undone = () if undo is None else self.scope_steps(undo)
+        graph = self._values.graph(scope)
+        if scope.node != NONE:
+            mapped = scope if scope.of == NONE else self._values.scope(scope.run, scope.of)
+            names = map_view(self._values, self._run, mapped).names if steps and mapped.kind == "map" else ()
+            node = graph.nodes[scope.node]
+            return (
+                *(self._step(scope, node, steps[i], names[i] if i < len(names) else "") for i in sorted(steps)),
+                *undone,
+            )
+        views = [
+            tuple(
+                self._unstarted_step(scope, graph.nodes[i], i)
+                if i not in steps
+                else self._step(scope, graph.nodes[i], steps[i])
+                for i in ordinals
+                if i in steps or scope.of == NONE or scope.status != "ended"
+            )
+            for ordinals in (graph.body, graph.finals)
+        ]
+        return (*views[0], *undone, *views[1])
+
+    def _unstarted_step(self, scope: Scope, node: Node, ordinal: int) -> StepView:
+        """Describe a node that has no step: pending, or cancelled if its scope has finished."""
+        path = self._paths.path(scope.run, scope.no, ordinal)
+        status, reason = ("cancelled", NEVER_STARTED) if scope.status == "ended" else ("pending", "")
+        self._count(status)
+        return StepView(path, node.name, node.kind, status, reason=reason)
+
+    def _step(self, scope: Scope, node: Node, step: Step, item: str = "") -> StepView:
+        if _is_expired(step, self._wall):
+            reason = f"expired; `on_timeout` applies when the run continues (`graft resume {self._run.id}`)"
+            step = replace(step, status="timed_out", reason=reason, ended_wall=step.wake + self._meta.clock_offset)
+        self._count(step.status)
+        child = self.scopes.get(step.child) if step.child != NONE else None
+        is_map = child is not None and child.kind == "map"
+        return StepView(
+            path=self._paths.path(scope.run, scope.no, step.ordinal),
+            node=node.name,
+            kind=node.kind,
+            status=step.status,
+            attempt=step.attempt,
+            started_at=step.started_wall or None,
+            ended_at=step.ended_wall or None,
+            error=None if step.error is None else self._paths.resolve_error(scope.run, step.error),
+            reason=self._reason(step),
+            has_out=step.status == "succeeded",
+            children=() if child is None else self.scope_steps(child),
+            map_total=child.total if child is not None and is_map else None,
+            map_done=child.total - child.remaining if child is not None and is_map else None,
+            member=step.member or step.ran_on,
+            due_at=self._due_at(step),
+            item=item,
+            rounds=child.created - child.open if child is not None and child.kind == "loop" else None,
+            left_out=self._omitted.get(step.child, 0),
+            cost=step.cost,
+            placement=describe_placement(step),
+        )
+
+    def _due_at(self, step: Step) -> int | None:
+        meta = self._meta
+        if step.status == "waiting" and step.wake:
+            return step.wake + meta.clock_offset
+        if step.due and not self._run.paused:  # the end of a backoff or of a queue timeout
+            return meta.clock + step.due - meta.now
+        return None
+
+    def _reason(self, step: Step) -> str:
+        if step.status == "queued" and not self._run.paused:
+            return self._queue_reason(step)
+        if step.job_status and step.status == "running":
+            return step.job_status
+        if step.job_status:
+            return f"{plain_reason(step.reason)} ({step.job_status.partition(': ')[0]})"
+        return step_reason(self._view, step)
+
+    def _count(self, status: str, number: int = 1) -> None:
+        self.counts[status] = self.counts.get(status, 0) + number
+
+
+def _is_expired(step: Step, wall: int) -> bool:
+    return 0 < step.wake <= wall and step.awaits_answer
+
+
+def step_reason(view: StateView, step: Step) -> str:
+    """Return a step's reason, corrected if it waits for a confirmation that can no longer arrive.
+
+    Only the data directory in which an attempt was lost can confirm that it has stopped (`graft.engine.uncertainty`).
+    """
+    reason = plain_reason(step.reason)
+    if not step.orphan or MAY_STILL_RUN not in reason:
+        return reason
+    lost = next((entry for entry in view.meta().unconfirmed if entry[0] == step.orphan), None)
+    if lost is None:
+        return reason
+    _, name, origin = lost
+    directories = {member.id: member.origin.partition(":")[0] for member in view.members()}
+    if origin.partition(":")[0] in directories.values() or directories.get(name) == "":
+        return reason
+    fate = "was replaced and no longer has its old data directory" if name in directories else "was removed"
+    command = "resolve" if step.status == "uncertain" else "retry"
+    return (
+        f"{reason.partition(MAY_STILL_RUN)[0]}{MAY_STILL_RUN}{name}, which {fate}, so nothing will confirm that the "
+        f"attempt has stopped: make sure that the old machine is off, then use `graft {command}`"
+    )
+
+
+def blocking_reason(view: StateView, run: Run, steps: Iterable[Step], paths: Paths, wall: int = 0) -> str | None:
+    """Describe the user action that blocks a run, or return None if it has finished or can make progress.
+
+    `steps` must include all live steps. Waits that expired by the engine's wall time `wall` do not block.
+    """
+    if run.status in FINAL:
+        return None
+    if run.paused == "internal":
+        return f"internal: {run.reason}"
+    live: Iterable[Step] = (step for step in steps if step.status not in FINAL and step.status != "pending")
+    if run.paused == STORE_FULL:
+        live = list(live)
+        if not any(step.member for step in live):
+            return "space in the store: see `graft status`"
+    parked = []
+    for step in live:
+        if step.needs_user and not _is_expired(step, wall):
+            parked.append(step)
+        elif step.child == NONE:  # a parent step's progress depends on its children
+            return None
+    parked.sort(key=lambda step: (step.scope, step.ordinal))
+    reasons = (f"{paths.path(step.run, step.scope, step.ordinal)}: {step_reason(view, step)}" for step in parked[:3])
+    return "; ".join(reasons) or None

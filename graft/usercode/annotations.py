@@ -1,0 +1,173 @@
+"""Conversion of Python annotations to the type trees of `graft.plan.types`.
+
+A type describes the JSON form of its values: a `datetime` is an ISO string, a `timedelta` is seconds, and a class is a
+record. Unsupported annotations become `"any"` and are checked at run time. A field with a default is optional in an
+argument, but always present in a result.
+"""
+
+from __future__ import annotations
+
+import collections.abc
+import dataclasses
+import datetime
+import decimal
+import enum
+import pathlib
+import types
+import typing
+import uuid
+from typing import Any, Literal, Union
+
+import attrs
+import msgspec
+
+from graft.plan.python_types import field_annotations, is_model
+from graft.plan.types import one_of, optional
+from graft.usercode.secret import Secret
+from graft.values.registry import registered
+
+_SCALARS: dict[Any, Any] = {
+    str: "string",
+    int: "int",
+    float: "float",
+    bool: "bool",
+    None: "none",
+    type(None): "none",
+    datetime.date: "date",
+    datetime.datetime: "datetime",
+    datetime.timedelta: "duration",
+    # These are strings in JSON. (Graft's own "bytes" type is an integer size.)
+    bytes: "string",
+    bytearray: "string",
+    uuid.UUID: "string",
+    decimal.Decimal: "string",
+    datetime.time: "string",
+    pathlib.Path: "string",
+    Secret: "string",
+    pathlib.PurePath: "string",
+    dict: "record",
+    list: ("list", "any"),
+    tuple: ("list", "any"),
+    set: ("list", "any"),
+    frozenset: ("list", "any"),
+}
+_LISTS = (
+    list,
+    set,
+    frozenset,
+    collections.abc.Sequence,
+    collections.abc.MutableSequence,
+    collections.abc.Iterable,
+    collections.abc.Collection,
+    collections.abc.Set,
+)
+_MAPPINGS = (dict, collections.abc.Mapping, collections.abc.MutableMapping)
+
+
+def type_tree(annotation: Any, *, argument: bool) -> Any:
+    """Return the type tree for the annotation of an argument or a result."""
+    return _tree(annotation, argument, ())
+
+
+def _tree(annotation: Any, argument: bool, seen: tuple[Any, ...]) -> Any:
+    try:
+        if annotation in _SCALARS:
+            return _SCALARS[annotation]
+    except TypeError:  # not hashable
+        return "any"
+    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin in (typing.Annotated, typing.Required, typing.NotRequired, typing.Final):
+        return _tree(arguments[0], argument, seen)
+    if origin is Literal:
+        return ("enum", tuple(arguments)) if all(isinstance(option, (str, int)) for option in arguments) else "any"
+    if origin in (Union, types.UnionType):
+        return one_of(_tree(option, argument, seen) for option in arguments)
+    if origin is tuple:
+        return ("list", _tree(arguments[0], argument, seen) if len(set(arguments) - {...}) == 1 else "any")
+    if origin in _LISTS:
+        return ("list", _tree(arguments[0], argument, seen))
+    if origin in _MAPPINGS:
+        return ("table", _tree(arguments[1], argument, seen)) if arguments[0] is str else "record"
+    if isinstance(annotation, typing.NewType):
+        return _tree(annotation.__supertype__, argument, seen)
+    return _class_tree(annotation, argument, seen) if isinstance(annotation, type) else "any"
+
+
+def _class_tree(cls: type[Any], argument: bool, seen: tuple[Any, ...]) -> Any:
+    if issubclass(cls, enum.Enum):
+        values = tuple(member.value for member in cls)
+        return ("enum", values) if values and all(isinstance(value, (str, int)) for value in values) else "any"
+    for scalar in (bool, int, float, str, datetime.datetime, datetime.date, datetime.timedelta):
+        if issubclass(cls, scalar):
+            return _SCALARS[scalar]
+    if cls in seen:  # a recursive class has no finite type tree
+        return "record"
+    if cls in registered:
+        return "any"
+    if is_model(cls):
+        return "any" if argument else _model_tree(cls, (*seen, cls))  # as an argument, pydantic validates it
+    fields = class_fields(cls)
+    if fields is None:
+        return "record" if issubclass(cls, dict) else ("list", "any") if issubclass(cls, (list, tuple, set)) else "any"
+    return (
+        "record",
+        tuple((name, _field_tree(hint, omittable, argument, (*seen, cls))) for name, hint, omittable in fields),
+    )
+
+
+def _model_tree(cls: Any, seen: tuple[Any, ...]) -> Any:
+    fields = {name: _tree(hint, False, seen) for name, hint in (field_annotations(cls) or {}).items()}
+    if cls.__pydantic_root_model__:
+        return fields["root"]
+    is_open = cls.model_config.get("extra") == "allow" or not fields
+    return "record" if is_open else ("record", tuple(fields.items()))
+
+
+def _field_tree(
+    hint: Any, omittable: Literal["never", "argument", "always"], argument: bool, seen: tuple[Any, ...]
+) -> Any:
+    tree = _tree(hint, argument, seen)
+    absent = omittable == "always" or (argument and omittable == "argument")
+    return optional(tree) if absent else tree
+
+
+Field = tuple[str, Any, Literal["never", "argument", "always"]]
+
+
+def class_fields(cls: type[Any]) -> list[Field] | None:
+    """Return each field's name, annotation and when it may be omitted, or None if `cls` is not a record class."""
+    if not (attrs.has(cls) or dataclasses.is_dataclass(cls) or typing.is_typeddict(cls) or _is_struct(cls)):
+        return None
+    try:
+        hints = typing.get_type_hints(cls, include_extras=True)
+    except Exception:  # an unresolvable forward reference
+        hints = {}
+    if typing.is_typeddict(cls):
+        return [(name, hint, "never" if _is_required(cls, name, hint) else "always") for name, hint in hints.items()]
+    return [(name, hints.get(name, Any), "argument" if default else "never") for name, default in _defaults(cls)]
+
+
+def _is_required(cls: Any, name: str, hint: Any) -> bool:
+    """Check the hint first, because `__required_keys__` misses `NotRequired` in string annotations."""
+    origin = typing.get_origin(hint)
+    if origin in (typing.Required, typing.NotRequired):
+        return origin is typing.Required
+    return name in cls.__required_keys__
+
+
+def _is_struct(cls: type[Any]) -> bool:
+    return issubclass(cls, msgspec.Struct)
+
+
+def _defaults(cls: type[Any]) -> list[tuple[str, bool]]:
+    """Return each field's name and whether it has a default."""
+    if attrs.has(cls):
+        return [(field.name, field.default is not attrs.NOTHING) for field in attrs.fields(cls) if field.init]
+    if dataclasses.is_dataclass(cls):
+        missing = dataclasses.MISSING
+        return [
+            (field.name, field.default is not missing or field.default_factory is not missing)
+            for field in dataclasses.fields(cls)
+            if field.init
+        ]
+    return [(field.encode_name, not field.required) for field in msgspec.structs.fields(cls)]
