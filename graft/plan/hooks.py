@@ -29,7 +29,9 @@ def hook_plan(plan: Plan, hook: Node) -> Plan:
     """Build a hook's plan, which shares the flow's secrets and pools but has no hooks."""
     step = evolve(hook, name=step_name(hook.name))
     block = Block("flow", plan.root.name, (step,), secrets=plan.root.secrets)
-    return Plan(f"{plan.name}.{step.name}", (block,), plan.version, hook.doc, namespace=plan.namespace)
+    return Plan(
+        f"{plan.name}.{step.name}", (block,), plan.version, hook.doc, namespace=plan.namespace, hosts=plan.hosts
+    )
 
 
 def step_name(event: str) -> str:

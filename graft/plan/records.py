@@ -259,6 +259,7 @@ class Plan:
     hooks: tuple[Node, ...] = ()
     executor: str = ""  # from `--executor`; already applied to the nodes, and inherited by added nodes and upgrades
     namespace: str = DEFAULT_NAMESPACE  # set by the service, so each namespace stores the plan under another hash
+    hosts: Literal["private", "shared"] = "private"  # whether bundled runs of one version share host processes
 
     @property
     def stored_name(self) -> str:
