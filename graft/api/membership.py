@@ -166,46 +166,33 @@ class MemberCapacity(Protocol):
 
 
 class Membership(Protocol):
-    """The operations behind the `Cluster` gRPC service.
+    """The operations behind the `Cluster` gRPC service, which `graft.Client` documents.
 
     Methods raise RunConflict or UsageError for invalid requests, and Rejected or Unreachable for temporary failures.
     """
 
     async def status(self) -> ClusterStatus: ...
-
     async def members(self, *, stale: bool = False) -> tuple[MemberView, ...]: ...
-
-    async def regions(self) -> RegionReport:
-        """Report which region losses the cluster would survive. Requires a quorum."""
-
-    async def add_member(self, member: str, address: str, role: str) -> ChangeResult:
-        """Add a `voter`, an `executor` or a `standby`. A voter is a learner until it has caught up."""
-
+    async def regions(self) -> RegionReport: ...
+    async def add_member(self, member: str, address: str, role: str) -> ChangeResult: ...
     async def remove_member(self, member: str) -> ChangeResult: ...
-
     async def set_role(self, member: str, role: str) -> ChangeResult: ...
 
     async def transfer(self, target: str) -> ChangeResult:
         """Transfer leadership to `target`, or to a voter of the leader's choice if it is empty."""
 
-    async def drain(self, member: str, *, undo: bool = False) -> ChangeResult:
-        """Stop assigning work to a member, or start again with `undo`."""
-
-    async def advance_failover(self, regions: Sequence[str], *, allow_missing_files: bool = False) -> FailoverProgress:
-        """Start or continue a planned failover to `regions`."""
-
-    async def resume_firings(self) -> FailoverProgress:
-        """Resume the schedules and triggers that a restore or a forced failover paused, in all namespaces."""
+    async def drain(self, member: str, *, undo: bool = False) -> ChangeResult: ...
+    async def advance_failover(
+        self, regions: Sequence[str], *, allow_missing_files: bool = False
+    ) -> FailoverProgress: ...
+    async def resume_firings(self) -> FailoverProgress: ...
 
     async def raise_version(self, version: int) -> ChangeResult:
         """Raise the cluster version. 0 selects the newest that all members support."""
 
     async def take_snapshot(self) -> ChangeResult: ...
-
     async def key_status(self) -> KeyStatus: ...
-
-    async def rotate_keys(self) -> KeyStatus:
-        """Start a new data key on this member, and wrap all its keys with the current master key."""
+    async def rotate_keys(self) -> KeyStatus: ...
 
     def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
         """Yield a backup of the state and the stored files that it refers to."""

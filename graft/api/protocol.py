@@ -8,7 +8,8 @@ implementation                      protocol     backed by
 `graft.app.stored_runs.StoredRuns`  `RunReader`  a data directory; never suspends, so it needs no event loop
 ==================================  ===========  ================================================================
 
-`graft.Client` documents the parameters and exceptions. `tests/contracts/test_service.py` runs against all three.
+`graft.Client` documents each method; a docstring here adds what differs between the implementations.
+`tests/contracts/test_service.py` runs against all three.
 """
 
 from __future__ import annotations
@@ -56,35 +57,16 @@ class RunReader(Protocol):
 
     async def list(
         self, limit: int | None = None, *, prefix: str = "", name: str = "", hooks: bool = False
-    ) -> Sequence[RunSummary]:
-        """List runs, newest first."""
-
-    def find(self, query: RunQuery, limit: int | None = None) -> AsyncGenerator[RunSummary, None]:
-        """Yield the runs that match `query`, newest first."""
-
-    async def find_page(self, query: RunQuery, limit: int, below: int | None = None) -> RunPage:
-        """Return up to `limit` matching runs from the cursor `below` on. A slow search returns a partial page."""
-
-    async def live(self) -> Sequence[RunSummary]:
-        """List the unfinished runs, including hooks, newest first."""
-
-    async def summary(self, run_id: str) -> RunSummary:
-        """Return a run without its steps."""
-
-    async def get(self, run_id: str, *, around: str = "", brief: bool = False, summarize: bool = False) -> RunView:
-        """Return a run with its tree of steps."""
-
-    async def step(self, run_id: str, path: str, *, summarize: bool = False) -> StepResult:
-        """Return the inputs and the result of a step."""
-
-    async def output(self, run_id: str, path: str) -> Any:
-        """Return the decoded result of a step."""
-
-    async def map_items(self, run_id: str, path: str) -> MapView | None:
-        """Return the items of a map, once they are known."""
-
-    async def progress(self, run_id: str) -> Sequence[StepProgress]:
-        """Return the latest heartbeat of each running step."""
+    ) -> Sequence[RunSummary]: ...
+    def find(self, query: RunQuery, limit: int | None = None) -> AsyncGenerator[RunSummary, None]: ...
+    async def find_page(self, query: RunQuery, limit: int, below: int | None = None) -> RunPage: ...
+    async def live(self) -> Sequence[RunSummary]: ...
+    async def summary(self, run_id: str) -> RunSummary: ...
+    async def get(self, run_id: str, *, around: str = "", brief: bool = False, summarize: bool = False) -> RunView: ...
+    async def step(self, run_id: str, path: str, *, summarize: bool = False) -> StepResult: ...
+    async def output(self, run_id: str, path: str) -> Any: ...
+    async def map_items(self, run_id: str, path: str) -> MapView | None: ...
+    async def progress(self, run_id: str) -> Sequence[StepProgress]: ...
 
     async def events(self, run_id: str, after: int = 0, *, step: str = "") -> Iterable[EventView]:
         """Return the history of a run or a step, oldest first. The result may be a lazy iterator."""
@@ -97,44 +79,25 @@ class RunReader(Protocol):
 
     def logs(
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
-    ) -> AsyncGenerator[LogLine, None]:
-        """Yield the log lines of a run or a step."""
+    ) -> AsyncGenerator[LogLine, None]: ...
 
     async def inspect(self, query: Inspection[R]) -> R:
         """Return a bounded part of a run: its outline, or a page of items or events. Large values are summarized."""
 
-    async def log_slices(self, query: LogQuery) -> Sequence[LogSlice]:
-        """Return a page of log lines or search results from each member."""
-
-    async def artifacts(self, run_id: str) -> Sequence[ArtifactView]:
-        """List the files that the steps of a run stored."""
-
-    def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
-        """Yield the contents of a stored file in chunks."""
-
-    async def inbox(self) -> Sequence[InboxItem]:
-        """List the steps, runs, schedules and triggers that are waiting for a user, oldest first."""
-
-    async def resources(self) -> Sequence[ResourceView]:
-        """List the pools and the concurrency keys that are in use."""
+    async def log_slices(self, query: LogQuery) -> Sequence[LogSlice]: ...
+    async def artifacts(self, run_id: str) -> Sequence[ArtifactView]: ...
+    def file(self, sha256: str) -> AsyncGenerator[bytes, None]: ...
+    async def inbox(self) -> Sequence[InboxItem]: ...
+    async def resources(self) -> Sequence[ResourceView]: ...
 
     async def audit_page(self, chain: str, start: int = 0) -> AuditPage:
-        """Return the entries of an audit chain from the sequence number `start`. They cover all namespaces."""
+        """Return entries of the audit log, which cover all namespaces."""
 
-    async def tokens(self) -> Sequence[TokenView]:
-        """List the valid API tokens and browser sessions, oldest first."""
-
-    async def schedules(self) -> Sequence[ScheduleView]:
-        """List the schedules by name."""
-
-    async def deployments(self) -> Sequence[DeploymentSummary]:
-        """List the deployed flows by name."""
-
-    async def deployment(self, name: str, version: int = 0) -> DeploymentView:
-        """Return a deployed flow with one version, by default the current one. Raises UnknownFlow."""
-
-    async def cached(self, node: str = "") -> Sequence[CachedView]:
-        """List cached results, newest first."""
+    async def tokens(self) -> Sequence[TokenView]: ...
+    async def schedules(self) -> Sequence[ScheduleView]: ...
+    async def deployments(self) -> Sequence[DeploymentSummary]: ...
+    async def deployment(self, name: str, version: int = 0) -> DeploymentView: ...
+    async def cached(self, node: str = "") -> Sequence[CachedView]: ...
 
     async def topology(self) -> tuple[str, Sequence[MemberView]]:
         """Return the leader and the members. Both are empty when no server is involved."""
@@ -152,45 +115,25 @@ class Service(RunReader, Protocol):
     async def capacities(self) -> Sequence[MemberCapacity]:
         """Return the labels and machine resources of each live member."""
 
-    async def start_run(self, start: Start) -> str:
-        """Start a run, and return its id once the start is durable."""
+    async def start_run(self, start: Start) -> str: ...
 
     async def send_values(self, directory: Path) -> None:
         """Store the blobs in a local directory, which the params of the next start refer to."""
 
-    async def submit(self, operation: Operation) -> None:
-        """Apply an operation to a run, and return once it is durable."""
-
-    async def remove(self, run_ids: Sequence[str], reason: str = "") -> Sequence[str]:
-        """Delete finished runs, and return the ids of those that existed."""
-
-    async def quota(self) -> QuotaView:
-        """Return the usage and quotas of the namespace."""
-
-    async def create_token(self, name: str, roles: Sequence[str], lifetime_seconds: float) -> IssuedToken:
-        """Create an API token, and return it with its secret."""
-
-    async def revoke_tokens(self, ids: Sequence[str]) -> None:
-        """Revoke tokens or sessions, and the sessions that were opened with them."""
-
-    async def save_receipt(self, key: str, receipt: Receipt, *, release: bool = False) -> Receipt:
-        """Claim, complete or release one of the caller's idempotency keys, and return the receipt that holds it."""
-
-    async def uncache(self, node: str = "") -> int:
-        """Delete cached results, and return their number."""
+    async def submit(self, operation: Operation) -> None: ...
+    async def remove(self, run_ids: Sequence[str], reason: str = "") -> Sequence[str]: ...
+    async def quota(self) -> QuotaView: ...
+    async def create_token(self, name: str, roles: Sequence[str], lifetime_seconds: float) -> IssuedToken: ...
+    async def revoke_tokens(self, ids: Sequence[str]) -> None: ...
+    async def save_receipt(self, key: str, receipt: Receipt, *, release: bool = False) -> Receipt: ...
+    async def uncache(self, node: str = "") -> int: ...
 
     async def send_files(self, contents: BundleContents) -> SentBundle:
         """Store local files as a bundle."""
 
-    async def deploy(self, request: Deploy, reason: str = "") -> int:
-        """Make `request` the current version of its flow, and return the version's number."""
-
-    async def activate_version(self, name: str, version: int, reason: str = "") -> None:
-        """Roll a flow back or forward to a stored version."""
-
-    async def remove_deployment(self, name: str) -> None:
-        """Remove a flow's versions, schedules and triggers, if it is deployed."""
-
+    async def deploy(self, request: Deploy, reason: str = "") -> int: ...
+    async def activate_version(self, name: str, version: int, reason: str = "") -> None: ...
+    async def remove_deployment(self, name: str) -> None: ...
     async def set_schedules(
         self,
         plan: Plan,
@@ -198,17 +141,8 @@ class Service(RunReader, Protocol):
         *,
         base: Path | str = "",
         retention: RunRetention | None = None,
-    ) -> Sequence[str]:
-        """Replace the schedules of a flow, and return their names."""
-
-    async def remove_schedules(self, names: Sequence[str]) -> Sequence[str]:
-        """Delete schedules, and return the names of those that existed."""
-
-    async def pause_schedule(self, name: str, reason: str = "", *, undo: bool = False) -> None:
-        """Pause or unpause a schedule."""
-
-    async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
-        """Queue a run for each of the scheduled `times` that has none, and return their ids."""
-
-    async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
-        """Start a schedule's run now, and return its id."""
+    ) -> Sequence[str]: ...
+    async def remove_schedules(self, names: Sequence[str]) -> Sequence[str]: ...
+    async def pause_schedule(self, name: str, reason: str = "", *, undo: bool = False) -> None: ...
+    async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]: ...
+    async def trigger_schedule(self, name: str, run_id: str | None = None) -> str: ...

@@ -1,24 +1,52 @@
-"""`graft.Client`, the remote implementation of the service protocol."""
+"""`graft.Client`, the remote implementation of `Service` and `Membership`, and the documentation of their methods.
+
+A method marked `remote` has no body, because `graft.api.rpcs` describes its request and its reply.
+"""
+
+# mypy: disable-error-code="empty-body"
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Iterator, Mapping, Sequence
-from contextlib import aclosing, contextmanager, suppress
-from functools import partial
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
+from functools import partial, wraps
+from inspect import signature
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, Self, TypeVar, cast
 
 import msgspec
 import trio
 
 from graft.api import operations
-from graft.api.access import Receipt
-from graft.api.deployed_flows import deployed_start
-from graft.api.deployments import ScheduleView
+from graft.api.access import (
+    DEFAULT_LIFETIME_SECONDS,
+    AuditPage,
+    IssuedToken,
+    Receipt,
+    TokenView,
+    generate_secret,
+    token_id,
+)
+from graft.api.bundle_contents import BundleContents, SentBundle
+from graft.api.deployed_flows import CompiledFlow, deployed_start, package_flow, with_bundle
+from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView, ScheduleView
 from graft.api.inspection import Inspection, LogQuery, LogSlice
 from graft.api.logs import LogLine, ReplayFilter
+from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView, RegionReport
 from graft.api.protocol import OnMemberLost, ignore_lost
-from graft.api.resources import CachedView, ResourceView
+from graft.api.resources import CachedView, QuotaView, ResourceView
+from graft.api.rpcs import RPCS, decode_reply, encode_field
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import (
     END_CURSOR,
@@ -34,35 +62,58 @@ from graft.api.runs import (
 from graft.api.spilled_values import load_run, load_step
 from graft.api.starts import Start
 from graft.api.wire import pack, unpack
-from graft.client.accounting import AccountingClient
+from graft.client.addresses import parse_addresses
 from graft.client.asyncio_support import supports_asyncio
-from graft.client.bundles import SentBundle, send_bundle, upload_values
-from graft.client.calls import call_since
-from graft.client.deployments import DeploymentClient
-from graft.client.files import read_file
+from graft.client.bundles import send_bundle, send_files, upload_values
+from graft.client.calls import ClientCalls, call_since
+from graft.client.files import back_up, read_file
 from graft.client.inspection import gather_log_slices
 from graft.client.link import Link
 from graft.client.logs import LogMerger, log_pump
-from graft.client.operations import submit
-from graft.client.starts import Started, generate_run_id, retention_message
-from graft.client.streams import Watch, find_page, find_runs, read_events
-from graft.client.tokens import TokenClient
-from graft.engine.commands import BACKFILL_SINCE, SINCE, SaveReceipt
+from graft.client.operations import remove_member, submit
+from graft.client.starts import Started, StartRequests, generate_run_id, retention_message
+from graft.client.streams import Watch, find_page, find_runs, open_background_nursery, read_events
+from graft.client.trio_thread import TrioThread
 from graft.errors import AbsentValue, GraftError, UnknownRun
+from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
 from graft.plan import Plan
-from graft.plan.deployment import DeclaredSchedule, RunRetention, encode_schedule
+from graft.plan.deployment import DeclaredSchedule, RunRetention, encode_schedule, encode_trigger
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
+from graft.transport.limits import Limits
+from graft.transport.methods import METHODS
 from graft.transport.proto import graft_pb2 as pb
 
+if TYPE_CHECKING:
+    from graft.security.tls import ClientSecurity
+
+RETRY_SECONDS: Final = 30.0
+CALL_SECONDS: Final = 10.0
+CHANGE_SECONDS: Final = 60.0  # timeout for membership changes
 MEMBER_TIMEOUT_SECONDS: Final = 2.0  # after this, a member's logs and heartbeats are omitted
 POLL_SECONDS: Final = 1.0  # how often `wait` checks whether the run needs user input
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Awaitable[Any]])
+
+
+def remote(method: F) -> F:
+    """Implement a method that has only a signature and a docstring, by sending its arguments to its RPC in `RPCS`."""
+    declared = signature(method)
+
+    @wraps(method)
+    async def call(*args: Any, **kwargs: Any) -> Any:
+        await method(*args, **kwargs)  # raises Python's own TypeError for wrong arguments
+        bound = declared.bind(*args, **kwargs)
+        bound.apply_defaults()
+        result = await bound.arguments.pop("self")._request(method.__name__, **bound.arguments)
+        return None if declared.return_annotation == "None" else result
+
+    return cast("F", call)
 
 
 @supports_asyncio
-class Client(AccountingClient, TokenClient, DeploymentClient):
+class Client:
     """An async connection to a Graft cluster, or to the process that owns a data directory.
 
     Any member accepts any request. The client uses the first address or, if the members have regions, the nearest
@@ -97,10 +148,79 @@ class Client(AccountingClient, TokenClient, DeploymentClient):
 
     is_remote = True
 
-    async def _fetch_all(self, record: type[T], method: str, request: Any) -> Sequence[T]:
-        """Call a `Workflows` method whose reply is a list of records."""
-        reply = await self._call("Workflows", method, request)
-        return tuple(unpack(record, message) for message in getattr(reply, reply.DESCRIPTOR.fields[0].name))
+    def __init__(
+        self,
+        *addresses: str,
+        security: ClientSecurity | None = None,
+        patience_seconds: float = RETRY_SECONDS,
+        call_seconds: float = CALL_SECONDS,
+        limits: Limits | None = None,
+        read: Literal["linearizable", "lease", "stale"] = "linearizable",
+        namespace: str = DEFAULT_NAMESPACE,
+    ) -> None:
+        self.namespace = validate_namespace(namespace)
+        self._read = pb.Read.Value(read.upper())
+        self._addresses = parse_addresses(addresses)
+        self._security = security
+        self._patience_seconds, self._call_seconds = patience_seconds, call_seconds
+        self._limits = Limits() if limits is None else limits
+        self._stack = AsyncExitStack()
+        self._open: ClientCalls | None = None
+        self._thread: TrioThread | None = None  # under asyncio
+        self._starts = StartRequests()
+        self._environment = b""  # of a local command; see `SocketClient`
+
+    async def __aenter__(self) -> Self:
+        if trio.lowlevel.in_trio_task():
+            await self._stack.enter_async_context(self._connect())
+        else:
+            self._thread = await self._stack.enter_async_context(TrioThread(self._connect))
+        return self
+
+    @asynccontextmanager
+    async def _connect(self) -> AsyncIterator[None]:
+        async with open_background_nursery() as nursery:
+            link = self._new_link(self._addresses, nursery, self._patience_seconds)
+            self._open = ClientCalls(link, nursery, self._call_seconds, self._read, self._environment)
+            yield
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        self._open = self._thread = None
+        return await self._stack.__aexit__(kind, error, traceback)  # noqa: ASYNC102
+
+    @property
+    def _call(self) -> ClientCalls:
+        if self._open is None:
+            raise RuntimeError("the client is not open: use `async with graft.Client(...) as client`")
+        return self._open
+
+    def _new_link(self, addresses: Sequence[str], nursery: trio.Nursery, patience_seconds: float) -> Link:
+        return Link(
+            addresses,
+            nursery,
+            security=self._security,
+            limits=self._limits,
+            patience_seconds=patience_seconds,
+            namespace=self.namespace,
+        )
+
+    async def _request(self, method: str, /, *, stale: bool = False, **arguments: Any) -> Any:
+        """Call the RPC of a method in `RPCS`, and return the decoded reply. The call may be retried."""
+        rpc, calls = RPCS[method], self._call
+        message_type: Any = METHODS[f"{rpc.service}/{rpc.name}"].request
+        context = {"read": calls.consistency(stale), "environment": calls.environment}
+        request = message_type(
+            **{rpc.field(name): encode_field(value) for name, value in arguments.items()},
+            **{name: value for name, value in context.items() if name in message_type.DESCRIPTOR.fields_by_name},
+        )
+        call = partial(calls, rpc.service, rpc.name, request, self._change_seconds if rpc.is_slow else None)
+        return decode_reply(await (call_since(calls, rpc.since, call) if rpc.since else call()))
+
+    @property
+    def _change_seconds(self) -> float:
+        return max(self._call_seconds, CHANGE_SECONDS)
 
     # Starting
 
@@ -193,21 +313,16 @@ class Client(AccountingClient, TokenClient, DeploymentClient):
             brief: In maps of more than 100 items, only count the plainly successful ones (`StepView.left_out`).
             summarize: Describe large params and outputs in a string each, instead of downloading them.
         """
-        request = pb.GetRequest(
-            run_id=run_id, read=self._call.consistency(stale), around=around, brief=brief, references=True
-        )
-        run = unpack(RunView, await self._call("Workflows", "Get", request))
+        run = await self._request("get", run_id=run_id, around=around, brief=brief, references=True, stale=stale)
         return await load_run(run, None if summarize else self.file)
 
+    @remote
     async def summary(self, run_id: str, *, stale: bool = False) -> RunSummary:
         """Return a run without its steps."""
-        request = pb.GetRequest(run_id=run_id, read=self._call.consistency(stale))
-        return unpack(RunSummary, await self._call("Workflows", "Summary", request))
 
     async def step(self, run_id: str, path: str, *, stale: bool = False, summarize: bool = False) -> StepResult:
         """Return the inputs of a step, and its result if it has one. For `summarize`, see `get`."""
-        request = pb.StepRequest(run_id=run_id, path=path, read=self._call.consistency(stale), references=True)
-        step = unpack(StepResult, await self._call("Workflows", "Step", request))
+        step = await self._request("step", run_id=run_id, path=path, references=True, stale=stale)
         return await load_step(step, None if summarize else self.file)
 
     async def output(self, run_id: str, path: str) -> Any:
@@ -230,10 +345,9 @@ class Client(AccountingClient, TokenClient, DeploymentClient):
 
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
         """Return the latest heartbeat of each running step, from all live members."""
-        request = pb.ProgressRequest(run_id=run_id)
         if len(await self.members(stale=True)) < 2:
-            return await self._fetch_all(StepProgress, "Progress", request)
-        addresses = await self._member_addresses()
+            return tuple(await self._request("progress", run_id=run_id))
+        request, addresses = pb.ProgressRequest(run_id=run_id), await self._member_addresses()
         heartbeats: list[StepProgress] = []
 
         async def query(address: str) -> None:  # best effort: a slow or failed member is skipped
@@ -282,24 +396,21 @@ class Client(AccountingClient, TokenClient, DeploymentClient):
             partial(self._call, "Workflows", "List"), query, limit, below, self._call.consistency(False)
         )
 
+    @remote
     async def resources(self, *, stale: bool = False) -> Sequence[ResourceView]:
         """List the pools and the concurrency keys that are in use."""
-        return await self._fetch_all(ResourceView, "Resources", pb.ResourcesRequest(read=self._call.consistency(stale)))
 
+    @remote
     async def inbox(self, *, stale: bool = False) -> Sequence[InboxItem]:
         """List up to 1000 steps, runs, schedules and triggers that are waiting for a user, oldest first."""
-        return await self._fetch_all(InboxItem, "Inbox", pb.InboxRequest(read=self._call.consistency(stale)))
 
+    @remote
     async def cached(self, node: str = "", *, stale: bool = False) -> Sequence[CachedView]:
         """List cached results, newest first. `node` restricts them to a flow, a group or a `FLOW/NODE`."""
-        return await self._fetch_all(
-            CachedView, "Cached", pb.CachedRequest(node=node, read=self._call.consistency(stale))
-        )
 
+    @remote
     async def artifacts(self, run_id: str, *, stale: bool = False) -> Sequence[ArtifactView]:
         """List the files that the steps of a run stored. Download them with `file`."""
-        request = pb.ArtifactsRequest(run_id=run_id, read=self._call.consistency(stale))
-        return await self._fetch_all(ArtifactView, "Artifacts", request)
 
     def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
         """Yield the contents of a stored file in chunks. The client does not verify the hash."""
@@ -385,11 +496,10 @@ class Client(AccountingClient, TokenClient, DeploymentClient):
 
     async def log_slices(self, query: LogQuery, *, stale: bool = False) -> Sequence[LogSlice]:
         """Return a page of log lines or search results from each member. The archive covers unreachable ones."""
+        if len(await self.members(stale=True)) < 2:
+            return [await self._request("log_slices", query=query, stale=stale)]
         read = self._call.consistency(stale)
-        if len(await self.members(stale=True)) > 1:
-            return await gather_log_slices(query, await self._member_addresses(), self._link_to, read)
-        request = pb.LogSliceRequest(query=pack(query), read=read)
-        return [unpack(LogSlice, await self._call("Workflows", "SliceLogs", request))]
+        return await gather_log_slices(query, await self._member_addresses(), self._link_to, read)
 
     async def _member_addresses(self) -> Mapping[str, str | None]:
         """Return each member's address, or None if it is down.
@@ -536,30 +646,27 @@ class Client(AccountingClient, TokenClient, DeploymentClient):
         """
         await self.submit(operations.Resume(run_id))
 
+    @remote
     async def remove(self, run_ids: Sequence[str], reason: str = "") -> Sequence[str]:
         """Delete up to 1000 finished runs with their history and logs, and return the ids of those that existed.
 
         Raises:
             RunConflict: If any of them is unfinished, in which case none is deleted.
         """
-        request = pb.RemoveRequest(run_ids=run_ids, reason=reason)
-        return tuple((await self._call("Workflows", "Remove", request)).run_ids)
 
+    @remote
     async def save_receipt(self, key: str, receipt: Receipt, *, release: bool = False) -> Receipt:
         """Claim, complete or release one of the caller's idempotency keys, and return the receipt that holds it."""
-        request = pb.ReceiptRequest(key=key, receipt=pack(receipt), release=release)
-        call = partial(self._call, "Workflows", "SaveReceipt", request)
-        return unpack(Receipt, await call_since(self._call, SINCE[SaveReceipt], call))
 
+    @remote
     async def uncache(self, node: str = "") -> int:
         """Delete the cached results that `cached(node)` selects, and return their number."""
-        return int((await self._call("Workflows", "Uncache", pb.UncacheRequest(node=node))).count)
 
     # Schedules
 
+    @remote
     async def schedules(self, *, stale: bool = False) -> Sequence[ScheduleView]:
         """List the schedules by name."""
-        return await self._fetch_all(ScheduleView, "Schedules", pb.SchedulesRequest(read=self._call.consistency(stale)))
 
     async def set_schedules(
         self,
@@ -577,35 +684,213 @@ class Client(AccountingClient, TokenClient, DeploymentClient):
             base: The flow's directory on the members, or a bundle.
             retention: A new retention policy for the flow's runs. None leaves it unchanged.
         """
-        request = pb.SetSchedulesRequest(
+        names: Sequence[str] = await self._request(
+            "set_schedules",
             plan=self._starts.encode_plan(plan)[0],
             base=str(base),
             schedules=map(encode_schedule, schedules),
             retention=retention_message(retention),
-            environment=self._call.environment,
         )
-        return tuple((await self._call("Workflows", "SetSchedules", request)).schedules)
+        return names
 
+    @remote
     async def remove_schedules(self, names: Sequence[str]) -> Sequence[str]:
         """Delete schedules, and return the names of those that existed. Their runs continue."""
-        request = pb.RemoveSchedulesRequest(schedules=names)
-        return tuple((await self._call("Workflows", "RemoveSchedules", request)).schedules)
 
+    @remote
     async def pause_schedule(self, name: str, reason: str = "", *, undo: bool = False) -> None:
         """Pause a schedule, or unpause it with `undo`. Runs missed while paused are not backfilled."""
-        await self._call("Workflows", "PauseSchedule", pb.PauseScheduleRequest(schedule=name, reason=reason, undo=undo))
 
+    @remote
     async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
         """Queue a run for each of the scheduled `times` (Unix ms) that has none, and return their ids.
 
         They run oldest first, `parallel` at a time, even after this client has closed.
         """
-        request = pb.BackfillRequest(schedule=name, times=times, parallel=parallel, environment=self._call.environment)
-        call = partial(self._call, "Workflows", "BackfillSchedule", request)
-        return tuple((await call_since(self._call, BACKFILL_SINCE, call)).run_ids)
 
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
         """Start a schedule's run now, regardless of its overlap policy, and return the run id."""
-        request = pb.TriggerScheduleRequest(schedule=name, run_id=run_id or generate_run_id(name))
-        request.environment = self._call.environment
-        return str((await self._call("Workflows", "TriggerSchedule", request)).run_id)
+        return str(await self._request("trigger_schedule", name=name, run_id=run_id or generate_run_id(name)))
+
+    # Audit log and quotas
+
+    @remote
+    async def audit_page(self, chain: str, start: int = 0) -> AuditPage:
+        """Return up to 500 entries of the audit log. Requires the cluster's operator role.
+
+        Args:
+            chain: `changes` or `denials`.
+            start: The lowest sequence number to return.
+        """
+
+    @remote
+    async def quota(self) -> QuotaView:
+        """Return the usage and quotas of the namespace."""
+
+    # Credentials of the HTTP API, which require the operator role
+
+    @remote
+    async def tokens(self) -> Sequence[TokenView]:
+        """List the valid API tokens and browser sessions, oldest first."""
+
+    async def create_token(
+        self, name: str, roles: Sequence[str], lifetime_seconds: float = DEFAULT_LIFETIME_SECONDS
+    ) -> IssuedToken:
+        """Create an API token, and return it with its `secret`. Only the secret's hash is sent to the cluster.
+
+        Args:
+            name: Its holder acts as the user `token:NAME`. Several tokens can share a name.
+            roles: One or more of `operator`, `author` and `viewer`, each optionally followed by `@NAMESPACE`.
+            lifetime_seconds: How long it is valid, up to 366 days.
+        """
+        secret = generate_secret()
+        token = await self._request(
+            "create_token", id=token_id(secret), name=name, roles=roles, lifetime_seconds=lifetime_seconds
+        )
+        return IssuedToken(token, secret)
+
+    @remote
+    async def revoke_tokens(self, ids: Sequence[str]) -> None:
+        """Revoke tokens or sessions, and the sessions that were opened with them. Unknown ids are ignored."""
+
+    # Deployments
+
+    async def send_files(self, contents: BundleContents) -> SentBundle:
+        """Upload files that were already collected. Otherwise like `send_bundle`."""
+        return await send_files(self._call, contents)
+
+    @remote
+    async def deployments(self, *, stale: bool = False) -> Sequence[DeploymentSummary]:
+        """List the deployed flows by name."""
+
+    @remote
+    async def deployment(self, name: str, version: int = 0, *, stale: bool = False) -> DeploymentView:
+        """Return a deployed flow with the content of `version`, or of the current version by default.
+
+        Raises:
+            UnknownFlow: If the flow or the version does not exist.
+        """
+
+    async def deploy_flow(self, flow: CompiledFlow, reason: str = "", *, bundle: bool = True) -> int:
+        """Upload and deploy a flow, as `graft deploy` does, and return the number of its version.
+
+        Args:
+            flow: The result of `graft_dsl.compile_file`.
+            bundle: If False, runs use the flow's directory on the members instead of an uploaded copy.
+        """
+        request, contents = await trio.to_thread.run_sync(partial(package_flow, flow, bundle=bundle))
+        return await self.deploy(with_bundle(request, await self.send_files(contents)), reason)
+
+    async def deploy(self, request: Deploy, reason: str = "") -> int:
+        """Make `request` the current version of its flow, and return the version's number.
+
+        The flow's schedules and triggers switch atomically, and active runs keep their version. If nothing differs
+        from the current version, no version is added.
+        """
+        version: int = await self._request(
+            "deploy",
+            plan=self._starts.encode_plan(request.plan)[0],
+            base=request.base,
+            source=request.source,
+            schedules=map(encode_schedule, request.schedules),
+            triggers=map(encode_trigger, request.triggers),
+            retention=retention_message(request.retention),
+            reason=reason,
+        )
+        return version
+
+    @remote
+    async def activate_version(self, name: str, version: int, reason: str = "") -> None:
+        """Roll a flow back or forward to a stored version, with that version's schedules and triggers.
+
+        Raises:
+            UnknownFlow: If the flow or the version does not exist.
+        """
+
+    @remote
+    async def remove_deployment(self, name: str) -> None:
+        """Remove a flow's versions, schedules and triggers, if it is deployed. Its runs are not affected."""
+
+    # Cluster administration
+
+    @property
+    def address(self) -> str:
+        """The address of the connected member."""
+        return self._call.link.address
+
+    @remote
+    async def status(self) -> ClusterStatus:
+        """Return the state of the cluster, as the connected member sees it."""
+
+    @remote
+    async def members(self, *, stale: bool = False) -> Sequence[MemberView]:
+        """List the members of the cluster."""
+
+    @remote
+    async def regions(self) -> RegionReport:
+        """Report which region losses the cluster and its blobs would survive. Requires a quorum."""
+
+    async def topology(self) -> tuple[str, Sequence[MemberView]]:
+        """Return the leader's name and the members, as last seen by the connected member."""
+        return (await self.status()).leader, await self.members(stale=True)
+
+    async def capacities(self) -> Sequence[MemberView]:
+        """List the live members, whose labels and resources determine where steps can run."""
+        return [member for member in await self.members(stale=True) if member.live and member.role != "standby"]
+
+    @remote
+    async def add_member(self, member: str, address: str, role: str = "voter") -> ChangeResult:
+        """Add the member at `address` as a `voter` (a learner until it catches up), an `executor` or a `standby`."""
+
+    async def remove_member(self, member: str) -> ChangeResult:
+        """Remove a member from the cluster. Raises UsageError if there is no such member."""
+        return unpack(ChangeResult, await remove_member(self._call, member, self._change_seconds))
+
+    @remote
+    async def set_role(self, member: str, role: str) -> ChangeResult:
+        """Promote a learner or standby to `voter`, or demote a voter to `standby` or, permanently, to `executor`."""
+
+    @remote
+    async def transfer(self, target: str = "") -> ChangeResult:
+        """Transfer leadership to `target`, or by default to the most up-to-date voter."""
+
+    @remote
+    async def drain(self, member: str, *, undo: bool = False) -> ChangeResult:
+        """Stop assigning new work to a member, or start again with `undo`."""
+
+    @remote
+    async def advance_failover(self, *regions: str, allow_missing_files: bool = False) -> FailoverProgress:
+        """Start or continue a planned failover to the standbys in `regions`. Repeat it until the result `is_done`."""
+
+    async def resume_firings(self) -> FailoverProgress:
+        """Resume the schedules and triggers that a restore or a forced failover paused, in all namespaces."""
+        progress: FailoverProgress = await self._request("advance_failover", resume=True)
+        return progress
+
+    @remote
+    async def raise_version(self, version: int = 0) -> ChangeResult:
+        """Raise the cluster version, by default to the newest that all members support."""
+
+    @remote
+    async def take_snapshot(self) -> ChangeResult:
+        """Take a snapshot of the state now."""
+
+    @remote
+    async def key_status(self) -> KeyStatus:
+        """Describe the connected member's keys for encryption at rest."""
+
+    @remote
+    async def rotate_keys(self) -> KeyStatus:
+        """Start a new data key on the connected member, and wrap all its keys with the current master key."""
+
+    async def backup(self, file: BinaryIO, *, with_files: bool = True) -> int:
+        """Write a backup of the cluster, and return its size in bytes.
+
+        Args:
+            file: The destination. It need not be seekable, so an interrupted backup is not retried.
+            with_files: Include stored files, such as artifacts.
+
+        Raises:
+            StoreCorrupt: If the backup arrived damaged or incomplete.
+        """
+        return await back_up(self._call, file, with_files=with_files)

@@ -1,11 +1,12 @@
 """gRPC handlers for the `Workflows` and `Cluster` services of `graft.proto`.
 
-Each RPC is one table row that maps a request message to a service call, and `_reply` encodes the result. The adapter
-only decodes, paginates and encodes. The transport authorizes calls, and sends a `GraftError` back to the client.
+A handler that only passes a request's fields to a method is derived from `graft.api.rpcs`. The others are written here,
+and only decode, paginate and encode. The transport authorizes calls, and sends a `GraftError` back to the client.
 """
 
 from __future__ import annotations
 
+import inspect
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
@@ -16,12 +17,13 @@ from typing import Any, Final
 import attrs
 from google.protobuf.message import Message
 
-from graft.api.access import Receipt
 from graft.api.deployments import Deploy
 from graft.api.inspection import INSPECTIONS, LogQuery, LogSlice
 from graft.api.membership import Membership
 from graft.api.operations import OPERATIONS, Cancel, Operation, Resume, Retry
 from graft.api.plans import decode_untrusted_plan
+from graft.api.protocol import Service
+from graft.api.rpcs import RPCS, Rpc, decode_field, encode_reply
 from graft.api.run_query import RunQuery
 from graft.api.runs import RunView, StepResult
 from graft.api.spilled_values import limit_to_response, load_run, load_step
@@ -49,11 +51,14 @@ MAX_REMOVED: Final = 1000  # runs per request
 CHUNK_BYTES: Final = 64 << 10  # small, because a few hundred chunks may be buffered for a client
 MAX_AGE_MS: Final = 1 << 53  # a longer retention period is effectively unlimited
 
+Prepare = Callable[[Any, Caller], Awaitable[Any]]  # returns the target of a request: a service or a membership
+Call = Callable[[Any, Any], Any]  # applies a request to its target
+
 
 def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
     """Return the handlers of `Workflows` by method name."""
     starts = _StartHandlers()
-    table: dict[str, Callable[[LocalService, Any], Any]] = {
+    custom: dict[str, Callable[[LocalService, Any], Any]] = {
         "Start": starts.start,
         "StartMany": starts.start_in_stream,
         "SendBundle": _receive_bundle,
@@ -61,45 +66,19 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
         "List": _list_page,
         "Events": _event_page,
         "File": _file,
-        "Summary": lambda service, request: service.summary(request.run_id),
         "Step": _step,
-        "Progress": lambda service, request: service.progress(request.run_id),
         "Watch": lambda service, request: service.watch(request.run_id, request.after),
         "Logs": _logs,
         "SliceLogs": _log_slice,
         "Inspect": _inspect,
-        "Artifacts": lambda service, request: service.artifacts(request.run_id),
-        "Resources": lambda service, _: service.resources(),
-        "Inbox": lambda service, _: service.inbox(),
-        "Tokens": lambda service, _: service.tokens(),
         "CreateToken": lambda service, request: service.store_token(
             request.id, request.name, request.roles, request.lifetime_seconds
         ),
-        "RevokeTokens": lambda service, request: service.revoke_tokens(request.ids),
-        "Audit": lambda service, request: service.audit_page(request.chain, request.start),
-        "Quota": lambda service, _: service.quota(),
-        "Cached": lambda service, request: service.cached(request.node),
-        "Uncache": lambda service, request: service.uncache(request.node),
         "Act": lambda service, request: service.submit(_decode_operation(request)),
         "Remove": _remove,
-        "SaveReceipt": lambda service, request: service.save_receipt(
-            request.key, unpack(Receipt, request.receipt), release=request.release
-        ),
-        "BackfillSchedule": lambda service, request: service.backfill_schedule(
-            request.schedule, request.times, request.parallel
-        ),
-        "Deployments": lambda service, _: service.deployments(),
-        "Deployment": lambda service, request: service.deployment(request.name, request.version),
         "DeployFlow": _deploy,
-        "ActivateVersion": lambda service, request: service.activate_version(
-            request.name, request.version, request.reason
-        ),
-        "RemoveDeployment": lambda service, request: service.remove_deployment(request.name),
-        "Schedules": lambda service, _: service.schedules(),
         "SetSchedules": _set_schedules,
         "PauseSchedule": _pause_schedule,
-        "RemoveSchedules": lambda service, request: service.remove_schedules(request.schedules),
-        "TriggerSchedule": lambda service, request: service.trigger_schedule(request.schedule, request.run_id),
         # For clients of release 3d910dd
         "GetStep": _legacy_step,
         "Cancel": lambda service, request: service.submit(Cancel(request.run_id, request.path or None, request.reason)),
@@ -112,65 +91,67 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
             await service.read_barrier(lease=read == pb.LEASE)
         return service.for_caller(caller.display_name, roles_in(caller.roles, caller.namespace), caller.namespace)
 
-    return {name: _handler(f"Workflows/{name}", prepare, call) for name, call in table.items()}
+    return _handlers("Workflows", Service, prepare, custom)
 
 
 def cluster_handlers(membership: Membership) -> Mapping[str, Any]:
     """Return the handlers of `Cluster`, except `Probe` and `Join`, which must work before a cluster exists."""
-    table: dict[str, Callable[[Membership, Any], Any]] = {
-        "Status": lambda cluster, _: cluster.status(),
+    custom: dict[str, Callable[[Membership, Any], Any]] = {
         "Members": lambda cluster, request: cluster.members(stale=request.read == pb.STALE),
-        "Regions": lambda cluster, _: cluster.regions(),
         "AddMember": lambda cluster, request: cluster.add_member(
             _member(request), request.address, _role(request.role or "voter")
         ),
         "RemoveMember": lambda cluster, request: cluster.remove_member(_member(request)),
         "SetRole": lambda cluster, request: cluster.set_role(_member(request), _role(request.role)),
-        "Transfer": lambda cluster, request: cluster.transfer(request.target),
         "Drain": lambda cluster, request: cluster.drain(_member(request), undo=request.undo),
         "Failover": lambda cluster, request: (
             cluster.resume_firings()
             if request.resume
             else cluster.advance_failover(tuple(request.regions), allow_missing_files=request.allow_missing_files)
         ),
-        "RaiseVersion": lambda cluster, request: cluster.raise_version(request.version),
-        "TakeSnapshot": lambda cluster, _: cluster.take_snapshot(),
-        "Keys": lambda cluster, _: cluster.key_status(),
-        "RotateKeys": lambda cluster, _: cluster.rotate_keys(),
         "Backup": _backup,
     }
 
     async def prepare(_request: Any, _caller: Caller) -> Membership:  # noqa: ASYNC124 - `_handler` awaits it
         return membership
 
-    return {name: _handler(f"Cluster/{name}", prepare, call) for name, call in table.items()}
+    return _handlers("Cluster", Membership, prepare, custom)
 
 
-def _handler(name: str, prepare: Callable[[Any, Caller], Awaitable[Any]], call: Callable[[Any, Any], Any]) -> Any:
-    """Build the handler for a table row. `prepare` supplies the first argument of `call`."""
+def _handlers(service: str, protocol: type, prepare: Prepare, custom: Mapping[str, Call]) -> Mapping[str, Any]:
+    """Return the `custom` handlers of a gRPC service, and derive the others from `RPCS` and `protocol`."""
+    derived = {
+        rpc.name: _pass_through(getattr(protocol, name), rpc)
+        for name, rpc in RPCS.items()
+        if rpc.service == service and rpc.name not in custom
+    }
+    return {name: _handler(f"{service}/{name}", prepare, call) for name, call in {**derived, **custom}.items()}
+
+
+def _pass_through(method: Callable[..., Any], rpc: Rpc) -> Call:
+    """Return a call of a protocol's method that takes each argument from the request."""
+    _, *parameters = inspect.signature(method).parameters.values()
+
+    def call(target: Any, request: Any) -> Any:
+        values = {parameter.name: decode_field(getattr(request, rpc.field(parameter.name))) for parameter in parameters}
+        args = [values.pop(parameter.name) for parameter in parameters if parameter.kind != parameter.KEYWORD_ONLY]
+        return getattr(target, method.__name__)(*args, **values)
+
+    return call
+
+
+def _handler(name: str, prepare: Prepare, call: Call) -> Any:
     method = METHODS[name]
 
     async def unary(request: Any, caller: Caller) -> Message:
-        return _reply(method.reply, await call(await prepare(request, caller), request))
+        return encode_reply(method.reply, await call(await prepare(request, caller), request))
 
     async def streaming(request: Any, caller: Caller) -> AsyncGenerator[Message, None]:
         async with aclosing(call(await prepare(request, caller), request)) as results:
             async for result in results:
-                yield _reply(method.reply, result)  # noqa: ASYNC119 - closed by its caller
+                yield encode_reply(method.reply, result)  # noqa: ASYNC119 - closed by its caller
 
     return streaming if method.server_streaming and not method.is_concurrent else unary
-
-
-def _reply(message_type: Any, result: Any) -> Message:
-    """Encode a result. A record becomes its own message; a scalar or sequence fills the reply's first field."""
-    if result is None:
-        return message_type()
-    if isinstance(result, Message):
-        return result
-    if attrs.has(type(result)):
-        return pack(result)
-    field = message_type.DESCRIPTOR.fields[0]
-    return message_type(**{field.name: map(pack, result) if field.message_type else result})
 
 
 # Writes
