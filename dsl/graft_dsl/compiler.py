@@ -30,6 +30,7 @@ from graft_dsl.checks.dependencies import link_flow
 from graft_dsl.checks.gates import report_gates
 from graft_dsl.checks.ineffective_rules import report_ineffective_rules
 from graft_dsl.checks.reachability import report_unreachable
+from graft_dsl.checks.resources import report_ignored_hosts
 from graft_dsl.checks.signatures import Signatures
 from graft_dsl.checks.types import check_flow
 from graft_dsl.declarations import FlowDecl, NodeDecl
@@ -302,6 +303,7 @@ class _Compiler:
             flow = self.load_flow(source, report, base, stem)
             if flow is not None:
                 specialize_sub_flows(flow)
+                report_ignored_hosts(flow, self.done)
         diagnostics = dict.fromkeys(
             diagnostic for file_report in self.reports for diagnostic in file_report.diagnostics()
         )

@@ -7,7 +7,7 @@ but names are unresolved. `at` is an opaque location that the flow's `source` ca
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 from attrs import define, field
@@ -169,6 +169,7 @@ class FlowDecl:
     doc: str = ""
     labels: tuple[tuple[str, str], ...] = ()
     timeout_ms: int | None = None
+    hosts: Literal["private", "shared"] | None = None  # None if not declared
     params: dict[str, ParamDecl] = field(factory=dict)
     secrets: dict[str, SecretDecl] = field(factory=dict)
     pools: dict[str, DeclaredPool] = field(factory=dict)

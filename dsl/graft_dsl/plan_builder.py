@@ -36,6 +36,7 @@ def build_plan(flows: list[FlowDecl]) -> Plan:
         doc=root.doc,
         labels=root.labels,
         hooks=tuple(_node(hook, numbers) for _, hook in sorted(root.hooks.items())),
+        hosts=root.hosts or "private",
     )
 
 

@@ -91,10 +91,14 @@ def encode(plan: Plan) -> bytes:
 
 
 def encode_for_client(plan: Plan) -> bytes:
-    """Encode a plan for a response. An older client may display and restart a flow that has validators."""
+    """Encode a plan for a response, so that an older client can display and restart it.
+
+    Such a client rejects unknown keys in the plan, but ignores them next to it. Its runs get private hosts.
+    """
     document = _plan_document(plan)
     document.pop(VALIDATORS_MARKER, None)
-    return _encoder.encode({"format": FORMAT, "plan": document})
+    optional = {"hosts": document.pop("hosts")} if "hosts" in document else {}
+    return _encoder.encode({"format": FORMAT, "plan": document} | optional)
 
 
 def plan_hash(plan: Plan) -> str:
@@ -124,6 +128,8 @@ def decode(data: bytes) -> Plan:
                 f"this plan has format {version}; this version of Graft reads formats up to {FORMAT}",
                 hint="use the version of Graft that wrote it, or a newer one",
             )
+        if "hosts" in document:  # see `encode_for_client`
+            document["plan"]["hosts"] = document["hosts"]
         return _plan(document["plan"])
     except KeyError as error:
         raise PlanError(f"not a plan: missing key {error}") from error

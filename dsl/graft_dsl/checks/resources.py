@@ -104,6 +104,19 @@ def check_node_resources(flow: FlowDecl, typing: ExpressionTyper, block: BlockDe
         )
 
 
+def report_ignored_hosts(root: FlowDecl, flows: list[FlowDecl]) -> None:
+    """Warn about sub-flows whose `hosts` differs from that of the root flow, which decides for the whole run."""
+    hosts = root.hosts or "private"
+    for flow in flows:
+        if flow.hosts not in (None, hosts):
+            flow.report.warning(
+                "GR212",
+                f"`hosts` has no effect in a sub-flow: it uses the {hosts} hosts of {quoted(root.name)}",
+                ("hosts",),
+                suggestion=f'set `hosts` to "{flow.hosts}" in {quoted(root.name)}',
+            )
+
+
 def _entry_location(node: NodeDecl, key: str, name: str) -> At:
     """Return the location of a table entry, or of the node if the entry is a default."""
     own = node.written.get(key)

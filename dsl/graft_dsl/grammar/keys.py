@@ -245,6 +245,9 @@ TOP_LEVEL_KEYS: dict[str, KeySpec] = {
     "doc": KeySpec(Text(empty=True), "a description of the flow"),
     "labels": KeySpec(TableOf(Text(empty=True, plain=True)), "arbitrary key-value labels"),
     "timeout": KeySpec(Duration(positive=True), "the time limit for the whole run"),
+    "hosts": KeySpec(
+        OneOf(("private", "shared"), "private"), "whether bundled runs share processes and one read-only code directory"
+    ),
     "operators": KeySpec(
         OneOf(("python",), "python"), "operators treat durations, bytes, paths and enums as in a Python flow"
     ),

@@ -47,6 +47,7 @@ DAILY = {"cron": "@daily", "catch_up": "last", "params": {"day": expression("sch
     on=HOOKS,
     schedules=[DAILY],
     triggers=[{"flow": "ingest"}],
+    hosts="shared",
     retention={"age": "30d"},
 )
 def rest(
