@@ -1,7 +1,7 @@
 """The workflow engine: a pure state machine that includes the scheduler.
 
 `apply` must not read clocks, random numbers, files or registries. Anything it needs beyond the live records, such as a
-plan or a finished run, is loaded beforehand by the driver (see `wants`).
+plan or a finished run, is loaded beforehand by the driver (`prefetch`).
 
 An exception rolls back the changes to the affected run and quarantines it: every member pauses it with the reason
 `internal`. MemoryError and RecursionError are not deterministic, so they propagate.
@@ -37,6 +37,7 @@ from graft.engine.commands import (
     AttemptSettled,
     CancelRun,
     ClaimBlobs,
+    ClearRun,
     Command,
     ConfirmStopped,
     Decided,
@@ -46,6 +47,7 @@ from graft.engine.commands import (
     DropPlans,
     FireSchedule,
     FireTrigger,
+    ForceFailover,
     ForgetJobs,
     ForgetMember,
     ForgetResults,
@@ -63,6 +65,7 @@ from graft.engine.commands import (
     ReportJobs,
     ReportTrigger,
     ResolveStep,
+    ResumeFirings,
     RetryRun,
     RevokeTokens,
     SaveReceipt,
@@ -85,7 +88,7 @@ from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect,
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.operations import answers, pause, removal, reopen, upgrade
 from graft.engine.operations.review import pause_suspect_saga
-from graft.engine.prefetch import Want, wants
+from graft.engine.prefetch import Want, required_loads
 from graft.engine.records import CHANGES, NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
 from graft.engine.registries import (
     audit,
@@ -102,7 +105,7 @@ from graft.engine.registries import (
 from graft.engine.registries.cache import Row
 from graft.engine.scheduler import admission, pools, queue_timeout, ranking
 from graft.engine.scheduler.placement import explain_queued
-from graft.engine.state import HASH_KEY, REFILL_TIMER, State
+from graft.engine.state import HASH_KEY, REFILL_TIMER, Section, State
 from graft.errors import PlanError
 from graft.ids import StepKey
 from graft.plan import Concurrency, decode, plan_hash
@@ -129,7 +132,7 @@ class Engine:
 
     def wants(self, command: Command) -> list[Want]:
         """Return the data that must be loaded before `command` is applied."""
-        return wants(self.state, command)
+        return required_loads(self.state, command)
 
     def apply(self, index: int, command: Command) -> Applied:
         """Apply the committed command at log `index`, which must increase with each call."""
@@ -230,11 +233,11 @@ class Engine:
         return None
 
     def _settle(self, command: AttemptSettled) -> str | None:
-        before, self._rows = self._rows, ()
+        replaced, self._rows = self._rows, ()
         step = self.state.steps.get((command.run, command.scope, command.ordinal))
         rejection = steps.settle(self.state, step, command)
         if command.cache_key and rejection is None and step is not None:
-            cache.store_result(self.state, step, command, before)
+            cache.store_result(self.state, step, command, replaced)
         return rejection
 
     def _succeed(self, successes: list[Success]) -> None:
@@ -547,7 +550,7 @@ def request_digest(command: StartRun) -> int:
     return digest(command.plan.encode() + command.params + repr(reused).encode())
 
 
-Section = tuple[int, Callable[[], str | None]]
+# The sections of each command
 
 
 def _due(engine: Engine, command: TimersDue) -> list[Section]:
@@ -646,55 +649,62 @@ def _single_section(method: Callable[[Engine, Any], str | None]) -> Callable[[En
     return lambda engine, command: [(getattr(command, "run", 0), lambda: method(engine, command))]
 
 
+def _on_state(handler: Callable[[State, Any], str | None]) -> Callable[[Engine, Any], list[Section]]:
+    """Wrap a handler that affects at most one run, and needs only the state."""
+    return _single_section(lambda engine, command: handler(engine.state, command))
+
+
 _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = {
     RegisterPlan: _single_section(Engine._register_plan),
     StartRun: _single_section(Engine._start),
-    RegisterMember: _register,
+    Decided: _single_section(Engine._decided),
     AttemptSettled: _single_section(Engine._settle),
     SucceedAttempts: _successes,
-    Decided: _single_section(Engine._decided),
     TimersDue: _due,
+    ReportJobs: _report_jobs,
+    ForgetJobs: _on_state(jobs.forget),
     CancelRun: _single_section(Engine._cancel),
     PauseRun: _single_section(Engine._pause_run),
     UnpauseRun: _single_section(Engine._unpause_run),
     RetryRun: _single_section(Engine._retry),
     UpgradeRun: _single_section(Engine._upgrade),
-    ResolveStep: _single_section(lambda engine, command: uncertainty.resolve(engine.state, command)),
+    ResolveStep: _on_state(uncertainty.resolve),
     AnswerWait: _single_section(Engine._answer),
+    RegisterMember: _register,
     MemberDown: _down,
-    **failover.SECTIONS,
     ConfirmStopped: _confirm_stopped,
     DrainMember: _drain,
     SetStandbys: _set_standbys,
-    ReportJobs: _report_jobs,
-    ForgetJobs: _single_section(lambda engine, command: jobs.forget(engine.state, command)),
-    AddToken: _single_section(lambda engine, command: tokens.add(engine.state, command)),
-    RevokeTokens: _single_section(lambda engine, command: tokens.revoke(engine.state, command)),
-    AppendAudit: _single_section(lambda engine, command: audit.append_batch(engine.state, command)),
-    SetQuota: _single_section(lambda engine, command: quotas.set_quota(engine.state, command)),
-    ClaimBlobs: _single_section(lambda engine, command: claims.claim(engine.state, command)),
-    ReleaseClaims: _single_section(lambda engine, command: claims.release(engine.state, command)),
     ForgetMember: _forget,
-    AnnounceLeader: _single_section(lambda engine, command: ranking.set_leader(engine.state, command)),
+    AnnounceLeader: _on_state(ranking.set_leader),
+    SetClusterConfig: _configure,
     SetClockOffset: _single_section(Engine._set_clock_offset),
+    ForceFailover: lambda engine, command: failover.force(engine.state, command),
+    ClearRun: _on_state(failover.clear_run),
+    ResumeFirings: _on_state(failover.resume_firings),
+    DeployFlow: _single_section(Engine._deploy),
+    ActivateVersion: _on_state(deployments.activate),
+    RemoveDeployment: _on_state(deployments.remove),
+    SetSchedules: _single_section(Engine._set_schedules),
+    RemoveSchedules: _on_state(schedules.remove),
+    PauseSchedule: _on_state(schedules.pause),
+    FireSchedule: _single_section(lambda engine, command: schedules.fire(engine.state, command, engine._start)),
+    FireTrigger: _single_section(lambda engine, command: triggers.fire(engine.state, command, engine._start)),
+    ReportTrigger: _on_state(triggers.report),
+    UpdateReceipts: _on_state(triggers.update_receipts),
+    ReportAnomalies: _on_state(hooks.report),
+    AddLogChunks: _on_state(log_chunks.add),
+    ClaimBlobs: _on_state(claims.claim),
+    ReleaseClaims: _on_state(claims.release),
     RemoveRuns: _single_section(Engine._remove),
     SweepRun: _single_section(Engine._sweep),
-    SaveReceipt: _single_section(lambda engine, command: receipts.save(engine.state, command)),
+    DropPlans: _on_state(removal.drop_plans),
     ForgetResults: _single_section(Engine._forget_results),
-    AddLogChunks: _single_section(lambda engine, command: log_chunks.add(engine.state, command)),
-    ReportAnomalies: _single_section(lambda engine, command: hooks.report(engine.state, command)),
-    DropPlans: _single_section(lambda engine, command: removal.drop_plans(engine.state, command)),
-    DeployFlow: _single_section(Engine._deploy),
-    ActivateVersion: _single_section(lambda engine, command: deployments.activate(engine.state, command)),
-    RemoveDeployment: _single_section(lambda engine, command: deployments.remove(engine.state, command)),
-    SetClusterConfig: _configure,
-    SetSchedules: _single_section(Engine._set_schedules),
-    RemoveSchedules: _single_section(lambda engine, command: schedules.remove(engine.state, command)),
-    PauseSchedule: _single_section(lambda engine, command: schedules.pause(engine.state, command)),
-    FireTrigger: _single_section(lambda engine, command: triggers.fire(engine.state, command, engine._start)),
-    ReportTrigger: _single_section(lambda engine, command: triggers.report(engine.state, command)),
-    UpdateReceipts: _single_section(lambda engine, command: triggers.update_receipts(engine.state, command)),
-    FireSchedule: _single_section(lambda engine, command: schedules.fire(engine.state, command, engine._start)),
+    AddToken: _on_state(tokens.add),
+    RevokeTokens: _on_state(tokens.revoke),
+    AppendAudit: _on_state(audit.append_batch),
+    SetQuota: _on_state(quotas.set_quota),
+    SaveReceipt: _on_state(receipts.save),
 }
 
 __all__ = ["HASH_KEY", "Engine", "Want", "request_digest"]

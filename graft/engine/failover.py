@@ -9,14 +9,12 @@ afterwards, and nothing can start until one registers.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from graft.engine import members, steps, suspects, uncertainty
 from graft.engine.commands import (
     ClearRun,
-    Command,
     ForceFailover,
     MemberDown,
     PauseSchedule,
@@ -27,19 +25,18 @@ from graft.engine.operations import answers
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.records import Step
 from graft.engine.registries import schedules
-from graft.engine.state import State
+from graft.engine.state import Section, State
 from graft.statuses import FINAL
 
 NOT_SUSPECT: Final = "the run is not affected by a forced failover"
 
-Sections = list[tuple[int, Callable[[], str | None]]]
+
+def force(s: State, command: ForceFailover) -> list[Section]:
+    suspicions = [(run.no, partial(_suspect_run, s, run.no, command)) for run in s.live_runs()]
+    return [(0, partial(_record_failover, s)), *suspicions]
 
 
-def _force(s: State, command: ForceFailover) -> Sections:
-    return [(0, partial(_begin, s)), *((run.no, partial(_suspect_run, s, run.no, command)) for run in s.live_runs())]
-
-
-def _begin(s: State) -> None:
+def _record_failover(s: State) -> None:
     meta = s.meta
     meta.failovers, meta.suspect_below, meta.failover_at = meta.failovers + 1, meta.next_run, meta.clock
     for _, member in sorted(s.members.items()):
@@ -79,7 +76,7 @@ def _suspect_step(s: State, step: Step) -> None:
         step.may_have_effect = True
 
 
-def _clear(s: State, command: ClearRun) -> str | None:
+def clear_run(s: State, command: ClearRun) -> str | None:
     """Stop suspecting a run. Steps whose attempts are known to have started stay uncertain."""
     run = s.runs.get(command.run)
     if run is None or run.status in FINAL:
@@ -102,7 +99,7 @@ def paused_names(s: State) -> tuple[list[str], list[str]]:
     )
 
 
-def _resume(s: State) -> None:
+def resume_firings(s: State, command: ResumeFirings) -> None:
     paused_schedules, paused_triggers = paused_names(s)
     s.meta.paused_flows = ()
     for name in paused_schedules:
@@ -110,10 +107,3 @@ def _resume(s: State) -> None:
     for name in paused_triggers:
         s.edit(s.triggers[name])
         s.triggers[name].problem = ""
-
-
-SECTIONS: Final[dict[type[Command], Callable[[Any, Any], Sections]]] = {
-    ForceFailover: lambda engine, command: _force(engine.state, command),
-    ClearRun: lambda engine, command: [(command.run, partial(_clear, engine.state, command))],
-    ResumeFirings: lambda engine, _: [(0, partial(_resume, engine.state))],
-}

@@ -13,8 +13,8 @@ from functools import partial
 import msgspec
 
 from graft.engine import scopes, suspects
-from graft.engine.commands import ReportAnomalies, anomaly_key, unassessed_key
-from graft.engine.records import NONE, Run, Step
+from graft.engine.commands import ReportAnomalies
+from graft.engine.records import NONE, Run, Step, anomaly_key, unassessed_key
 from graft.engine.scheduler import admission
 from graft.engine.state import State
 from graft.ids import hook_id

@@ -26,10 +26,9 @@ from graft.engine.commands import (
     SucceedAttempts,
     SweepRun,
     UpgradeRun,
-    anomaly_key,
 )
 from graft.engine.operations import answers
-from graft.engine.records import id_key
+from graft.engine.records import anomaly_key, id_key
 from graft.engine.registries import cache, triggers
 from graft.engine.state import State
 from graft.statuses import FINAL
@@ -47,7 +46,8 @@ class Want(msgspec.Struct, frozen=True):
     key: Any
 
 
-def wants(s: State, command: Command) -> list[Want]:
+def required_loads(s: State, command: Command) -> list[Want]:
+    """Return the loads for `command`, in order. They depend on what is in memory, so they are not declared on it."""
     loads: list[Want] = []
     is_uncached_outcome = isinstance(command, AttemptSettled) and not command.cache_key
     if is_uncached_outcome or isinstance(command, (Decided, SucceedAttempts)):

@@ -1,19 +1,19 @@
-"""The replicated records of runs, scopes, steps and members.
+"""The replicated records, their keys in the store, and their codec.
 
 Call `State.edit` before mutating a record. Records are stored as msgpack arrays of a version number and their fields,
 so add fields only at the end, with a default. Results, params and items are stored separately; records hold their
 digests so that the state hash covers them.
 
-Nested records must remain attrs classes with the same field names. msgspec encodes those as maps with sorted keys but
+Nested attrs classes must remain so, with the same field names. msgspec encodes them as maps with sorted keys but
 orders struct fields differently, which would change state hashes.
 """
-
-from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Mapping
 from hashlib import blake2b, sha256
-from typing import Any, ClassVar, Final, Literal, NamedTuple, Protocol
+from inspect import get_annotations
+from types import NoneType, UnionType
+from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple, Protocol, Union, get_args, get_origin
 
 import attrs
 import msgspec
@@ -24,9 +24,47 @@ from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
 from graft.statuses import ANSWERS
 
-# The base class of replicated records, and their encoding. `graft.engine.records` lists and decodes them.
+VERSION: Final = 1  # of the encoding
 
-VERSION: Final = 1
+NONE: Final = 0xFFFFFFFF  # the ordinal that means "the scope itself"
+UNDO: Final = NONE - 1
+"""The ordinal of the step that compensates its scope."""
+
+# Slots of the `values` table.
+OUT: Final = 0  # result of a step; under ordinal NONE: outputs of the run
+PARAMS: Final = 1  # params of a flow's scope (ordinal NONE)
+ITEMS: Final = 2  # items of a map's scope (ordinal NONE)
+REUSED_ITEMS: Final = 3  # reused item results of a root node, by key
+DROPPED: Final = 4  # scope dropped by a retry (ordinal NONE), which the history still refers to
+ANSWER: Final = 5  # an answer to a wait, by the digest of its id: see `answer_key`
+QUESTION: Final = 6  # prompt of an approval step
+UNDO_INPUTS: Final = 7  # of the run (scope 0, ordinal NONE): see `graft.engine.driver.state.undo_inputs`
+LOG_CHUNK: Final = 8  # record of archived step logs (scope NONE), by the low bits of its log index
+ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `anomaly_key`
+ARTIFACTS: Final = 30  # artifacts of a step's latest attempt, as a JSON list
+ADDED: Final = 31  # plan added by a step, under the scope it opened (ordinal NONE)
+
+RUN_TABLES: Final = ("steps", "scopes", "values", "events")
+"""The tables other than `runs` that are keyed by run number, in sweep order."""
+
+REMOVED: Final = b"removed"
+"""The marker in the `live` table for a removed run with rows to sweep. Live runs have an empty value."""
+
+RESULTS: Final = (b"result:", b"result;")
+"""The key range of cached results in the `meta` table (`graft.engine.registries.cache`)."""
+
+UNASSESSED: Final = (b"unassessed:", b"unassessed;")
+"""The range of the `keys` table that lists the finished runs awaiting their final report."""
+
+ANY_EXECUTOR: Final = "*"  # in `Member.executors`: it resolves names when a step starts
+MOCK_EXECUTOR: Final = "(mock)"  # in `Member.executors`: it simulates jobs as ordinary attempts
+MILLIONTHS: Final = 1_000_000  # the scale of `Member.hourly_cost`
+HOUR_MS: Final = 3_600_000
+
+# The audit chains (`graft.engine.registries.audit`).
+CHANGES: Final = "changes"
+DENIALS: Final = "denials"  # separate, so that a flood of them cannot expire the record of a change
+CHAINS: Final = (CHANGES, DENIALS)
 
 
 class Record(msgspec.Struct, eq=False, kw_only=True, gc=False):
@@ -37,7 +75,7 @@ class Record(msgspec.Struct, eq=False, kw_only=True, gc=False):
     """
 
     table: ClassVar[str]
-    type_tag: ClassVar[str] = ""  # type tag of records that share the `meta` table
+    type_tag: ClassVar[str] = ""  # see `NamedRecord`
     first_fields: ClassVar[int | None] = None  # field count of the first version, if fields were added
     added_defaults: ClassVar[tuple[Any, ...]] = ()  # defaults of the added fields, in reverse
 
@@ -54,35 +92,21 @@ class Record(msgspec.Struct, eq=False, kw_only=True, gc=False):
 
 
 NOT_STORED: Final = len(Record.__struct_fields__)
-_pack = msgspec.msgpack.Encoder().encode
 
 
-class _NamedRecord(Protocol):
-    type_tag: ClassVar[str]
-    name: str
+class NamedRecord(Record):
+    """A record in the `meta` table, which several types share. Its `type_tag` starts both its key and its encoding."""
+
+    table = "meta"
+
+    name: str = ""
+
+    def key(self) -> bytes:
+        """Return the key, in which the name is hashed to fit the size limit."""
+        return f"{self.type_tag}:".encode() + blake2b(self.name.encode(), digest_size=16).digest()
 
 
-def meta_key(record: _NamedRecord) -> bytes:
-    """Return a named record's key in the `meta` table. Names are hashed to fit the key size limit."""
-    return f"{record.type_tag}:".encode() + blake2b(record.name.encode(), digest_size=16).digest()
-
-
-def encode_record(record: Record) -> bytes:
-    """Encode a record. Trailing added fields are omitted at their defaults, so old logs keep their state hash."""
-    values = astuple(record)
-    end = len(values) - NOT_STORED
-    later = record.added_defaults
-    # Usually all added fields but the oldest have their defaults, so these are compared in one go.
-    if later and values[end - 1 : end - len(later) : -1] == later[:-1]:
-        end, later = end - len(later) + 1, later[-1:]
-    for default in later:
-        if values[end - 1] != default:
-            break
-        end -= 1
-    return _pack((VERSION, record.type_tag, *values[:end]) if record.type_tag else (VERSION, *values[:end]))
-
-
-# Affinity rules as resolved for one step (`graft.engine.scheduler.affinity`).
+# Values nested in a step: its affinity (`graft.engine.scheduler.affinity`), ranking and cost
 
 
 class Located(Protocol):
@@ -142,7 +166,7 @@ class Rules(NamedTuple):
 
 
 class Binding(NamedTuple):
-    """A step's resolved rules. Once it starts, `domains` holds its domain in each of the `spreads`."""
+    """A step's resolved affinity rules. Once it starts, `domains` holds its domain in each of the `spreads`."""
 
     required: Rules = Rules()
     preferred: Rules = Rules()
@@ -155,113 +179,6 @@ class Binding(NamedTuple):
     def describe(self) -> str:
         parts = (("requires", self.required), ("prefers", self.preferred))
         return "; ".join(f"affinity {verb} {rules.describe()}" for verb, rules in parts if any(rules))
-
-
-# The versions nested in a `Deployment` record.
-
-
-@frozen
-class DeployedVersion:
-    """An immutable version of a flow. Versions with the same content are equal."""
-
-    plan: str  # hash
-    base: str  # see `Run.base`
-    source: str  # the flow file as `bundle:SHA256/PATH`, or ""
-    schedules: tuple[bytes, ...]  # encoded `DeclaredSchedule`s
-    triggers: tuple[bytes, ...]  # encoded `DeclaredTrigger`s
-    retention: tuple[int, int]  # as in `RegisterPlan`
-    number: int = field(eq=False)
-    replaced: int = field(eq=False)  # the version that was current when this one was deployed, or 0
-    deployed_at: int = field(eq=False)  # Unix ms
-    note: str = field(eq=False)  # user and reason
-
-
-def version_from(decoded: Any) -> DeployedVersion:
-    """Build a `DeployedVersion` from a decoded map."""
-    return DeployedVersion(**decoded | {name: tuple(decoded[name]) for name in ("schedules", "triggers", "retention")})
-
-
-# The replicated records of `graft.engine.registries.triggers`.
-
-
-class TriggerFiring(NamedTuple):
-    """The outcome of an event (`graft.api.deployments.FiringView`)."""
-
-    at: int
-    event: str
-    outcome: str
-    run_id: str
-    reason: str
-
-
-class Trigger(Record):
-    """A trigger of a flow. Invariant: the current version of the flow's deployment declares `rule`."""
-
-    table = "meta"
-    type_tag = "trigger"
-
-    name: str = ""  # `FLOW:NAME`
-    flow: str = ""
-    rule: bytes = b""  # a `DeclaredTrigger`, encoded
-    problem: str = ""
-    past: tuple[TriggerFiring, ...] = ()  # recent firings, oldest first
-
-    def key(self) -> bytes:
-        return meta_key(self)
-
-
-class Completion(Record):
-    """The end of a run that a trigger has yet to handle. Invariant: the trigger and the run exist."""
-
-    table = "meta"
-    type_tag = "completion"
-
-    name: str = ""  # the event's identity
-    trigger: str = ""
-    index: int = 0  # of the log entry that finished the run
-    run: int = 0
-    generation: int = 0
-    status: str = ""
-    reason: str = ""
-    chain: tuple[str, ...] = ()  # `Run.upstream` of the run to start
-
-    def key(self) -> bytes:
-        return meta_key(self)
-
-
-# The command and record of namespace quotas (`graft.engine.registries.quotas`).
-
-
-class Quota(Record):
-    """The quotas of a namespace, where 0 is no limit."""
-
-    table = "meta"
-    type_tag = "quota"
-
-    name: str = ""
-    max_active_runs: int = 0
-    max_stored_bytes: int = 0
-    is_full: bool = False  # the leader measured at least `max_stored_bytes`
-
-    def key(self) -> bytes:
-        return meta_key(self)
-
-
-# The command and nested records of ranking (`graft.engine.scheduler.ranking`) and costs (`graft.engine.steps`).
-
-MILLIONTHS: Final = 1_000_000  # the scale of `Member.hourly_cost`
-HOUR_MS: Final = 3_600_000
-
-RegionBytes = dict[str, int] | None
-"""Blob sizes by the region that produced them, sorted by region. Records share these, so they are never mutated."""
-
-
-class Meter(NamedTuple):
-    """The hourly rate of a running attempt, and its start in wall and engine time."""
-
-    rate: float
-    wall: int
-    now: int
 
 
 class Choice(NamedTuple):
@@ -277,128 +194,19 @@ class Choice(NamedTuple):
     is_preferred: bool = False  # by affinity rules
 
 
-# The command, record and row format of the audit chains (`graft.engine.registries.audit`).
+class Meter(NamedTuple):
+    """The hourly rate of a running attempt, and its start in wall and engine time."""
 
-CHANGES: Final = "changes"
-DENIALS: Final = "denials"  # separate, so that a flood of them cannot expire the record of a change
-CHAINS: Final = (CHANGES, DENIALS)
-
-canonical_json: Final = msgspec.json.Encoder(order="sorted").encode
-
-
-class AuditChain(Record):
-    """The head of an audit chain. Invariant: the entries from `first` to `last` are stored."""
-
-    table = "meta"
-    type_tag = "audit"
-
-    name: str = ""
-    first: int = 1
-    last: int = 0
-    last_hash: str = ""
-    batches: tuple[tuple[str, int], ...] = ()  # the latest batch of each recent sender, oldest first
-
-    def key(self) -> bytes:
-        return meta_key(self)
+    rate: float
+    wall: int
+    now: int
 
 
-def entry_key(chain: str, seq: int) -> bytes:
-    """Return the key of an entry in the `keys` table."""
-    return f"audit:{chain}:".encode() + seq.to_bytes(8, "big")
+RegionBytes = dict[str, int] | None
+"""Blob sizes by the region that produced them, sorted by region. Records share these, so they are never mutated."""
 
 
-def entry_hash(entry: Mapping[str, Any]) -> str:
-    """Return the hash of an entry that has no `hash` key."""
-    return sha256(canonical_json(entry)).hexdigest()
-
-
-# The replicated records of runs, scopes, steps and members.
-
-NONE: Final = 0xFFFFFFFF  # the ordinal that means "the scope itself"
-
-# Slots of the `values` table.
-OUT: Final = 0  # result of a step; under ordinal NONE: outputs of the run
-PARAMS: Final = 1  # params of a flow's scope (ordinal NONE)
-ITEMS: Final = 2  # items of a map's scope (ordinal NONE)
-REUSED_ITEMS: Final = 3  # reused item results of a root node, by key
-ANSWER: Final = 5  # an answer to a wait, by the digest of its id: see `answer_key`
-QUESTION: Final = 6  # prompt of an approval step
-UNDO_INPUTS: Final = 7  # of the run (scope 0, ordinal NONE): see `graft.engine.driver.state.undo_inputs`
-LOG_CHUNK: Final = 8  # record of archived step logs (scope NONE), by the low bits of its log index
-ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `graft.engine.commands`
-ADDED: Final = 31  # plan added by a step, under the scope it opened (ordinal NONE)
-ARTIFACTS: Final = 30  # artifacts of a step's latest attempt, as a JSON list
-DROPPED: Final = 4  # scope dropped by a retry (ordinal NONE), which the history still refers to
-
-UNDO: Final = NONE - 1
-"""The ordinal of the step that compensates its scope."""
-
-ANY_EXECUTOR: Final = "*"  # in `Member.executors`: it resolves names when a step starts
-MOCK_EXECUTOR: Final = "(mock)"  # in `Member.executors`: it simulates jobs as ordinary attempts
-
-REMOVED: Final = b"removed"
-"""The marker in the `live` table for a removed run with rows to sweep. Live runs have an empty value."""
-
-RESULTS: Final = (b"result:", b"result;")
-"""The key range of cached results in the `meta` table (`graft.engine.registries.cache`)."""
-
-RUN_TABLES: Final = ("steps", "scopes", "values", "events")
-"""The tables other than `runs` that are keyed by run number, in sweep order."""
-
-run_key: Callable[[int], bytes] = struct.Struct(">Q").pack
-scope_key: Callable[[int, int], bytes] = struct.Struct(">QI").pack
-step_key: Callable[[int, int, int], bytes] = struct.Struct(">QII").pack
-value_key: Callable[[int, int, int, int], bytes] = struct.Struct(">QIIB").pack
-
-
-def answer_key(run: int, number: int) -> bytes:
-    """Return the key of an answer's payload in `values` and of its deduplication marker in `keys`."""
-    return value_key(run, number >> 32, number & NONE, ANSWER)
-
-
-def events_key(run: int, index: int) -> bytes:
-    return run_key(run) + run_key(index)
-
-
-def close_pause(idle: tuple[tuple[int, int], ...], clock: int) -> tuple[tuple[int, int], ...]:
-    """Close the open interval of `Run.pauses`, if there is one."""
-    if not idle or idle[-1][1]:
-        return idle
-    start = idle[-1][0]
-    return (*idle[:-1], (start, max(clock, start)))
-
-
-def schedule_key(schedule: str, backfill: int = 0) -> str:
-    """Return the concurrency key of a schedule or its backfills. It cannot collide, since flow names have no spaces."""
-    return f"backfill {schedule}" if backfill else f"schedule {schedule}"
-
-
-def id_key(run_id: str) -> bytes:
-    """Return the key of a run id in the `keys` table."""
-    return blake2b(run_id.encode(), digest_size=16).digest()
-
-
-def digest(data: bytes) -> int:
-    """Return a nonzero 64-bit hash. Records use 0 for "no value"."""
-    return int.from_bytes(blake2b(data, digest_size=8).digest(), "big") or 1
-
-
-@frozen
-class ClusterConfig:
-    """Cluster-wide limits and defaults. Zero or empty means unset.
-
-    Lowering a limit does not stop running attempts. `default_kind` limits the kinds missing from `kinds`. The record is
-    stored by field name, so fields may be added.
-    """
-
-    total: int = 0  # concurrent attempts
-    kinds: tuple[tuple[str, int], ...] = ()  # concurrent attempts by node kind
-    default_kind: int = 0
-    max_runs: int = 0  # live runs; further starts are rejected
-    attempt_timeout_ms: int = 0  # for nodes without `timeout`
-    retry_attempts: int = 0  # for nodes without `retry`
-    retry_backoff_ms: int = 1000  # their initial backoff
-    min_version: int = 0  # older members get no new steps
+# Runs
 
 
 @frozen
@@ -421,9 +229,7 @@ class Run(Record):
     id: str = ""
     name: str = ""
     plan: str = ""  # hash
-    base: str = (
-        ""  # directory that relative paths refer to, and the flow file (`graft.usercode.environments.flow_base`)
-    )
+    base: str = ""  # the base of relative paths, and the flow file (`graft.usercode.environments.flow_base`)
     status: str = "running"
     generation: int = 1  # incremented by a manual retry or an upgrade
     reason: str = ""
@@ -483,6 +289,14 @@ class Run(Record):
     @property
     def keys_held(self) -> tuple[str, ...]:
         return self.keys[: self.keys.index(self.waits_for)] if self.status == "queued" else self.keys
+
+
+def close_pause(pauses: tuple[tuple[int, int], ...], clock: int) -> tuple[tuple[int, int], ...]:
+    """Close the open interval of `Run.pauses`, if there is one."""
+    if not pauses or pauses[-1][1]:
+        return pauses
+    start = pauses[-1][0]
+    return (*pauses[:-1], (start, max(clock, start)))
 
 
 class Scope(Record):
@@ -624,6 +438,32 @@ class Step(Record):
         return self.status == "waiting" and self.reason.startswith(ANSWERS)
 
 
+class JobRecord(NamedRecord):
+    """A job on an external executor, from the start of its attempt until its removal (`graft.engine.jobs`)."""
+
+    type_tag = "job"
+
+    name: str = ""  # the job key
+    executor: str = ""
+    base: str = ""  # see `Run.base`; it locates the project's settings even after the run is removed
+    run: int = 0
+    scope: int = 0
+    ordinal: int = 0
+    member: str = ""  # the last to track it
+    token: int = 0  # the step's token before any handover
+    settled_at: int = 0  # wall time
+    is_local: bool = False  # a local command ran it, so its executor may be defined by the project
+    is_staged: bool = False  # it may have been submitted; recorded beforehand for `once` steps
+
+    @property
+    def owner(self) -> str:
+        """The part of the key that identifies the incarnation on which the attempt started."""
+        return self.name.partition("-")[0]
+
+
+# The cluster and its scheduler
+
+
 class Member(Record):
     """A registered member. `slots` limits its attempts by kind, and `*` in total.
 
@@ -658,6 +498,24 @@ class Member(Record):
         return self.id.encode()
 
 
+@frozen
+class ClusterConfig:
+    """Cluster-wide limits and defaults. Zero or empty means unset.
+
+    Lowering a limit does not stop running attempts. `default_kind` limits the kinds missing from `kinds`. The record is
+    stored by field name, so fields may be added.
+    """
+
+    total: int = 0  # concurrent attempts
+    kinds: tuple[tuple[str, int], ...] = ()  # concurrent attempts by node kind
+    default_kind: int = 0
+    max_runs: int = 0  # live runs; further starts are rejected
+    attempt_timeout_ms: int = 0  # for nodes without `timeout`
+    retry_attempts: int = 0  # for nodes without `retry`
+    retry_backoff_ms: int = 1000  # their initial backoff
+    min_version: int = 0  # older members get no new steps
+
+
 class Meta(Record):
     """The engine's own counters and clocks."""
 
@@ -688,39 +546,78 @@ class Meta(Record):
         return self.wall + self.clock_offset
 
 
-class Pool(Record):
+class Pool(NamedRecord):
     """A resource pool named `FLOW/NAME` or `cluster.NAME`.
 
     Its rate limit is a token bucket, and `debt` is the bucket's deficit at engine time `at`. To keep the arithmetic
     exact, one token is `per_ms` units, and `count` units refill per millisecond.
     """
 
-    table = "meta"
     type_tag = "pool"
 
-    name: str = ""
     limit: int = 0  # 0 is no limit
     count: int = 0  # 0 is no rate
     per_ms: int = 0
     debt: int = 0
     at: int = 0
 
-    def key(self) -> bytes:
-        return meta_key(self)
 
-
-class Flow(Record):
+class Flow(NamedRecord):
     """The fair queueing state of a flow with live runs (`graft.engine.scheduler.fair_queue`)."""
 
-    table = "meta"
     type_tag = "flow"
 
-    name: str = ""
     runs: int = 0  # live runs
     served: int = 0
 
-    def key(self) -> bytes:
-        return meta_key(self)
+
+# Deployments, schedules and triggers
+
+
+@frozen
+class DeployedVersion:
+    """An immutable version of a flow. Versions with the same content are equal."""
+
+    plan: str  # hash
+    base: str  # see `Run.base`
+    source: str  # the flow file as `bundle:SHA256/PATH`, or ""
+    schedules: tuple[bytes, ...]  # encoded `DeclaredSchedule`s
+    triggers: tuple[bytes, ...]  # encoded `DeclaredTrigger`s
+    retention: tuple[int, int]  # as in `RegisterPlan`
+    number: int = field(eq=False)
+    replaced: int = field(eq=False)  # the version that was current when this one was deployed, or 0
+    deployed_at: int = field(eq=False)  # Unix ms
+    note: str = field(eq=False)  # user and reason
+
+
+class Deployment(NamedRecord):
+    """A deployed flow (`graft.engine.registries.deployments`). Invariant: `number` is that of one of `versions`."""
+
+    type_tag = "deployment"
+    first_fields = 6
+
+    revision: int = 0  # log index of the latest change
+    number: int = 0  # of the current version
+    activated_at: int = 0  # Unix ms
+    note: str = ""  # user and reason of the activation
+    versions: tuple[DeployedVersion, ...] = ()  # oldest first
+    pauses: tuple[tuple[str, str], ...] = ()  # name and note of removed schedules, in case a version brings them back
+
+    def version(self, number: int) -> DeployedVersion | None:
+        return next((version for version in self.versions if version.number == number), None)
+
+    @property
+    def current(self) -> DeployedVersion:
+        return next(version for version in self.versions if version.number == self.number)
+
+
+class FlowRetention(NamedRecord):
+    """A flow's retention policy (`graft.plan.deployment`)."""
+
+    type_tag = "retention"
+
+    keep: int = 0
+    age_ms: int = 0
 
 
 @frozen
@@ -733,16 +630,14 @@ class ScheduleFiring:
     missed: int = 0
 
 
-class Schedule(Record):
+class Schedule(NamedRecord):
     """A flow's schedule. The leader interprets `rule`.
 
     Invariant: the latest scheduled time never decreases, so none fires twice.
     """
 
-    table = "meta"
     type_tag = "schedule"
 
-    name: str = ""
     flow: str = ""
     plan: str = ""  # hash
     base: str = ""  # see `Run.base`
@@ -752,98 +647,50 @@ class Schedule(Record):
     paused: str = ""  # user and note; "" while active
     past: tuple[ScheduleFiring, ...] = ()  # recent firings, oldest first
 
-    def key(self) -> bytes:
-        return meta_key(self)
+
+class TriggerFiring(NamedTuple):
+    """The outcome of an event (`graft.api.deployments.FiringView`)."""
+
+    at: int
+    event: str
+    outcome: str
+    run_id: str
+    reason: str
 
 
-class Deployment(Record):
-    """A deployed flow (`graft.engine.registries.deployments`). Invariant: `number` is that of one of `versions`."""
+class Trigger(NamedRecord):
+    """A trigger of a flow. Invariant: the current version of the flow's deployment declares `rule`."""
 
-    table = "meta"
-    type_tag = "deployment"
-    first_fields = 6
+    type_tag = "trigger"
 
-    name: str = ""
-    revision: int = 0  # log index of the latest change
-    number: int = 0  # of the current version
-    activated_at: int = 0  # Unix ms
-    note: str = ""  # user and reason of the activation
-    versions: tuple[DeployedVersion, ...] = ()  # oldest first
-    pauses: tuple[tuple[str, str], ...] = ()  # name and note of removed schedules, in case a version brings them back
-
-    def key(self) -> bytes:
-        return meta_key(self)
-
-    def version(self, number: int) -> DeployedVersion | None:
-        return next((version for version in self.versions if version.number == number), None)
-
-    @property
-    def current(self) -> DeployedVersion:
-        return next(version for version in self.versions if version.number == self.number)
+    name: str = ""  # `FLOW:NAME`
+    flow: str = ""
+    rule: bytes = b""  # a `DeclaredTrigger`, encoded
+    problem: str = ""
+    past: tuple[TriggerFiring, ...] = ()  # recent firings, oldest first
 
 
-class FlowRetention(Record):
-    """A flow's retention policy (`graft.plan.deployment`)."""
+class Completion(NamedRecord):
+    """The end of a run that a trigger has yet to handle. Invariant: the trigger and the run exist."""
 
-    table = "meta"
-    type_tag = "retention"
+    type_tag = "completion"
 
-    name: str = ""
-    keep: int = 0
-    age_ms: int = 0
-
-    def key(self) -> bytes:
-        return meta_key(self)
-
-
-class StoredReceipt(Record):
-    """The receipt for an idempotency key, whose hash is its name (`graft.engine.registries.receipts`)."""
-
-    table = "meta"
-    type_tag = "idempotency"
-
-    name: str = ""
-    fingerprint: str = ""
-    request_id: str = ""
-    response: bytes = b""
-    saved_at: int = 0  # Unix ms
-    index: int = 0  # of the log entry that saved it
-
-    def key(self) -> bytes:
-        return f"{self.type_tag}:{self.name}".encode()
-
-
-class JobRecord(Record):
-    """A job on an external executor, from the start of its attempt until its removal (`graft.engine.jobs`)."""
-
-    table = "meta"
-    type_tag = "job"
-
-    name: str = ""  # the job key
-    executor: str = ""
-    base: str = ""  # see `Run.base`; it locates the project's settings even after the run is removed
+    name: str = ""  # the event's identity
+    trigger: str = ""
+    index: int = 0  # of the log entry that finished the run
     run: int = 0
-    scope: int = 0
-    ordinal: int = 0
-    member: str = ""  # the last to track it
-    token: int = 0  # the step's token before any handover
-    settled_at: int = 0  # wall time
-    is_local: bool = False  # a local command ran it, so its executor may be defined by the project
-    is_staged: bool = False  # it may have been submitted; recorded beforehand for `once` steps
-
-    def key(self) -> bytes:
-        return meta_key(self)
-
-    @property
-    def owner(self) -> str:
-        """The part of the key that identifies the incarnation on which the attempt started."""
-        return self.name.partition("-")[0]
+    generation: int = 0
+    status: str = ""
+    reason: str = ""
+    chain: tuple[str, ...] = ()  # `Run.upstream` of the run to start
 
 
-class Token(Record):
+# Access control and accounting
+
+
+class Token(NamedRecord):
     """An API token or a browser session (`graft.api.access.TokenView`)."""
 
-    table = "meta"
     type_tag = "token"
 
     name: str = ""  # the hash of its secret
@@ -855,38 +702,200 @@ class Token(Record):
     is_session: bool = False
     parent: str = ""  # the token that a session was opened with
 
+
+class AuditChain(NamedRecord):
+    """The head of an audit chain. Invariant: the entries from `first` to `last` are stored."""
+
+    type_tag = "audit"
+
+    first: int = 1
+    last: int = 0
+    last_hash: str = ""
+    batches: tuple[tuple[str, int], ...] = ()  # the latest batch of each recent sender, oldest first
+
+
+class Quota(NamedRecord):
+    """The quotas of a namespace (`graft.engine.registries.quotas`), where 0 is no limit."""
+
+    type_tag = "quota"
+
+    max_active_runs: int = 0
+    max_stored_bytes: int = 0
+    is_full: bool = False  # the leader measured at least `max_stored_bytes`
+
+
+class StoredReceipt(NamedRecord):
+    """The receipt for an idempotency key, whose hash is its name (`graft.engine.registries.receipts`)."""
+
+    type_tag = "idempotency"
+
+    fingerprint: str = ""
+    request_id: str = ""
+    response: bytes = b""
+    saved_at: int = 0  # Unix ms
+    index: int = 0  # of the log entry that saved it
+
     def key(self) -> bytes:
-        return meta_key(self)
+        return f"{self.type_tag}:{self.name}".encode()
 
 
-RECORDS: Final[tuple[type[Record], ...]] = (
-    Run,
-    Scope,
-    Step,
-    Member,
-    StoredReceipt,
-    Pool,
-    Flow,
-    Schedule,
-    Deployment,
-    FlowRetention,
-    JobRecord,
-    Token,
-    Trigger,
-    Completion,
-    AuditChain,
-    Quota,
-    Meta,
-)
-BY_TABLE: Final[dict[str, type[Record]]] = {record.table: record for record in RECORDS}
-META_RECORDS: Final[dict[str, type[Record]]] = {record.type_tag: record for record in RECORDS if record.type_tag}
-"""The other record types in the `meta` table, by the tag that starts their encoding."""
+# Keys
+
+run_key: Callable[[int], bytes] = struct.Struct(">Q").pack
+scope_key: Callable[[int, int], bytes] = struct.Struct(">QI").pack
+step_key: Callable[[int, int, int], bytes] = struct.Struct(">QII").pack
+value_key: Callable[[int, int, int, int], bytes] = struct.Struct(">QIIB").pack
+
+
+def events_key(run: int, index: int) -> bytes:
+    return run_key(run) + run_key(index)
+
+
+def id_key(run_id: str) -> bytes:
+    """Return the key of a run id in the `keys` table."""
+    return blake2b(run_id.encode(), digest_size=16).digest()
+
+
+def answer_key(run: int, number: int) -> bytes:
+    """Return the key of an answer's payload in `values` and of its deduplication marker in `keys`."""
+    return value_key(run, number >> 32, number & NONE, ANSWER)
+
+
+def anomaly_key(run: int, anomaly_id: int) -> bytes:
+    """Return the key of a reported anomaly in `values`, and of its deduplication marker in `keys`."""
+    return value_key(run, anomaly_id >> 32, anomaly_id & NONE, ANOMALY)
+
+
+def unassessed_key(run: int) -> bytes:
+    return UNASSESSED[0] + run_key(run)
+
+
+def entry_key(chain: str, seq: int) -> bytes:
+    """Return the key of an audit entry in the `keys` table."""
+    return f"audit:{chain}:".encode() + seq.to_bytes(8, "big")
+
+
+def schedule_key(schedule: str, backfill: int = 0) -> str:
+    """Return the concurrency key of a schedule or its backfills. It cannot collide, since flow names have no spaces."""
+    return f"backfill {schedule}" if backfill else f"schedule {schedule}"
+
+
+# The codec
+#
+# msgpack returns lists and dicts where tuples and nested records were stored. The functions that convert them back are
+# derived from the annotations at import, for commands too, so neither module postpones their evaluation. msgspec's
+# typed decoder is not used: it validates every value, and could reject an entry that an earlier release has applied.
+
+Converter = Callable[[Any], Any]
+
+
+def error_from(value: Any) -> ErrorRecord | None:
+    """Build an `ErrorRecord` from a decoded map."""
+    if value is None or isinstance(value, ErrorRecord):
+        return value
+    causes = tuple(error for cause in value.get("cause", ()) if (error := error_from(cause)) is not None)
+    return ErrorRecord(**{**value, "cause": causes})
+
+
+_CONFIG: Final = frozenset(a.name for a in attrs.fields(ClusterConfig))
+
+
+def config_from(value: Any) -> ClusterConfig | None:
+    """Build a `ClusterConfig` from a decoded map, or raise TypeError."""
+    if value is None or isinstance(value, ClusterConfig):
+        return value
+    if not isinstance(value, dict):
+        raise TypeError(f"expected a cluster configuration table, got {type(value).__name__}")
+    known = {name: setting for name, setting in value.items() if name in _CONFIG}
+    return ClusterConfig(**{**known, "kinds": tuple(map(tuple, known.get("kinds", ())))})
+
+
+def fields_decoder(cls: Any) -> Callable[[list[Any]], list[Any]]:
+    """Return a function that converts a decoded array, in place, to the positional arguments of `cls`.
+
+    It drops the fields that a newer release added. Keyword-only fields are not in the array.
+    """
+    names = cls.__match_args__
+    count = len(names)
+    converters = [
+        (names.index(name), convert)
+        for name, annotation in get_annotations(cls).items()
+        if name in names and (convert := _converter(annotation))
+    ]
+
+    def decode(values: list[Any]) -> list[Any]:
+        del values[count:]
+        for index, convert in converters:
+            if index >= len(values):
+                break
+            values[index] = convert(values[index])
+        return values
+
+    return decode
+
+
+def _converter(annotation: Any) -> Converter | None:
+    """Return the function that restores a decoded value to its annotated type, or None if it needs none."""
+    if annotation in (int, str, bytes, bool, float):
+        return None
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if origin is Annotated:
+        return _converter(arguments[0])
+    if origin in (UnionType, Union):
+        (required,) = set(arguments) - {NoneType}
+        convert = _converter(required)
+        if convert is None or convert is error_from:  # it accepts None, so the commonest field saves a call
+            return convert
+        return lambda value: None if value is None else convert(value)
+    if origin is tuple and arguments[-1] is ...:
+        convert_item = _converter(arguments[0])
+        return tuple if convert_item is None else lambda values: tuple(map(convert_item, values))
+    if origin is tuple:
+        assert not any(map(_converter, arguments)), f"{annotation} has nested values: use a NamedTuple"
+        return tuple
+    return None if origin else _class_converter(annotation)
+
+
+def _class_converter(cls: Any) -> Converter:
+    """Return the function that builds an attrs class from a map, or a struct or named tuple from an array."""
+    if cls in (ErrorRecord, ClusterConfig):
+        return error_from if cls is ErrorRecord else config_from
+    annotations = get_annotations(cls, eval_str=True)
+    nested = {name: convert for name, annotation in annotations.items() if (convert := _converter(annotation))}
+    if attrs.has(cls):
+        return lambda fields: cls(**fields | {name: convert(fields[name]) for name, convert in nested.items()})
+    if nested or issubclass(cls, msgspec.Struct):
+        decode = fields_decoder(cls)
+        return lambda values: cls(*decode(values))
+    return (lambda values: cls(*values)) if cls._field_defaults else cls._make
+
+
+RECORDS: Final = tuple(cls for cls in Record.__subclasses__() + NamedRecord.__subclasses__() if cls is not NamedRecord)
+BY_TABLE: Final = {record.table: record for record in RECORDS if not record.type_tag}
+META_RECORDS: Final = {record.type_tag: record for record in RECORDS if record.type_tag}
 
 for _record in RECORDS:
     if _record.first_fields is not None:
         _record.added_defaults = _record.__struct_defaults__[_record.first_fields : -NOT_STORED][::-1]
 
-_unpack = msgspec.msgpack.Decoder().decode
+_pack: Final = msgspec.msgpack.Encoder().encode
+_unpack: Final = msgspec.msgpack.Decoder().decode
+_FIELD_DECODERS: Final = {record: fields_decoder(record) for record in RECORDS}
+
+
+def encode_record(record: Record) -> bytes:
+    """Encode a record. Trailing added fields are omitted at their defaults, so old logs keep their state hash."""
+    values = astuple(record)
+    end = len(values) - NOT_STORED
+    defaults = record.added_defaults
+    # Usually all added fields but the oldest have their defaults, so these are compared at once.
+    if defaults and values[end - 1 : end - len(defaults) : -1] == defaults[:-1]:
+        end, defaults = end - len(defaults) + 1, defaults[-1:]
+    for default in defaults:
+        if values[end - 1] != default:
+            break
+        end -= 1
+    return _pack((VERSION, record.type_tag, *values[:end]) if record.type_tag else (VERSION, *values[:end]))
 
 
 def decode_record(table: str, data: bytes) -> Record:
@@ -900,70 +909,18 @@ def decode_record(table: str, data: bytes) -> Record:
     cls = BY_TABLE[table]
     if cls is Meta and values and values[0] in META_RECORDS:
         cls = META_RECORDS[values.pop(0)]
-    record: Any = cls(*values[: len(cls.__struct_fields__) - NOT_STORED])
-    if isinstance(record, (Run, Step)):
-        record.error = error_from(record.error)
-        if isinstance(record, Run):
-            record.pauses = tuple((since, until) for since, until in record.pauses)
-            answers: Any = record.buffered_answers
-            record.buffered_answers = tuple(BufferedAnswer(**answer) for answer in answers)
-            record.previous_plans, record.upstream = tuple(record.previous_plans), tuple(record.upstream)
-        if isinstance(record, Step):
-            record.choice, record.meter = (
-                record.choice and Choice(*record.choice),
-                record.meter and Meter(*record.meter),
-            )
-            record.affinity = record.affinity and msgspec.convert(record.affinity, Binding)
-    elif isinstance(record, Scope):
-        record.spread_counts = tuple((name, over, domain, count) for name, over, domain, count in record.spread_counts)
-        record.errors = tuple(error for fields in record.errors if (error := error_from(fields)) is not None)
-        record.todo = None if record.todo is None else tuple(record.todo)
-    elif isinstance(record, Member):
-        record.slots = tuple((kind, limit) for kind, limit in record.slots)
-        record.labels = tuple((name, value) for name, value in record.labels)
-        record.resources = tuple((name, amount) for name, amount in record.resources)
-        record.node_types, record.past = tuple(record.node_types), tuple(record.past)
-        record.executors = tuple(record.executors)
-    elif isinstance(record, Trigger):
-        record.past = tuple(map(TriggerFiring._make, record.past))
-    elif isinstance(record, Completion):
-        record.chain = tuple(record.chain)
-    elif isinstance(record, AuditChain):
-        record.batches = tuple((sender, batch) for sender, batch in record.batches)
-    elif isinstance(record, Token):
-        record.roles = tuple(record.roles)
-    elif isinstance(record, Schedule):
-        past: Any = record.past
-        record.past = tuple(ScheduleFiring(**firing) for firing in past)
-    elif isinstance(record, Deployment):
-        record.versions = tuple(map(version_from, record.versions))
-        record.pauses = tuple((name, note) for name, note in record.pauses)
-    elif isinstance(record, Meta):
-        record.config = config_from(record.config)
-        record.unconfirmed = tuple((incarnation, member, origin) for incarnation, member, origin in record.unconfirmed)
-        record.paused_flows = tuple(record.paused_flows)
-    return record  # type: ignore[no-any-return]
+    return cls(*_FIELD_DECODERS[cls](values))
 
 
-def error_from(value: Any) -> ErrorRecord | None:
-    """Build an `ErrorRecord` from a decoded map."""
-    if value is None or isinstance(value, ErrorRecord):
-        return value
-    causes = tuple(error for cause in value.get("cause", ()) if (error := error_from(cause)) is not None)
-    return ErrorRecord(**{**value, "cause": causes})
+# Hashes
+
+canonical_json: Final = msgspec.json.Encoder(order="sorted").encode
+_HASHES: Final = {table: blake2b(digest_size=8, key=table.encode()) for table in BY_TABLE}
 
 
-def config_from(value: Any) -> ClusterConfig | None:
-    """Build a `ClusterConfig` from a decoded map, or raise TypeError."""
-    if value is None or isinstance(value, ClusterConfig):
-        return value
-    if not isinstance(value, dict):
-        raise TypeError(f"expected a cluster configuration table, got {type(value).__name__}")
-    known = {name: setting for name, setting in value.items() if name in _CONFIG}
-    return ClusterConfig(**{**known, "kinds": tuple(map(tuple, known.get("kinds", ())))})
-
-
-_CONFIG: Final = frozenset(a.name for a in attrs.fields(ClusterConfig))
+def digest(data: bytes) -> int:
+    """Return a nonzero 64-bit hash. Records use 0 for "no value"."""
+    return int.from_bytes(blake2b(data, digest_size=8).digest(), "big") or 1
 
 
 def record_hash(record: Record, data: bytes) -> int:
@@ -971,11 +928,13 @@ def record_hash(record: Record, data: bytes) -> int:
     return row_hash(record.table, record.key(), data)
 
 
-_HASHES: Final = {table: blake2b(digest_size=8, key=table.encode()) for table in BY_TABLE}
-
-
 def row_hash(table: str, key: bytes, data: bytes) -> int:
     """Return a 64-bit hash of a row's table, key and value."""
     hash = _HASHES[table].copy()
     hash.update(data + key)
     return int.from_bytes(hash.digest(), "big")
+
+
+def entry_hash(entry: Mapping[str, Any]) -> str:
+    """Return the hash of an audit entry that has no `hash` key."""
+    return sha256(canonical_json(entry)).hexdigest()

@@ -13,12 +13,24 @@ from attrs import evolve
 
 from graft.engine import errors, expansion, items, loops, steps, suspects, uncertainty, undo
 from graft.engine.additions import DUPLICATE, claim_keys
-from graft.engine.commands import Decision, unassessed_key
+from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
 from graft.engine.graph import AFTER, CATCH
 from graft.engine.lifecycle import ENDING
 from graft.engine.operations import answers
-from graft.engine.records import ITEMS, NONE, OUT, PARAMS, Run, Scope, Step, close_pause, id_key, run_key
+from graft.engine.records import (
+    ITEMS,
+    NONE,
+    OUT,
+    PARAMS,
+    Run,
+    Scope,
+    Step,
+    close_pause,
+    id_key,
+    run_key,
+    unassessed_key,
+)
 from graft.engine.registries import triggers
 from graft.engine.retries import find_catch
 from graft.engine.scheduler import concurrency, fairness, ranking

@@ -11,7 +11,7 @@ from __future__ import annotations
 import heapq
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec.structs import astuple
@@ -33,6 +33,7 @@ from graft.engine.records import (
     JobRecord,
     Member,
     Meta,
+    NamedRecord,
     Pool,
     Quota,
     Record,
@@ -63,11 +64,39 @@ from graft.plan import Node, Retry
 from graft.plan.actions import GroupAction
 from graft.statuses import FINAL, SIGNAL, UNPLACEABLE
 
-# An index of the steps waiting for each signal, in arrival order. Stale entries are removed lazily.
+_pack = msgspec.msgpack.Encoder().encode
+
+# Statuses that appear in the history only if they outlast the command or have a reason.
+TRANSIENT: Final = frozenset({"pending", "ready", "queued"})
+
+HASH_KEY: Final = b"hash"  # in the `meta` table: the state hash, so that opening a store does not read every record
+MASK: Final = (1 << 64) - 1
+MIN_REFILL_WAIT_MS: Final = 10  # shortest wait for tokens, so that high rates start steps in batches
+AFTER_FAILURE_MS: Final = 1000  # dispatch delay after a rollback, since the failure may recur
+BLOCKED: Final = frozenset({"waiting", "uncertain"})
+MAX_PLANS: Final = 256  # in memory, unless live runs have more
+
+UNDOING: Final = Node("undo", GroupAction(0))
+"""The placeholder node of the step that compensates a scope."""
+
+Timer = tuple[int, int, int, int]  # (when, run, scope, ordinal); ordinal NONE is the scope's own deadline
+REFILL_TIMER: Final = (0, 0, 0)  # the step key of the pool refill timer
+
+Section = tuple[int, Callable[[], str | None]]
+"""An atomic part of a command: the run to quarantine if it raises, or 0, and a function that returns any rejection."""
+
+_Named = TypeVar("_Named", bound=NamedRecord)
+
+
+class IllegalTransition(AssertionError):
+    """A transition missing from `graft.engine.lifecycle`, which indicates an engine bug."""
 
 
 class Listeners:
-    """Signal waiters by run. The callback reports whether the step queued at a position is still waiting."""
+    """An index of the steps that wait for each signal, in arrival order.
+
+    Stale entries are removed lazily: the callback reports whether the step queued at a position is still waiting.
+    """
 
     def __init__(self, is_waiting: Callable[[int, StepKey], bool]) -> None:
         self._is_waiting = is_waiting
@@ -96,32 +125,6 @@ class Listeners:
         self._heaps.pop(run, None)
 
 
-# The engine's in-memory state: records, indexes and the changes of the current command.
-
-_pack = msgspec.msgpack.Encoder().encode
-
-# Statuses that appear in the history only if they outlast the command or have a reason.
-TRANSIENT: Final = frozenset({"pending", "ready", "queued"})
-
-HASH_KEY: Final = b"hash"  # in the `meta` table: the state hash, so that opening a store does not read every record
-MASK: Final = (1 << 64) - 1
-MIN_REFILL_WAIT_MS: Final = 10  # shortest wait for tokens, so that high rates start steps in batches
-AFTER_FAILURE_MS: Final = 1000  # dispatch delay after a rollback, since the failure may recur
-BLOCKED: Final = frozenset({"waiting", "uncertain"})
-MAX_PLANS: Final = 256  # in memory, unless live runs have more
-
-UNDOING: Final = Node("undo", GroupAction(0))
-"""The placeholder node of the step that compensates a scope."""
-
-
-class IllegalTransition(AssertionError):
-    """A transition missing from `graft.engine.lifecycle`, which indicates an engine bug."""
-
-
-Timer = tuple[int, int, int, int]  # (when, run, scope, ordinal); ordinal NONE is the scope's own deadline
-REFILL_TIMER: Final = (0, 0, 0)  # the step key of the pool refill timer
-
-
 class State:
     """Records and their indexes. `keep` disables eviction, so that tests can check finished records."""
 
@@ -136,18 +139,19 @@ class State:
         self.added: dict[int, dict[int, PlanGraph]] = {}  # by run and scope: plans that steps have added
         self.known_ids: dict[bytes, int] = {}  # cached rows of the `keys` table
         self.removed: set[int] = set()  # removed runs with rows to sweep
-        self.tokens: dict[str, Token] = {}  # by hash
-        self.receipts: dict[str, StoredReceipt] = {}
-        self.pools: dict[str, Pool] = {}  # by full name
-        self.flows: dict[str, Flow] = {}  # those with live runs
-        self.schedules: dict[str, Schedule] = {}
-        self.deployments: dict[str, Deployment] = {}  # by flow
-        self.triggers: dict[str, Trigger] = {}
-        self.completions: dict[str, Completion] = {}
-        self.retentions: dict[str, FlowRetention] = {}  # by flow
-        self.jobs: dict[str, JobRecord] = {}  # by job key
-        self.audit_chains: dict[str, AuditChain] = {}
-        self.quotas: dict[str, Quota] = {}  # by namespace
+        self._named: dict[type[NamedRecord], dict[str, Any]] = {}
+        self.tokens = self._add_table(Token)  # by hash
+        self.receipts = self._add_table(StoredReceipt)
+        self.pools = self._add_table(Pool)  # by full name
+        self.flows = self._add_table(Flow)  # those with live runs
+        self.schedules = self._add_table(Schedule)
+        self.deployments = self._add_table(Deployment)  # by flow
+        self.triggers = self._add_table(Trigger)
+        self.completions = self._add_table(Completion)
+        self.retentions = self._add_table(FlowRetention)  # by flow
+        self.jobs = self._add_table(JobRecord)  # by job key
+        self.audit_chains = self._add_table(AuditChain)
+        self.quotas = self._add_table(Quota)  # by namespace
         self.hash = 0
 
         # Indexes
@@ -156,7 +160,8 @@ class State:
         self.placement = Placement(self.scopes)
         self.zones: dict[str, str] = {}  # by member
         self.ledger = SlotLedger()
-        self.pool_ledger, self.has_type_limits = PoolLedger(), False
+        self.pool_ledger = PoolLedger()
+        self.has_type_limits = False
         self.keys = KeyIndex()
         self.listeners = Listeners(self._is_waiting)
         self.default_retry: Retry | None = None
@@ -212,6 +217,10 @@ class State:
         self.write("values", value_key(scope.run, scope.no, NONE, DROPPED), encode_record(scope))
         self.delete(scope)
 
+    def _add_table(self, cls: type[_Named]) -> dict[str, _Named]:
+        """Create the dict that holds the records of a type by name."""
+        return self._named.setdefault(cls, {})
+
     def _table(self, record: Record) -> tuple[dict[Any, Any], Any]:
         match record:
             case Step():
@@ -222,30 +231,8 @@ class State:
                 return self.runs, record.no
             case Member():
                 return self.members, record.id
-            case Token():
-                return self.tokens, record.name
-            case Pool():
-                return self.pools, record.name
-            case Flow():
-                return self.flows, record.name
-            case StoredReceipt():
-                return self.receipts, record.name
-            case Schedule():
-                return self.schedules, record.name
-            case Deployment():
-                return self.deployments, record.name
-            case Trigger():
-                return self.triggers, record.name
-            case Completion():
-                return self.completions, record.name
-            case FlowRetention():
-                return self.retentions, record.name
-            case JobRecord():
-                return self.jobs, record.name
-            case AuditChain():
-                return self.audit_chains, record.name
-            case Quota():
-                return self.quotas, record.name
+            case NamedRecord():
+                return self._named[type(record)], record.name
         raise TypeError(record)
 
     def _index_record(self, record: Record) -> None:
@@ -500,10 +487,10 @@ class State:
                 setattr(record, name, value)
             if record is not self.meta:
                 self._index_record(record)
-        for key, before in reversed(self._ids_before):
+        for key, previous in reversed(self._ids_before):
             self.known_ids.pop(key)
-            if before is not None:
-                self.known_ids[key] = before
+            if previous is not None:
+                self.known_ids[key] = previous
         written, self.hash, called = self._mark
         del self.writes[written:], self.calls[called:]
         self.agenda.clear()

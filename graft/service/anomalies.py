@@ -17,11 +17,11 @@ import trio
 from attrs import asdict
 
 from graft.api.inspection import Anomaly
-from graft.engine.commands import UNASSESSED, ReportAnomalies, anomaly_key
+from graft.engine.commands import ReportAnomalies
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.state.bounded_cache import LruCache
-from graft.engine.records import Run, digest
+from graft.engine.records import UNASSESSED, Run, anomaly_key, digest
 from graft.errors import Rejected
 from graft.plan.hooks import ANOMALY_EVENT
 from graft.service.queries.history import RunReader

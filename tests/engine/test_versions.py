@@ -12,9 +12,9 @@ import pytest
 
 from graft.engine.commands import (
     CLUSTER_VERSION,
+    COMMANDS,
     RULES,
-    SINCE,
-    Command,
+    ForgetJobs,
     RegisterPlan,
     SetClusterConfig,
     StartRun,
@@ -33,8 +33,15 @@ def plan_of(node: Node) -> bytes:
 
 def test_command_requires_version_that_introduced_it() -> None:
     assert needed_version(SetClusterConfig(ClusterConfig())) == 1
-    own = {command: command.__struct_fields__[: -len(Command.__struct_fields__)] for command in SINCE}
-    assert {needed_version(command(*[()] * len(fields))) for command, fields in own.items()} == set(SINCE.values())
+    assert needed_version(ForgetJobs(())) == 11
+
+
+@pytest.mark.parametrize("cls", COMMANDS, ids=lambda cls: cls.__name__)
+def test_added_field_requires_its_version_only_when_set(cls: Any) -> None:
+    empty = dict.fromkeys(cls.__match_args__, b"")
+    assert needed_version(cls(**empty)) == cls.since_version
+    for name, version in cls.field_versions.items():
+        assert cls.since_version < needed_version(cls(**empty | {name: b"x"})) == version <= CLUSTER_VERSION
 
 
 def test_plan_requires_version_of_its_newest_feature(monkeypatch: pytest.MonkeyPatch) -> None:
