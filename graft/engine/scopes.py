@@ -36,11 +36,20 @@ from graft.engine.retries import find_catch
 from graft.engine.scheduler import concurrency, fairness, ranking
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
-from graft.engine.steps import TIMEOUT
 from graft.plan import ErrorRecord, Node
 from graft.plan.hooks import ANOMALY_EVENT
 from graft.plan.joins import READY, RULES
-from graft.statuses import BAD, CAUGHT, FINAL, FINALLY_FAILED, FINALLY_TIMEOUT, LOST_RACE, NOT_SELECTED, NOTHING_CAUGHT
+from graft.statuses import (
+    BAD,
+    CAUGHT,
+    FINAL,
+    FINALLY_FAILED,
+    FINALLY_TIMEOUT,
+    LOST_RACE,
+    NOT_SELECTED,
+    NOTHING_CAUGHT,
+    TIMEOUT,
+)
 
 # The error group of a failed scope. A `catch` must match every error in it.
 #
@@ -71,7 +80,7 @@ def record_late_failure(s: State, scope: Scope, step: Step) -> None:
     if s.meta.rules >= 3 and scope.kind == "body" and s.node_of(step).on_failure == "continue":
         return
     if s.meta.rules >= 3 and scope.outcome == "timed_out" and not scope.errors:
-        scope.errors = (errors.scope_error(s, scope, "timeout", TIMEOUT),)  # the root cause comes first
+        scope.errors = (errors.scope_error(s, scope, "timeout", steps.TIMEOUT),)  # the root cause comes first
     record_error(s, scope, step.error)
     if s.meta.rules >= 3 and scope.kind == "map":
         scope.failed += 1
