@@ -24,6 +24,7 @@ from typing import Any
 
 import trio
 
+from graft.api.starts import Start
 from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import Plan
 from graft.platform.system import tune_memory
@@ -42,13 +43,7 @@ NAMES = (
 
 
 async def once(graft: Any, what: Plan, base: Path) -> None:
-    try:
-        from graft.api.starts import Start
-    except ImportError:  # a version from before 2026-12-22
-        run_id = await graft.start_run(what, {}, base=base)
-    else:
-        run_id = await graft.start_run(Start(what, {}, base=base))
-    await graft.wait_end(run_id)
+    await graft.wait_end(await graft.start_run(Start(what, {}, base=base)))
 
 
 async def many(graft: Embedded, what: Plan, base: Path) -> None:
@@ -115,7 +110,7 @@ def measure_commands() -> None:
 def turn(tree: Path) -> list[float]:
     """Run one round with the version in `tree` and return its results."""
     environment = os.environ | {"PYTHONPATH": f"{tree}{os.pathsep}{tree / 'dsl'}"}
-    command = [sys.executable, __file__, "--once"]
+    command = [sys.executable, "-m", "tests.bench.bench_steps", "--once"]  # its own copy, since internal modules move
     done = subprocess.run(command, env=environment, cwd=tree, check=True, capture_output=True, text=True)
     return [float(each) for each in done.stdout.split()]
 

@@ -45,15 +45,15 @@ class MemberProcess:
 
     def hosts_cpu_seconds(self) -> float:
         """Return the CPU time of the worker hosts and their process supervisor."""
-        return sum(map(cpu_seconds, _below(self.child.pid)))
+        return sum(map(cpu_seconds, descendants(self.child.pid)))
 
     def peak_mib(self) -> float:
         """Return the highest peak RSS among the member and its worker hosts."""
-        return max(_mib(pid, "VmHWM") for pid in (self.child.pid, *_below(self.child.pid)))
+        return max(_mib(pid, "VmHWM") for pid in (self.child.pid, *descendants(self.child.pid)))
 
     def own_mib(self) -> float:
         """Return the highest current RSS among these processes, excluding reclaimable file-backed pages."""
-        return max(_mib(pid, "RssAnon") for pid in (self.child.pid, *_below(self.child.pid)))
+        return max(_mib(pid, "RssAnon") for pid in (self.child.pid, *descendants(self.child.pid)))
 
     def resident_mib(self) -> float:
         pages = int(Path(f"/proc/{self.child.pid}/statm").read_text().split()[1])
@@ -94,7 +94,7 @@ async def open_members(base: Path, *settings: str) -> AsyncIterator[Members]:
     """Start a cluster under `base`, and yield it once all members are registered."""
     await trio.Path(base).mkdir(parents=True, exist_ok=True)
     certificates = generate_dev_certificates(base / "certs", SERVICE, NAMES)
-    addresses = dict(zip(NAMES, _free_addresses(len(NAMES)), strict=True))
+    addresses = dict(zip(NAMES, free_addresses(len(NAMES)), strict=True))
     processes = {name: _start(base, name, addresses, settings) for name in NAMES}
     try:
         with trio.fail_after(START_SECONDS):
@@ -139,7 +139,7 @@ async def _together(certificates: DevCertificates, addresses: list[str]) -> str:
         await trio.sleep(LOOK_SECONDS)
 
 
-def _free_addresses(count: int) -> list[str]:
+def free_addresses(count: int) -> list[str]:
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     addresses = [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
     for each in sockets:
@@ -164,7 +164,7 @@ def _mib(pid: int, field: str) -> float:
         return 0.0
 
 
-def _below(pid: int) -> list[int]:
+def descendants(pid: int) -> list[int]:
     """Return all descendants of a process."""
     try:
         children = [
@@ -174,7 +174,7 @@ def _below(pid: int) -> list[int]:
         ]
     except OSError:
         return []
-    return children + [each for child in children for each in _below(child)]
+    return children + [each for child in children for each in descendants(child)]
 
 
 def round_trip_seconds(count: int = 2000) -> float:
