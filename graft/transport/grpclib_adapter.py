@@ -1,7 +1,7 @@
 """The transport's only access to private names of grpclib and h2.
 
 Review this module when upgrading either library. tests/transport/test_grpclib_adapter.py checks that these names
-still exist and that no other module uses any. Importing it installs `framing` into grpclib.
+still exist and that no other module uses any.
 
 A *call* is grpclib's server `Stream`, which wraps an HTTP/2 *stream*.
 """
@@ -19,11 +19,19 @@ from grpclib.encoding.proto import ProtoCodec
 from grpclib.events import _DispatchServerEvents
 from grpclib.reflection.service import ServerReflection
 from h2.connection import H2Connection
+from h2.events import Event
+from hyperframe.frame import Frame
 
 from graft.transport import framing
 from graft.transport.limits import Limits
 
-vars(grpclib.server).update(recv_message=framing.recv_message, send_message=framing.send_message)
+
+class UntracedConnection(H2Connection):
+    """An h2 connection without the hex dump that h2 makes of every incoming frame, even when logging is disabled."""
+
+    def _receive_frame(self, frame: Frame) -> list[Event]:
+        vars(frame)["_body_repr"] = str
+        return super()._receive_frame(frame)
 
 
 def make_configuration(limits: Limits, *, client_side: bool) -> Configuration:
@@ -60,6 +68,8 @@ class ServerHandler(grpclib.server.Handler):
     """A grpclib connection handler that tolerates streams served outside grpclib."""
 
     def __init__(self, mapping: dict[str, Handler]) -> None:
+        # Not on import, because clients import this module too.
+        vars(grpclib.server).update(recv_message=framing.recv_message, send_message=framing.send_message)
         super().__init__(mapping, ProtoCodec(), None, _DispatchServerEvents())
 
     def add_done_callback(self, stream: Any, callback: Callable[[], None]) -> None:

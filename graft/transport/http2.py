@@ -31,10 +31,9 @@ from h2.events import (
 from h2.exceptions import H2Error, StreamClosedError
 from h2.settings import SettingCodes, Settings
 from h2.stream import StreamState
-from hyperframe.frame import Frame
 
 from graft.transport.alerts import CERTIFICATE_REJECTED, alert_name
-from graft.transport.grpclib_adapter import make_configuration, max_inbound_window, partial_frame
+from graft.transport.grpclib_adapter import UntracedConnection, make_configuration, max_inbound_window, partial_frame
 from graft.transport.limits import Limits
 from graft.transport.methods import PACKAGE
 from graft.transport.sockets import SocketTransport
@@ -50,9 +49,6 @@ SMALL_BYTES = 128  # smaller reads that produce no event count as control frames
 FRAME_HEADER = 9  # bytes: length, type, flags, stream
 PLAIN_DATA = b"\0\0"  # type and flags of a DATA frame without padding or END_STREAM
 SENDING = (StreamState.OPEN, StreamState.HALF_CLOSED_REMOTE)
-
-# h2 formats every incoming frame, including a hex dump, even when logging is disabled.
-Frame.__repr__ = object.__repr__  # type: ignore[method-assign]
 
 _ping_ids = count(1)  # 0 is for keepalive
 
@@ -171,7 +167,7 @@ class GraftProtocol(H2Protocol):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
-        limits, h2 = self.limits, H2Connection(config=self.h2_config)
+        limits, h2 = self.limits, UntracedConnection(config=self.h2_config)
         h2.local_settings = Settings(
             client=self.h2_config.client_side,
             initial_values={

@@ -12,6 +12,7 @@ import grpclib.reflection.service
 import grpclib.server
 import h2.connection
 import h2.frame_buffer
+import hyperframe.frame
 import pytest
 
 from graft.transport import grpclib_adapter
@@ -24,7 +25,7 @@ USED = {
     grpclib.reflection.service.ServerReflection: {"_service_names"},
     grpclib.server.Handler: {"_tasks"},
     grpclib.server.Stream: {"_send_message_done", "_send_trailing_metadata_done", "_stream"},
-    h2.connection.H2Connection: {"_inbound_flow_control_window_manager"},
+    h2.connection.H2Connection: {"_inbound_flow_control_window_manager", "_receive_frame"},
     h2.frame_buffer.FrameBuffer: {"_data"},
 }
 UNRELATED = {"trio_asyncio._loop", "handler._replace"}
@@ -65,6 +66,16 @@ def test_only_the_adapter_uses_private_names():
     sources = {path.name: path.read_text() for path in ADAPTER.parent.glob("*.py") if path != ADAPTER}
     own = {name for source in sources.values() for name in defined_names(source)}
     assert {file: names for file, source in sources.items() if (names := foreign_private_names(source, own))} == {}
+
+
+def test_incoming_frames_are_not_formatted(monkeypatch):
+    formatted = []
+    monkeypatch.setattr(hyperframe.frame.SettingsFrame, "_body_repr", lambda frame: formatted.append(frame) or "")
+    settings = hyperframe.frame.SettingsFrame().serialize()
+    assert grpclib_adapter.UntracedConnection().receive_data(settings)
+    assert formatted == []
+    h2.connection.H2Connection().receive_data(settings)
+    assert len(formatted) == 1  # otherwise the subclass is obsolete
 
 
 def test_grpclib_is_pinned():
