@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 
+from graft import flow_runtime
 from graft.import_aliases import AliasImporter
 from graft.version import __version__ as __version__
 
@@ -69,6 +70,10 @@ if TYPE_CHECKING:
     from graft_dsl.python import value as value
 
 sys.meta_path.append(AliasImporter())
+
+flow_runtime.run = lambda flow, params: sys.modules[__name__].run(flow, params)
+flow_runtime.validators = lambda flow: import_module("graft.app.flows.validated_params").validators_of(flow)
+flow_runtime.display = lambda flow: import_module("graft.app.flows.flow_objects").display_data(flow)
 
 _FLOW_API = """
     Param Planned Retry approval error_of errors_of exec_ expression fail finally_ flow fn http index item notify repeat

@@ -11,12 +11,11 @@ Where an inner map or loop hides the variable, the outer item is renamed with `a
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dis import opmap
 from functools import cache
-from types import CellType, CodeType, FunctionType
+from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from graft.expressions import Tree
@@ -80,8 +79,8 @@ def observe(value: Any) -> Any:
     """Return `value`, or a substitute through which each read of `item` and `index` is tagged."""
     if type(value) is ScopeVariable:
         return Reference(("var", scoped_name(value._name)))
-    if value is sys.modules["graft"]:
-        return _ObservedPackage()
+    if _is_graft(value):
+        return _ObservedPackage(value)
     if type(value) is not FunctionType or not _reads_variables(value):
         return value
     return _observe_function(value, {})
@@ -113,9 +112,16 @@ class _ObservedGlobals(dict[str, Any]):
         return self._functions(value) if type(value) is FunctionType else observe(value)
 
 
+def _is_graft(value: object) -> bool:
+    return type(value) is ModuleType and value.__name__ == "graft"
+
+
 class _ObservedPackage:
+    def __init__(self, package: ModuleType) -> None:
+        self._package = package
+
     def __getattr__(self, name: str) -> Any:
-        return observe(getattr(sys.modules["graft"], name))
+        return observe(getattr(self._package, name))
 
 
 def _reads_variables(function: FunctionType) -> bool:
@@ -127,8 +133,8 @@ def _reads_variables(function: FunctionType) -> bool:
             continue
         names = global_names(current)
         values = [current.__globals__.get(name) for name in names]
-        package = None if names.isdisjoint(("item", "index")) else sys.modules["graft"]
-        if any(type(value) is ScopeVariable or (package and value is package) for value in values):
+        has_attribute = not names.isdisjoint(("item", "index"))
+        if any(type(value) is ScopeVariable or (has_attribute and _is_graft(value)) for value in values):
             return True
         values += [inner for cell in current.__closure__ or () for inner in _functions_in(cell)]
         pending += {value for value in values if type(value) is FunctionType} - seen

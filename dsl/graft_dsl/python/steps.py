@@ -9,16 +9,15 @@ reference to one"; `graft check` verifies them instead. `task.function` keeps th
 from __future__ import annotations
 
 import functools
-import importlib
 import inspect
 import sys
 import typing
 from collections.abc import Callable, Coroutine, Iterable
-from importlib import import_module
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
+import graft.flow_runtime as flow_runtime
 from graft.plan.python_types import is_array
 from graft_dsl.python.carried_variables import ScopeWatch, reject_carried, reject_self_feeding
 from graft_dsl.python.carry import CarriedValues
@@ -446,12 +445,12 @@ class FlowFunction:
 
     @functools.cached_property
     def validators(self) -> Any:
-        """The targets of the steps that validate the params, as attributes. They belong to a higher layer."""
-        return importlib.import_module("graft.app.flows.validated_params").validators_of(self)
+        """The targets of the steps that validate the params, as attributes."""
+        return flow_runtime.validators(self)
 
     def _repr_mimebundle_(self, **_: Any) -> Any:
-        """Display the flow as its graph in a notebook. Compiling it belongs to a higher layer."""
-        return importlib.import_module("graft.app.flows.flow_objects").display_data(self)
+        """Display the flow as its graph in a notebook."""
+        return flow_runtime.display(self)
 
     def __str__(self) -> str:
         """Return the flow's name on the command line."""
@@ -532,11 +531,10 @@ class FlowFile:
 
 
 def _run(flow: FlowFunction | FlowFile, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    """Call `graft.run`. It is looked up by name because it depends on this package, which works without it."""
     positional = dict(zip(flow.params or (), args, strict=False))
     if len(args) > len(positional):
         raise TypeError(f"too many positional arguments: the flow takes {len(positional)}")
-    return import_module("graft").run(flow, dict(**positional, **kwargs))
+    return flow_runtime.run(flow, dict(**positional, **kwargs))
 
 
 def result_shape(result: Any) -> Any:
