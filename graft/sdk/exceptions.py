@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from graft.errors import GraftError
+from graft.import_aliases import keep_released_names
 
 if TYPE_CHECKING:
     from graft.api.runs import InboxItem, RunView
@@ -65,3 +66,6 @@ def failure_of(run: RunView) -> RunFailed:
     hint = f"`graft.get_run({run.run_id!r}, flow).retry()` reruns the steps that did not succeed"
     cls = RunCancelled if run.status == "cancelled" else RunFailed
     return cls(message, run_id=run.run_id, status=run.status, errors=errors, hint=hint)
+
+
+keep_released_names(__name__)

@@ -12,6 +12,8 @@ from typing import Any, TypedDict
 
 from attrs import Factory, frozen
 
+from graft.import_aliases import keep_released_names
+
 
 class KeptFile(TypedDict):
     """A reference to a stored file, as returned by `Context.keep`.
@@ -112,3 +114,6 @@ class Context:
 
     def __repr__(self) -> str:
         return f"<Context of {self.run_id} {self.step}, attempt {self.attempt}>"
+
+
+keep_released_names(__name__)

@@ -8,6 +8,8 @@ from typing import Any, Generic, TypeVar
 
 from attrs import field, frozen
 
+from graft.import_aliases import keep_released_names
+
 T = TypeVar("T")
 
 
@@ -47,3 +49,6 @@ class NodeResult(Generic[T]):
     state: Mapping[str, Any] = field(factory=dict, kw_only=True)
     next_nodes: Sequence[Next] = field(default=(), kw_only=True)
     nodes: Mapping[str, Any] = field(factory=dict, kw_only=True)
+
+
+keep_released_names(__name__)

@@ -16,6 +16,7 @@ import attrs
 import msgspec
 
 from graft.errors import GraftError
+from graft.import_aliases import keep_released_names
 from graft.plan.python_types import class_kind, field_annotations, field_values, is_model, unwrap_annotation
 from graft.plan.tags import escape_input, exported, has_tags, plain
 from graft.plan.types import Type
@@ -225,3 +226,6 @@ class _Validating(TypedStructurer):
             return super().construct(cls, fields)
         given = (field for field in attrs.fields(cls) if field.init and field.name in fields)
         return cls(**{field.alias: fields[field.name] for field in given})  # this runs the converters
+
+
+keep_released_names(__name__)

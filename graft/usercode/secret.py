@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final, NoReturn
 
+from graft.import_aliases import keep_released_names
+
 MASK: Final = "***"
 
 
@@ -52,3 +54,6 @@ def wrap_secrets(value: Any) -> Any:
     if isinstance(value, list):
         return [wrap_secrets(item) for item in value]
     return {name: wrap_secrets(item) for name, item in value.items()} if isinstance(value, dict) else value
+
+
+keep_released_names(__name__)

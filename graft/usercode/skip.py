@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from graft.import_aliases import keep_released_names
+
 
 class Skip(Exception):
     """An exception that marks the current step as skipped rather than failed.
@@ -12,3 +14,6 @@ class Skip(Exception):
 
 class CannotStart(Skip):
     """A class node's `can_start` deferred the step. The message is the reason."""
+
+
+keep_released_names(__name__)

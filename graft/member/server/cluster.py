@@ -20,6 +20,7 @@ import trio
 
 from graft.config import Settings
 from graft.config.consistency import is_single_node
+from graft.import_aliases import keep_released_names
 from graft.member.cluster.member import ClusterRuns
 from graft.member.cluster.operators import ClusterOperators
 from graft.member.discovery import open_discovery
@@ -168,3 +169,6 @@ class Factory:
             self._discovery.use(make_source(DiscoveryContext(settings, self._address)))
         if self.cluster is not None and any(key.startswith(("resources.", "engine.leader_region")) for key in changed):
             await self.cluster.offer(settings)
+
+
+keep_released_names(__name__)

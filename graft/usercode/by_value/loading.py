@@ -13,6 +13,7 @@ from pathlib import Path
 from types import CodeType
 from typing import Any
 
+from graft.import_aliases import keep_released_names
 from graft.usercode.by_value.files import read_pickle, task_file
 from graft.values.classes import sent_with
 from graft.values.registry import registered
@@ -62,3 +63,6 @@ def _renamed(code: CodeType, name: str) -> CodeType:
 
 def restore_lru_cache(function: Any, parameters: dict[str, Any]) -> Any:
     return functools.lru_cache(**parameters)(function)
+
+
+keep_released_names(__name__)
