@@ -15,6 +15,7 @@ from graft.app.data_directory import LAST
 from graft.app.flows.executors import EXECUTOR_VARIABLE, choose_executor
 from graft.app.location import Location
 from graft.errors import RunConflict, UnknownRun, UsageError
+from graft.import_aliases import keep_released_names
 from graft.platform.wall_clock import now_ms
 from graft.sdk.arguments import Data, Server, check_caller, resolve_location
 from graft.sdk.calls import call, post, transfer_directory
@@ -226,3 +227,6 @@ async def _resume_runs(waiter: Waiter, flow: Flow, location: Location) -> list[A
     program, loaded = await _load(waiter, flow, location)
     run_ids = await call(waiter, location, "recover", program.plan.name)
     return [AsyncRun(run_id, location, loaded, waiter) for run_id in run_ids]
+
+
+keep_released_names(__name__)

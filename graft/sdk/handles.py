@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from graft.api import operations
 from graft.app.flows.values import payload_store
 from graft.expressions.dataflow import uses_pickle
+from graft.import_aliases import keep_released_names
 from graft.safe_text import plain_text
 from graft.sdk.arguments import to_json
 from graft.sdk.calls import call, notify, transfer_directory
@@ -186,3 +187,6 @@ class Run:
     def signal(self, name: str, data: Any = None, *, id: str | None = None) -> None:
         """Send a signal to the first step that waits for it, now or later. Repeating an `id` has no effect."""
         complete(self._run.signal(name, data, id=id))
+
+
+keep_released_names(__name__)
