@@ -155,6 +155,7 @@ class RunView(RunSummary):
         upgrades: The number of times that it was migrated to another plan.
         hinted_outputs: The outputs with their type hints, if they have any. Earlier clients cannot decode those.
         unread_signals: Once it has finished, the name of each accepted signal that no step received, oldest first.
+        is_log_empty: True if the run has finished and is known to have no log lines, which saves reading them.
     """
 
     params: dict[str, Any]
@@ -171,6 +172,7 @@ class RunView(RunSummary):
     upgrades: int = 0
     hinted_outputs: Any = None
     unread_signals: tuple[str, ...] = ()
+    is_log_empty: bool = field(default=False, eq=False)
 
     @property
     def signal_warning(self) -> str:

@@ -36,6 +36,7 @@ from graft.service.bundles import Bundles, Replicate, no_replication
 from graft.service.confinement import localize_stream
 from graft.service.reader import StateReader
 from graft.service.runs import Runs
+from graft.statuses import FINAL
 from graft.storage.blobs import BlobDirectory
 from graft.worker.logs.archive import LogChunk, archived_lines, blob_hashes, decode_chunks
 from graft.worker.logs.store import LogStore
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
         EventView,
         InboxItem,
         RunSummary,
+        RunView,
         StepProgress,
         StepResult,
     )
@@ -195,6 +197,13 @@ class LocalService(StateReader):
         chunks = self._runs.blobs.read(sha256, offset)
         while chunk := await trio.to_thread.run_sync(next, chunks, b""):
             yield chunk
+
+    def stored_run(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
+        view, stored_id = super().stored_run(run_id, around, brief=brief), self._stored(run_id)
+        if view.status not in FINAL or not self._runs.is_standalone:
+            return view
+        has_log = LogStore(self._runs.log_directory).paths(stored_id) or self._runs.log_chunks(stored_id)
+        return evolve(view, is_log_empty=not has_log)
 
     async def logs(
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
