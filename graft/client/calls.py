@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 import trio
 
+from graft.api.run_monitor import RunMonitor
 from graft.client.link import Link
 from graft.client.streams import Pump, resumable_stream
 from graft.errors import Denied, GraftError, UsageError, too_old
@@ -23,6 +24,8 @@ class ClientCalls:
         self.link, self.nursery = link, nursery
         self.seconds, self._read = seconds, read
         self.environment = environment
+        self.member_links: dict[str, Link] = {}  # by address, for the reads that go to every member
+        self.monitor: RunMonitor | None = None
 
     async def __call__(self, service: str, method: str, request: Any, seconds: float | None = None) -> Any:
         """Make an idempotent call, and return its reply."""

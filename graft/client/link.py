@@ -5,6 +5,7 @@ Each channel lives in a dedicated task, so that whichever task finds it broken c
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 from attrs import define, frozen
 
+from graft.api.channels import acquire
 from graft.errors import Denied, GraftError, NoQuorum, NotReady, Rejected, Unreachable
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.system import SystemEntropy
@@ -182,6 +184,7 @@ REROUTE_SECONDS: Final = 30.0  # how often a link in use looks for a nearer memb
 REROUTE_SAMPLES: Final = 3
 QUARANTINE_SECONDS: Final = 60.0
 """How long routing avoids a member after a failed request, since it may still pass health checks."""
+MAX_REQUESTS: Final = 256  # in progress, not counting streams
 
 T = TypeVar("T")
 
@@ -238,6 +241,9 @@ class Link:
         self._current: _OpenChannel | None = None
         self.superseded = SupersededClusters()
         self._connecting = trio.Lock()
+        self._slots = trio.Semaphore(MAX_REQUESTS)
+        self._succeeded_at = -math.inf
+        self._outage: tuple[float, GraftError] | None = None  # when a request last ran out of time, and its error
 
     @property
     def address(self) -> str:
@@ -248,10 +254,25 @@ class Link:
         """Call `attempt(channel, count)` on successive addresses until it succeeds or fails permanently.
 
         Pass `streams` if an attempt may run indefinitely. At the deadline, the most informative error is raised.
+        Other requests queue beyond `MAX_REQUESTS`. Time in the queue counts only while no request succeeds.
         """
+        called_at = trio.current_time()
+        if streams:
+            return await self._retry(attempt, called_at + self._patience_seconds, streams=True)
+        await acquire(self._slots)
+        try:
+            deadline = max(called_at, self._succeeded_at) + self._patience_seconds
+            if self._outage and self._outage[0] > deadline:
+                raise copy.copy(self._outage[1])
+            result = await self._retry(attempt, deadline, streams=False)
+            self._succeeded_at = trio.current_time()
+            return result
+        finally:
+            self._slots.release()
+
+    async def _retry(self, attempt: Callable[[Channel, int], Awaitable[T]], deadline: float, *, streams: bool) -> T:
         attempts = 0
         errors = AddressErrors()
-        deadline = trio.current_time() + self._patience_seconds
         while True:
             channel: Channel | None = None
             tried_at = trio.current_time()
@@ -278,7 +299,8 @@ class Link:
             except trio.TooSlowError:
                 self.fail_over(channel)
             if trio.current_time() >= deadline and attempts >= len(self.addresses):
-                raise errors.summary()
+                self._outage = trio.current_time(), errors.summary()
+                raise self._outage[1]
             if attempts >= len(self.addresses):
                 await trio.sleep(min(MAX_BACKOFF, MIN_BACKOFF * 2 ** min(attempts - len(self.addresses), 10)))
 

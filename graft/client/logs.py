@@ -6,6 +6,7 @@ lines of unreachable and removed members come from the archive, which any member
 
 from __future__ import annotations
 
+import copy
 import heapq
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, AsyncExitStack, aclosing
@@ -19,7 +20,7 @@ from graft.api.logs import LogLine
 from graft.api.protocol import OnMemberLost
 from graft.api.wire import unpack
 from graft.client.link import Link, is_transient
-from graft.client.streams import Pump, background_stream, resumable_stream
+from graft.client.streams import Pump, background_stream, poll_while_crowded, resumable_stream
 from graft.errors import GraftError, NoQuorum
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
@@ -194,6 +195,14 @@ def log_pump(request: pb.LogsRequest, member: str = "", delivered: Delivered | N
     delivered = {} if delivered is None else delivered
 
     async def pump(channel: Channel, send: trio.MemorySendChannel[LogLine]) -> None:
+        if request.follow:
+            run, snapshot = pb.GetRequest(run_id=request.run_id, read=request.read), copy.copy(request)
+            snapshot.follow = False
+            if await poll_while_crowded(channel, run, lambda: read(channel, send, snapshot)):
+                return
+        await read(channel, send, request)
+
+    async def read(channel: Channel, send: trio.MemorySendChannel[LogLine], request: pb.LogsRequest) -> None:
         seen: Delivered = {}
         async with channel.stream("Workflows", "Logs", request) as lines:
             async for line in lines:

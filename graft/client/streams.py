@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from typing import Final, TypeVar
 
 import msgspec
@@ -19,10 +20,12 @@ from graft.api.runs import EventView, RunSummary
 from graft.api.wire import unpack
 from graft.client.link import Link, is_transient
 from graft.errors import GraftError, Rejected, UsageError
+from graft.statuses import FINAL
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
 
 BUFFER: Final = 256  # items
+POLL_SECONDS: Final = 0.1
 
 T = TypeVar("T")
 E = TypeVar("E", bound=Exception)
@@ -113,6 +116,21 @@ def _root_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
     return leaf or group
 
 
+async def poll_while_crowded(channel: Channel, run: pb.GetRequest, read: Callable[[], Awaitable[None]]) -> bool:
+    """Keep calling `read` while the channel has no room for a lasting stream. Return whether the run has finished."""
+    await channel.ensure_connected()
+    while not channel.can_hold_stream():
+        async with channel.poll_slots:
+            if channel.can_hold_stream():
+                break
+            summary = await channel.call("Workflows", "Summary", run)  # first, so that `read` misses nothing
+            await read()
+            if summary.status in FINAL:
+                return True
+            await trio.sleep(POLL_SECONDS)
+    return False
+
+
 # The position of a watch, which survives reconnections.
 
 
@@ -125,14 +143,27 @@ class Watch:
     _failovers: int | None = None  # when the latest event arrived
 
     async def pump(self, channel: Channel, send: trio.MemorySendChannel[EventView]) -> None:
-        async with channel.stream("Workflows", "Watch", self.request) as replies:
-            async for reply in replies:
-                self._check_history()
-                self._failovers = self.count_failovers()
-                if reply.seq > self.request.after:
-                    await put(send, unpack(EventView, reply))
-                    self.request.after = reply.seq
+        request = self.request
+
+        async def read() -> None:
+            query = pb.EventsRequest(run_id=request.run_id, after=request.after, read=request.read)
+            async with aclosing(read_events(partial(channel.call, "Workflows", "Events"), query)) as pages:
+                async for page in pages:
+                    for event in page:
+                        await self._deliver(event, send)
+
+        if not await poll_while_crowded(channel, pb.GetRequest(run_id=request.run_id, read=request.read), read):
+            async with channel.stream("Workflows", "Watch", request) as replies:
+                async for reply in replies:
+                    await self._deliver(unpack(EventView, reply), send)
         self._check_history()
+
+    async def _deliver(self, event: EventView, send: trio.MemorySendChannel[EventView]) -> None:
+        self._check_history()
+        self._failovers = self.count_failovers()
+        if event.seq > self.request.after:
+            await put(send, event)
+            self.request.after = event.seq
 
     def _check_history(self) -> None:
         """Raise Rejected after a forced failover, which reuses the cursors of the events that it lost."""

@@ -1,11 +1,10 @@
-"""Calls from the host to the methods of an engine's `Session`.
-
-Each call has its own socket, so threads and tasks need no dispatcher, and closing the socket cancels the call.
-"""
+"""Calls from the host to the methods of an engine's `Session`."""
 
 from __future__ import annotations
 
-import socket
+import os
+import pickle
+import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
@@ -15,9 +14,8 @@ from typing import Any, Final
 
 from graft.app.location import Location
 from graft.errors import GraftError
-from graft.sdk.messages import READ_BYTES, encode, pop_message
 from graft.sdk.processes import EngineProcess, engines
-from graft.sdk.waiters import Waiter
+from graft.sdk.waiters import BLOCKING, Mailbox, Waiter, complete
 
 MAX_ENGINES: Final = 3  # that may exit during one call
 
@@ -32,8 +30,14 @@ def notify(text: str) -> None:
 @contextmanager
 def transfer_directory() -> Iterator[Path]:
     """Yield a private directory for the payloads of one call."""
-    with tempfile.TemporaryDirectory(prefix="graft-", ignore_cleanup_errors=True) as directory:
+    directory = tempfile.mkdtemp(prefix="graft-")
+    try:
         yield Path(directory)
+    finally:
+        try:
+            os.rmdir(directory)
+        except OSError:
+            complete(BLOCKING.compute(lambda: shutil.rmtree(directory, ignore_errors=True)))
 
 
 async def call(
@@ -46,10 +50,17 @@ async def call(
     tried: list[EngineProcess] = []
     shutdowns = engines.shutdowns
     while True:
-        channel, engine = await _connect(waiter, location)
-        with channel, suppress(ConnectionError):
-            await _send(waiter, channel, encode((method, arguments)))
-            return await _receive(waiter, channel, on_item)
+        mailbox = waiter.mailbox()
+        engine, cancel = engines.submit(location, pickle.dumps((method, arguments)), mailbox.put)
+        try:
+            kind, value = await _receive(mailbox, on_item)
+        except BaseException:
+            cancel()
+            raise
+        if kind == "result":
+            return value
+        if kind == "error":
+            raise value
         if engines.shutdowns != shutdowns:
             raise GraftError("the engine was shut down during this call")
         if engine not in tried:
@@ -59,50 +70,21 @@ async def call(
             raise GraftError(f"the engine process exited {len(tried)} times", hint=engine.last_output() or hint)
 
 
-async def post(waiter: Waiter, location: Location, method: str, *arguments: Any) -> None:
+def post(location: Location, method: str, *arguments: Any) -> None:
     """Call a method without waiting for it."""
-    channel, _ = await _connect(waiter, location)
-    with channel, suppress(ConnectionError):
-        await _send(waiter, channel, encode((method, arguments)))
+    engines.submit(location, pickle.dumps((method, arguments)), lambda reply: None)
 
 
-async def _connect(waiter: Waiter, location: Location) -> tuple[socket.socket, EngineProcess]:
-    ours, theirs = socket.socketpair()
-    with theirs:
-        try:
-            ours.setblocking(False)
-            while isinstance(engine := engines.offer(location, theirs), socket.socket):
-                with engine as backlog:
-                    await waiter.ready(backlog, write=True)
-        except BaseException:
-            ours.close()
-            raise
-    return ours, engine
-
-
-async def _send(waiter: Waiter, channel: socket.socket, data: bytes) -> None:
-    unsent = memoryview(data)
-    while unsent:
-        try:
-            unsent = unsent[channel.send(unsent) :]
-        except BlockingIOError:
-            await waiter.ready(channel, write=True)
-
-
-async def _receive(waiter: Waiter, channel: socket.socket, on_item: Callable[[Any], object]) -> Any:
-    buffer = bytearray()
+async def _receive(mailbox: Mailbox, on_item: Callable[[Any], object]) -> tuple[str, Any]:
+    """Return the kind and the value of a call's last reply."""
     while True:
-        match pop_message(buffer):
-            case ("result", result):
-                return result
-            case ("error", error):
-                raise error
-            case ("item", item):
-                on_item(item)
-            case ("notice", text):
-                notify(f"graft: {text}")
-            case None:
-                await waiter.ready(channel)
-                if not (data := channel.recv(READ_BYTES)):
-                    raise ConnectionResetError
-                buffer += data
+        kind, payload, exiting = await mailbox.get()
+        if exiting:
+            exiting.join()  # leave no thread behind
+        value = payload and pickle.loads(payload)
+        if kind == "item":
+            on_item(value)
+        elif kind == "notice":
+            notify(f"graft: {value}")
+        else:
+            return kind, value

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import math
 import os
+import pickle
 import signal
 import socket
 import sys
 import threading
 import time
 import traceback
-from contextlib import suppress
-from typing import Any, Final
+from contextlib import nullcontext, suppress
+from functools import partial
+from typing import Final
 
 import trio
 
@@ -25,7 +27,7 @@ from graft.ids import HOOK_MARK
 from graft.namespaces import stored_name
 from graft.platform.wall_clock import SWITCH_SECONDS
 from graft.sdk.messages import DETACHED, READ_BYTES, RETIRE, ReplyKind, encode, pop_message
-from graft.sdk.session import Session
+from graft.sdk.session import Reply, Session
 from graft.service.local import LocalService
 from graft.worker.hosts.__main__ import take_channel
 
@@ -34,35 +36,37 @@ POLL_SECONDS: Final = 0.5
 BLOCKED_SECONDS: Final = 3.0  # how long a step may block the event loop after the host has exited
 
 
-class _Call:
-    """The engine's end of a call."""
+class _Connection:
+    """The engine's end of a socket that carries concurrent calls."""
 
     def __init__(self, fd: int, notices: list[str]) -> None:
-        self.stream = trio.SocketStream(trio.socket.socket(fileno=fd))
+        self.socket = trio.socket.socket(fileno=fd)
         self._notices, self._lock = notices, trio.Lock()
-        self._unsent = bytearray()
+        self._received, self._unsent = bytearray(), bytearray()
 
-    async def request(self) -> tuple[str, tuple[Any, ...]] | None:
-        """Return the method and its arguments, or None if the host gave up."""
-        buffer = bytearray()
-        while (request := pop_message(buffer)) is None and (data := await self.stream.receive_some(READ_BYTES)):
-            buffer += data
+    async def request(self) -> tuple[int, bytes | None] | None:
+        """Return the next request, or None at the end."""
+        request = None
+        with suppress(ConnectionError):
+            while (request := pop_message(self._received)) is None and (data := await self.socket.recv(READ_BYTES)):
+                self._received += data
         return request
 
-    async def reply(self, kind: ReplyKind, value: object) -> None:
+    async def reply(self, call_id: int, kind: ReplyKind, value: object) -> None:
         """Send a reply. If this is cancelled, the next reply sends the remainder first."""
         while self._notices:
-            self._unsent += encode(("notice", self._notices.pop(0)))
-        self._unsent += encode((kind, value))
+            self._unsent += encode((call_id, "notice", pickle.dumps(self._notices.pop(0))))
+        self._unsent += encode((call_id, kind, pickle.dumps(value)))
         async with self._lock:
             with suppress(ConnectionError):
                 while self._unsent:
-                    del self._unsent[: await self.stream.socket.send(self._unsent[:READ_BYTES])]
+                    sent = await self.socket.send(self._unsent[:READ_BYTES])
+                    del self._unsent[:sent]
 
-    async def cancel_when_closed(self, scope: trio.CancelScope) -> None:
-        with suppress(trio.BrokenResourceError):
-            await self.stream.receive_some(1)
-        scope.cancel()
+    def stop_reading(self) -> None:
+        """End the requests after those that have already arrived."""
+        with suppress(OSError):
+            self.socket.shutdown(socket.SHUT_RD)
 
 
 class _Engine:
@@ -71,8 +75,8 @@ class _Engine:
         self._runs: dict[str, None] = {}  # see `Session`
         self._notices: list[str] = []
         self._accepted, self._backlog = trio.open_memory_channel[int](math.inf)
-        self._waits: set[trio.CancelScope] = set()
-        self._calls, self._used_at, self._idle_seconds = 0, time.monotonic(), IDLE_SECONDS
+        self._connections: set[_Connection] = set()
+        self._used_at, self._idle_seconds = time.monotonic(), IDLE_SECONDS
         self._answered = 0
         self._directory: int | None = None
         self._is_closing = threading.Event()
@@ -87,9 +91,9 @@ class _Engine:
                 async for fd in self._backlog:
                     self._check_directory()  # the error does not apply to a new directory
                     self._stop_accepting()
-                    call = _Call(fd, self._notices)
-                    await call.request()
-                    await call.reply("error", error)
+                    connection = _Connection(fd, self._notices)
+                    while request := await connection.request():
+                        await connection.reply(request[0], "error", error)
             return error.exit_code
 
     def _read_control(self, token: trio.lowlevel.TrioToken) -> None:
@@ -113,20 +117,22 @@ class _Engine:
 
     async def _serve(self, service: Service) -> int:
         """Serve calls until the control socket closes. If the owner exits, the host repeats its calls."""
-        session, answered = Session(service, self._location, self._runs), self._answered
+        answered = self._answered
         if self._directory is None and not self._location.is_remote:
             self._directory = os.open(self._location.data, os.O_RDONLY)
         try:
             async with trio.open_nursery() as monitor:
+                session = Session(service, self._location, self._runs, monitor)
                 if not self._is_closing.is_set():
                     await session.resume_runs(self._notices.append)
                 monitor.start_soon(self._monitor, session)
                 async with trio.open_nursery() as calls:
                     async for fd in self._backlog:
                         self._check_directory()
-                        calls.start_soon(self._handle, session, _Call(fd, self._notices))
-                    for scope in self._waits:
-                        scope.cancel()
+                        self._connections.add(connection := _Connection(fd, self._notices))
+                        calls.start_soon(self._serve_connection, session, connection)
+                    for connection in self._connections:
+                        connection.stop_reading()
                     calls.cancel_scope.relative_deadline = HOOK_SECONDS
                 monitor.cancel_scope.cancel()
         except ExceptionGroup as group:
@@ -158,40 +164,51 @@ class _Engine:
         while True:
             await trio.sleep(POLL_SECONDS)
             self._check_directory()
-            if await session.has_unfinished_runs() or self._calls:
+            if await session.has_unfinished_runs() or self._connections:
                 self._used_at = time.monotonic()
             elif time.monotonic() - self._used_at >= self._idle_seconds:
                 self._stop_accepting()
 
-    async def _handle(self, session: Session, call: _Call) -> None:
-        self._calls += 1
+    async def _serve_connection(self, session: Session, connection: _Connection) -> None:
+        """Handle each request in a task. At the end of the requests, cancel the waits and finish the other calls."""
+        waits: dict[int, trio.CancelScope] = {}
+
+        async def handle(call_id: int, payload: bytes) -> None:
+            await self._handle(session, partial(connection.reply, call_id), payload, waits[call_id])
+            if waits.pop(call_id).cancelled_caught and is_reading:
+                await connection.reply(call_id, "result", None)  # its caller has left, but the host counts open calls
+
         try:
-            if (request := await call.request()) is not None:
-                await self._dispatch(session, call, *request)
-                self._answered += 1
+            async with trio.open_nursery() as nursery:
+                is_reading = True
+                while request := await connection.request():
+                    call_id, payload = request
+                    if payload is not None:
+                        waits[call_id] = trio.CancelScope()
+                        nursery.start_soon(handle, call_id, payload)
+                    elif call_id in waits:
+                        waits[call_id].cancel()
+                is_reading = False
+                for scope in waits.values():
+                    scope.cancel()
+        finally:
+            connection.socket.close()
+            self._connections.discard(connection)
+            self._used_at = time.monotonic()
+
+    async def _handle(self, session: Session, reply: Reply, payload: bytes, wait_scope: trio.CancelScope) -> None:
+        try:
+            method, arguments = pickle.loads(payload)
+            with wait_scope if method in Session.WAITS else nullcontext():
+                await reply("result", await getattr(session, method)(reply, *arguments))
+            self._answered += 1
         except Exception as raised:
             error = _first_error(raised)
             if isinstance(error, Unreachable) and not self._location.is_remote:
                 raise
             if not isinstance(error, (GraftError, TimeoutError)):
                 error = GraftError(f"internal error in the engine process: {error!r}", hint=traceback.format_exc())
-            await call.reply("error", error)
-        finally:
-            call.stream.socket.close()
-            self._calls, self._used_at = self._calls - 1, time.monotonic()
-
-    async def _dispatch(self, session: Session, call: _Call, method: str, arguments: tuple[Any, ...]) -> None:
-        if method in Session.WAITS and self._is_closing.is_set():
-            return
-        async with trio.open_nursery() as nursery:
-            if method in Session.WAITS:
-                self._waits.add(nursery.cancel_scope)
-                nursery.start_soon(call.cancel_when_closed, nursery.cancel_scope)
-            try:
-                await call.reply("result", await getattr(session, method)(call.reply, *arguments))
-            finally:
-                self._waits.discard(nursery.cancel_scope)
-            nursery.cancel_scope.cancel()
+            await reply("error", error)
 
 
 def _first_error(error: Exception) -> Exception:

@@ -175,7 +175,7 @@ async def _prepare(
             sent = await waiter.compute(lambda: prepare_params(program, flow, params, uploads))
             if sent.error is not None and (is_new or not await _exists(waiter, location, run_id)):
                 raise sent.error
-            await call(waiter, location, "start", program, sent.params, run_id, uploads, sent.json_forms)
+            await call(waiter, location, "start", program, sent.params, run_id, uploads, sent.json_forms, is_new)
 
     return AsyncRun(run_id, location, loaded, waiter), submit
 
@@ -202,12 +202,14 @@ async def _run(
     handle, submit = await _prepare(waiter, flow, params, run_id, location, executor)
     try:
         await submit()
-        return await handle.result()
+        return await handle._result(None, resume=not location.is_remote)
     except (Exception, GeneratorExit):
         raise
     except BaseException as interruption:  # Ctrl-C, or the cancellation of either event loop
-        if run_id is None:
-            complete((call if waiter is BLOCKING else post)(BLOCKING, location, "abandon", handle.id))
+        if run_id is None and waiter is BLOCKING:
+            complete(call(BLOCKING, location, "abandon", handle.id))
+        elif run_id is None:
+            post(location, "abandon", handle.id)
         elif isinstance(interruption, KeyboardInterrupt):
             interruption.add_note(f"run {run_id} was not cancelled; repeat the call to get its result")
         raise

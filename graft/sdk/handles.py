@@ -55,8 +55,11 @@ class AsyncRun:
 
     async def result(self, timeout: float | None = None) -> Any:  # noqa: ASYNC109 - shared with `Run`
         """Wait for the result. See `Run.result`."""
+        return await self._result(timeout, resume=True)
+
+    async def _result(self, seconds: float | None, *, resume: bool) -> Any:
         with transfer_directory() if self._location.is_remote else nullcontext() as downloads:
-            outputs = await self._call("result", self.id, timeout, self._printed, downloads)
+            outputs = await self._call("result", self.id, seconds, self._printed, downloads, resume)
             return await self._waiter.compute(lambda: self._decode(outputs))
 
     def _decode(self, outputs: Outputs) -> Any:

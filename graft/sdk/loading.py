@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import subprocess
+import threading
 import time
 from collections.abc import Hashable
 from functools import lru_cache
@@ -86,8 +88,25 @@ class _CachedFile:
     def __init__(self, target: str) -> None:
         self._target = target
         self._cached: tuple[LoadedFlow, dict[str, int]] | None = None
+        self._lock = threading.Lock()
+        self._latest: tuple[int, LoadedFlow | GraftError] | None = None  # with the time when its compilation began
 
     def load(self) -> LoadedFlow:
+        """Return the flow. Concurrent callers share a compilation that began after they called."""
+        called_at = time.monotonic_ns()
+        with self._lock:
+            if self._latest is None or self._latest[0] <= called_at:
+                started_at = time.monotonic_ns()
+                try:
+                    self._latest = started_at, self._load()
+                except GraftError as error:
+                    self._latest = started_at, error
+            outcome = self._latest[1]
+        if isinstance(outcome, GraftError):
+            raise copy.copy(outcome)
+        return outcome
+
+    def _load(self) -> LoadedFlow:
         if (cached := self._cached) and all(_changed_at(file) == stamp for file, stamp in cached[1].items()):
             return cached[0]
         started_at = time.time_ns()
@@ -105,6 +124,9 @@ class _CachedFile:
 @lru_cache(MAX_CACHED)
 def _flow_file(target: str, state: Hashable) -> _CachedFile:
     return _CachedFile(target)
+
+
+os.register_at_fork(after_in_child=_flow_file.cache_clear)  # another thread may have held a lock
 
 
 def _changed_at(file: str) -> int:

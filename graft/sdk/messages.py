@@ -20,14 +20,18 @@ if TYPE_CHECKING:
     from graft.plan import Plan
     from graft.plan.deployment import RunRetention
 
-CALL: Final = b"c"  # on the control socket, along with the socket of a new call
+CALL: Final = b"c"  # on the control socket, along with the socket of a new connection
 RETIRE: Final = b"r"  # on the control socket: exit as soon as there is no work
 DETACHED: Final = b"d"  # the response to closing it, if the engine stays for the runs of other processes
 READ_BYTES: Final = 1 << 18
 _LENGTH: Final = struct.Struct("!Q")
 
 ReplyKind = Literal["notice", "item", "result", "error"]
-"""The first element of a reply. `result` and `error` end the call."""
+"""The kind of a reply. `result` and `error` end the call.
+
+A request is `(call id, payload)`, and a reply `(call id, kind, payload)`. Payloads are pickled separately, so that a
+bad one fails only its own call. A request without a payload cancels a wait.
+"""
 
 
 @frozen

@@ -8,22 +8,29 @@ it needs no signal and notices a `kill -9` of the host.
 from __future__ import annotations
 
 import atexit
+import itertools
 import os
+import select
 import socket
 import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Hashable
+from collections import deque
+from collections.abc import Callable, Hashable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from graft.app.location import Location
-from graft.sdk.messages import CALL, DETACHED, RETIRE, encode
+from graft.sdk.messages import CALL, DETACHED, READ_BYTES, RETIRE, encode, pop_message
 from graft.worker.debugging.terminal import terminal_variables
 
 MAX_WARM: Final = 3  # engines that stay alive without work
 MAX_DIAGNOSTIC_BYTES: Final = 4000
+
+Deliver = Callable[[tuple[str, bytes | None, threading.Thread | None]], object]
+"""A receiver of replies: the kind (or `lost`), the payload, and the connection's thread if it is about to exit."""
 
 
 def host_state() -> Hashable:
@@ -37,6 +44,97 @@ def child_command(module: str) -> list[str]:
     return [sys.executable, "-P", "-c", code, *map(os.path.abspath, sys.path)]
 
 
+class _Connection:
+    """A socket that carries all concurrent calls to an engine, and closes when the last one has ended.
+
+    Only its thread reads and writes, so neither Ctrl-C nor a blocked event loop can hold up the other callers.
+    """
+
+    def __init__(self, channel: socket.socket) -> None:
+        self._channel, (self._wakeup, self._waker) = channel, socket.socketpair()
+        for end in (channel, self._waker):
+            end.setblocking(False)
+        self._lock, self._ids = threading.RLock(), itertools.count()
+        self._calls: dict[int, Deliver] = {}
+        self._requests: deque[bytes] = deque()
+        self._is_open = True
+        self._thread = threading.Thread(target=self._run, name="graft", daemon=True)
+        self._flushed = threading.Event()
+
+    def submit(self, request: bytes, deliver: Deliver) -> Callable[[], None] | None:
+        """Start a call and return the function that cancels it, or return None if the connection has closed."""
+        with self._lock:
+            if not self._is_open:
+                return None
+            self._send(call_id := next(self._ids), request)
+            self._calls[call_id] = deliver
+            if self._thread.ident is None:
+                self._thread.start()
+        return partial(self._send, call_id, None)
+
+    def _send(self, call_id: int, payload: bytes | None) -> None:
+        with self._lock, suppress(BlockingIOError):
+            if self._is_open:
+                self._flushed.clear()
+                self._requests.append(encode((call_id, payload)))
+                self._waker.send(b"w")
+
+    def _run(self) -> None:
+        unsent, received, poll = bytearray(), bytearray(), select.poll()
+        poll.register(self._wakeup, select.POLLIN)
+        try:
+            while self._is_open:
+                with self._lock:
+                    while self._requests:
+                        unsent += self._requests.popleft()
+                    if not unsent:
+                        self._flushed.set()
+                poll.register(self._channel, select.POLLIN | (select.POLLOUT if unsent else 0))
+                for fd, events in poll.poll():
+                    if fd == self._wakeup.fileno():
+                        self._wakeup.recv(READ_BYTES)
+                    elif events == select.POLLOUT:
+                        try:
+                            del unsent[: self._channel.send(unsent)]
+                        except BrokenPipeError:  # the engine is exiting, but may still reply to earlier requests
+                            unsent.clear()
+                    elif data := self._channel.recv(READ_BYTES):
+                        received += data
+                        while reply := pop_message(received):
+                            self._dispatch(*reply)
+                    else:
+                        return
+        except ConnectionError:
+            return
+        finally:
+            with self._lock, suppress(OSError):
+                self._is_open = False
+                self._channel.shutdown(socket.SHUT_RDWR)  # closing is not enough if the host has forked
+            self.release()
+            self._flushed.set()
+            for deliver in self._calls.values():
+                deliver(("lost", None, self._thread))
+
+    def _dispatch(self, call_id: int, kind: str, payload: bytes) -> None:
+        with self._lock:
+            deliver = self._calls.pop(call_id, None) if kind in ("result", "error") else self._calls.get(call_id)
+            self._is_open = bool(self._calls)
+        if deliver:
+            deliver((kind, payload, None if self._is_open else self._thread))
+
+    def flush(self) -> None:
+        """Wait until the engine can read all requests, some of which no caller waits for."""
+        if self._thread.is_alive():
+            self._flushed.wait()
+
+    def release(self) -> None:
+        """Close the sockets, unless the thread is still there to do that. A fork does not inherit it."""
+        if self._thread is threading.current_thread() or not self._thread.is_alive():
+            self._is_open = False
+            for end in (self._channel, self._wakeup, self._waker):
+                end.close()
+
+
 class EngineProcess:
     """A child that runs `graft.sdk.engine`. It has its own session, so Ctrl-C reaches only the host."""
 
@@ -44,8 +142,8 @@ class EngineProcess:
         self.is_retired = False
         self._output = tempfile.TemporaryFile()  # noqa: SIM115 - closed by `release`
         self._last_output = ""
+        self._connection: _Connection | None = None
         self.control, theirs = socket.socketpair()
-        self.control.setblocking(False)
         with theirs:
             self._process = subprocess.Popen(
                 child_command("engine"),
@@ -57,13 +155,14 @@ class EngineProcess:
             )
             self.control.sendall(encode(location))
 
-    def offer(self, channel: socket.socket) -> bool:
-        """Pass a call's socket, or return False if the engine has stopped. Raises BlockingIOError if it is behind."""
-        try:
-            socket.send_fds(self.control, [CALL], [channel.fileno()])
-        except ConnectionError:
-            return False
-        return True
+    def submit(self, request: bytes, deliver: Deliver) -> Callable[[], None]:
+        """Start a call, and return the function that cancels it. Raises ConnectionError if the engine has stopped."""
+        while not (cancel := self._connection and self._connection.submit(request, deliver)):
+            ours, theirs = socket.socketpair()
+            with ours, theirs:
+                socket.send_fds(self.control, [CALL], [theirs.fileno()])
+                self._connection = _Connection(ours.dup())
+        return cancel
 
     def retire(self) -> None:
         if not self.is_retired:
@@ -84,9 +183,10 @@ class EngineProcess:
 
     def stop(self) -> None:
         """Wait for the child to exit, unless it stays for the runs of other processes."""
+        if self._connection:
+            self._connection.flush()
         with suppress(OSError):
             self.control.shutdown(socket.SHUT_WR)
-            self.control.setblocking(True)
             if self.control.recv(1) == DETACHED:
                 return
         self._process.wait()
@@ -94,6 +194,8 @@ class EngineProcess:
     def release(self) -> None:
         """Close this process's descriptors without affecting the child."""
         self.last_output()
+        if self._connection:
+            self._connection.release()
         self.control.close()
         self._output.close()
         self._process.returncode = self._process.returncode or 0  # `Popen` warns about a child that it gives up
@@ -108,20 +210,17 @@ class EnginePool:
         self._exiting: list[EngineProcess] = []
         self.shutdowns = 0
 
-    def offer(self, location: Location, channel: socket.socket) -> EngineProcess | socket.socket:
-        """Pass a call's socket to an engine, and return that engine.
-
-        If its backlog is full, return a socket that becomes writable when it is time to try again. Close it afterwards.
-        """
+    def submit(self, location: Location, request: bytes, deliver: Deliver) -> tuple[EngineProcess, Callable[[], None]]:
+        """Start a call, and return its engine and the function that cancels it."""
         key = location, host_state()
         with self._lock:
             engine = self._engines[key] = self._engines.pop(key) if key in self._engines else self._start(location)
             try:
-                if not engine.offer(channel):
-                    self._exiting.append(self._engines.pop(key))  # the caller sees its socket close, and tries again
-            except BlockingIOError:
-                return engine.control.dup()
-            return engine
+                return engine, engine.submit(request, deliver)
+            except ConnectionError:
+                self._exiting.append(self._engines.pop(key))
+                deliver(("lost", None, None))
+                return engine, lambda: None
 
     def _start(self, location: Location) -> EngineProcess:
         for age, (key, engine) in enumerate(reversed(list(self._engines.items())), 1):

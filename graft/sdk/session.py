@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
+import copy
 import math
 import os
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import trio
-from attrs import evolve
+from attrs import Factory, define, evolve
 
 from graft.api.deployed_flows import deployed_start
 from graft.api.json_records import walk_steps
 from graft.api.operations import Approve, Cancel, Operation, Reject, Resume, Retry, Upgrade
 from graft.api.protocol import Service
+from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
-from graft.api.runs import END_CURSOR, EventView, RunSummary, RunView
+from graft.api.runs import END_CURSOR, EventView, InboxItem, RunSummary, RunView
 from graft.api.spilled_values import reported_params
 from graft.api.starts import Start
 from graft.app.data_directory import find_step
@@ -43,12 +46,15 @@ from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, FINAL
 from graft_dsl import Compiled
 
+T = TypeVar("T")
 Reply = Callable[[ReplyKind, object], Awaitable[None]]
 
 FOLLOW_SECONDS: Final = 0.25  # shorter runs print their output at the end, which is cheaper than polling for it
 MAX_PRINTED_LINES: Final = 5000  # per step; a command's result is logged too, and can flood a notebook
 POLL_SECONDS: Final = 0.05
-WAITING_POLL_SECONDS: Final = 1.0
+MAX_STARTS: Final = 128  # in progress; the others queue
+MAX_FETCHES: Final = 32  # results that are being read, each of which may have a file open
+MAX_POLLS: Final = 16  # per `POLL_SECONDS`, by all calls together
 _ITEM: Final = re.compile(r"\[[^]]*]")  # in the path of a step
 
 
@@ -70,6 +76,41 @@ def _changed_tasks(run: RunView, program: Program) -> list[str] | None:
     return changed_tasks(run.plan, align_plan(run.plan, plan) if run.upgrades else align_validators(run.plan, plan))
 
 
+@define
+class _Batch:
+    lock: trio.Lock = Factory(trio.Lock)
+    callers: int = 0
+    started: int = 0  # the number of lookups so far
+    latest: tuple[int, Any] = (0, None)  # the number of the last finished one, and its result or error
+
+
+class _SharedLookups:
+    """Lookups that concurrent calls share. Unlike with a cache, no call gets a result from before it began."""
+
+    def __init__(self) -> None:
+        self._batches: dict[Hashable, _Batch] = {}
+
+    async def get(self, key: Hashable, look_up: Callable[[], Awaitable[T]]) -> T:
+        batch = self._batches.setdefault(key, _Batch())
+        batch.callers, outdated = batch.callers + 1, batch.started
+        try:
+            async with batch.lock:
+                if batch.latest[0] <= outdated:
+                    batch.started += 1
+                    try:
+                        batch.latest = batch.started, await look_up()
+                    except GraftError as error:
+                        batch.latest = batch.started, error
+                outcome: T = batch.latest[1]
+        finally:
+            batch.callers -= 1
+            if not batch.callers:
+                del self._batches[key]
+        if isinstance(outcome, GraftError):
+            raise copy.copy(outcome)
+        return outcome
+
+
 class Session:
     """A host's view of a service.
 
@@ -80,10 +121,22 @@ class Session:
     WAITS: Final = frozenset({"result", "events", "pending_approval"})
     """The methods that are cancelled when the host stops waiting for them."""
 
-    def __init__(self, service: Service, location: Location, runs: dict[str, None]) -> None:
+    def __init__(self, service: Service, location: Location, runs: dict[str, None], nursery: trio.Nursery) -> None:
         self._service, self._location, self._runs = service, location, runs
-        self._starting: list[str] = []
+        self._starting: Counter[str] = Counter()
         self._warned: set[str] = set()
+        self._monitor, self._lookups = RunMonitor(service, self._watch, nursery), _SharedLookups()
+        self._starts, self._fetches = trio.Semaphore(MAX_STARTS), trio.Semaphore(MAX_FETCHES)
+        self._followers, self._polls = trio.Semaphore(MAX_WATCHES), trio.Semaphore(MAX_POLLS)
+
+    async def _watch(self, run_id: str, after: int = END_CURSOR) -> None:
+        """Wait for an event after a cursor, or for the end of the run."""
+        async with aclosing(self._service.watch(run_id, after)) as events:
+            await anext(events, None)
+
+    async def _wait_to_poll(self) -> None:
+        async with self._polls:
+            await trio.sleep(POLL_SECONDS)
 
     async def resume_runs(self, notify: Callable[[str], None]) -> None:
         for run_id in list(self._runs):
@@ -118,6 +171,9 @@ class Session:
 
     async def deployed(self, reply: Reply, name: str, run_id: str | None) -> Program:
         """Return the current version of a deployed flow, or the one that `run_id` already has."""
+        return await self._lookups.get(("deployed", name, run_id), partial(self._find_deployed, name, run_id))
+
+    async def _find_deployed(self, name: str, run_id: str | None) -> Program:
         try:
             start = await deployed_start(self._service, name, {}, run_id)
         except UnknownFlow as error:
@@ -125,32 +181,47 @@ class Session:
         return Program(start.plan, Path(start.base), path=None, retention=None, is_object=False, is_deployed=True)
 
     async def start(
-        self, reply: Reply, program: Program, params: dict[str, Any], run_id: str, uploads: Path, forms: dict[str, Any]
+        self,
+        reply: Reply,
+        program: Program,
+        params: dict[str, Any],
+        run_id: str,
+        uploads: Path,
+        forms: dict[str, Any],
+        is_new: bool,
     ) -> None:
         """Start or resume a run. `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`."""
-        self._starting.append(run_id)
+        self._starting[run_id] += 1
         try:
-            if (forms or has_validators(program.plan)) and await predates_validators(self._service):
-                await reply("notice", f"warning: {OLD_CLUSTER}")
-                program, params = evolve(program, plan=without_validators(program.plan)), params | forms
-            if any(map(is_spilled, params.values())):
-                await self._service.send_values(uploads)
-            try:
-                existing = await self._service.get(run_id, brief=True)
-            except UnknownRun:
-                base = await self._prepare_base(reply, program)
-                if program.is_deployed:
-                    for text in await check_path_params(self._service, program.plan, str(base), params):
-                        await reply("notice", f"warning: {text}")
-                elif not self._location.is_remote:
-                    await self._warn_about_directories(reply, program)
-                await self._service.start_run(Start(program.plan, params, base, run_id, retention=program.retention))
-                self._track(run_id)
-                return
-            await self._check_is_same(reply, existing, program, params, forms, uploads)
-            await self._resume(run_id)
+            async with self._starts:
+                if (forms or has_validators(program.plan)) and await predates_validators(self._service):
+                    await reply("notice", f"warning: {OLD_CLUSTER}")
+                    program, params = evolve(program, plan=without_validators(program.plan)), params | forms
+                if any(map(is_spilled, params.values())):
+                    await self._service.send_values(uploads)
+                existing = None
+                if not (is_new and program.is_deployed and self._location.is_remote):  # repeating that is harmless
+                    with suppress(UnknownRun):
+                        existing = await self._service.get(run_id, brief=True)
+                if existing is None:
+                    await self._start_new(reply, program, params, run_id)
+                else:
+                    await self._check_is_same(reply, existing, program, params, forms, uploads)
+                    await self._resume(run_id)
         finally:
-            self._starting.remove(run_id)
+            self._starting[run_id] -= 1
+            if not self._starting[run_id]:
+                del self._starting[run_id]
+
+    async def _start_new(self, reply: Reply, program: Program, params: dict[str, Any], run_id: str) -> None:
+        base = await self._prepare_base(reply, program)
+        if program.is_deployed:
+            for text in await check_path_params(self._service, program.plan, str(base), params):
+                await reply("notice", f"warning: {text}")
+        elif not self._location.is_remote:
+            await self._warn_about_directories(reply, program)
+        await self._service.start_run(Start(program.plan, params, base, run_id, retention=program.retention))
+        self._track(run_id)
 
     async def _warn_about_directories(self, reply: Reply, program: Program) -> None:
         def fix(directory: Path) -> str:
@@ -167,7 +238,8 @@ class Session:
         # Without a file to declare dependencies, a flow object stays in the interpreter that defined it.
         path = Path(os.devnull) if program.is_object and not self._location.is_remote else program.path
         compiled, notices = Compiled(program.plan, program.base, None, (), path), list[str]()
-        base = await prepare_base(self._service, compiled, self._location, notices.append, no_bundle=False)
+        prepare = partial(prepare_base, self._service, compiled, self._location, notices.append, no_bundle=False)
+        base = await (self._lookups.get(id(program), prepare) if self._location.is_remote else prepare())
         for text in notices if len(notices) > 1 else ():  # files were skipped
             await reply("notice", text)
         return base
@@ -251,7 +323,7 @@ class Session:
             if view.waiting is not None:
                 raise RunConflict(f"run {run_id} is not waiting for an approval: {view.waiting}")
             await self._resume(run_id)
-            await trio.sleep(POLL_SECONDS)
+            await self._wait_to_poll()
 
     async def abandon(self, reply: Reply, run_id: str) -> None:
         """Cancel a run whose start may still be in progress, and wait for its cleanup."""
@@ -261,45 +333,55 @@ class Session:
         with suppress(UnknownRun, RunConflict):
             await self.submit(reply, Cancel(run_id, reason="its caller was interrupted"))
             while (run := await self._service.summary(run_id)).status not in FINAL and run.waiting is None:  # noqa: ASYNC110
-                await trio.sleep(POLL_SECONDS)
+                await self._wait_to_poll()
 
     async def events(self, reply: Reply, run_id: str, after: int, follow: bool) -> list[EventView]:
         """Return the events after a cursor. With `follow`, the result is empty only if the run has finished."""
         if follow:
             await self._resume(run_id)
-            async with aclosing(self._service.watch(run_id, after)) as events:
-                await anext(events, None)
+            await self._watch(run_id, after)
         return list(await self._service.events(run_id, after))
 
     async def result(
-        self, reply: Reply, run_id: str, seconds: float | None, printed: Counter[str], downloads: Path | None
+        self,
+        reply: Reply,
+        run_id: str,
+        seconds: float | None,
+        printed: Counter[str],
+        downloads: Path | None,
+        resume: bool,
     ) -> Outputs:
         """Stream a run's log until it finishes, and return its outputs. `printed` counts the lines to skip by step."""
-        await self._resume(run_id)
+        if resume:
+            async with self._fetches:
+                await self._resume(run_id)
         async with trio.open_nursery() as nursery:
             nursery.cancel_scope.relative_deadline = math.inf if seconds is None else max(0.0, seconds)
-            nursery.start_soon(self._send_log, reply, run_id, printed, True)
-            nursery.start_soon(self._report_waiting, reply, run_id)
-            async with aclosing(self._service.watch(run_id, END_CURSOR)) as events:
-                await anext(events, None)
+            nursery.start_soon(self._follow_log, reply, run_id, printed)
+            await self._wait_until_finished(reply, run_id)
             nursery.cancel_scope.cancel()
-        view = await self._service.get(run_id, brief=True)
-        await self._send_log(reply, run_id, printed, False)
+        async with self._fetches:
+            view = await self._service.get(run_id, brief=True)
+            await self._send_log(reply, run_id, printed, False)
         if view.status not in FINAL:
             if seconds is None:  # it was retried in the meantime
-                return await self.result(reply, run_id, seconds, printed, downloads)
+                return await self.result(reply, run_id, seconds, printed, downloads, True)
             raise TimeoutError(f"run {run_id} is still {view.condition} after {seconds:g} s")
         if view.signal_warning:
             await reply("notice", f"warning: {view.signal_warning}")
         if view.status != "succeeded":
             raise failure_of(view)
         payloads = downloads or Path(self._location.data, FILES)
-        await download_payloads(self._service, view.outputs, payloads)
+        async with self._fetches:
+            await download_payloads(self._service, view.outputs, payloads)
         return Outputs(view.hinted_outputs or view.outputs, payloads, Path(view.flow_base), uses_pickle(view.plan))
 
+    async def _follow_log(self, reply: Reply, run_id: str, printed: Counter[str]) -> None:
+        await trio.sleep(FOLLOW_SECONDS)
+        async with self._followers:
+            await self._send_log(reply, run_id, printed, True)
+
     async def _send_log(self, reply: Reply, run_id: str, printed: Counter[str], follow: bool) -> None:
-        if follow:
-            await trio.sleep(FOLLOW_SECONDS)
         read: Counter[str] = Counter()
         notice = f"further output is not shown; see `graft logs {run_id}`"
         with suppress(GraftError):  # the result does not depend on the log
@@ -310,15 +392,14 @@ class Session:
                         printed[line.path] += 1
                         await reply("item", evolve(line, text=notice) if read[line.path] > MAX_PRINTED_LINES else line)
 
-    async def _report_waiting(self, reply: Reply, run_id: str) -> None:
+    async def _wait_until_finished(self, reply: Reply, run_id: str) -> None:
         """Explain why the host is blocked. Raises RunBlocked if that is a failure, and not part of the flow."""
-        reported = None
-        while True:
-            await trio.sleep(WAITING_POLL_SECONDS)
-            waiting = (await self._service.summary(run_id)).waiting
-            if waiting not in (None, reported):
-                for item in await self._service.inbox():
-                    if item.run_id == run_id and item.kind in ("doubt", "parked"):
-                        raise RunBlocked(item, self._location.flags)
+        waiting = None
+        while run := await self._monitor.wait(run_id, waiting):
+            if (waiting := run.waiting) is not None:
+                if item := (await self._lookups.get("inbox", self._blocked_runs)).get(run_id):
+                    raise RunBlocked(item, self._location.flags)
                 await reply("notice", f"run {run_id} is waiting: {waiting}")
-            reported = waiting
+
+    async def _blocked_runs(self) -> dict[str, InboxItem]:
+        return {item.run_id: item for item in reversed(await self._service.inbox()) if item.kind in ("doubt", "parked")}

@@ -6,23 +6,35 @@ them without an event loop, even in a thread that already has one (as in Jupyter
 
 from __future__ import annotations
 
-import selectors
-import socket
+import math
+import os
+import queue
 import sys
 import threading
+from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Final, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from graft.errors import GraftError
 
 T = TypeVar("T")
 
 
+MAX_COMPUTATIONS: Final = 16  # at a time, because each may open files or start a compiler
+
+
+class Mailbox(NamedTuple):
+    """An unbounded queue that any thread can fill, and that its creator reads."""
+
+    put: Callable[[Any], object]
+    get: Callable[[], Awaitable[Any]]
+
+
 class Waiter(Protocol):
-    async def ready(self, channel: socket.socket, *, write: bool = False) -> None:
-        """Wait until `channel` is readable or writable."""
+    def mailbox(self) -> Mailbox:
+        """Return a new mailbox for the calling thread or task."""
 
     async def compute(self, function: Callable[[], T]) -> T:
         """Call a function that may block."""
@@ -41,50 +53,92 @@ def complete(coroutine: Awaitable[T]) -> T:
 
 
 class _Blocking:
-    async def ready(self, channel: socket.socket, *, write: bool = False) -> None:
-        with selectors.DefaultSelector() as selector:
-            selector.register(channel, selectors.EVENT_WRITE if write else selectors.EVENT_READ)
-            selector.select()
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self._slots = threading.Semaphore(MAX_COMPUTATIONS)
+
+    def mailbox(self) -> Mailbox:
+        messages: queue.SimpleQueue[Any] = queue.SimpleQueue()
+
+        async def get() -> Any:
+            return messages.get()
+
+        return Mailbox(messages.put, get)
 
     async def compute(self, function: Callable[[], T]) -> T:
-        return function()
+        with self._slots:
+            return function()
 
 
 class _EventLoop:
-    async def ready(self, channel: socket.socket, *, write: bool = False) -> None:
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self._lock, self._threads = threading.Lock(), 0
+        self._jobs: deque[tuple[Callable[[], Any], Future[Any], Mailbox]] = deque()
+
+    def mailbox(self) -> Mailbox:
+        schedule: Callable[..., object]
         if _is_trio():
             import trio
 
-            await (trio.lowlevel.wait_writable if write else trio.lowlevel.wait_readable)(channel)
-            return
-        import asyncio
+            send, receive = trio.open_memory_channel[Any](math.inf)
+            schedule, local = (
+                trio.lowlevel.current_trio_token().run_sync_soon,
+                Mailbox(send.send_nowait, receive.receive),
+            )
+        else:
+            import asyncio
 
-        loop, event = asyncio.get_running_loop(), asyncio.Event()
-        (loop.add_writer if write else loop.add_reader)(channel.fileno(), event.set)
-        try:
-            await event.wait()
-        finally:
-            (loop.remove_writer if write else loop.remove_reader)(channel.fileno())
+            messages: asyncio.Queue[Any] = asyncio.Queue()
+            schedule, local = (
+                asyncio.get_running_loop().call_soon_threadsafe,
+                Mailbox(messages.put_nowait, messages.get),
+            )
+
+        def put(message: object) -> None:
+            with suppress(RuntimeError):  # the loop has closed
+                schedule(local.put, message)
+
+        return Mailbox(put, local.get)
 
     async def compute(self, function: Callable[[], T]) -> T:
-        """Use a temporary thread, because the thread pools of both libraries leave idle threads behind."""
+        """Use temporary threads, because the thread pools of both libraries leave idle threads behind."""
         result: Future[T] = Future()
-        ours, theirs = socket.socketpair()
+        mailbox = self.mailbox()
+        with self._lock:
+            self._jobs.append((function, result, mailbox))
+            if self._threads < MAX_COMPUTATIONS:
+                threading.Thread(target=self._work, name="graft", daemon=True).start()
+                self._threads += 1
+        try:
+            if exiting := await mailbox.get():
+                exiting.join()
+        finally:
+            result.cancel()
+        return result.result()
 
-        def work() -> None:
-            with theirs, suppress(OSError):
+    def _work(self) -> None:
+        job = self._next_job()
+        while job:
+            function, result, mailbox = job
+            if result.set_running_or_notify_cancel():
                 try:
                     result.set_result(function())
                 except BaseException as error:  # noqa: ASYNC103 - raised in the calling task
                     result.set_exception(error)
-                theirs.shutdown(socket.SHUT_WR)  # closing is not enough if the host has forked
+            job = self._next_job()
+            mailbox.put(None if job else threading.current_thread())
 
-        with ours:
-            thread = threading.Thread(target=work, name="graft", daemon=True)
-            thread.start()
-            await self.ready(ours)
-            thread.join()
-        return result.result()
+    def _next_job(self) -> tuple[Callable[[], Any], Future[Any], Mailbox] | None:
+        with self._lock:
+            if self._jobs:
+                return self._jobs.popleft()
+            self._threads -= 1
+            return None
 
 
 def _is_trio() -> bool:
@@ -94,5 +148,7 @@ def _is_trio() -> bool:
     return True
 
 
-BLOCKING: Final[Waiter] = _Blocking()
-EVENT_LOOP: Final[Waiter] = _EventLoop()
+BLOCKING: Final = _Blocking()
+EVENT_LOOP: Final = _EventLoop()
+os.register_at_fork(after_in_child=BLOCKING.reset)
+os.register_at_fork(after_in_child=EVENT_LOOP.reset)

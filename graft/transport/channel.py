@@ -295,6 +295,7 @@ log = logging.getLogger(__name__)
 
 UNARY_RESERVE_DIVISOR = 8
 """One in this many of the server's concurrent streams is reserved for unary calls."""
+MAX_POLLERS = 8  # callers that poll at a time because they got no stream; see `Channel.can_hold_stream`
 
 
 @asynccontextmanager
@@ -358,7 +359,9 @@ class Channel:
         self._connect_lock = trio.Lock()
         self._protocol: GraftProtocol | None = None
         self._is_closed = False
-        self._streams = 0
+        self._streams = 0  # including those that wait for a slot
+        self._stream_slots = trio.CapacityLimiter(1)
+        self.poll_slots = trio.Semaphore(MAX_POLLERS)
         self._calls = 0  # unary calls in flight
         self._is_idle = trio.Event()
 
@@ -407,25 +410,34 @@ class Channel:
         """Make a streaming call and yield an iterator of replies. For a client stream, pass an async iterable.
 
         There is no timeout by default, since keepalive detects a dead server. The errors of `call` can also be raised
-        during iteration. Raises Rejected if another stream would starve unary calls.
+        during iteration. The call queues while another stream would starve unary calls.
         """
         spec = METHODS[f"{service}/{method}"]
-        await self.ensure_connected()
-        self._check_stream_limit()
-        assert self._protocol is not None
-        call = ClientCall(self._protocol, self.address, spec, timeout, self._namespace, self._superseded)
-        self._nursery.start_soon(call.send, request)
         self._streams += 1
         try:
-            yield call
+            await self.ensure_connected()
+            self._stream_slots.total_tokens = self._stream_limit()
+            await self._stream_slots.acquire_on_behalf_of(borrower := object())
+            try:
+                await self.ensure_connected()
+                assert self._protocol is not None
+                call = ClientCall(self._protocol, self.address, spec, timeout, self._namespace, self._superseded)
+                self._nursery.start_soon(call.send, request)
+                with closing(call):
+                    yield call
+            finally:
+                self._stream_slots.release_on_behalf_of(borrower)
         finally:
             self._streams -= 1
             self._notify_if_idle()
-            call.close()
+
+    def can_hold_stream(self) -> bool:
+        """Return whether a stream that may last indefinitely would leave slots for brief ones. Connect first."""
+        return self._streams < self._stream_limit() * 3 // 4
 
     @asynccontextmanager
     async def messages(self, service: str, method: str) -> AsyncIterator[PeerStream]:
-        """Open a low-overhead bidirectional stream for many small messages. Raises the same errors as `stream`."""
+        """Open a low-overhead bidirectional stream for many small messages. Raises Rejected instead of queueing."""
         await self.ensure_connected()
         self._check_stream_limit()
         assert self._protocol is not None
@@ -454,13 +466,16 @@ class Channel:
         status, trailers = Status(int(headers["grpc-status"])), decode_metadata(list(headers.items()))
         return status_to_error(status, headers.get("grpc-message", ""), trailers, self.address)
 
+    def _stream_limit(self) -> int:
+        assert self._protocol is not None
+        allowed: int = self._protocol.connection.h2.remote_settings.max_concurrent_streams
+        return max(1, allowed - allowed // UNARY_RESERVE_DIVISOR)
+
     def _check_stream_limit(self) -> None:
         """Reject a stream near the server's concurrency limit, beyond which calls would silently queue."""
-        assert self._protocol is not None
-        allowed = self._protocol.connection.h2.remote_settings.max_concurrent_streams
-        if self._streams >= max(1, allowed - allowed // UNARY_RESERVE_DIVISOR):
+        if self._streams >= self._stream_limit():
             raise Rejected(
-                f"{self._streams} streams are open over one connection, and {self.address} allows {allowed} calls",
+                f"{self._streams} streams are open over one connection to {self.address}",
                 reason="too_many_streams",
                 hint="close some of them, or open another graft.Client to get a separate connection",
             )

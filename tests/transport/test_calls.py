@@ -393,8 +393,12 @@ async def test_stream_limit_reserves_capacity_for_calls() -> None:
         with trio.fail_after(60):
             for _ in range(14):
                 await stack.enter_async_context(channel.stream("Workflows", "Watch", watch))
-            with pytest.raises(Rejected, match="14 streams are open over one connection") as refused:
+            with trio.move_on_after(0.1) as queued:
                 async with channel.stream("Workflows", "Watch", watch):
+                    pass
+            assert queued.cancelled_caught
+            with pytest.raises(Rejected, match="14 streams are open over one connection") as refused:
+                async with channel.messages("Workflows", "StartMany"):
                     pass
             assert refused.value.reason == "too_many_streams"
             await get(channel)
