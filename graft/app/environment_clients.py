@@ -12,6 +12,7 @@ from graft.api.starts import Start
 from graft.app.environment_checks import EnvironmentChecks, check_move_to_server
 from graft.app.location import Location
 from graft.client import Client
+from graft.client.operations import submit
 from graft.plan import Plan
 from graft.plan.deployment import DeclaredSchedule, RunRetention
 from graft.worker.hosts.caller import CallerEnvironment
@@ -65,8 +66,7 @@ class SocketClient(Client):
 
     async def submit(self, operation: Operation) -> None:
         async with self._checks.around(operation) as caller:
-            with self._sending(caller.encode()):
-                await super().submit(operation)
+            await submit(self._call, operation, caller.encode())  # concurrent calls must not send this environment
 
     async def deploy(self, request: Deploy, reason: str = "") -> int:
         with self._sending(self._environment if self._for_schedules else b""):

@@ -53,10 +53,10 @@ def _has_taken_effect(operation: Operation, run: RunSummary, previous_generation
             return False
 
 
-async def submit(calls: ClientCalls, operation: Operation) -> None:
-    """Apply an operation at most once, failing over between members."""
+async def submit(calls: ClientCalls, operation: Operation, environment: bytes | None = None) -> None:
+    """Apply an operation at most once, failing over between members. `environment` replaces the client's."""
     request, run_request = _encode(operation), pb.GetRequest(run_id=operation.run_id)
-    request.environment = calls.environment
+    request.environment = calls.environment if environment is None else environment
     generation, was_sent = 0, False
     if isinstance(operation, Retry | Upgrade):
         generation = (await calls("Workflows", "Summary", run_request)).generation
