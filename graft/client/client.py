@@ -47,6 +47,7 @@ from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, 
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.resources import CachedView, QuotaView, ResourceView
 from graft.api.rpcs import RPCS, decode_reply, encode_field
+from graft.api.run_monitor import RunMonitor
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import (
     END_CURSOR,
@@ -91,7 +92,6 @@ RETRY_SECONDS: Final = 30.0
 CALL_SECONDS: Final = 10.0
 CHANGE_SECONDS: Final = 60.0  # timeout for membership changes
 MEMBER_TIMEOUT_SECONDS: Final = 2.0  # after this, a member's logs and heartbeats are omitted
-POLL_SECONDS: Final = 1.0  # how often `wait` checks whether the run needs user input
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Awaitable[Any]])
@@ -452,15 +452,17 @@ class Client:
 
     async def wait(self, run_id: str) -> RunView:
         """Wait until a run finishes or needs user input (see `RunSummary.waiting`), and return it."""
+        monitor = self._call.monitor = self._call.monitor or RunMonitor(self, self._watch_until_end, self._call.nursery)
         while True:
-            with suppress(UnknownRun):  # the member may be lagging; `get` makes it catch up
-                async with aclosing(self.watch(run_id, END_CURSOR, stale=True)) as events:
-                    with trio.move_on_after(POLL_SECONDS):
-                        async for _ in events:
-                            pass
+            await monitor.wait(run_id)
             view = await self.get(run_id)
             if view.status in FINAL or view.waiting is not None:
                 return view
+
+    async def _watch_until_end(self, run_id: str) -> None:
+        with suppress(UnknownRun):  # the member may be lagging; `get` makes it catch up
+            async with aclosing(self.watch(run_id, END_CURSOR, stale=True)) as events:
+                await anext(events, None)
 
     async def logs(
         self,
@@ -517,12 +519,10 @@ class Client:
 
     @contextmanager
     def _link_to(self, address: str) -> Iterator[Link]:
-        patience = min(self._patience_seconds, MEMBER_TIMEOUT_SECONDS)
-        link = self._new_link([address], self._call.nursery, patience)
-        try:
-            yield link
-        finally:
-            link.close()
+        links, patience = self._call.member_links, min(self._patience_seconds, MEMBER_TIMEOUT_SECONDS)
+        if address not in links:
+            links[address] = self._new_link([address], self._call.nursery, patience)
+        yield links[address]
 
     # Operations
 
