@@ -106,6 +106,17 @@ async def check(engine: Embedded) -> None:
     assert not found[-1]
 
 
+async def test_runs_are_queued_for_indexing_only_once_there_is_an_index(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(indexing, "MIN_RUNS", 10)
+    async with open_embedded(tmp_path / "data") as engine:
+        await some_runs(engine, tmp_path)
+        assert not engine.candidates._finished
+        await some_runs(engine, tmp_path)
+        await check(engine)
+
+
 async def test_indexed_results_match_a_scan(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with trio.fail_after(60):

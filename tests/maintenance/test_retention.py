@@ -52,6 +52,18 @@ async def test_newest_runs_are_kept_and_failures_counted_separately(tmp_path: Pa
             await engine.cancel("live")
 
 
+async def test_a_batch_of_finished_runs_is_pruned_without_waiting_for_the_timer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("graft.service.maintenance.retention.INTERVAL_SECONDS", 3600)
+    monkeypatch.setattr("graft.service.maintenance.retention.REMOVAL_BATCH_SIZE", 5)
+    flow = plan(tmp_path)
+    async with open_embedded(tmp_path / "data") as engine:
+        for number in range(30):
+            await end(engine, flow, f"r{number}", RunRetention(keep=1))
+        await until(lambda: len(engine.run_ids()) <= 1 + 5)
+
+
 async def test_the_log_counts_removed_runs_and_the_audit_file_names_them(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -112,6 +124,7 @@ async def test_expired_runs_and_logs_are_pruned_after_a_restart(tmp_path: Path) 
 @pytest.mark.slow
 async def test_pruning_during_starts_and_snapshot_installation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("graft.service.maintenance.retention.INTERVAL_SECONDS", 3600)  # only the test prunes
+    monkeypatch.setattr("graft.service.maintenance.retention.Pruner.run_finished", lambda self, number: None)
     flow, keep = plan(tmp_path), RunRetention(keep=3)
     async with open_cluster(tmp_path, "abc") as cluster:
         leader = await cluster.leader()

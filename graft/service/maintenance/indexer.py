@@ -48,8 +48,13 @@ class Indexer(MemberObserver):
         """True if all finished runs are indexed."""
         return self._covered is not None and self._covered.floor <= 1 and not (self._finished or self._writing)
 
+    @property
+    def _is_needed(self) -> bool:
+        return self.directory is not None and self._host.engine.state.meta.next_run > MIN_RUNS
+
     def run_finished(self, number: int) -> None:
-        self._finished.add(number)
+        if self._is_needed:  # a new index gets the earlier runs from the state
+            self._finished.add(number)
 
     def state_replaced(self) -> None:
         self._covered, self._observed_from = None, self._host.driver.applied
@@ -76,7 +81,7 @@ class Indexer(MemberObserver):
         try:
             while True:
                 started_at, is_behind = trio.current_time(), False
-                if self.directory is not None and self._host.engine.state.meta.next_run > MIN_RUNS:
+                if self.directory is not None and self._is_needed:
                     is_behind = await self._update(self.directory)
                 await trio.sleep((trio.current_time() - started_at) / 4 if is_behind else POLL_SECONDS)
         finally:

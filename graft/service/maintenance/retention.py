@@ -15,13 +15,12 @@ import trio
 
 from graft.engine.commands import SINCE, RemoveRuns
 from graft.engine.driver.host import Host
+from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.state.view import RunHead, StateView
 from graft.engine.records import Run
 from graft.ids import HOOK_MARK
 from graft.plan.deployment import KEEP_ALL, RunRetention
 from graft.statuses import FINAL
-
-# Ordering and batching of run removals.
 
 REMOVAL_BATCH_SIZE: Final = 200  # runs per command
 
@@ -41,25 +40,41 @@ def removal_command(runs: Sequence[Run], **stamp: int) -> RemoveRuns:
     return RemoveRuns(tuple((run.no, run.generation) for run in runs), **stamp)
 
 
-# Enforcement of run retention by the leader.
-
 INTERVAL_SECONDS: Final = 60.0
 IDLE_FACTOR: Final = 50  # ratio of idle time to scan time
+SCANS_PER_FINISHED_RUN: Final = 10  # limits the cost of early passes when many runs are retained
 CHECKPOINT_INTERVAL: Final = 200  # runs between checkpoints
 
 
-class Pruner:
-    """A member's retention task. `default` applies to flows without a policy."""
+class Pruner(MemberObserver):
+    """A member's retention task. `default` applies to flows without a policy.
+
+    Finished runs trigger passes as well as time does. A timer alone would let a busy member accumulate runs, and fall
+    further behind with each longer pass.
+    """
 
     def __init__(self, host: Host) -> None:
         self._host, self.default = host, KEEP_ALL
+        self._finished = 0  # runs since the last pass started
+        self._retained = 0  # runs that the last pass left
+        self._progress = trio.lowlevel.ParkingLot()
+        host.observers.append(self)
+
+    def run_removed(self, run_id: str, plans: Sequence[str] = ()) -> None:
+        self._finished -= 1  # a removal is reported to `run_finished` too
+
+    def run_finished(self, number: int) -> None:
+        self._finished += 1
+        self._progress.unpark_all()
 
     async def lead(self) -> None:
         """Prune periodically while this member is the leader. Raises Rejected."""
         while True:
-            started_at = trio.current_time()
+            started_at, self._finished = trio.current_time(), 0
             await self.prune()
-            await trio.sleep(max(INTERVAL_SECONDS, IDLE_FACTOR * (trio.current_time() - started_at)))
+            with trio.move_on_after(max(INTERVAL_SECONDS, IDLE_FACTOR * (trio.current_time() - started_at))):
+                while self._finished < max(REMOVAL_BATCH_SIZE, self._retained // SCANS_PER_FINISHED_RUN):
+                    await self._progress.park()
 
     async def prune(self) -> None:
         """Scan all runs once, removing expired ones in batches."""
@@ -70,7 +85,9 @@ class Pruner:
         if (not rules and self.default == KEEP_ALL) or host.driver.version < SINCE[RemoveRuns]:
             return
         now, newer, expired = host.orchestrator.time.clock(), Counter[tuple[str, bool]](), list[RunHead]()
+        self._retained = 0
         for number, run in enumerate(host.view.heads()):
+            self._retained += 1
             if number % CHECKPOINT_INTERVAL == 0:
                 await trio.lowlevel.checkpoint()
             if run.status not in FINAL or HOOK_MARK in run.id:  # hooks are removed with their parent
@@ -91,6 +108,7 @@ class Pruner:
         for batch in removal_batches(self._host.view, runs):
             numbers.update((await self._host.propose(removal_command(batch, **self._host.stamp()))).result)
         removed = [head for head in expired if head.no in numbers]
+        self._retained -= len(numbers)
         counts = ", ".join(f"{count} of {flow}" for flow, count in Counter(head.name for head in removed).most_common())
         for observer in self._host.observers if removed else ():
             observer.runs_removed(f"removed by retention: {counts} ({', '.join(head.id for head in removed)})", "")
