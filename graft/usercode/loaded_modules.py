@@ -6,13 +6,21 @@ Functions that are already running keep the old one.
 
 from __future__ import annotations
 
+import linecache
 import sys
+import time
 from collections.abc import Container
 from pathlib import Path
+from typing import Final
 
-from graft.usercode.by_value.run_copies import forget_copies
+from graft.usercode.by_value.run_copies import forget_copies, free_dropped_code
 from graft.usercode.functions import resolve
 from graft.usercode.source_tracking import loaded_sources, modules_in
+
+MIN_COLLECTION_SECONDS: Final = 1.0  # between collections of unloaded modules
+COLLECTION_IDLE_FACTOR: Final = 50  # ratio of that interval to the CPU time of a collection
+
+_next_collection = time.monotonic() + MIN_COLLECTION_SECONDS
 
 
 def unload_if_changed(base: Path) -> bool:
@@ -44,8 +52,19 @@ def unload_directory(directory: str) -> None:
     for name in modules_in(directory):
         del sys.modules[name]
     sys.path[:] = [entry for entry in sys.path if not is_inside(entry)]
-    for table in (sys.path_importer_cache, loaded_sources):
-        for entry in list(filter(is_inside, table)):
-            del table[entry]
+    for table in (sys.path_importer_cache, loaded_sources, linecache.cache):
+        for entry in filter(is_inside, list(table)):
+            table.pop(entry, None)
     resolve.cache_clear()
     forget_copies()
+    _collect_if_due()
+
+
+def _collect_if_due() -> None:
+    """Free unloaded modules, which may hold large values. Doing so after every short run would slow a host down."""
+    global _next_collection
+    if time.monotonic() >= _next_collection:
+        started_at = time.thread_time()
+        free_dropped_code()
+        interval = COLLECTION_IDLE_FACTOR * (time.thread_time() - started_at)
+        _next_collection = time.monotonic() + max(MIN_COLLECTION_SECONDS, interval)

@@ -1,13 +1,16 @@
 """A flow's modules are reloaded when their source changes, and only then."""
 
+import linecache
 import os
 import sys
 import time
+import weakref
 
 import pytest
 
 from graft.usercode import resolve
-from graft.usercode.loaded_modules import unload_if_changed
+from graft.usercode.loaded_modules import unload_directory, unload_if_changed
+from graft.usercode.path_prediction import may_return_paths
 
 COUNTER = "calls = []\ndef f():\n    calls.append(1)\n    return len(calls)\n"
 
@@ -82,3 +85,15 @@ def test_a_module_imported_before_the_flow_is_reloaded(tmp_path):
     assert run(tmp_path) == 1
     (tmp_path / "reloaded.py").write_text("def f(): return 2\n")
     assert run(tmp_path) == 2
+
+
+def test_unloading_a_directory_frees_the_values_and_source_of_its_modules(tmp_path, monkeypatch):
+    monkeypatch.setattr("graft.usercode.loaded_modules._next_collection", 0.0, raising=False)
+    file = tmp_path / "reloaded.py"
+    file.write_text("class Model: ...\nmodel = Model()\ndef f():\n    return model\n")
+    may_return_paths(resolve("reloaded:f", tmp_path))
+    assert linecache.getline(str(file), 1)  # as a traceback does
+    model = weakref.ref(run(tmp_path))
+    unload_directory(str(tmp_path))
+    assert model() is None
+    assert str(file) not in linecache.cache

@@ -42,9 +42,13 @@ def copy_for_run(target: str, base: Path, run_id: str) -> TaskCopy:
 
 
 def _evict(keys: list[tuple[str, Path, str]]) -> None:
-    """Drop copies, and free their variables, which Graft's LRU caches of functions and classes would keep alive."""
     for key in keys:
         del _copies[key]
+    free_dropped_code()
+
+
+def free_dropped_code() -> None:
+    """Free the variables of dropped copies and modules, which the LRU caches of functions and classes keep alive."""
     for name, module in list(sys.modules.items()):
         for value in list(vars(module).values()) if name.startswith(_INSPECTING_PACKAGES) else ():
             if hasattr(type(value), "cache_info") and value.cache_info().maxsize:
