@@ -165,7 +165,7 @@ def is_intact(data: bytes, frame: Frame) -> bool:
 SUFFIX = ".log"
 SEGMENT_BYTES = 16 << 20
 MIN_ROTATE_BYTES = 256 << 10
-"""A fully purged segment is rotated only above this size; smaller ones do not slow down start-up."""
+"""The size above which a purge rotates the segment that it reaches, so that the log shrinks to what is retained."""
 
 READ_AHEAD = 64 << 10
 
@@ -406,8 +406,8 @@ class SegmentLog:
         """Return the segment for the next frame, rotating if necessary."""
         if self._segments:
             newest = self._segments[-1]
-            is_purged = after.first > self.last and newest.end >= MIN_ROTATE_BYTES
-            if newest.end < SEGMENT_BYTES and not is_purged:
+            is_purged = after.first > (self.first if len(self._segments) == 1 else self.last)
+            if newest.end < (MIN_ROTATE_BYTES if is_purged else SEGMENT_BYTES):
                 return newest
             newest.file.truncate(newest.end)  # on a full disk, this frees space for the next segment
             newest.allocated = newest.end

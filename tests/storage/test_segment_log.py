@@ -64,6 +64,16 @@ def test_segments_rotate_and_purged_ones_are_removed(store: DiskStore, tmp_path:
         assert len(segments(tmp_path)) == 1
 
 
+def test_the_size_of_the_log_follows_the_retained_entries(store: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(segment_log, "SEGMENT_BYTES", 1 << 20)
+    for last in range(10, 201, 10):
+        store.commit(Turn(entries=[entry(index) for index in range(last - 9, last + 1)]))
+        store.commit(Turn(applied=last))
+        store.commit(Turn(purge_to=last - 5))
+        assert store._log.used_bytes < 40 * len(DATA)
+    assert store.entries(1, 200) == [entry(index) for index in range(196, 201)]
+
+
 def test_a_vote_outlives_a_power_cut_at_the_beginning_of_a_segment(store: DiskStore, tmp_path: Path) -> None:
     """Regression: a segment's first frame must repeat the hard state, but the replacement for a torn one did not."""
     path = tmp_path / ".graft"
