@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
-from graft.engine.effects import Change as Change
-
 if TYPE_CHECKING:
     from graft.raft.messages import Message
     from graft.raft.records import SnapshotMeta, StagedSnapshot
+
+Change = tuple[str, bytes, bytes | None]
+"""As in `graft.engine.effects`. Importing it would load the engine into every worker host and job runner."""
 
 # The state tables. Integers in keys are unsigned and big-endian, so keys sort numerically.
 TABLES: tuple[str, ...] = (
