@@ -362,7 +362,8 @@ class Session:
             nursery.cancel_scope.cancel()
         async with self._fetches:
             view = await self._service.get(run_id, brief=True)
-            await self._send_log(reply, run_id, printed, False)
+            if not view.is_log_empty:
+                await self._send_log(reply, run_id, printed, False)
         if view.status not in FINAL:
             if seconds is None:  # it was retried in the meantime
                 return await self.result(reply, run_id, seconds, printed, downloads, True)
