@@ -14,6 +14,7 @@ from graft.worker.logs.redaction import Redactor, is_too_short, unredacted_warni
 
 PREFIX = "secrets."
 MAX_SECRET_BYTES = 1024 * 1024
+MAX_CACHED = 64  # files, of which each copy of a bundle has its own, and redactors
 
 
 class SecretResolver:
@@ -64,7 +65,7 @@ class SecretResolver:
         key = frozenset(values)
         redactor = self._redactors.get(key)
         if redactor is None:
-            if len(self._redactors) >= 64:
+            if len(self._redactors) >= MAX_CACHED:
                 self._redactors.clear()
             redactor = self._redactors[key] = Redactor(values)
         return redactor or None
@@ -75,6 +76,8 @@ class SecretResolver:
         cached = self._files.get(path)
         if cached is None or cached[0] != stamp:
             text = read_file(path, MAX_SECRET_BYTES).decode()
+            if len(self._files) >= MAX_CACHED:
+                self._files.clear()
             cached = self._files[path] = (stamp, text.removesuffix("\n").removesuffix("\r"))
         return cached[1]
 

@@ -95,6 +95,12 @@ def test_pytest_plugin_has_minimal_imports() -> None:
     assert done.stdout.split() == ["graft", "graft.import_aliases", "graft.testing", plugin, "graft.version"]
 
 
+@pytest.mark.slow
+def test_job_runners_and_worker_hosts_do_not_import_the_engine() -> None:
+    code = "import sys, graft.executors.jobs.process, graft.worker.hosts.loop; print('graft.engine' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"
+
+
 def test_wheel_and_source_versions_match() -> None:
     assert re.fullmatch(r"\d+\.\d+\.\d+(\.dev\d+)?", graft.__version__)
     assert metadata.version("graft-flow") == graft.__version__

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 
 from graft.plan import DeclaredSecret
 from graft.plan.actions import PythonAction, RunAction
+from graft.worker.secrets import SecretResolver
 from tests.support.attempts import Bench, const
 
 
@@ -22,6 +24,15 @@ async def test_from_the_environment_and_from_a_file(bench: Bench, monkeypatch: p
     (bench.base / "b.txt").write_text("a new secret, rotated\n")
     await bench.do(RunAction('echo "$Y"; exit 1', env=env))
     assert bench.log()[-1] == "out ***"
+
+
+def test_secret_files_of_earlier_runs_are_forgotten(tmp_path: Path) -> None:
+    resolver = SecretResolver()
+    for number in range(100):
+        (base := tmp_path / str(number)).mkdir()
+        (base / "key").write_text(f"secret-{number}")
+        assert resolver.resolve(DeclaredSecret("KEY", "file", "key"), base) == f"secret-{number}"
+    assert len(resolver._files) <= 64
 
 
 async def test_redacted_in_errors(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
