@@ -1,4 +1,4 @@
-"""Assignment of queued steps to the members that have a free slot."""
+"""Assignment of queued steps to the members that have a free slot, and the handling of steps that none can run."""
 
 from __future__ import annotations
 
@@ -13,34 +13,6 @@ from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan.error_types import UNPLACEABLE_ERROR
 from graft.statuses import GAVE_UP, PLACEABLE, UNPLACEABLE
-
-# Steps that stop waiting for a member because of an affinity obstacle (`graft.engine.scheduler.placement`).
-#
-# An ordinary step fails only if the obstacle is permanent, so a planned failover fails no run. An undo or a check gives
-# up at any obstacle, because it would block the cancellation or resolution that is the user's way out.
-
-
-def fatal_obstacle(s: State, step: Step) -> Obstacle | None:
-    """Return the obstacle at which an unplaceable step gives up, or None if it waits."""
-    if step.affinity is None or (obstacle := find_obstacle(step.affinity.required.constraints, s.members)) is None:
-        return None
-    return obstacle if obstacle.is_permanent or s.graph_of(s.scope_of(step)).role != "body" else None
-
-
-def give_up(s: State, step: Step, obstacle: Obstacle) -> None:
-    """Fail a dequeued step. An undo is parked instead, since only a user may abandon it."""
-    if s.scope_of(step).of == NONE:
-        error = errors.step_error(s, step, UNPLACEABLE_ERROR, f"{obstacle.cause}; {obstacle.remedy}")
-        s.move(step, "strand", UNPLACEABLE + error.title)
-        steps.finish(s, step, "failed", step.reason, error=error)
-    else:
-        s.move(step, "strand", f"{GAVE_UP}: {obstacle.cause}")
-        step.error = errors.step_error(s, step, UNPLACEABLE_ERROR, obstacle.cause)
-        step.due = step.deadline = 0
-        s.call_hook("give_up", s.run_of(step), step)
-
-
-# Assignment of queued steps to the members that have a free slot.
 
 
 def dispatch(s: State) -> None:
@@ -146,8 +118,8 @@ def _place(s: State, line: QueueLine, key: StepKey) -> None:
     if not choice.is_placeable:
         for queued in s.queue.steps_in(line):
             s.leave_queue(step := s.steps[queued])
-            if obstacle := fatal_obstacle(s, step):
-                give_up(s, step, obstacle)
+            if obstacle := _fatal_obstacle(s, step):
+                _give_up(s, step, obstacle)
             else:
                 s.move(step, "strand", choice.reason)
                 s.placement.strand(line.requirements, queued)
@@ -188,7 +160,7 @@ def members_changed(s: State) -> None:
             if choice.is_placeable:
                 s.move(step, "queue", PLACEABLE)
                 s.enter_queue(step)
-            elif fatal_obstacle(s, step):  # it gives up when dispatched, so not while its run is paused
+            elif _fatal_obstacle(s, step):  # it gives up when dispatched, so not while its run is paused
                 s.placement.discard(requirements, key)
                 s.move(step, "queue")
                 s.enter_queue(step)
@@ -199,3 +171,27 @@ def members_changed(s: State) -> None:
         if choice.is_placeable:
             del s.placement.stranded[requirements]
     machines.revalidate(s)
+
+
+def _fatal_obstacle(s: State, step: Step) -> Obstacle | None:
+    """Return the affinity obstacle at which an unplaceable step gives up, or None if it waits.
+
+    An ordinary step fails only if the obstacle is permanent, so a planned failover fails no run. An undo or a check
+    gives up at any obstacle, because it would block the cancellation or resolution that is the user's way out.
+    """
+    if step.affinity is None or (obstacle := find_obstacle(step.affinity.required.constraints, s.members)) is None:
+        return None
+    return obstacle if obstacle.is_permanent or s.graph_of(s.scope_of(step)).role != "body" else None
+
+
+def _give_up(s: State, step: Step, obstacle: Obstacle) -> None:
+    """Fail a dequeued step. An undo is parked instead, since only a user may abandon it."""
+    if s.scope_of(step).of == NONE:
+        error = errors.step_error(s, step, UNPLACEABLE_ERROR, f"{obstacle.cause}; {obstacle.remedy}")
+        s.move(step, "strand", UNPLACEABLE + error.title)
+        steps.finish(s, step, "failed", step.reason, error=error)
+    else:
+        s.move(step, "strand", f"{GAVE_UP}: {obstacle.cause}")
+        step.error = errors.step_error(s, step, UNPLACEABLE_ERROR, obstacle.cause)
+        step.due = step.deadline = 0
+        s.call_hook("give_up", s.run_of(step), step)

@@ -50,8 +50,8 @@ def restart_added(s: State, step: Step) -> None:
     """Rerun the nodes that a step added in an earlier generation."""
     if step.status != "ready":
         return  # cancelled by something earlier on the agenda
-    before = s.scopes[step.run, step.child]
+    previous = s.scopes[step.run, step.child]
     s.move(step, "open")
-    scope = steps.open_scope(s, step, before.block)
-    scope.source, scope.added, scope.params = before.no, before.added, before.params
+    scope = steps.open_scope(s, step, previous.block)
+    scope.source, scope.added, scope.params = previous.no, previous.added, previous.params
     s.agenda.append((steps.FILL, scope))

@@ -3,11 +3,15 @@
 `State.call_hook` queues the call. The hook starts in the same log entry, so a crash cannot lose it, but in its own
 section, so its failure cannot roll back the event. It reads params and outputs from the triggering run, which cannot be
 removed until the hook finishes.
+
+The `anomaly` hook differs, because detection reads history and the clock. The leader does that
+(`graft.service.anomalies`) and reports at least once, and the engine drops duplicates. A run with the hook is marked as
+unassessed in the entry that finishes it, so the next leader makes the final report after a crash.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 
 import msgspec
@@ -16,7 +20,7 @@ from graft.engine import scopes, suspects
 from graft.engine.commands import ReportAnomalies
 from graft.engine.records import NONE, Run, Step, anomaly_key, unassessed_key
 from graft.engine.scheduler import admission
-from graft.engine.state import State
+from graft.engine.state import Section, State
 from graft.ids import hook_id
 from graft.plan import ErrorRecord, encode
 from graft.plan.hooks import ANOMALY_EVENT
@@ -24,17 +28,17 @@ from graft.plan.hooks import ANOMALY_EVENT
 _encode = msgspec.json.Encoder().encode
 
 
-def sections(s: State) -> Iterator[tuple[int, Callable[[], None]]]:
+def sections(s: State) -> Iterator[Section]:
     """Yield a section for each hook triggered by this entry."""
     while s.calls:
-        yield 0, partial(_begin_call, s, *s.calls.pop(0))
+        yield 0, partial(_start_call, s, *s.calls.pop(0))
 
 
-def _begin_call(s: State, event: str, caller: Run, step: Step | None) -> None:
-    begin(s, event, caller, _payload(caller, step))
+def _start_call(s: State, event: str, caller: Run, step: Step | None) -> None:
+    _start_hook(s, event, caller, _payload(caller, step))
 
 
-def begin(s: State, event: str, caller: Run, payload: dict[str, object]) -> None:
+def _start_hook(s: State, event: str, caller: Run, payload: dict[str, object]) -> None:
     """Start the hook that `caller` has for `event`."""
     graph = s.plans[caller.plan].hooks[event]
     s.plans[graph.hash] = graph
@@ -58,15 +62,8 @@ def _payload(run: Run, step: Step | None) -> dict[str, object]:
     return {"status": run.status, "error": step.error, "step": subject}
 
 
-# The start of `anomaly` hooks.
-#
-# Detection reads history and the clock, so the leader does it (`graft.service.anomalies`) and reports at least once.
-# The engine drops duplicates. A run with the hook is marked as unassessed in the entry that finishes it, so the next
-# leader makes the final report after a crash.
-
-
 def report(s: State, command: ReportAnomalies) -> str | None:
-    """Apply a report, or return the reason for rejecting it."""
+    """Apply a report of anomalies, or return the reason for rejecting it."""
     run = s.runs.get(command.run_no)
     if run is not None:
         s.edit(run)  # if it was loaded for this command, the next drain evicts it again
@@ -80,5 +77,5 @@ def report(s: State, command: ReportAnomalies) -> str | None:
         if not s.known_ids.get(key := anomaly_key(run.no, anomaly_id)):
             s.claim_id(key, run.no)
             s.write("values", key, record)
-            begin(s, ANOMALY_EVENT, run, {"status": run.status, "error": None, "anomaly": msgspec.Raw(record)})
+            _start_hook(s, ANOMALY_EVENT, run, {"status": run.status, "error": None, "anomaly": msgspec.Raw(record)})
     return None

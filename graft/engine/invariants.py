@@ -306,8 +306,8 @@ def undoing_comes_last(s: State) -> None:
         scope = s.scopes[step.run, step.scope]
         if scope.of != NONE and scope.kind == "body" and step.status != "pending":
             for source in s.graph_of(scope).need_sources[step.ordinal]:
-                before = s.steps.get((step.run, step.scope, source))
-                assert before is None or before.status in FINAL, f"{step} comes before {before}"
+                predecessor = s.steps.get((step.run, step.scope, source))
+                assert predecessor is None or predecessor.status in FINAL, f"{step} comes before {predecessor}"
 
 
 def timers_match_statuses(s: State) -> None:

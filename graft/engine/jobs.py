@@ -30,7 +30,7 @@ UNCONFIRMED: Final = "executor.unconfirmed"  # the error of an uncertain step; i
 MAX_DETACHMENTS: Final = 10  # before the step becomes uncertain
 
 
-def begin(s: State, step: Step, executor: str) -> None:
+def start(s: State, step: Step, executor: str) -> None:
     """Give a new attempt its job key.
 
     The incarnation is random, which separates stores and their copies. A restored backup can still place steps on the

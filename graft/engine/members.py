@@ -41,21 +41,21 @@ def register(s: State, command: RegisterMember) -> str | None:
     if member.incarnation == command.incarnation and member.live:
         s.ledger.change(member.id, dict(command.slots), dict(command.resources))
     else:
-        _begin_incarnation(s, member, command)
+        _start_incarnation(s, member, command)
     member.slots, member.resources, member.live = command.slots, command.resources, True
     member.address, member.zone, member.version = command.address, command.zone, command.version
     member.labels, member.node_types, member.origin = command.labels, command.node_types, command.origin
     member.executors, member.host_failure = command.executors, command.host_failure
     member.region, member.hourly_cost, member.leader_region = command.region, command.hourly_cost, command.leader_region
     if s.meta.rules < command.rules:
-        before, s.meta.rules = s.meta.rules, command.rules
-        if before < FAIR_RULES <= command.rules:
+        previous_rules, s.meta.rules = s.meta.rules, command.rules
+        if previous_rules < FAIR_RULES <= command.rules:
             fairness.enable(s)
     dispatch.members_changed(s)
     return None
 
 
-def _begin_incarnation(s: State, member: Member, command: RegisterMember) -> None:
+def _start_incarnation(s: State, member: Member, command: RegisterMember) -> None:
     assert member.incarnation != command.incarnation or not member.live, f"{member} is already live"
     uncertainty.track(s, member)
     if member.incarnation and (command.rules or not s.is_legacy_standalone):

@@ -1,7 +1,57 @@
 """Scopes: durable nurseries.
 
-A scope ends when all its steps have finished. A failure cancels the siblings, waits for them, runs compensation and
-`finally`, and then propagates to the parent step. Work is queued on the state's agenda to avoid recursion.
+The model
+---------
+A run is a tree in which scopes and steps alternate. A scope contains steps, and a step may open one child scope: for a
+group, a sub-flow, a map, a loop, the nodes that it added, a check or a compensation. `for_each` and `repeat` wrap a
+node's action in further scopes (`Node.layers`): a map, with a loop inside each item.
+
+The rule is that of a Trio nursery: a scope does not end until all its steps have finished, and a step does not finish
+until its child scope has ended. Cancellation travels down the tree, and outcomes travel up. Trio keeps a nursery's
+progress in the stack of the task that opened it. Here it is `Scope.status`, so any member can continue after a crash.
+
+The life cycle
+--------------
+A scope passes through phases in this order, and skips those that have nothing to do::
+
+    running -> concluding -> cancelling -> undoing -> finalising -> ended
+
+`concluding` awaits the evaluation of the outputs, or of a loop's `until`, which may return it to `running`.
+`cancelling` waits for the steps that `fail` cancelled. `undoing` runs compensation (`graft.engine.undo`), and
+`finalising` runs `finally`. Each of these two starts only when no step is live, so an undo does not race with the step
+that it reverts, and `finally` does not remove what an undo needs.
+
+`Scope.outcome` is separate from the status, because it is known long before the scope ends. `fail` acts only on the
+first two phases. That one test makes the first cause win, and shields compensation and `finally` from the cancellation
+of an enclosing scope, which waits for them. So that the wait is bounded, `finally` has a deadline. Compensation has
+none, since only a user may abandon an undo.
+
+Counting instead of scanning
+----------------------------
+A command's cost must depend on what it changes, not on the size of the run. So a node with predecessors has no record
+until the first one finishes, a map creates its items as they are needed, and finished steps are evicted from memory
+(`graft.engine.write_back`). That rules out the obvious design, in which a join inspects its predecessors and a scope
+scans its children: members evict at different times, and would diverge. Instead, a finished step increments counters in
+its successors (`notify`) and decrements two in its scope:
+
+* `Scope.open` counts the steps that were created and whose end the scope has not yet handled.
+* `Scope.remaining` also counts the nodes or items of this phase that have no record yet. A cancelled scope never
+  creates those, so it waits only for `open`.
+
+Code that does read a finished step, as races and compensation do, needs a rule in `write_back` that retains it. An
+absent record can mean either "not yet created" or "evicted".
+
+The agenda
+----------
+Upward and sideways propagation goes through `State.agenda` (`graft.engine.steps` explains why). Only cancellation
+recurses, to the depth of the tree. The agenda is empty between sections, so it is never stored.
+
+* It is first in, first out, and that order is part of the log format: it determines scope numbers, queue positions and
+  the history, all of which are hashed. For the same reason, children are visited in sorted order.
+* An item can be stale when its turn comes, because an earlier one cancelled its step or scope. Handlers that start
+  something check the status first.
+* While a finished step is on the agenda, it has left `State.children` but still counts in `Scope.open`. Cancellation
+  therefore skips it, and its scope cannot close without having seen its outcome.
 """
 
 from __future__ import annotations
@@ -51,61 +101,7 @@ from graft.statuses import (
     TIMEOUT,
 )
 
-# The error group of a failed scope. A `catch` must match every error in it.
-#
-# A caught failure is included only if its handler ends the scope as failed. Tolerated item failures are included only
-# if they exceed the tolerance. Failures with `on_failure = "continue"` are never included.
-#
-# Before `RULES` 3, the group held only the first errors, included contained ones, and ignored late item failures.
-
 MAX_ERRORS: Final = 16  # errors stored in full; the failure count stays exact
-
-
-def record_error(s: State, scope: Scope, error: ErrorRecord) -> None:
-    """Add an error to the group. Beyond `MAX_ERRORS`, store only new types, which `catch` needs."""
-    if len(scope.errors) < MAX_ERRORS:
-        scope.errors = (*scope.errors, error)
-    elif s.meta.rules >= 3 and not _types(error) <= {type_ for stored in scope.errors for type_ in _types(stored)}:
-        scope.errors = (*scope.errors, evolve(error, detail=""))
-
-
-def _types(error: ErrorRecord) -> set[str]:
-    return {leaf.type for leaf in error.leaves()}
-
-
-def record_late_failure(s: State, scope: Scope, step: Step) -> None:
-    """Record a step that failed on its own while its scope was being cancelled."""
-    if step.error is None or step.status == "timed_out":
-        return
-    if s.meta.rules >= 3 and scope.kind == "body" and s.node_of(step).on_failure == "continue":
-        return
-    if s.meta.rules >= 3 and scope.outcome == "timed_out" and not scope.errors:
-        scope.errors = (errors.scope_error(s, scope, "timeout", steps.TIMEOUT),)  # the root cause comes first
-    record_error(s, scope, step.error)
-    if s.meta.rules >= 3 and scope.kind == "map":
-        scope.failed += 1
-        if scope.outcome == "failed":
-            scope.reason = describe_failed_items(scope)
-
-
-def describe_failed_items(scope: Scope) -> str:
-    return f"{scope.failed} of {scope.total} items failed"
-
-
-def fails_scope(s: State, handler: Node) -> bool:
-    """Return whether a failure caught by `handler` also fails the scope."""
-    return handler.ends == "failed" or s.meta.rules < 3
-
-
-def clear_contained(s: State, scope: Scope) -> None:
-    """Clear contained errors before a scope is cancelled or times out, since they are not the cause."""
-    if s.meta.rules >= 3 and scope.errors and scope.status in ("running", "concluding"):
-        s.edit(scope)
-        scope.errors = ()
-
-
-# Scopes: durable nurseries.
-
 HOOKS: Final = {"succeeded": "success", "failed": "failure", "timed_out": "failure"}  # by final status
 FINALLY_MS: Final = 10 * 60_000  # the deadline of a scope's `finally`
 
@@ -242,13 +238,18 @@ def fill_map(s: State, scope: Scope) -> None:
     while scope.created < end and not items.is_held_back(s, scope):
         ordinals = range(scope.created, min(end, items.end_of_batch(scope)))
         scope.created = ordinals.stop
-        steps.begin_items(s, scope, ordinals)
+        steps.create_items(s, scope, ordinals)
 
 
 # Finished children
 
 
 def _child_finished(s: State, step: Step) -> None:
+    """Handle the end of a step in its scope.
+
+    `close_if_done` comes last. The counters do not record how a step ended, so a scope whose last step failed would
+    otherwise succeed. In a scope that is being cancelled, no successor or `catch` runs.
+    """
     scope = s.scope_of(step)
     assert scope.open > 0, f"{step} finished, but {scope} has no open steps"
     s.edit(scope)
@@ -284,6 +285,7 @@ def _item_finished(s: State, scope: Scope, step: Step) -> None:
 
 
 def _node_finished(s: State, scope: Scope, step: Step) -> None:
+    """Handle the end of a step in a body. `catch` and `on_failure` come first: they decide if the scope fails."""
     if scope.status == "finalising":
         caught = _contain(s, scope, step) if s.meta.rules >= 6 else None
         _finally_step_finished(s, scope, step)
@@ -293,7 +295,7 @@ def _node_finished(s: State, scope: Scope, step: Step) -> None:
     elif scope.status == "running":
         caught = _contain(s, scope, step)
         if step.status in BAD and not step.contained and not step.neutral:
-            _record_error(scope, step.error or errors.step_error(s, step, step.status, step.reason))
+            _append_error(scope, step.error or errors.step_error(s, step, step.status, step.reason))
             fail(s, scope, "failed", f"a step failed: {step.reason}"[:200])
             return
         propagate(s, scope, step, caught)
@@ -313,7 +315,7 @@ def _finally_step_finished(s: State, scope: Scope, step: Step) -> None:
     is_failure = step.status in BAD and not step.contained
     if is_failure:
         step.contained = True
-        _record_error(scope, step.error or errors.step_error(s, step, step.status, step.reason))
+        _append_error(scope, step.error or errors.step_error(s, step, step.status, step.reason))
     ends_it = s.meta.rules >= 6 and s.node_of(step).ends == "failed" and step.status != "skipped"
     if (is_failure or ends_it) and scope.outcome == "succeeded":
         scope.outcome, scope.reason = "failed", FINALLY_FAILED
@@ -330,7 +332,7 @@ def _contain(s: State, scope: Scope, step: Step) -> int | None:
     step.contained = True
     node = s.graph_of(scope).nodes[handler]
     if step.error is not None and fails_scope(s, node):
-        _record_error(scope, step.error)
+        _append_error(scope, step.error)
     s.record_event(step.run, step.scope, step.ordinal, "caught", f"by {node.name}", step.attempt)
     return handler
 
@@ -341,13 +343,12 @@ def handler_of(s: State, scope: Scope, step: Step) -> int | None:
     return None if catch is None else s.graph_of(scope).ordinals[catch.to]
 
 
-def _record_error(scope: Scope, error: ErrorRecord) -> None:
-    if len(scope.errors) < MAX_ERRORS:
-        scope.errors = (*scope.errors, error)
-
-
 def notify(s: State, scope: Scope, step: Step, caught: int | None = None) -> None:
-    """Count a finished step in each successor, and evaluate their join rules."""
+    """Count a finished step in each successor, and evaluate their join rules.
+
+    A successor that has already started or finished, such as the join of a race, is counted too. It stays in memory
+    until all its edges have ended, or a late predecessor would create it a second time.
+    """
     assert step.status in FINAL, f"{step} has not ended"
     for ordinal, kind in s.graph_of(scope).successors[step.ordinal]:
         target = s.step_in(scope, ordinal) or steps.create(s, scope, ordinal)
@@ -373,6 +374,10 @@ def _count(target: Step, ended: Step, kind: int) -> None:
 
 
 def _evaluate(s: State, scope: Scope, target: Step, *, is_caught: bool) -> None:
+    """Start or skip a pending step if its counters decide its join rule.
+
+    A handler may have to wait for its `after` edges once it has caught an error, and remembers the catch in its reason.
+    """
     graph, i = s.graph_of(scope), target.ordinal
     if graph.catches[i]:
         if is_caught:
@@ -396,14 +401,18 @@ def _evaluate(s: State, scope: Scope, target: Step, *, is_caught: bool) -> None:
 
 
 def _cancel_losers(s: State, scope: Scope, join_step: Step) -> None:
-    """Cancel the losers of a race, unless another live node needs them."""
+    """Cancel the losers of a race, unless another live node needs them.
+
+    A loser without a record is created in order to be cancelled, or its predecessors would start it later.
+    `Step.neutral` keeps its cancellation from becoming the outcome of the scope.
+    """
     graph = s.graph_of(scope)
     sources = graph.need_sources[join_step.ordinal]
     done = [step for i in sources if (step := s.step_in(scope, i)) and step.status == "succeeded"]
     winner = min(done, key=lambda step: (step.ended_wall, step.ordinal), default=None)  # a race without needs has none
     for i in sources:
-        others = [target for target, kind in graph.successors[i] if kind != CATCH and target != join_step.ordinal]
-        if any(_is_live(s, scope, other) for other in others):
+        dependents = [target for target, kind in graph.successors[i] if kind != CATCH and target != join_step.ordinal]
+        if any(_is_live(s, scope, ordinal) for ordinal in dependents):
             continue
         loser = s.step_in(scope, i) or steps.create(s, scope, i)
         if loser.status not in FINAL:
@@ -434,7 +443,11 @@ def cancel_step(s: State, step: Step, reason: str, ending: str = "cancelled") ->
 
 
 def fail(s: State, scope: Scope, outcome: str, reason: str) -> None:
-    """End a scope early with `outcome`: cancel its live steps, then run its shielded `finally`."""
+    """End a scope early with `outcome`: cancel its live steps, then run its shielded compensation and `finally`.
+
+    Pending and queued steps finish at once, but their ends are handled from the agenda, when the scope is `cancelling`.
+    They therefore count as consequences, and start no successors.
+    """
     assert outcome in ENDING, f"a scope cannot end as {outcome}"
     if scope.status not in ("running", "concluding"):
         return
@@ -456,7 +469,7 @@ def time_out(s: State, scope: Scope) -> None:
             cancel_step(s, step, FINALLY_TIMEOUT, "timed_out")
     elif scope.status != "cancelling" or s.meta.rules < 3:
         clear_contained(s, scope)
-        _record_error(scope, errors.scope_error(s, scope, "timeout", "the deadline of the scope was over"))
+        _append_error(scope, errors.scope_error(s, scope, "timeout", "the deadline of the scope was over"))
         fail(s, scope, "timed_out", TIMEOUT)
 
 
@@ -464,7 +477,11 @@ def time_out(s: State, scope: Scope) -> None:
 
 
 def close_if_done(s: State, scope: Scope) -> None:
-    """Advance to the next phase if the current one has no live steps."""
+    """Advance to the next phase if the current one has no live steps.
+
+    Call this after anything that may leave a scope without steps, including its start: an empty map has no step whose
+    end would close it. A call while steps remain is harmless, but a missing one leaves the run hanging.
+    """
     if scope.open:
         return
     if scope.status == "running" and not scope.remaining:
@@ -505,7 +522,7 @@ def conclude(s: State, scope: Scope, decision: Decision) -> None:
     if decision.kind in ("fail", "again"):
         assert decision.error is not None
         s.edit(scope)
-        _record_error(scope, decision.error)
+        _append_error(scope, decision.error)
         fail(s, scope, "failed", decision.reason)
         return
     if scope.kind != "loop":
@@ -526,7 +543,7 @@ def _store_outputs(s: State, scope: Scope, decision: Decision) -> None:
 
 
 def _undo_or_finalise(s: State, scope: Scope) -> None:
-    if not undo.begin(s, scope):
+    if not undo.start(s, scope):
         _finalise(s, scope)
 
 
@@ -549,6 +566,7 @@ def _limit_finally(s: State, scope: Scope) -> None:
 
 
 def _end(s: State, scope: Scope) -> None:
+    """End a scope, and pass its outcome to the run, to the uncertain step that it checked, or to its parent step."""
     assert not scope.open, f"{scope} ends before its steps"
     assert scope.outcome, f"{scope} ends without an outcome"
     s.move_scope(scope, "end")
@@ -570,15 +588,6 @@ def cancel_unstarted(s: State, scope: Scope, reason: str) -> None:
     _end(s, scope)
 
 
-def _group_error(scope: Scope) -> ErrorRecord | None:
-    """Return a scope's error, grouping several. Errors tolerated by a successful scope do not propagate."""
-    if scope.outcome == "succeeded" or not scope.errors:
-        return None
-    if len(scope.errors) == 1 and scope.kind != "map":
-        return scope.errors[0]
-    return ErrorRecord("group", scope.reason or f"{len(scope.errors)} errors", cause=scope.errors)
-
-
 def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> None:
     assert scope.no == 0, f"{scope} is not a root scope"
     s.move_run(run, ENDING[scope.outcome], suspects.final_reason(s, run, scope.outcome, scope.reason))
@@ -597,6 +606,73 @@ def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> Non
         s.write("keys", unassessed_key(run.no), run_key(run.no))
     if run.status in HOOKS:
         s.call_hook(HOOKS[run.status], run)
+
+
+# Error groups
+#
+# A failed scope raises all its errors as one group, and a `catch` must match every one of them, so that handling one
+# error cannot hide another. A caught failure is included only if its handler ends the scope as failed, and tolerated
+# item failures only if they exceed the tolerance. Failures with `on_failure = "continue"` are never included.
+#
+# Before `RULES` 3, the group held only the first errors, included contained ones, and ignored late item failures.
+
+
+def record_error(s: State, scope: Scope, error: ErrorRecord) -> None:
+    """Add an error to the group. Beyond `MAX_ERRORS`, store only new types, which `catch` needs."""
+    if len(scope.errors) < MAX_ERRORS:
+        scope.errors = (*scope.errors, error)
+    elif s.meta.rules >= 3 and not _types(error) <= {type_ for stored in scope.errors for type_ in _types(stored)}:
+        scope.errors = (*scope.errors, evolve(error, detail=""))
+
+
+def _append_error(scope: Scope, error: ErrorRecord) -> None:
+    """Add an error unless the group is full. Old logs depend on which callers use this and which `record_error`."""
+    if len(scope.errors) < MAX_ERRORS:
+        scope.errors = (*scope.errors, error)
+
+
+def _types(error: ErrorRecord) -> set[str]:
+    return {leaf.type for leaf in error.leaves()}
+
+
+def record_late_failure(s: State, scope: Scope, step: Step) -> None:
+    """Record a step that failed on its own while its scope was being cancelled."""
+    if step.error is None or step.status == "timed_out":
+        return
+    if s.meta.rules >= 3 and scope.kind == "body" and s.node_of(step).on_failure == "continue":
+        return
+    if s.meta.rules >= 3 and scope.outcome == "timed_out" and not scope.errors:
+        scope.errors = (errors.scope_error(s, scope, "timeout", steps.TIMEOUT_TITLE),)  # the root cause comes first
+    record_error(s, scope, step.error)
+    if s.meta.rules >= 3 and scope.kind == "map":
+        scope.failed += 1
+        if scope.outcome == "failed":
+            scope.reason = describe_failed_items(scope)
+
+
+def describe_failed_items(scope: Scope) -> str:
+    return f"{scope.failed} of {scope.total} items failed"
+
+
+def fails_scope(s: State, handler: Node) -> bool:
+    """Return whether a failure caught by `handler` also fails the scope."""
+    return handler.ends == "failed" or s.meta.rules < 3
+
+
+def clear_contained(s: State, scope: Scope) -> None:
+    """Clear contained errors before a scope is cancelled or times out, since they are not the cause."""
+    if s.meta.rules >= 3 and scope.errors and scope.status in ("running", "concluding"):
+        s.edit(scope)
+        scope.errors = ()
+
+
+def _group_error(scope: Scope) -> ErrorRecord | None:
+    """Return a scope's error, grouping several. Errors tolerated by a successful scope do not propagate."""
+    if scope.outcome == "succeeded" or not scope.errors:
+        return None
+    if len(scope.errors) == 1 and scope.kind != "map":
+        return scope.errors[0]
+    return ErrorRecord("group", scope.reason or f"{len(scope.errors)} errors", cause=scope.errors)
 
 
 _AGENDA: Final[dict[str, Callable[[State, Any], None]]] = {

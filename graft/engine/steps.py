@@ -1,7 +1,58 @@
-"""The lifecycle of a step, from creation to its final status.
+"""The life cycle of a step, from its creation to its final status.
 
-This module never walks the scope tree. A finished step goes on the agenda for `graft.engine.scopes` to propagate, so a
-long chain of skips does not recurse.
+The model
+---------
+A *node* is a declaration in a plan, a *step* is one instance of it in a scope, and an *attempt* is one execution of a
+step on a member. In Trio's terms a step is a task, except that it has no stack: the process may die between any two log
+entries, so all that a suspended task would hold in local variables is a field of `Step`. Each function here performs a
+transition and returns. Where a task would await, the step stays in a status from which a later command can resume it.
+
+The life cycle
+--------------
+`graft.engine.lifecycle` lists every legal transition. The usual ones are::
+
+    pending -> ready -> queued -> running -> succeeded, failed, skipped, timed_out
+                          ^          |
+                          +----------+-> backing_off, uncertain, waiting (parked)
+                                     +-> cancelling -> a final status
+
+`become_ready` is called when the join rule is met. The engine holds only the digests of values, so it cannot evaluate
+expressions: a step that has any stays `ready` until the leader responds to a `Decide` effect. `proceed` then takes the
+concurrency key, and `launch` queues a task or has a child scope opened. The scheduler calls `start`, and the attempt's
+outcome arrives in `settle`. A group, map or loop has no attempts, and finishes when its scope ends.
+
+A plain attempt costs one log entry. The section that settles it also readies its successors and only then dispatches
+the queue, so they can compete for the slot that it freed.
+
+Invariants
+----------
+These hold between commands. `graft.engine.invariants` checks the indexes against the records.
+
+* `Step.member` is set exactly while an attempt is in progress. `start` acquires the slot, resources and pool units, and
+  `release` returns them. A step cannot finish in between, so cancellation waits until the attempt has settled.
+* Only the current attempt can settle. Its *fencing token* increases with every start, and its high bits count manual
+  retries and forced failovers, so a recreated step does not accept its predecessor's result. `Step.attempt` cannot
+  serve as the token: it is the retry budget, and lost, deferred and interrupted attempts are refunded.
+* Effects may be lost or repeated, so the records imply them (`Engine.outstanding`): a `ready` step awaits a decision,
+  and a step with a member awaits an outcome. A new kind of wait needs such a rule, or it hangs after a restart.
+* A `once` step that may have had its effect becomes `uncertain` instead of being retried (`graft.engine.uncertainty`).
+
+The agenda
+----------
+Nothing here calls `graft.engine.scopes`. Work that concerns a scope goes on `State.agenda`, which that module drains
+within the same section. Direct calls would recurse once per step along a chain of skips, and `RecursionError` depends
+on the caller's stack, so members could disagree about it. They would also reenter a scope in the middle of an update.
+
+Traps
+-----
+* Call `State.edit` before assigning to a record, or the change is neither rolled back nor stored. `State.move` does so,
+  which is why many assignments here follow a move, or a `release`, with no `edit` of their own.
+* Reasons and error titles are hashed, and some reasons are state: `Step.awaits_answer` and `State.is_stranded` parse
+  them. Every move overwrites the reason.
+* A timer stays in its heap until it is due. It fires only if its time still equals `Step.due`, `deadline` or `wake`, so
+  clearing the field is what cancels it.
+* A test of `s.meta.rules` keeps old logs replaying to the same state. Its old branch is never dead code, and a change
+  of behaviour needs a new number (`graft.engine.commands.RULES`).
 """
 
 from __future__ import annotations
@@ -48,95 +99,55 @@ from graft.statuses import (
     UNCERTAIN_PREFIX,
 )
 
-# The cost of attempts, and of the runs that they belong to.
-#
-# An attempt pays for the share of its member that it occupies, at the price when it started. Dividing the price among
-# the attempts that happen to overlap was rejected, because a run's cost would then depend on other runs. External jobs
-# are priced by the member that tracks them, since only it has the executor's settings.
-#
-# Costs are floats. They use only IEEE 754 basic operations, which give the same result on every member.
-
-
-def dominant_share(member: Member, requirements: Requirements) -> float:
-    """Return the largest fraction of a member's slots or resources that one attempt occupies."""
-    capacity = dict(member.resources)
-    slots = [1 / limit for kind, limit in member.slots if kind in (TOTAL, requirements.kind)]
-    resources = [amount / capacity[name] for name, amount in requirements.needs if amount]
-    return max((*slots, *resources), default=1.0)
-
-
-def start_meter(s: State, step: Step, requirements: Requirements) -> None:
-    """Fix the rate of an attempt that has just started on a priced member."""
-    if requirements.kind[0] != JOB:
-        member = s.members[step.member]
-        rate = member.hourly_cost / MILLIONTHS * dominant_share(member, requirements)
-        step.meter = Meter(rate, s.meta.wall, s.meta.now)
-
-
-def charge(s: State, step: Step, command: AttemptSettled) -> None:
-    """Add the cost of a settled attempt to its step and run, before its slot is released."""
-    cost, run = command.cost or 0.0, s.run_of(step)
-    if (meter := step.meter) is not None and not command.reason.startswith(CACHED):
-        # The end of a lost attempt is unknown. Engine time leaves out an outage of the whole cluster.
-        elapsed_ms = s.meta.wall - meter.wall if s.is_attached(step) else s.meta.now - meter.now
-        cost += meter.rate * elapsed_ms / HOUR_MS
-    s.edit(step)
-    s.edit(run)
-    step.meter = None
-    step.cost += cost
-    run.cost += cost
-    s.charges[run.no] = s.charges.get(run.no, 0.0) + cost
-
-
-# The lifecycle of a step, from creation to its final status.
-
-# Kinds of agenda items.
+# Kinds of agenda items. `graft.engine.scopes` maps them to their handlers.
 ENDED: Final = "ended"  # propagate a finished step
 OPEN: Final = "open"  # open a step's scope
 CLOSE: Final = "close"  # advance a scope that has no live steps
 FILL: Final = "fill"  # create the steps of a scope
 UNDO: Final = "undo"  # start a step of an undo scope
-CHECK: Final = "ask"  # check an uncertain step
-ACQUIRE_KEY: Final = "share"  # acquire a concurrency key
+CHECK: Final = "check"  # check an uncertain step
+ACQUIRE_KEY: Final = "acquire_key"  # acquire a concurrency key
 CANCEL: Final = "cancel"  # cancel a step
 WAIT: Final = "wait"  # wait for an approval or a signal
-EXPAND: Final = "grow"  # run added nodes
-EXPAND_AGAIN: Final = "regrow"  # rerun previously added nodes
+EXPAND: Final = "expand"  # run added nodes
+EXPAND_AGAIN: Final = "expand_again"  # rerun previously added nodes
 
 RESTART: Final = "again"
 """The `Step.ending` of a step that is being stopped in order to restart."""
 
-GENERATION_BITS: Final = 32  # a token is the generation, shifted by this, plus the start count
+GENERATION_BITS: Final = 32  # the position of the generation in a fencing token
 
-TIMEOUT: Final = "total_timeout was over"
-LOST = ErrorRecord("lost_member", "the member that ran it was lost")
+TIMEOUT_TITLE: Final = "total_timeout was over"
+LOST: Final = ErrorRecord("lost_member", "the member that ran it was lost")
 
 
 def key_of(step: Step) -> StepKey:
     return (step.run, step.scope, step.ordinal)
 
 
+# From `pending` to the queue
+
+
 def create(s: State, scope: Scope, ordinal: int) -> Step:
-    """Create a pending step in a scope."""
-    # Including the generation fences off late results from earlier generations.
+    """Create a pending step in a scope.
+
+    A manual retry retains a step that had a lasting effect (`Step.earlier`). Its replacement inherits the evidence of
+    that effect, so that a `once` step is checked before it runs again, and an undo still finds the result.
+    """
     token = 0 if s.is_legacy_standalone else (s.runs[scope.run].generation - 1) << GENERATION_BITS
     step = Step(
         run=scope.run, scope=scope.no, ordinal=ordinal, token=token + (s.meta.failovers << suspects.FAILOVER_SHIFT)
     )
     assert scope.status != "ended", f"cannot create a step in the finished {scope}"
-    if (before := s.steps.get(key_of(step))) is not None:
-        assert before.earlier, f"{step} already exists"
-        s.delete(before)
-        step.out, step.child, step.may_have_effect, step.state_update = (
-            before.out,
-            before.child,
-            before.may_have_effect,
-            before.state_update,
-        )
-        step.orphan = before.orphan if before.may_have_effect else 0
-        step.affinity = before.affinity
+    if (previous := s.steps.get(key_of(step))) is not None:
+        assert previous.earlier, f"{step} already exists"
+        s.delete(previous)
+        step.out, step.child = previous.out, previous.child
+        step.may_have_effect, step.state_update = previous.may_have_effect, previous.state_update
+        step.orphan = previous.orphan if previous.may_have_effect else 0
+        step.affinity = previous.affinity
         if s.plan_in(scope).anchors:  # it may succeed without another attempt
-            step.ran_on = before.ran_on
+            step.ran_on = previous.ran_on
     s.add(step)
     s.edit(scope)
     scope.open += 1
@@ -147,7 +158,7 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
 def become_ready(s: State, step: Step) -> None:
     """Advance a step whose join rule is met, or a new map item or loop iteration.
 
-    `begin_items` bypasses this for most items, so changes here may also be needed there.
+    `create_items` bypasses this for most items, so changes here may also be needed there.
     """
     s.move(step, "join")
     step.started_wall = s.meta.clock
@@ -161,7 +172,7 @@ def become_ready(s: State, step: Step) -> None:
         s.move(step, "doubt", EARLIER_GENERATION)
         s.agenda.append((CHECK, step))
         return
-    _begin_total_timeout(s, step, node)
+    _start_total_timeout(s, step, node)
     if needs_decision(node, level):
         s.effects.append(decide(s, step))
     else:
@@ -169,10 +180,11 @@ def become_ready(s: State, step: Step) -> None:
         proceed(s, step, node)
 
 
-def begin_items(s: State, scope: Scope, ordinals: range) -> None:
+def create_items(s: State, scope: Scope, ordinals: range) -> None:
     """Create map items and make them ready.
 
-    If the first item is simply queued, the rest skip the checks, which cost a tenth of a small step's time.
+    If the first item is simply queued, the rest skip the checks, which cost a tenth of a small step's time. The result
+    must be the same as that of `become_ready` for each item, down to the queue positions.
     """
     first = create(s, scope, ordinals[0])
     become_ready(s, first)
@@ -199,7 +211,7 @@ def _priority_of(s: State, step: Step, node: Node, level: int) -> int:
     return constant_priority(node) if loop is None else loop.priority
 
 
-def _begin_total_timeout(s: State, step: Step, node: Node) -> None:
+def _start_total_timeout(s: State, step: Step, node: Node) -> None:
     """Start a node's `total_timeout`, which its items and iterations share."""
     limit = node.total_timeout_ms
     if limit is not None and s.scope_of(step).node == NONE:
@@ -214,10 +226,10 @@ def open_scope(s: State, step: Step, block: int) -> Scope:
     scope = Scope(run=step.run, no=run.next_scope, block=block, parent_scope=step.scope, parent_ordinal=step.ordinal)
     parent = s.scope_of(step)
     scope.source, scope.plan = parent.source, parent.plan
-    if (before := s.scopes.get((step.run, step.child))) is not None:  # retain the effects of earlier generations
-        scope.no, scope.retained_bound = before.no, before.retained_bound
-        scope.spread_counts = before.spread_counts
-        s.delete(before)
+    if (previous := s.scopes.get((step.run, step.child))) is not None:  # retain the effects of earlier generations
+        scope.no, scope.retained_bound = previous.no, previous.retained_bound
+        scope.spread_counts = previous.spread_counts
+        s.delete(previous)
     else:
         run.next_scope += 1
     s.edit(step)
@@ -261,6 +273,7 @@ def launch(s: State, step: Step, node: Node, decision: Decision | None) -> None:
 
 
 def apply_decision(s: State, step: Step, decision: Decision) -> None:
+    """Continue a `ready` step with its evaluated expressions."""
     if decision.priority:
         s.edit(step)
         step.priority = decision.priority
@@ -282,8 +295,8 @@ def apply_decision(s: State, step: Step, decision: Decision) -> None:
             s.agenda.append((WAIT, (step, decision)))
         case "items":
             s.agenda.append((OPEN, (step, decision)))
-        case what:
-            raise AssertionError(f"unknown decision {what!r}")
+        case kind:
+            raise AssertionError(f"unknown decision {kind!r}")
 
 
 def _sleep(s: State, step: Step, until: int) -> None:
@@ -311,7 +324,7 @@ def enqueue(s: State, step: Step, reason: str = "") -> None:
 def _join_queue(s: State, step: Step) -> None:
     assert step.status == "queued", f"{step} is not queued"
     step.position = fairness.next_number(s)
-    queue_timeout.begin(s, step)
+    queue_timeout.start(s, step)
     affinity.bind(s, step)
     s.enter_queue(step)
     if s.meta.failovers and suspects.may_have_run(s, step):
@@ -334,7 +347,11 @@ def _leave_queue(s: State, step: Step) -> None:
         s.placement.discard(s.line_of(step).requirements, key_of(step))
 
 
+# Attempts
+
+
 def start(s: State, step: Step, member: str, line: QueueLine) -> None:
+    """Start an attempt of a step that the scheduler has taken from the queue."""
     assert not step.member, f"{step} has an attempt already"
     assert s.members[member].live, f"{member} is down"
     s.edit(step)
@@ -351,7 +368,7 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
     if line.uses:
         pools.take(s, line.uses, key)
     if line.requirements.kind[0] == JOB:
-        jobs.begin(s, step, line.requirements.kind[1:])
+        jobs.start(s, step, line.requirements.kind[1:])
     if s.members[member].hourly_cost:
         start_meter(s, step, line.requirements)
     s.attempts[member][key] = None
@@ -376,7 +393,15 @@ def release(s: State, step: Step) -> None:
 
 
 def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
-    """Record an attempt's outcome, or return the reason for rejecting it."""
+    """Record an attempt's outcome, or return the reason for rejecting it.
+
+    The order matters. `charge` reads the member that `release` clears. `release` precedes every outcome, since a step
+    can neither finish nor be queued while it has an attempt. The limits on added nodes and shared state are checked
+    before the outcome is examined, because they turn a success into an ordinary failure.
+
+    A success counts even if the step is being cancelled. Its effect has happened, and recording it as cancelled would
+    hide that effect from compensation.
+    """
     if step is None or step.token != command.token or not (step.status in ("running", "cancelling") or step.job):
         return "the attempt no longer holds a valid token"
     if not step.member:
@@ -417,7 +442,12 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
 
 
 def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, restarts: bool) -> None:
-    """Handle any outcome other than success."""
+    """Handle any outcome other than success.
+
+    The branches are in order of precedence. Cancellation comes first, so that nothing revives a cancelled step, but
+    only after a possible effect is recorded for its undo. Uncertainty comes before restarts and retries, which would
+    run a `once` step a second time.
+    """
     node, is_uncertain = s.node_of(step), may_have_happened(command.status, command.error, s.meta.rules)
     if is_uncertain and (node.undo is not None or node.effect == "once"):
         step.may_have_effect = True
@@ -502,7 +532,10 @@ def _cause(command: AttemptSettled) -> ErrorRecord | None:
 
 
 def repeat(s: State, step: Step, reason: str, error: ErrorRecord | None) -> None:
-    """Requeue a step without counting an attempt that was lost, lacked resources or had no effect."""
+    """Requeue a step without counting an attempt that was lost, lacked resources or had no effect.
+
+    Such attempts have a separate limit, `max_lost`. Without it, a step that crashes its member would do so forever.
+    """
     assert step.attempt > 0, f"{step} has no attempt to repeat"
     s.edit(step)
     step.lost += 1
@@ -515,7 +548,7 @@ def repeat(s: State, step: Step, reason: str, error: ErrorRecord | None) -> None
         _park(s, step, f"{GAVE_UP}: {detail}")
         return
     if step.status == "uncertain":
-        _begin_total_timeout(s, step, s.node_of(step))
+        _start_total_timeout(s, step, s.node_of(step))
     s.move(step, "lose", reason)
     _join_queue(s, step)
 
@@ -546,7 +579,7 @@ def renew(s: State, step: Step, reason: str) -> None:
     step.attempt = step.lost = 0
     step.error = None
     if s.meta.rules >= 6:
-        _begin_total_timeout(s, step, s.node_of(step))
+        _start_total_timeout(s, step, s.node_of(step))
     enqueue(s, step, reason)
 
 
@@ -577,6 +610,9 @@ def interrupt(s: State, step: Step, reason: str) -> None:
         s.effects.append(CancelAttempt(key_of(step), step.token, step.member, step.incarnation, reason))
 
 
+# Finishing and cancelling
+
+
 def finish(
     s: State,
     step: Step,
@@ -600,7 +636,11 @@ def end(
     error: ErrorRecord | None = None,
     value: bytes | None = None,
 ) -> None:
-    """Move to a final status without notifying the scope."""
+    """Move to a final status without notifying the scope. Use `finish`, unless the caller resets the scope itself.
+
+    The step leaves its queue before the move, because its status determines which queue it is in. It leaves
+    `State.children` now, but counts in `Scope.open` until the scope has handled its end.
+    """
     assert not step.member, f"{step} finished during an attempt"
     _leave_queue(s, step)
     s.move(step, ENDING[status], reason)
@@ -612,7 +652,7 @@ def end(
     step.ended_wall = s.meta.clock
     step.due = step.deadline = step.wake = 0
     if error is None and status == "timed_out":
-        error = errors.step_error(s, step, "timeout", TIMEOUT)
+        error = errors.step_error(s, step, "timeout", TIMEOUT_TITLE)
     step.error = error
     if value is not None:
         step.out = s.write_value(step.run, step.scope, step.ordinal, OUT, value)
@@ -631,7 +671,11 @@ def reuse_result(s: State, step: Step, value: bytes) -> None:
 def cancel(s: State, step: Step, reason: str, ending: str = "cancelled", *, is_open: bool = False) -> None:
     """Cancel a step immediately, or through its running attempt.
 
-    If the step has a live child scope (`is_open`), the caller must cancel that too (see `graft.engine.scopes`).
+    Cancellation is a request: a running step stays `cancelling`, and keeps its slot and concurrency key, until its
+    attempt settles. `Step.ending` stores the status to finish with, such as `timed_out`. The first request wins, except
+    over a pending restart.
+
+    If the step has a live child scope (`is_open`), that must be cancelled too: use `scopes.cancel_step`.
     """
     if step.ending == RESTART:
         s.edit(step)
@@ -647,3 +691,43 @@ def cancel(s: State, step: Step, reason: str, ending: str = "cancelled", *, is_o
     step.ending = ending
     if step.member:
         s.effects.append(CancelAttempt(key_of(step), step.token, step.member, step.incarnation, reason))
+
+
+# Costs
+#
+# An attempt pays for the share of its member that it occupies, at the price when it started. Dividing the price among
+# the attempts that happen to overlap was rejected, because a run's cost would then depend on other runs. External jobs
+# are priced by the member that tracks them, since only it has the executor's settings.
+#
+# Costs are floats. They use only IEEE 754 basic operations, which give the same result on every member.
+
+
+def dominant_share(member: Member, requirements: Requirements) -> float:
+    """Return the largest fraction of a member's slots or resources that one attempt occupies."""
+    capacity = dict(member.resources)
+    slots = [1 / limit for kind, limit in member.slots if kind in (TOTAL, requirements.kind)]
+    resources = [amount / capacity[name] for name, amount in requirements.needs if amount]
+    return max((*slots, *resources), default=1.0)
+
+
+def start_meter(s: State, step: Step, requirements: Requirements) -> None:
+    """Fix the rate of an attempt that has just started on a priced member."""
+    if requirements.kind[0] != JOB:
+        member = s.members[step.member]
+        rate = member.hourly_cost / MILLIONTHS * dominant_share(member, requirements)
+        step.meter = Meter(rate, s.meta.wall, s.meta.now)
+
+
+def charge(s: State, step: Step, command: AttemptSettled) -> None:
+    """Add the cost of a settled attempt to its step and run, before its slot is released."""
+    cost, run = command.cost or 0.0, s.run_of(step)
+    if (meter := step.meter) is not None and not command.reason.startswith(CACHED):
+        # The end of a lost attempt is unknown. Engine time leaves out an outage of the whole cluster.
+        elapsed_ms = s.meta.wall - meter.wall if s.is_attached(step) else s.meta.now - meter.now
+        cost += meter.rate * elapsed_ms / HOUR_MS
+    s.edit(step)
+    s.edit(run)
+    step.meter = None
+    step.cost += cost
+    run.cost += cost
+    s.charges[run.no] = s.charges.get(run.no, 0.0) + cost

@@ -4,11 +4,19 @@ Such a step is not retried until its `check` or a user resolves it. The check ru
 the step's, except for `false` (no effect) and `null` (inconclusive). A skipped check or HTTP 404 or 410 also means no
 effect.
 
-A negative check proves nothing while the attempt may still be running (`graft.engine.uncertainty`). It counts only if
-it started after the attempt was confirmed stopped, and is repeated otherwise. The step's undo also waits for that.
+An attempt that was lost with its member is an *orphan*, and may still be running: a frozen machine enforces no lease,
+and when it thaws, its attempts race with whatever kills them. A negative check therefore counts only if it started
+after the member reported that they have stopped (`ConfirmStopped`), and is repeated otherwise. The step's undo also
+waits for that report.
+
+Until then, the incarnation stays in `Meta.unconfirmed`, and each step names it in `Step.orphan`. The list is not part
+of a run or a member, because it has to outlast both: a cancelled run can be retried after the member was removed.
+Incarnations that registered without an `origin` could never be confirmed, and are not tracked.
 """
 
 from __future__ import annotations
+
+from typing import Final
 
 from graft.engine import jobs, steps, suspects
 from graft.engine.commands import ResolveStep
@@ -17,55 +25,11 @@ from graft.engine.records import NONE, Member, Scope, Step, digest
 from graft.engine.state import State
 from graft.statuses import CHECK_INCONCLUSIVE, CHECK_VERDICT_PREFIX, MAY_STILL_RUN, ORPHAN_STOPPED, RESOLVED
 
-# Orphans: attempts of `once` steps that were lost with their member, and may still be running.
-#
-# An expired lease does not prove that an attempt is dead. A frozen machine enforces no lease, and when it thaws, its
-# attempts race with whatever kills them. So an incarnation that ends with such attempts stays in `Meta.unconfirmed`
-# until its member reports that they have stopped (`ConfirmStopped`), and each step names it in `Step.orphan`. The list
-# is not part of a run or a member, because it has to outlast both: a cancelled run can be retried after the member was
-# removed.
-#
-# Incarnations that registered without an `origin` could never be confirmed, and are not tracked.
-
-
-def track(s: State, member: Member) -> None:
-    """Record that the live incarnation of `member` ends, if it leaves orphans."""
-    attempts = (s.steps[key] for key in s.attempts.get(member.id, ()))
-    if member.live and member.origin and any(s.node_of(step).effect == "once" and not step.job for step in attempts):
-        s.meta.unconfirmed = (*s.meta.unconfirmed, (member.incarnation, member.id, member.origin))
-
-
-def confirm(s: State, incarnation: int) -> None:
-    """Record that no attempt of `incarnation` runs any more."""
-    s.meta.unconfirmed = tuple(entry for entry in s.meta.unconfirmed if entry[0] != incarnation)
-    for member in s.members.values():
-        if member.incarnation == incarnation:  # its successor has not registered yet
-            s.edit(member)
-            member.origin = ""
-
-
-def unconfirmed_member(s: State, incarnation: int) -> str | None:
-    """Return the member on which attempts of an ended incarnation may still be running, if any."""
-    return next((member for ended, member, _ in s.meta.unconfirmed if ended == incarnation), None)
-
-
-def blocking_member(s: State, step: Step) -> str | None:
-    """Return the member whose confirmation is needed before `step` may be repeated or undone, if any."""
-    return None if not step.orphan or s.node_of(step).trust_check else unconfirmed_member(s, step.orphan)
-
-
-def runs_of(s: State, incarnation: int) -> list[int]:
-    """Return the live runs in which `incarnation` left orphans."""
-    affected = {step.run for step in s.steps.values() if step.orphan == incarnation}
-    return [run.no for run in s.live_runs() if run.no in affected]
-
-
-# Uncertain steps: `once` steps whose attempt was lost or interrupted, and may have had its effect.
-
-NO, UNKNOWN = digest(b"false"), digest(b"null")  # results of a check
-NOT_FOUND = ("http.404", "http.410")
-CHECK_IN_PROGRESS = "the check of the step is under way: it may know whether the step happened"
-NOT_UNCERTAIN = "the step is neither in doubt nor parked"
+NO: Final = digest(b"false")  # the result of a negative check
+UNKNOWN: Final = digest(b"null")  # the result of an inconclusive check
+NOT_FOUND: Final = ("http.404", "http.410")
+CHECK_IN_PROGRESS: Final = "the check of the step is under way: it may know whether the step happened"
+NOT_UNCERTAIN: Final = "the step is neither in doubt nor parked"
 
 
 def start_check(s: State, step: Step) -> None:
@@ -118,36 +82,6 @@ def _check_again(s: State, step: Step) -> None:
         s.agenda.append((steps.CHECK, step))
 
 
-def hold_undo(s: State, undo: Step, step: Step) -> bool:
-    """Park the undo of `step` if a lost attempt could have its effect afterwards. Return whether it was parked."""
-    member = blocking_member(s, step)
-    if member is None:
-        return False
-    remedy = f"the undo starts when {member} is back; if {member} is gone for good, use `graft retry`"
-    s.move(undo, "wait", f"{MAY_STILL_RUN}{member}: {remedy}")
-    undo.orphan = step.orphan
-    s.call_hook("waiting", s.run_of(undo), undo)
-    return True
-
-
-def _is_held_undo(step: Step) -> bool:
-    return step.status == "waiting" and step.reason.startswith(MAY_STILL_RUN)
-
-
-def release(s: State, run: int, incarnation: int) -> None:
-    """Continue the steps of a run that waited until the attempts of `incarnation` were confirmed stopped."""
-    for step in s.steps_of_run(run):
-        if step.orphan != incarnation:
-            continue
-        if _is_held_undo(step):
-            steps.enqueue(s, step, ORPHAN_STOPPED)
-        elif step.status == "uncertain" and not s.is_open(step):
-            _check_again(s, step)
-        elif step.status == "uncertain" and not s.steps[run, step.child, 0].member:
-            s.edit(step)
-            step.orphan, step.error = 0, steps.LOST  # its check has yet to start
-
-
 def resolve(s: State, command: ResolveStep) -> str | None:
     """Apply a user's verdict on an uncertain or parked step."""
     step = s.steps.get((command.run, command.scope, command.ordinal))
@@ -195,3 +129,68 @@ def _rerun(s: State, step: Step, reason: str) -> None:
     else:
         step.child = NONE
         steps.become_ready(s, step)
+
+
+# Orphans
+
+
+def track(s: State, member: Member) -> None:
+    """Record that the live incarnation of `member` ends, if it leaves orphans."""
+    attempts = (s.steps[key] for key in s.attempts.get(member.id, ()))
+    if member.live and member.origin and any(s.node_of(step).effect == "once" and not step.job for step in attempts):
+        s.meta.unconfirmed = (*s.meta.unconfirmed, (member.incarnation, member.id, member.origin))
+
+
+def confirm(s: State, incarnation: int) -> None:
+    """Record that no attempt of `incarnation` runs any more."""
+    s.meta.unconfirmed = tuple(entry for entry in s.meta.unconfirmed if entry[0] != incarnation)
+    for member in s.members.values():
+        if member.incarnation == incarnation:  # its successor has not registered yet
+            s.edit(member)
+            member.origin = ""
+
+
+def unconfirmed_member(s: State, incarnation: int) -> str | None:
+    """Return the member on which attempts of an ended incarnation may still be running, if any."""
+    return next((member for ended, member, _ in s.meta.unconfirmed if ended == incarnation), None)
+
+
+def blocking_member(s: State, step: Step) -> str | None:
+    """Return the member whose confirmation is needed before `step` may be repeated or undone, if any."""
+    return None if not step.orphan or s.node_of(step).trust_check else unconfirmed_member(s, step.orphan)
+
+
+def runs_of(s: State, incarnation: int) -> list[int]:
+    """Return the live runs in which `incarnation` left orphans."""
+    affected = {step.run for step in s.steps.values() if step.orphan == incarnation}
+    return [run.no for run in s.live_runs() if run.no in affected]
+
+
+def hold_undo(s: State, undo: Step, step: Step) -> bool:
+    """Park the undo of `step` if a lost attempt could have its effect afterwards. Return whether it was parked."""
+    member = blocking_member(s, step)
+    if member is None:
+        return False
+    remedy = f"the undo starts when {member} is back; if {member} is gone for good, use `graft retry`"
+    s.move(undo, "wait", f"{MAY_STILL_RUN}{member}: {remedy}")
+    undo.orphan = step.orphan
+    s.call_hook("waiting", s.run_of(undo), undo)
+    return True
+
+
+def _is_held_undo(step: Step) -> bool:
+    return step.status == "waiting" and step.reason.startswith(MAY_STILL_RUN)
+
+
+def release(s: State, run: int, incarnation: int) -> None:
+    """Continue the steps of a run that waited until the attempts of `incarnation` were confirmed stopped."""
+    for step in s.steps_of_run(run):
+        if step.orphan != incarnation:
+            continue
+        if _is_held_undo(step):
+            steps.enqueue(s, step, ORPHAN_STOPPED)
+        elif step.status == "uncertain" and not s.is_open(step):
+            _check_again(s, step)
+        elif step.status == "uncertain" and not s.steps[run, step.child, 0].member:
+            s.edit(step)
+            step.orphan, step.error = 0, steps.LOST  # its check has yet to start

@@ -16,7 +16,7 @@ from graft.engine.state import State
 from graft.statuses import FINALLY_FAILED, NOTHING_TO_UNDO, REUSED
 
 
-def begin(s: State, scope: Scope) -> bool:
+def start(s: State, scope: Scope) -> bool:
     """Start compensating a scope whose steps have finished. Return False if there is nothing to undo."""
     assert not scope.open, f"cannot undo {scope} while it has live steps"
     graph = s.graph_of(scope)

@@ -81,5 +81,5 @@ def test_item_fast_path_produces_same_state(seed: int) -> None:
     run_world(world)
     short = replay(world.log)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(steps, "begin_items", one_by_one)
+        patch.setattr(steps, "create_items", one_by_one)
         assert replay(world.log) == short

@@ -4,8 +4,8 @@ An approval is addressed to a step; a signal goes to its longest waiter. An earl
 its wait starts. An early approval is dropped if the preceding work is rerun or changed.
 
 The payload is stored under the digest of the answer's id, and a row in `keys` deduplicates it across restarts. Another
-row records that a step has asked. Answered steps are evicted, so a second approval would otherwise be buffered for the
-next generation.
+row records that a step has prompted. Answered steps are evicted, so a second approval would otherwise be buffered for
+the next generation.
 
 Timers fire only while a leader drives the run, so an answer can overtake an overdue one. The engine fires that timer
 first (`overdue_timer`).
@@ -42,7 +42,7 @@ def action_of(s: State, step: Step) -> WaitAction:
     return action
 
 
-def _asked_key(run: int, scope: int, ordinal: int) -> bytes:
+def _question_key(run: int, scope: int, ordinal: int) -> bytes:
     return value_key(run, scope, ordinal, QUESTION)
 
 
@@ -57,8 +57,8 @@ def start_wait(s: State, item: tuple[Step, Decision]) -> None:
     action, run, key = action_of(s, step), s.run_of(step), steps.key_of(step)
     s.move(step, "wait", SIGNAL + action.signal if action.signal else APPROVAL + decision.reason)
     if not action.signal:
-        s.write("values", _asked_key(*key), decision.data or b"null")
-        s.claim_id(_asked_key(*key), run.generation)
+        s.write("values", _question_key(*key), decision.data or b"null")
+        s.claim_id(_question_key(*key), run.generation)
     to = action.signal or _address(step.scope, step.ordinal)
     early = next((buffered for buffered in run.buffered_answers if buffered.to == to), None)
     if early is not None:
@@ -102,7 +102,7 @@ def carry_over_approvals(s: State, run: Run) -> None:
     """Carry the open approvals into a new generation, so that each still accepts only one answer."""
     for step in s.steps_of_run(run.no):
         if step.awaits_answer and not step.reason.startswith(SIGNAL):
-            s.claim_id(_asked_key(*steps.key_of(step)), run.generation)
+            s.claim_id(_question_key(*steps.key_of(step)), run.generation)
 
 
 def renew_timeout(s: State, step: Step, old_limit: int | None) -> None:
@@ -154,9 +154,9 @@ def time_out(s: State, step: Step) -> None:
 
 
 def keys_of(command: AnswerWait) -> list[bytes]:
-    """Return the `keys` rows that record whether this answer was seen and whether its step has asked."""
-    asked = [] if command.signal else [_asked_key(command.run, command.scope, command.ordinal)]
-    return [answer_key(command.run, digest(command.id.encode())), *asked]
+    """Return the `keys` rows that record whether this answer was seen and whether its step has prompted."""
+    question_keys = [] if command.signal else [_question_key(command.run, command.scope, command.ordinal)]
+    return [answer_key(command.run, digest(command.id.encode())), *question_keys]
 
 
 def is_duplicate(s: State, command: AnswerWait) -> bool:
@@ -215,8 +215,8 @@ def waiting_step(s: State, command: AnswerWait) -> Step | None:
 def _check_bufferable(s: State, run: Run, command: AnswerWait) -> str | None:
     if not command.signal:
         scope = s.scopes.get((run.no, command.scope))
-        has_asked = s.known_ids[_asked_key(run.no, command.scope, command.ordinal)] == run.generation
-        if scope is None or scope.status == "ended" or has_asked:
+        has_prompted = s.known_ids[_question_key(run.no, command.scope, command.ordinal)] == run.generation
+        if scope is None or scope.status == "ended" or has_prompted:
             return NOT_WAITING
         if any(buffered.to == _address(command.scope, command.ordinal) for buffered in run.buffered_answers):
             return "the step was answered before it asked"

@@ -37,9 +37,9 @@ def retry(s: State, command: RetryRun) -> str | None:
         return "that step belongs to another one, which it undoes or checks: name that"
     if conflict := admission.check_reopen(s, run):
         return conflict
-    begin = None if command.ordinal == NONE else (command.scope, command.ordinal)
+    from_step = None if command.ordinal == NONE else (command.scope, command.ordinal)
     undo.save_inputs(s, run.no, command.undo_inputs)
-    next_generation(s, run, command.why or REOPENED, begin)
+    next_generation(s, run, command.why or REOPENED, from_step)
     return None
 
 
@@ -55,9 +55,9 @@ def _is_named(step: Step, command: RetryRun) -> bool:
 
 
 def next_generation(
-    s: State, run: Run, note: str, begin: tuple[int, int] | None = None, change: ChangedNodes = NO_CHANGE
+    s: State, run: Run, note: str, from_step: tuple[int, int] | None = None, change: ChangedNodes = NO_CHANGE
 ) -> None:
-    """Reopen a finished run. `begin` is the `(scope, ordinal)` of a step to rerun regardless of its status."""
+    """Reopen a finished run. `from_step` is the `(scope, ordinal)` of a step to rerun regardless of its status."""
     assert not run.paused, f"the finished {run} is paused"
     s.edit(run)
     run.generation += 1
@@ -78,9 +78,9 @@ def next_generation(
         for ordinal in sorted(ordinals):
             if s.steps[run.no, no, ordinal].earlier:
                 reset_step(s, s.steps[run.no, no, ordinal], again)
-    if begin is not None:
-        again.forced.setdefault(begin[0], set()).add(begin[1])
-        again.open_ancestors(s, s.scopes[run.no, begin[0]])
+    if from_step is not None:
+        again.forced.setdefault(from_step[0], set()).add(from_step[1])
+        again.open_ancestors(s, s.scopes[run.no, from_step[0]])
     _reopen(s, s.scopes[run.no, 0], again)
     shared_state.rebuild(s, run)
     pause_suspect_saga(s, run)
@@ -121,14 +121,14 @@ def has_lasting_effect(s: State, step: Step) -> bool:
 
 def _reopen(s: State, scope: Scope, rerun: RerunSet) -> None:
     s.move_scope(scope, "reopen")
-    before = s.graph_of(scope)
+    old_graph = s.graph_of(scope)
     switch_plan(s, scope)
     gave_up = scope.outcome == "failed"
     scope.outcome = scope.reason = ""
     scope.errors, scope.failed, scope.open, scope.todo = (), 0, 0, None
     s.children[scope.run, scope.no] = {}
     children = {step.ordinal: step for step in rerun.steps_in(scope) if not step.earlier}
-    for ordinal in sorted(incompatible_ordinals(scope, before, s.graph_of(scope)) & children.keys()):
+    for ordinal in sorted(incompatible_ordinals(scope, old_graph, s.graph_of(scope)) & children.keys()):
         reset_step(s, children.pop(ordinal), rerun, is_undone=True)
     again, partial = _select_reruns(s, scope, children, rerun)
     for ordinal in sorted(again & children.keys()):

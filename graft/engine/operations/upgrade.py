@@ -50,7 +50,7 @@ def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
         return _upgrade_live(s, run, command, analysis)
     answers.drop_early(s, run, analysis.invalidates)
     _install_plan(s, run, command)
-    _begin_generation(s, run, command.why)
+    _start_generation(s, run, command.why)
     switch_plan(s, s.scopes[run.no, 0])
     _record_pause(s, run)
     return None
@@ -93,7 +93,7 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
     waits = [(step, s.node_of(step).timeout_ms) for step in s.steps_of_run(run.no) if step.awaits_answer]
     answers.drop_early(s, run, analysis.invalidates)
     _install_plan(s, run, command)
-    _begin_generation(s, run, command.why)
+    _start_generation(s, run, command.why)
     for live, limit in zip(live_scopes, limits, strict=True):
         _switch_scope(s, analysis, live, below, limit)
     answers.carry_over_approvals(s, run)
@@ -187,7 +187,7 @@ def _install_plan(s: State, run: Run, command: UpgradeRun) -> None:
     root.params = s.write_value(run.no, 0, NONE, PARAMS, command.params)
 
 
-def _begin_generation(s: State, run: Run, reason: str) -> None:
+def _start_generation(s: State, run: Run, reason: str) -> None:
     """Advance the generation of a live run."""
     run.generation += 1
     run.reason = reason
@@ -329,9 +329,9 @@ class _UpgradeAnalysis:
         child = self._inner(step)
         return step.status in FINAL if child is None else not _continues(child)
 
-    def check_partial_maps(self, found: Sequence[_LiveScope]) -> str | None:
+    def check_partial_maps(self, live_scopes: Sequence[_LiveScope]) -> str | None:
         """Return a rejection reason if the change affects finished items of a live map or loop."""
-        for live in found:
+        for live in live_scopes:
             scope = live.scope
             is_changed = scope.node != NONE and self.change.node_contains_changes(live.block, scope.node)
             if is_changed and any(step.status in FINAL for step in self.steps_in(scope)):

@@ -99,13 +99,13 @@ def key_to_replace(s: State, command: AttemptSettled) -> bytes | None:
     return result_key(s.name_of(step), command.cache_key)
 
 
-def store_result(s: State, step: Step, command: AttemptSettled, before: Sequence[Row]) -> None:
-    """Cache an attempt's result, replacing the rows in `before`."""
+def store_result(s: State, step: Step, command: AttemptSettled, old_rows: Sequence[Row]) -> None:
+    """Cache an attempt's result, replacing the rows in `old_rows`."""
     cache, value = s.node_of(step).cache, command.value
     if cache is None or value is None or (s.meta.rules >= 8 and is_under_undo(s, step)):
         return
     node, now = s.name_of(step), s.meta.wall
-    replaced, digests = [decode_result(data) for _, _, data in before], dict(command.dependencies)
+    replaced, digests = [decode_result(data) for _, _, data in old_rows], dict(command.dependencies)
     changes = (
         (name, old.run, old.path)
         for old in replaced
@@ -125,7 +125,7 @@ def store_result(s: State, step: Step, command: AttemptSettled, before: Sequence
         dependencies=command.dependencies,
         replaces=next(changes, ()),
     )
-    _delete(s, before)
+    _delete(s, old_rows)
     key = result_key(node, command.cache_key)
     s.write_row(Meta.table, key, encode_result(result))
     s.write("values", value_key_of(key), value)

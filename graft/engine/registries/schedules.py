@@ -17,7 +17,7 @@ from graft.engine.commands import FireSchedule, PauseSchedule, RemoveSchedules, 
 from graft.engine.records import Schedule, ScheduleFiring, schedule_key
 from graft.engine.scheduler import concurrency
 from graft.engine.scheduler.admission import EXISTS
-from graft.engine.scheduler.concurrency import GO, WAIT
+from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.state import State
 from graft.errors import PlanError
 from graft.namespaces import qualify
@@ -161,7 +161,7 @@ def _start(
     s: State, schedule: Schedule, command: FireSchedule, start: Callable[[StartRun, Concurrency], str | None]
 ) -> str | None:
     policy = overlap_of(schedule, waits=command.waits)
-    if concurrency.check_key(s, schedule_key(schedule.name), policy) not in (GO, WAIT):
+    if concurrency.check_key(s, schedule_key(schedule.name), policy) not in (PROCEED, WAIT):
         return SKIPPED
     run = StartRun(
         command.run_id,

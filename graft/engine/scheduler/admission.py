@@ -15,7 +15,7 @@ from graft.engine.operations import pause
 from graft.engine.records import NONE, Run, id_key, run_key, schedule_key
 from graft.engine.registries import quotas
 from graft.engine.scheduler import concurrency, fairness
-from graft.engine.scheduler.concurrency import GO, WAIT
+from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.state import State
 from graft.plan import Concurrency
@@ -50,7 +50,7 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
             _enqueue(s, run, overlap)
             return
         s.keys.hold(schedule_key(run.schedule, run.backfill), run_owner(run.no))
-    if policy is None or concurrency.check_key(s, run.concurrency_key, policy) == GO:
+    if policy is None or concurrency.check_key(s, run.concurrency_key, policy) == PROCEED:
         s.record_event(run.no, 0, NONE, "running", "", 1)
         if policy is not None:
             s.keys.hold(run.concurrency_key, run_owner(run.no))
@@ -73,7 +73,7 @@ def _enqueue(s: State, run: Run, policy: Concurrency) -> None:
 
 
 def _schedule_is_free(s: State, command: StartRun, overlap: Concurrency) -> bool:
-    return concurrency.check_key(s, schedule_key(command.schedule, command.backfill), overlap) == GO
+    return concurrency.check_key(s, schedule_key(command.schedule, command.backfill), overlap) == PROCEED
 
 
 def _key(flow: str, key: str) -> str:
@@ -95,7 +95,7 @@ def check_admission(s: State, name: str, command: StartRun, overlap: Concurrency
     if verdict == WAIT and (command.given or command.excluded):
         holders = concurrency.describe_holders(s, _key(name, command.key))
         return f"{holders}; a run that takes results of an earlier one cannot wait"
-    return None if verdict in (GO, WAIT) else verdict
+    return None if verdict in (PROCEED, WAIT) else verdict
 
 
 def stop(s: State, run: Run, reason: str) -> None:
@@ -155,10 +155,10 @@ def _acquire_flow_key(s: State, run: Run) -> bool:
     if policy is None:
         return True
     verdict = concurrency.check_key(s, run.concurrency_key, policy)
-    if verdict == GO:
+    if verdict == PROCEED:
         s.keys.hold(run.concurrency_key, run_owner(run.no))
     elif verdict == WAIT:
         _enqueue(s, run, policy)
     else:
         stop(s, run, verdict)
-    return verdict == GO
+    return verdict == PROCEED

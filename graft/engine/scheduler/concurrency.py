@@ -19,16 +19,16 @@ from graft.engine.scheduler.concurrency_keys import Owner
 from graft.engine.state import State
 from graft.plan import Concurrency
 
-GO: Final = "go"
+PROCEED: Final = "proceed"
 WAIT: Final = "wait"
 UNLIMITED: Final = 1 << 32
 
 
 def check_key(s: State, key: str, policy: Concurrency) -> str:
-    """Return `GO`, `WAIT` or a rejection reason for a new request for `key`."""
+    """Return `PROCEED`, `WAIT` or a rejection reason for a new request for `key`."""
     waiting = len(s.keys.queue.waiting(key))
     if not waiting and s.keys.held(key) < policy.limit:
-        return GO
+        return PROCEED
     if policy.when_full == "reject":
         return f"{describe_holders(s, key)}, and nothing may wait for it"
     if policy.when_full == "queue" and policy.max_queue is not None and waiting >= policy.max_queue:
@@ -92,7 +92,7 @@ def acquire(s: State, item: tuple[Step, Decision | None]) -> None:
     key = steps.key_of(step)
     _release_from_ancestors(s, step)
     verdict = check_key(s, step.concurrency_key, policy)
-    if verdict == GO:
+    if verdict == PROCEED:
         s.edit(step)
         step.holds_key = True
         s.keys.hold(step.concurrency_key, key)

@@ -8,6 +8,8 @@ then its zone. Stronger locality was rejected because map items would pile up on
 ties go to the member that led when the run started, whose results need no round trip to reach the log.
 
 Steps that no live member could run are stranded until membership changes. Draining members count as eligible here.
+Required affinity rules that waiting alone cannot satisfy are an *obstacle*. A member that is down or draining is
+expected back, so it is not one.
 """
 
 from __future__ import annotations
@@ -23,45 +25,6 @@ from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
 from graft.ids import ScopeKey, StepKey
 from graft.plan.quantities import Amounts, render_amounts
 from graft.statuses import HOSTS_FAIL, UNPLACEABLE
-
-# Required affinity rules that waiting alone cannot satisfy.
-#
-# A member that is down or draining is expected back, so it is not an obstacle.
-
-
-class Obstacle(NamedTuple):
-    """The reason why no member can meet some rules. Unless it is permanent, a membership change can remove it."""
-
-    cause: str
-    remedy: str
-    is_permanent: bool = False
-
-
-def find_obstacle(constraints: tuple[Constraint, ...], members: Mapping[str, Member]) -> Obstacle | None:
-    """Return the obstacle to `constraints`, or None if a member other than a standby meets them."""
-    admitted = [member for member in members.values() if Rules(constraints).admits(member)]
-    if not constraints or any(not member.standby for member in admitted):
-        return None
-    for rule in constraints:
-        rerun = f"retry the run from `{rule.anchor}`"
-        if rule.kind == "unknown":
-            cause = f"affinity depends on where `{rule.anchor}` ran, but its result is not from an attempt of this run"
-            return Obstacle(cause, rerun, is_permanent=True)
-        if rule.kind == "same_as" and rule.value not in members:
-            cause = f"affinity requires {rule.describe()}, but {rule.value} has left the cluster"
-            return Obstacle(cause, rerun, is_permanent=True)
-    required = f"affinity requires {Rules(constraints).describe()}"
-    pinned = next((rule for rule in constraints if rule.kind == "same_as"), None)
-    if pinned is None:
-        remedy = "add one, or move the rule into `prefer` and use `graft upgrade`"
-        return Obstacle(f"{required}, but there is no such member", remedy)
-    if not admitted:
-        return Obstacle(f"{required}, which conflict", "add a rule between those steps", is_permanent=True)
-    remedy = f"promote it, or cancel the run and retry it from `{pinned.anchor}`"
-    return Obstacle(f"{required}, but {pinned.value} is a standby", remedy)
-
-
-# Placement of steps on members, as a pure function of the state.
 
 SLACK: Final = 1  # extra attempts tolerated for locality
 ANY: Final = "*"  # in `runs_on`: matches any label value
@@ -107,18 +70,20 @@ class Placement:
         if not (requirements.spreads and choice.members):
             return choice
         # Members that are down count too, or an outage would silently put two replicas in one zone.
-        due = [
+        candidates = [
             member
             for member in members.values()
             if not (member.draining or member.standby or unmet_requirements(member, requirements, min_version))
             and requirements.admits(member)
         ]
         for spread in requirements.spreads:
-            due = self.least_used(spread, due)
-        ids = sorted(member.id for member in due)
-        open_ = tuple(id for id in ids if id in choice.members)
-        reason = "" if open_ else f"its spread waits for {_list_members(ids)} to come back, or be drained or removed"
-        return Eligibility(open_, is_placeable=True, reason=reason)
+            candidates = self.least_used(spread, candidates)
+        ids = sorted(member.id for member in candidates)
+        available = tuple(id for id in ids if id in choice.members)
+        reason = (
+            "" if available else f"its spread waits for {_list_members(ids)} to come back, or be drained or removed"
+        )
+        return Eligibility(available, is_placeable=True, reason=reason)
 
     def least_used(self, spread: Spread, members: list[Member]) -> list[Member]:
         """Return the members whose domain has the fewest steps. Those without a zone count only if none has one."""
@@ -148,14 +113,14 @@ def choose(requirements: Requirements, members: Collection[Member], min_version:
             reason = UNPLACEABLE + _describe_constraints(requirements.affinity, members, lacks)
             return Eligibility((), is_placeable=False, reason=reason)
         live = [member for member in live if member.id in lacks]
-    able = [member for member in live if not lacks[member.id]]
-    accepting = [member for member in able if not (member.draining or member.stopping)]
-    open_ = tuple(member.id for member in accepting if not member.host_failure)
-    if accepting and not open_:
+    capable = [member for member in live if not lacks[member.id]]
+    accepting = [member for member in capable if not (member.draining or member.stopping)]
+    available = tuple(member.id for member in accepting if not member.host_failure)
+    if accepting and not available:
         failing = _list_members([member.id for member in accepting])
         return Eligibility((), False, f"{UNPLACEABLE}{HOSTS_FAIL}{failing}: {accepting[0].host_failure}")
-    if able or not live:
-        return Eligibility(open_, is_placeable=True)
+    if capable or not live:
+        return Eligibility(available, is_placeable=True)
     return Eligibility(
         (),
         is_placeable=False,
@@ -184,10 +149,42 @@ def unmet_requirements(member: Member, requirements: Requirements, min_version: 
     return tuple(lacks)
 
 
+class Obstacle(NamedTuple):
+    """The reason why no member can meet some rules. Unless it is permanent, a membership change can remove it."""
+
+    cause: str
+    remedy: str
+    is_permanent: bool = False
+
+
+def find_obstacle(constraints: tuple[Constraint, ...], members: Mapping[str, Member]) -> Obstacle | None:
+    """Return the obstacle to `constraints`, or None if a member other than a standby meets them."""
+    admitted = [member for member in members.values() if Rules(constraints).admits(member)]
+    if not constraints or any(not member.standby for member in admitted):
+        return None
+    for rule in constraints:
+        rerun = f"retry the run from `{rule.anchor}`"
+        if rule.kind == "unknown":
+            cause = f"affinity depends on where `{rule.anchor}` ran, but its result is not from an attempt of this run"
+            return Obstacle(cause, rerun, is_permanent=True)
+        if rule.kind == "same_as" and rule.value not in members:
+            cause = f"affinity requires {rule.describe()}, but {rule.value} has left the cluster"
+            return Obstacle(cause, rerun, is_permanent=True)
+    required = f"affinity requires {Rules(constraints).describe()}"
+    pinned = next((rule for rule in constraints if rule.kind == "same_as"), None)
+    if pinned is None:
+        remedy = "add one, or move the rule into `prefer` and use `graft upgrade`"
+        return Obstacle(f"{required}, but there is no such member", remedy)
+    if not admitted:
+        return Obstacle(f"{required}, which conflict", "add a rule between those steps", is_permanent=True)
+    remedy = f"promote it, or cancel the run and retry it from `{pinned.anchor}`"
+    return Obstacle(f"{required}, but {pinned.value} is a standby", remedy)
+
+
 def has_executor(member: Member, name: str) -> bool:
     """Return whether a member runs steps and can submit them to an external executor."""
-    is_offered = not {name, ANY_EXECUTOR, MOCK_EXECUTOR}.isdisjoint(member.executors)
-    return is_offered and (TOTAL, 0) not in member.slots
+    is_supported = not {name, ANY_EXECUTOR, MOCK_EXECUTOR}.isdisjoint(member.executors)
+    return is_supported and (TOTAL, 0) not in member.slots
 
 
 def _describe_constraints(rules: Rules, members: Collection[Member], lacks: dict[str, tuple[str, ...]]) -> str:
@@ -231,7 +228,7 @@ def explain_queued(
         return choice.reason
     if not choice.members:
         least = 0 if config is None else config.min_version
-        able = sorted(
+        capable = sorted(
             member.id
             for member in members.values()
             if member.live
@@ -239,7 +236,9 @@ def explain_queued(
             and requirements.admits(member)
             and not unmet_requirements(member, requirements, least)
         )
-        return f"every member that could run it is draining: {_list_members(able)}" if able else "no member is live"
+        return (
+            f"every member that could run it is draining: {_list_members(capable)}" if capable else "no member is live"
+        )
     if not ledger.has_quota(kind):
         return f"the cluster's limit on concurrent {kind} steps is reached"
     free = [member for member in choice.members if ledger.has_slot(member, kind)]
@@ -295,6 +294,3 @@ def pick(
         if used <= max_load
     )
     return best
-
-
-__all__ = ["UNPLACEABLE", "Eligibility", "Placement", "choose", "explain_queued", "pick", "unmet_requirements"]

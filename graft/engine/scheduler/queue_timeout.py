@@ -17,7 +17,7 @@ from graft.plan.quantities import render_duration
 from graft.statuses import HOSTS_FAIL, UNPLACEABLE
 
 
-def begin(s: State, step: Step) -> None:
+def start(s: State, step: Step) -> None:
     """Start the timeout of a newly queued step."""
     limit = s.node_of(step).queue_timeout_ms
     if limit is not None:
