@@ -15,7 +15,7 @@ import threading
 import time
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from functools import cache, cached_property, partial
+from functools import cache, cached_property, lru_cache, partial
 from io import BytesIO
 from pathlib import Path
 from typing import Final
@@ -25,9 +25,9 @@ from msgspec.structs import replace
 
 from graft.api.bundle_contents import IGNORE_FILE, MAX_LISTED, PRIVATE_KEY, IgnoreRules, flow_roots, ignores_itself
 from graft.api.bundles import MAX_BYTES, MAX_FILES, split_base
+from graft.config import sources
 from graft.config.executors import project_files
 from graft.config.loader import merge
-from graft.config.sources import read_file
 from graft.errors import UsageError
 from graft.executors.interface import JobRejected
 from graft.executors.jobs.paths import is_within, open_file, version_of, walk
@@ -37,6 +37,7 @@ from graft.executors.jobs.write_back import WriteBack
 from graft.plan import Node, Plan, encode
 from graft.plan.actions import PythonAction
 from graft.plan.quantities import render_size
+from graft.platform.files import read_file
 from graft.usercode.by_value.files import targets_in, task_file
 from graft.usercode.environments import ENV_FILE_VARIABLE, declarations
 from graft.usercode.environments.flow_base import base_directory, base_file
@@ -54,7 +55,7 @@ def credential_files(base: Path, variables: Mapping[str, str]) -> Iterator[Path]
     for file, keys in project_files(base):
         if file.name != "pyproject.toml":  # environments are built from it
             yield file
-        settings = list(merge(read_file(str(file), None, under=keys))[0].items())
+        settings = list(merge(sources.read_file(str(file), None, under=keys))[0].items())
         for key, value in settings:
             if isinstance(value, dict):
                 settings.extend(value.items())
@@ -95,16 +96,21 @@ def _syntax_nodes(target: str, base: Path) -> list[ast.AST]:
     """Return the syntax of a function in the flow's directory, and of the globals that it names."""
     module, _, name = target.partition(":")
     with suppress(OSError, SyntaxError, ValueError, RecursionError):
-        body = ast.parse(read_file(base / f"{module.removesuffix('.py').replace('.', '/')}.py")).body
-        definitions = {getattr(item, "name", ""): item for item in body}
-        definitions |= {ast.unparse(item.targets[0]): item for item in body if isinstance(item, ast.Assign)}
-        nodes: list[ast.AST] = [ast.Name(name, ast.Load())]
-        for node in nodes:
-            if isinstance(node, ast.Name) and (definition := definitions.pop(node.id, None)):
-                vars(definition).pop("decorator_list", None)  # their patterns describe outputs
-                nodes.extend(ast.walk(definition))
-        return nodes
+        return _parse_function(read_file(base / f"{module.removesuffix('.py').replace('.', '/')}.py"), name)
     return []
+
+
+@lru_cache(maxsize=32)  # every item of a map has the same function
+def _parse_function(source: bytes, name: str) -> list[ast.AST]:
+    body = ast.parse(source).body
+    definitions = {getattr(item, "name", ""): item for item in body}
+    definitions |= {ast.unparse(item.targets[0]): item for item in body if isinstance(item, ast.Assign)}
+    nodes: list[ast.AST] = [ast.Name(name, ast.Load())]
+    for node in nodes:
+        if isinstance(node, ast.Name) and (definition := definitions.pop(node.id, None)):
+            vars(definition).pop("decorator_list", None)  # their patterns describe outputs
+            nodes.extend(ast.walk(definition))
+    return nodes
 
 
 # Snapshots of a run's flow directory and scratch directory, for jobs that cannot reach them.
