@@ -111,7 +111,7 @@ from graft.ids import StepKey
 from graft.plan import Concurrency, decode, plan_hash
 from graft.statuses import FINAL, INTERNAL, SLEPT, TOTAL_TIMEOUT
 
-MAX_KNOWN_IDS: Final = 65_536
+MAX_KNOWN_IDS: Final = 4096
 OTHER_GENERATION: Final = "the run has another generation"
 NO_PLAN: Final = "its plan is not registered"
 TICK_MS: Final = 10_000

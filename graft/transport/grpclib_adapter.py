@@ -29,6 +29,8 @@ from graft.transport.limits import Limits
 class UntracedConnection(H2Connection):
     """An h2 connection without the hex dump that h2 makes of every incoming frame, even when logging is disabled."""
 
+    MAX_CLOSED_STREAMS = 4096  # remembered for late frames; h2's default costs each busy connection about 10 MiB
+
     def _receive_frame(self, frame: Frame) -> list[Event]:
         vars(frame)["_body_repr"] = str
         return super()._receive_frame(frame)
