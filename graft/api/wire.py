@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
@@ -94,7 +95,7 @@ SPECIAL: Final = {
     Any: _VALUE,
     dict[str, Any]: Shape("bytes", encode_value, lambda data: decode_value(data) or {}),
     ErrorRecord: Shape("bytes", encode_value, lambda data: decode_value(data, ErrorRecord)),  # may nest deeply
-    Plan: Shape("bytes", encode_for_client, decode),
+    Plan: Shape("bytes", encode_for_client, lru_cache(4)(decode)),  # every run of a flow repeats its plan
     DeclaredSchedule: Shape("bytes", encode_schedule, decode_schedule),
     DeclaredTrigger: Shape("bytes", encode_trigger, decode_trigger),
     Idle: Shape(  # flattened pairs
