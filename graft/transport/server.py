@@ -31,7 +31,6 @@ from h2.exceptions import H2Error
 from graft.errors import Denied, GraftError, UsageError
 from graft.namespaces import NAMESPACE
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
-from graft.platform.asyncio_bridge import trio_asyncio
 from graft.platform.sockets import MAX_SOCKET_PATH
 from graft.security.identity import identify
 from graft.security.tls import FILES, ServerSecurity
@@ -83,6 +82,8 @@ def _log_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> 
 @asynccontextmanager
 async def open_loop() -> AsyncIterator[asyncio.AbstractEventLoop]:
     """Run an asyncio loop for the duration of the block."""
+    from graft.platform.asyncio_bridge import trio_asyncio  # it patches asyncio, so only a running server imports it
+
     ready, stop = trio.Event(), trio.Event()
     loops: list[asyncio.AbstractEventLoop] = []
 
@@ -105,6 +106,8 @@ async def open_loop() -> AsyncIterator[asyncio.AbstractEventLoop]:
 
 def set_current_loop(loop: asyncio.AbstractEventLoop) -> None:
     """Make `loop` the current asyncio loop of this Trio task."""
+    from graft.platform.asyncio_bridge import trio_asyncio
+
     trio_asyncio._loop.current_loop.set(loop)
 
 

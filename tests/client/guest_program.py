@@ -39,6 +39,7 @@ def use_graft():
     import graft.testing.pytest_plugin
     import graft_dsl
 
+    assert all(getattr(graft, name) is not MISSING for name in graft.__all__)  # as in `from graft import *`
     trio.run(use_client, *sys.argv[1:])
     asyncio.new_event_loop().run_until_complete(use_client(*sys.argv[1:]))  # `asyncio.run` changes the policy's state
 

@@ -86,7 +86,7 @@ BEFORE = {
 }
 SERVED = """
 import asyncio, functools, grpclib.utils
-from graft.transport.server import Server
+import graft.transport.server, graft.platform.asyncio_bridge
 assert grpclib.utils._current_task is asyncio.current_task
 assert not hasattr(asyncio.events, "BaseDefaultEventLoopPolicy") or sys.version_info < (3, 14)
 asyncio.run(asyncio.sleep(0))

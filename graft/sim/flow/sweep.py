@@ -317,7 +317,6 @@ TrialRunner = Callable[[Iterable[FlowTrial]], Iterator[FlowResult]]
 def open_trial_runner(simulator: FlowSimulator, jobs: int) -> Generator[TrialRunner]:
     """Provide a function that runs trials in `jobs` processes, and yields their results in order without traces."""
     if jobs == 1:
-        tune_memory()
         yield partial(_run_serially, simulator)
         return
     from concurrent.futures import ProcessPoolExecutor  # not available in a browser

@@ -25,6 +25,7 @@ from graft.cli.render.terminal import is_terminal, note, out, out_json, width
 from graft.errors import UsageError
 from graft.plan.quantities import duration_ms
 from graft.plan.sim_settings import FAULT_CLASSES, FAULTS
+from graft.platform.system import tune_memory
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSweep
 from graft.sim.flow.traffic import record_traffic
@@ -150,6 +151,7 @@ def command(
     selected = None if only is None else frozenset(only) - {"none"}
     options = SimulationOptions(SEEDS if seeds is None else seeds, faults=faults or (), only=selected, **given)
     restart_in_environment(*locate_flow(flow))  # for tasks with `real = true`
+    tune_memory()
     return simulate(flow, options, SimulationReport(flow, options, save_to))
 
 
