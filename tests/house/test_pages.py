@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import pkgutil
 import re
+from collections import Counter
 from pathlib import Path
 from types import ModuleType
 
@@ -50,3 +52,14 @@ def test_modules_cited_in_internals_exist() -> None:
     named = {(page.name, name) for page in pages for name in re.findall(r"`([\w/]+\.py)`", page.read_text())}
     assert len(named) > 100
     assert sorted(each for each in named if each[1] not in names) == []
+
+
+def test_the_architecture_page_names_every_package_and_top_level_module() -> None:
+    page = (ROOT / "docs" / "internals" / "index.md").read_text()
+    named = {name for cell in re.findall(r"^\| (`.*?) \|", page, re.MULTILINE) for name in re.findall(r"\w+", cell)}
+    assert named == {module.name for module in pkgutil.iter_modules([str(ROOT / "graft")])} - {"__main__"}
+
+
+def test_no_package_has_more_than_30_modules_at_one_level() -> None:
+    files = [file for package in ("graft", "dsl") for file in (ROOT / package).rglob("[!_]*.py")]
+    assert {package: count for package, count in Counter(file.parent for file in files).items() if count > 30} == {}
