@@ -392,10 +392,8 @@ def error_types() -> str:
     return table(("type", "meaning"), [(f"`{name}`", text) for name, text in rows])
 
 
-def deploy_file(name: str) -> str:
-    """Embed a file from `examples/deploy/`."""
-    language = {".service": "ini", ".yaml": "yaml"}[Path(name).suffix]
-    return f"```{language}\n{(DOCS.parent / 'examples' / 'deploy' / name).read_text()}```"
+def systemd_unit() -> str:
+    return f"```ini\n{(DOCS.parent / 'examples/deploy/systemd/graft.service').read_text()}```"
 
 
 def sim_faults() -> str:
@@ -534,8 +532,7 @@ PARTS: dict[str, Callable[[], str]] = {
     "command-line": command_line,
     "cluster-rules": cluster_rules,
     "commands": commands,
-    "deploy-kubernetes": lambda: deploy_file("kubernetes/graft.yaml"),
-    "deploy-systemd": lambda: deploy_file("systemd/graft.service"),
+    "deploy-systemd": systemd_unit,
     "diagnostics": diagnostics,
     "discovery-kinds": discovery_kinds,
     "error-types": error_types,

@@ -254,7 +254,7 @@ class TransportSettings:
         Seconds(300), "Close a client connection after this long without a call.", check=above(0, "s")
     )
     kind: str = setting(
-        TCP, "`tcp`, or the name of a [plugin](../how-to/write-a-transport.md).", check=is_name, kw_only=True
+        TCP, "`tcp`, or the name of a [plugin](../how-to/write-a-plugin.md).", check=is_name, kw_only=True
     )
     options: Mapping[str, Any] = setting({}, "Options for a transport plugin.", kw_only=True)
 

@@ -101,7 +101,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path, mistake: bool) -> None:
 
 @pytest.mark.parametrize(
     ("page", "file"),
-    [("deploy-a-cluster.md", "systemd/graft.service"), ("peer-discovery.md", "kubernetes/graft.yaml")],
+    [("deploy-a-cluster.md", "systemd/graft.service"), ("deploy-with-helm.md", "kubernetes/graft.yaml")],
 )
 def test_docs_reference_the_deployment_files(page: str, file: str) -> None:
     assert f"examples/deploy/{file}" in (ROOT / "docs" / "how-to" / page).read_text()

@@ -1,4 +1,4 @@
-# Three members: kubectl apply -f graft.yaml. See docs/how-to/peer-discovery.md
+# Three members: kubectl apply -f graft.yaml. See docs/how-to/deploy-with-helm.md
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -10,14 +10,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The cluster {{ $labels.job }} has no leader"
-          runbook: docs/how-to/alerts.md#graftquorumlost
+          runbook: docs/how-to/monitor-a-cluster.md#graftquorumlost
       - alert: GraftMemberDown
         expr: up == 0 and on (job, namespace) max_over_time(graft_info[1d])
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
-          runbook: docs/how-to/alerts.md#graftmemberdown
+          runbook: docs/how-to/monitor-a-cluster.md#graftmemberdown
       - alert: GraftVoterMissing
         expr: |
           sum by (job, namespace) (graft_raft_is_voter) < max by (job, namespace) (graft_raft_voters)
@@ -26,67 +26,67 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A voter of the cluster {{ $labels.job }} reports no metrics"
-          runbook: docs/how-to/alerts.md#graftvotermissing
+          runbook: docs/how-to/monitor-a-cluster.md#graftvotermissing
       - alert: GraftMetricsAbsent
         expr: absent(graft_info)
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "No Graft member reports metrics"
-          runbook: docs/how-to/alerts.md#graftmetricsabsent
+          runbook: docs/how-to/monitor-a-cluster.md#graftmetricsabsent
       - alert: GraftMemberNotReady
         expr: graft_ready == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          runbook: docs/how-to/alerts.md#graftmembernotready
+          runbook: docs/how-to/monitor-a-cluster.md#graftmembernotready
       - alert: GraftFrequentElections
         expr: max by (job, namespace) (changes(graft_raft_term[15m])) > 5
         labels: {severity: warning}
         annotations:
           summary: "The cluster {{ $labels.job }} keeps changing its leader"
-          runbook: docs/how-to/alerts.md#graftfrequentelections
+          runbook: docs/how-to/monitor-a-cluster.md#graftfrequentelections
       - alert: GraftFollowerLagging
         expr: graft_raft_follower_lag_entries > 10000
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.peer }} is behind the leader"
-          runbook: docs/how-to/alerts.md#graftfollowerlagging
+          runbook: docs/how-to/monitor-a-cluster.md#graftfollowerlagging
       - alert: GraftStandbyLagging
         expr: min by (job, peer) (graft_standby_lag_seconds) > 60
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The standby {{ $labels.peer }} is over a minute behind"
-          runbook: docs/how-to/alerts.md#graftstandbylagging
+          runbook: docs/how-to/monitor-a-cluster.md#graftstandbylagging
       - alert: GraftCommitsSlow
         expr: histogram_quantile(0.99, rate(graft_commit_seconds_bucket[5m])) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Commits on {{ $labels.instance }} are slow"
-          runbook: docs/how-to/alerts.md#graftcommitsslow
+          runbook: docs/how-to/monitor-a-cluster.md#graftcommitsslow
       - alert: GraftStoreNearlyFull
         expr: graft_store_used_bytes / (graft_store_quota_bytes > 0) > 0.8 or graft_store_free_bytes < 2^30
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The store of {{ $labels.instance }} is nearly full"
-          runbook: docs/how-to/alerts.md#graftstorenearlyfull
+          runbook: docs/how-to/monitor-a-cluster.md#graftstorenearlyfull
       - alert: GraftCertificateExpiring
         expr: graft_certificate_expires_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires soon"
-          runbook: docs/how-to/alerts.md#graftcertificateexpiring
+          runbook: docs/how-to/monitor-a-cluster.md#graftcertificateexpiring
       - alert: GraftTracesDropped
         expr: increase(graft_traces_dropped_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is dropping traces"
-          runbook: docs/how-to/alerts.md#grafttracesdropped
+          runbook: docs/how-to/monitor-a-cluster.md#grafttracesdropped
   - name: graft-flows
     rules:
       - alert: GraftFlowFailed
@@ -97,28 +97,28 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A run of {{ $labels.flow_namespace }}/{{ $labels.flow }} failed"
-          runbook: docs/how-to/alerts.md#graftflowfailed
+          runbook: docs/how-to/monitor-a-cluster.md#graftflowfailed
       - alert: GraftStepsParked
         expr: max by (job, namespace, flow_namespace, flow) (graft_steps_blocked{reason="parked"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.flow_namespace }}/{{ $labels.flow }} has parked steps"
-          runbook: docs/how-to/alerts.md#graftstepsparked
+          runbook: docs/how-to/monitor-a-cluster.md#graftstepsparked
       - alert: GraftStepsUncertain
         expr: max by (job, namespace, flow_namespace, flow) (graft_steps_blocked{reason="uncertain"}) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.flow_namespace }}/{{ $labels.flow }} has uncertain steps"
-          runbook: docs/how-to/alerts.md#graftstepsuncertain
+          runbook: docs/how-to/monitor-a-cluster.md#graftstepsuncertain
       - alert: GraftStepsUnplaceable
         expr: max by (job, namespace, flow_namespace, flow) (graft_steps_blocked{reason="unplaceable"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "No member can run a step of {{ $labels.flow_namespace }}/{{ $labels.flow }}"
-          runbook: docs/how-to/alerts.md#graftstepsunplaceable
+          runbook: docs/how-to/monitor-a-cluster.md#graftstepsunplaceable
       - alert: GraftQueueWaitHigh
         expr: |
           histogram_quantile(0.9, sum by (job, namespace, flow_namespace, flow, le) (
@@ -128,23 +128,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Steps of {{ $labels.flow_namespace }}/{{ $labels.flow }} wait long to start"
-          runbook: docs/how-to/alerts.md#graftqueuewaithigh
+          runbook: docs/how-to/monitor-a-cluster.md#graftqueuewaithigh
       - alert: GraftFlowAnomaly
         expr: sum by (job, namespace, flow_namespace, flow, kind) (increase(graft_anomalies_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.flow_namespace }}/{{ $labels.flow }} has an anomaly: {{ $labels.kind }}"
-          runbook: docs/how-to/alerts.md#graftflowanomaly
+          runbook: docs/how-to/monitor-a-cluster.md#graftflowanomaly
       - alert: GraftScheduleLate
         expr: min by (job, namespace, flow_namespace, flow) (graft_schedule_late_seconds) > 300
         labels: {severity: warning}
         annotations:
           summary: "A scheduled run of {{ $labels.flow_namespace }}/{{ $labels.flow }} is late"
-          runbook: docs/how-to/alerts.md#graftschedulelate
+          runbook: docs/how-to/monitor-a-cluster.md#graftschedulelate
       - alert: GraftScheduleSkipped
         expr: min by (job, namespace, flow_namespace, flow) (graft_schedules_skipped) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "A schedule of {{ $labels.flow_namespace }}/{{ $labels.flow }} started no run"
-          runbook: docs/how-to/alerts.md#graftscheduleskipped
+          runbook: docs/how-to/monitor-a-cluster.md#graftscheduleskipped
