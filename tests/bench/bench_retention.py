@@ -25,7 +25,7 @@ import trio
 
 from graft.client import Client
 from graft_dsl import compile_file
-from tests.bench.members import _free_addresses
+from tests.bench.members import free_addresses
 
 GRAFT = [sys.executable, "-m", "graft"]
 ROWS = 10
@@ -90,7 +90,7 @@ def sample(member: psutil.Process, data: Path) -> Counter[str]:
 @contextmanager
 def serve(base: Path, audit_entries: int) -> Iterator[tuple[psutil.Process, str]]:
     """Run a single member, and yield its process and address."""
-    [address] = _free_addresses(1)
+    [address] = free_addresses(1)
     command = [*GRAFT, "serve", "--plaintext", "--name=a", "--founder=a", f"--data={base}/data", f"--listen={address}"]
     command.append(f"--set=observability.audit_entries={audit_entries}")
     with open(base / "member.log", "wb") as log, subprocess.Popen(command, stdout=log, stderr=log) as process:
