@@ -64,6 +64,21 @@ async def test_a_batch_of_finished_runs_is_pruned_without_waiting_for_the_timer(
         await until(lambda: len(engine.run_ids()) <= 1 + 5)
 
 
+@pytest.mark.slow
+async def test_sweeping_keeps_up_with_many_concurrent_callers(tmp_path: Path) -> None:
+    flow, backlogs = plan(tmp_path), []
+
+    async def call(caller: int) -> None:
+        for number in range(8):
+            await end(engine, flow, f"r{caller}-{number}", RunRetention(keep=1))
+            backlogs.append(len(engine.host.engine.state.removed))
+
+    async with open_embedded(tmp_path / "data") as engine, trio.open_nursery() as nursery:
+        for caller in range(200):
+            nursery.start_soon(call, caller)
+    assert 0 < max(backlogs) <= 800
+
+
 async def test_the_log_counts_removed_runs_and_the_audit_file_names_them(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

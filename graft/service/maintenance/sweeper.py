@@ -22,7 +22,8 @@ from graft.errors import Rejected
 from graft.worker.logs.store import LogStore
 
 SWEPT_ROWS: Final = 1000  # per command
-SWEPT_RUNS: Final = 16  # swept concurrently
+SWEPT_RUNS: Final = 512  # per round; fewer than finish meanwhile would leave a growing backlog
+ROUND_ROWS: Final = 16_000  # shared by the runs of a round
 EXPIRY_INTERVAL_SECONDS: Final = 3600.0  # between scans for expired cache entries
 CHECKPOINT_INTERVAL: Final = 200  # runs or logs between checkpoints
 
@@ -107,7 +108,9 @@ class Sweeper(MemberObserver):
         """Sweep several runs concurrently, so that their commands share a write batch."""
         removed = self._host.engine.state.removed
         while removed:
-            commands = [SweepRun(run, SWEPT_ROWS, **self._host.stamp()) for run in sorted(removed)[:SWEPT_RUNS]]
+            runs = sorted(removed)[:SWEPT_RUNS]
+            limit = min(SWEPT_ROWS, ROUND_ROWS // len(runs))
+            commands = [SweepRun(run, limit, **self._host.stamp()) for run in runs]
             errors: list[Rejected] = []
             async with trio.open_nursery() as nursery:
                 for command in commands:

@@ -29,6 +29,7 @@ FILE: Final = "runs-1.sqlite"  # includes the schema version; other versions are
 HASHED_FILE: Final = "hashed-" + FILE
 PAGE_SIZE: Final = 200  # runs per lookup
 BUSY_SECONDS: Final = 1.0
+WAL_PAGES: Final = 128  # the default lets the log grow to 4 MiB, however small the index is
 
 _SCHEMA: Final = """
 create virtual table if not exists runs using fts5(terms, detail=none, columnsize=0, tokenize="ascii tokenchars '_'");
@@ -95,6 +96,7 @@ class RunIndex:
                 with self._locked() as connection:
                     # A power failure may lose recent writes, but their coverage is lost with them.
                     connection.executescript(f"pragma journal_mode = wal; pragma synchronous = normal; {_SCHEMA}")
+                    connection.execute(f"pragma wal_autocheckpoint = {WAL_PAGES}")
             except IndexFailed:
                 self.close()
                 raise
