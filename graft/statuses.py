@@ -83,6 +83,7 @@ SLEPT: Final = "slept"
 BETWEEN_ITERATIONS: Final = "between two rounds"
 UNPLACEABLE: Final = "unplaceable: "  # followed by the missing resource
 HOSTS_FAIL: Final = "worker hosts cannot start on "  # followed by the member and the cause
+HOST_WAIT: Final = "waited for a private host for "  # followed by the duration
 PLACEABLE: Final = "a member can run it"
 APPROVAL: Final = "approval: "  # followed by the prompt
 SIGNAL: Final = "signal: "  # followed by the signal name

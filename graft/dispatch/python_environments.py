@@ -1,7 +1,8 @@
 """Routing of attempts to the interpreter that has the dependencies of their flow (see `graft.usercode.environments`).
 
-An environment is selected once per generation of a run, and its attempts wait for that. Builds run in a subprocess
-with the user and variables of the steps, because installing a package can execute its code.
+An environment is selected once per generation of a run, or once per version on shared hosts, and attempts wait for
+that. Builds run in a subprocess with the user and variables of the steps, because installing a package can execute its
+code.
 """
 
 from __future__ import annotations
@@ -11,7 +12,6 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -23,13 +23,12 @@ from attrs import define, evolve
 from msgspec.structs import replace
 
 from graft.api.bundles import split_base
-from graft.dispatch.environment_fingerprints import root_run_id
 from graft.dispatch.jobs.service import JobService
+from graft.dispatch.stages import Attempt, Stage, Wait
 from graft.engine.driver.host import AttemptRunner, Host
 from graft.engine.records import Run
 from graft.errors import UsageError
-from graft.ids import StepKey
-from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
+from graft.namespaces import namespace_of
 from graft.plan import ErrorRecord
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.usercode.environments.declarations import (
@@ -41,10 +40,10 @@ from graft.usercode.environments.declarations import (
     is_switched_off,
 )
 from graft.usercode.environments.flow_base import base_directory, base_file
-from graft.worker import Assignment, Outcome, Settle
-from graft.worker.heartbeat import ProgressNote
+from graft.worker import Assignment, HostedWorker, Outcome, Settle
 from graft.worker.hosts.caller import CallerEnvironment
-from graft.worker.hosts.caller_hosts import CallerHosts
+from graft.worker.hosts.groups import HostKey
+from graft.worker.hosts.pool import sharing_of
 from graft.worker.settings import HostSettings
 
 if TYPE_CHECKING:
@@ -70,71 +69,82 @@ class _Route:
     warning: str = ""  # why the declared environment is not used
     must_warn: bool = False  # in the log of the next attempt
     error: UsageError | None = None
-    is_ready: bool = True
+    selected: trio.Event | None = None  # while a selection is in progress
     for_jobs: CallerEnvironment | None = None  # that of the default worker, once a job needs it
     directory: bytes = b""  # for Python steps, if it is not that of their environment
 
 
-class PythonEnvironments:
-    """An `AttemptRunner` that uses `worker` unless the flow needs another interpreter or PATH.
+class PythonEnvironments(Stage):
+    """The last stage, which selects an attempt's interpreter and variables, and hence its worker.
 
-    `is_server` means that `worker` has a member's configured environment rather than that of this process.
-    `own` is the environment of this process's command, if `worker` executes in it.
+    `worker` runs attempts in this process, and is None on a server. `own` is the environment of this process's command.
     """
 
     def __init__(
         self,
         host: Host,
-        worker: AttemptRunner,
-        hosts: CallerHosts,
+        hosts: HostedWorker,
         jobs: JobService,
-        *,
-        is_server: bool = False,
-        own: CallerEnvironment | None = None,
+        nursery: trio.Nursery,
+        worker: AttemptRunner | None,
+        own: CallerEnvironment | None,
     ) -> None:
-        self._host, self._worker, self._hosts, self._is_server = host, worker, hosts, is_server
-        self._jobs, self._own = jobs, own
-        self._routes: dict[int, _Route] = {}  # by run number
-        self._selecting: dict[object, list[_Route]] = {}  # equal selections in progress are shared
-        self._waiting: dict[tuple[StepKey, int], tuple[_Route, Assignment, Settle]] = {}
+        self._host, self._hosts, self._jobs, self._nursery = host, hosts, jobs, nursery
+        self._worker, self._own, self._is_server = worker, own, worker is None
+        self._routes: dict[object, _Route] = {}  # by run number, or by the directory of shared code
+        self._selecting: dict[object, tuple[trio.Event, list[_Route]]] = {}  # equal selections in progress are shared
         self._builds = trio.CapacityLimiter(MAX_BUILDS)
 
-    def start(
-        self, assignment: Assignment, settle: Settle, caller: CallerEnvironment | None = None, directory: bytes = b""
-    ) -> None:
-        """Start an attempt, in an environment derived from that of `caller` if there is one.
-
-        `directory` is the working directory of a local run that continues in the server's environment.
-        """
+    def prepare(self, attempt: Attempt) -> Wait | None:
+        assignment, caller = attempt.assignment, attempt.caller
         run = self._host.engine.state.runs.get(assignment.key[0])
-        if run is None or not isinstance(assignment.node.action, (PythonAction, RunAction, ExecAction)):
+        if isinstance(attempt.awaited, _Route):
+            route, attempt.awaited = attempt.awaited, None
+        elif run is None or not isinstance(assignment.node.action, (PythonAction, RunAction, ExecAction)):
             route = _Route(None, "" if run is None else f"{run.base}/{run.name}", caller, caller, caller)
         else:
             route = self._route(run, assignment, caller)
-        route.directory = directory or route.directory
-        if route.is_ready:
-            self._dispatch(route, assignment, settle)
-        else:
-            self._waiting[assignment.key, assignment.token] = route, assignment, settle
+        if route.selected is not None:
+            attempt.awaited = route
+            return Wait(partial(_wait_for_selection, route, route.selected, assignment))
+        route.directory = attempt.directory or route.directory
+        self._apply(route, attempt)
+        return None
+
+    def finish(self, attempt: Attempt, outcome: Outcome) -> Outcome:
+        """Add the warning to an import error, or to any failure of a Python command, whose exception is not known."""
+        error, action = outcome.error, attempt.assignment.node.action
+        if error is None or not attempt.warning:
+            return outcome
+        is_python_command = not isinstance(action, PythonAction) and re.search(r"python|\.py\b", repr(action))
+        if is_python_command or re.search("ImportError|ModuleNotFoundError", error.type + error.title):
+            return replace(outcome, error=evolve(error, detail=f"{error.detail}\n{attempt.warning}".lstrip("\n")))
+        return outcome
 
     def _route(self, run: Run, assignment: Assignment, caller: CallerEnvironment | None) -> _Route:
-        version, route = (run.generation, run.plan, run.base), self._routes.get(run.no)
+        scope: object = run.no
+        version: object = (run.generation, run.plan, run.base)
+        if assignment.workspace.is_read_only and caller is None and run.generation <= 1:  # a retry selects again
+            scope, version = (assignment.workspace.bundle, run.base), assignment.workspace.since_ns
+        route = self._routes.get(scope)
         is_current = route and route.version == version and route.caller is caller and route.error is None
         if route and is_current and (route.for_python is None or os.path.exists(route.for_python.interpreter)):
             return route
         if len(self._routes) >= MAX_ROUTES:
             del self._routes[next(iter(self._routes))]
-        route = self._routes[run.no] = _Route(version, f"{run.base}/{run.name}", caller, caller, caller)
+        route = self._routes[scope] = _Route(version, f"{run.base}/{run.name}", caller, caller, caller)
         if is_switched_off(os.environb if caller is None else caller.variables):
             return route
         namespace = namespace_of(run.id)
         if not self._hosts.settings.policy(namespace).runs_locally:
             return route
         if (declaration := self._declaration(run, assignment)) is not None:
-            route.is_ready, key = False, (namespace, run.base, repr(declaration.header), id(caller))
+            key = (namespace, run.base, repr(declaration.header), id(caller))
             if key not in self._selecting:
-                self._hosts.nursery.start_soon(self._prepare, key, namespace, declaration, caller)
-            self._selecting.setdefault(key, []).append(route)
+                self._selecting[key] = trio.Event(), []
+                self._nursery.start_soon(self._complete_routes, key, namespace, declaration, caller)
+            route.selected, routes = self._selecting[key]
+            routes.append(route)
         return route
 
     def _declaration(self, run: Run, assignment: Assignment) -> Declaration | None:
@@ -143,16 +153,17 @@ class PythonEnvironments:
             return find_in_bundle(top, top / bundled[1], bundled[0])
         return find_declaration(Path(base_directory(run.base)), base_file(run.base))
 
-    async def _prepare(
+    async def _complete_routes(
         self, key: object, namespace: str, declaration: Declaration, caller: CallerEnvironment | None
     ) -> None:
-        """Complete the routes that wait for a selection, and start their attempts."""
+        """Complete the routes that wait for a selection."""
+        done, routes = self._selecting[key]
         origin, settings = caller or self._default_environment(namespace), self._hosts.settings.for_namespace(namespace)
         is_member = self._is_server and caller is None and os.environ.get(SWITCH) != AUTOMATIC
         try:
             selected = await self._select_for(declaration, origin, settings, is_member=is_member)
         except UsageError as error:
-            for route in self._selecting[key]:
+            for route in routes:
                 route.error = error
         else:
             if selected.warning and self._is_server:  # a command warns when it compiles the flow
@@ -160,16 +171,16 @@ class PythonEnvironments:
             activated = replace(origin, variables=selected.activate(origin.variables))
             if selected.interpreter:
                 activated = replace(activated, interpreter=os.fsencode(selected.interpreter), import_path=())
-            for route in self._selecting[key]:
+            for route in routes:
                 route.digest, route.flow = selected.digest, f"{route.flow}/{selected.digest}"
                 route.warning, route.must_warn = selected.warning, bool(selected.warning and declaration.header)
                 if activated != origin:
                     route.for_commands = activated
                     route.for_python = activated if selected.interpreter or caller else None
-        for route in self._selecting.pop(key):
-            route.is_ready = True
-        for identity in [identity for identity, (route, _, _) in self._waiting.items() if route.is_ready]:
-            self._dispatch(*self._waiting.pop(identity))
+        del self._selecting[key]
+        for route in routes:
+            route.selected = None
+        done.set()
 
     def _default_environment(self, namespace: str) -> CallerEnvironment:
         from graft.worker.hosts.environment import host_environment
@@ -245,15 +256,8 @@ class PythonEnvironments:
             raise UsageError(response[0], hint=response[1])
         return response
 
-    def _dispatch(self, route: _Route, assignment: Assignment, settle: Settle) -> None:
-        if (error := route.error) is not None:
-            record = ErrorRecord(
-                "python.ImportError", error.message, error.hint or "", assignment.path, assignment.attempt
-            )
-            trio.lowlevel.current_trio_token().run_sync_soon(settle, assignment, Outcome("failed", error=record))
-            return
-        if route.warning:
-            settle = partial(_explain_import_error, settle, route.warning)
+    def _apply(self, route: _Route, attempt: Attempt) -> None:
+        assignment, attempt.warning = attempt.assignment, route.warning
         if route.must_warn:
             route.must_warn = False
             assignment = replace(assignment, workspace=replace(assignment.workspace, warning=route.warning))
@@ -263,51 +267,36 @@ class PythonEnvironments:
             origin = route.for_python or self._default_environment(namespace_of(assignment.run_id))
             route.for_python = replace(origin, directory=route.directory)
         environment = route.for_python if isinstance(assignment.node.action, PythonAction) else route.for_commands
-        if assignment.job is None:
-            self._worker_for(route, assignment, environment).start(assignment, settle)
-            return
-        route.for_jobs = route.for_jobs or self._default_environment(namespace_of(assignment.run_id))
-        local = partial(self._worker_for, route, assignment, environment)
-        is_local = route.caller is not None or not self._is_server
-        self._jobs.runner().start(assignment, settle, environment or route.for_jobs, local, is_local=is_local)
+        attempt.assignment, attempt.start = assignment, partial(self._start_here, route, environment)
+        if assignment.job is not None:
+            route.for_jobs = route.for_jobs or self._default_environment(namespace_of(assignment.run_id))
+            is_local = route.caller is not None or not self._is_server
+            start_job, environment = self._jobs.runner().start, environment or route.for_jobs
+            attempt.start = partial(start_job, environment=environment, local=attempt.start, is_local=is_local)
 
-    def _worker_for(
-        self, route: _Route, assignment: Assignment, environment: CallerEnvironment | None
-    ) -> AttemptRunner:
-        if environment is None and assignment.workspace.bundle and isinstance(assignment.node.action, PythonAction):
-            environment = self._own  # only a worker host can give a bundle its own working directory and modules
-        if environment is None:
-            if self._is_server and (namespace := namespace_of(assignment.run_id)) != DEFAULT_NAMESPACE:
-                return self._hosts.configured_worker(namespace)
-            return self._worker
-        return self._hosts.worker_for(root_run_id(assignment.run_id), route.flow, environment)
-
-    def cancel(self, key: StepKey, token: int) -> None:
-        if waiting := self._waiting.pop((key, token), None):
-            _, assignment, settle = waiting
-            trio.lowlevel.current_trio_token().run_sync_soon(settle, assignment, Outcome("cancelled"))
-        self._jobs.cancel(key, token)
-        for worker in self._workers():
-            worker.cancel(key, token)
-
-    def limit_slots(self, count: int | None) -> None:
-        self._worker.limit_slots(count)
-        self._hosts.limit_slots(count)
-
-    def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
-        return [note for worker in self._workers() for note in worker.progress(run_no)] + self._jobs.progress(run_no)
-
-    def _workers(self) -> tuple[AttemptRunner, ...]:
-        return (self._worker, *self._hosts)
+    def _start_here(
+        self, route: _Route, environment: CallerEnvironment | None, assignment: Assignment, settle: Settle
+    ) -> None:
+        """Start an attempt in this process if that has the right environment, and otherwise in a host."""
+        namespace, workspace = namespace_of(assignment.run_id), assignment.workspace
+        if environment is None and self._worker is not None:
+            if workspace.is_read_only:
+                environment = self._own or self._default_environment(namespace)
+            elif workspace.bundle and isinstance(assignment.node.action, PythonAction):
+                environment = self._own  # only a host can give a bundle its own working directory and modules
+            if environment is None:
+                self._worker.start(assignment, settle)
+                return
+        code = str(assignment.base) if workspace.is_read_only else "" if environment is None else route.flow
+        self._hosts.start(assignment, settle, HostKey(sharing_of(assignment), namespace, environment, code))
 
 
-def _explain_import_error(settle: Settle, warning: str, assignment: Assignment, outcome: Outcome) -> None:
-    """Add the warning to an import error, or to any failure of a Python command, whose exception is not known."""
-    error, action = outcome.error, assignment.node.action
-    is_python_command = not isinstance(action, PythonAction) and re.search(r"python|\.py\b", repr(action))
-    if error and (is_python_command or re.search("ImportError|ModuleNotFoundError", error.type + error.title)):
-        outcome = replace(outcome, error=evolve(error, detail=f"{error.detail}\n{warning}".lstrip("\n")))
-    settle(assignment, outcome)
+async def _wait_for_selection(route: _Route, selected: trio.Event, assignment: Assignment) -> Outcome | None:
+    await selected.wait()
+    if (error := route.error) is None:
+        return None
+    record = ErrorRecord("python.ImportError", error.message, error.hint or "", assignment.path, assignment.attempt)
+    return Outcome("failed", error=record)
 
 
 async def _kill_group(process: trio.Process) -> None:

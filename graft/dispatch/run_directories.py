@@ -4,11 +4,15 @@
 
     scratch/RUN/              created by the first step that needs it
     bundles/RUN/BUNDLE-BOOT/  the run's copy of its bundle; an upgrade adds another one
+    bundles/shared-VERSION/   the same, but read-only, for all runs of a version with shared hosts
 
-Both survive a restart of the member, and a hook uses those of the run that called it. They are removed when the run has
+All survive a restart of the member, and a hook uses those of the run that called it. A run's are removed when it has
 succeeded and its hooks have finished. After any other end `graft retry` may need them: the scratch directory stays
 until the run is removed, and copies of bundles, which are large and can be unpacked again, for the latest few runs.
 An encrypted data directory retains no plaintext: it stores both as archives, for just as long.
+
+Shared code is removed once no unfinished run has used it and its hosts have exited, or when the member stops. Steps
+cannot change it, so it is never archived.
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ import os
 import re
 import shutil
 from contextlib import suppress
+from hashlib import sha256
 from pathlib import Path
 from typing import Final
 from zlib import crc32
@@ -37,6 +42,8 @@ from graft.worker.workspace import LEDGER_SUFFIX, SCRATCH
 
 RETAINED_RUNS: Final = 8  # unsuccessful runs whose copies of bundles stay
 ARCHIVE_SUFFIX: Final = ".encrypted"
+SHARED_PREFIX: Final = "shared-"
+SHARED_IDLE_SECONDS: Final = 90.0  # longer than an idle host stays
 _NAME: Final = re.compile(r"(\d+)-[0-9a-f]{8}")
 
 log = logging.getLogger("graft.maintenance")
@@ -53,6 +60,7 @@ class RunPaths:
     unpacking: trio.Lock = Factory(trio.Lock)
     is_archived: bool = False  # attempts must wait for `RunDirectories.restore`
     needs_archiving: bool = True  # no archiving has been scheduled since the directories were last used
+    runs: set[int] = Factory(set)  # shared code only: the runs that used it, and were unfinished at the last sweep
 
     @property
     def archives(self) -> dict[str, str]:
@@ -69,6 +77,7 @@ class RunDirectories(MemberObserver):
         self._runs: dict[int, RunPaths] = {}
         self._callers: dict[int, int] = {}  # unfinished hook -> parent run
         self._retained: dict[int, RunPaths] = {}  # oldest first
+        self._shared: dict[str, RunPaths] = {}  # by name
         for path in (*root.glob(f"{SCRATCH}/*"), *root.glob(f"{BUNDLES}/*")):
             if name := _NAME.fullmatch(path.name.removesuffix(LEDGER_SUFFIX).removesuffix(ARCHIVE_SUFFIX)):
                 paths = self._runs[int(name[1])] = self._paths(name[0])
@@ -76,10 +85,14 @@ class RunDirectories(MemberObserver):
                     if os.path.exists(directory):  # a crash may have left both
                         Path(archive).unlink(missing_ok=True)
                 paths.is_archived = any(map(os.path.exists, paths.archives.values()))
+            elif path.name.startswith(SHARED_PREFIX):  # an external job may still be working there
+                self._shared[path.name] = self._paths(path.name)
+                self._shared[path.name].runs.update(host.engine.state.runs)
             else:  # partly removed, or shared by the runs of an earlier release
                 self._discard(str(path))
         self.state_replaced()
         host.observers.append(self)
+        nursery.start_soon(self._sweep_shared)
 
     def paths_of(self, number: int) -> RunPaths:
         """Return the directories for an attempt of a run."""
@@ -96,6 +109,32 @@ class RunDirectories(MemberObserver):
             paths.since_ns = file_clock_ns(run.started_wall * 1_000_000)
         self._retained.pop(number, None)
         return paths
+
+    def shared_paths(self, version: tuple[str, ...], number: int) -> RunPaths:
+        """Return the directories of a version's read-only code, which stay while the run `number` is unfinished."""
+        name = SHARED_PREFIX + sha256("/".join(version).encode()).hexdigest()[:32]
+        if name not in self._shared:
+            self._shared[name] = self._paths(name)
+        self._shared[name].runs.add(number)
+        return self._shared[name]
+
+    async def _sweep_shared(self) -> None:
+        """Remove the shared code that no run has used for a whole period, and at shutdown all that is not in use."""
+        try:
+            while True:
+                await trio.sleep(SHARED_IDLE_SECONDS)
+                for name, paths in list(self._shared.items()):
+                    if not paths.runs and not paths.unpacking.locked():
+                        self._discard(self._shared.pop(name).bundles)
+                    paths.runs = set(filter(self._is_unfinished, paths.runs))
+        finally:
+            for paths in self._shared.values():
+                if not any(map(self._is_unfinished, paths.runs)):
+                    self._discard(paths.bundles)
+
+    def _is_unfinished(self, number: int) -> bool:
+        run = self._host.engine.state.runs.get(number)
+        return run is not None and run.status not in FINAL
 
     def _paths(self, name: str) -> RunPaths:
         return RunPaths(f"{self._root}/{SCRATCH}/{name}", f"{self._root}/{BUNDLES}/{name}")

@@ -19,6 +19,8 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -27,23 +29,18 @@ from attrs import Factory, frozen
 from msgspec.structs import replace
 
 from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles, root_run_id
-from graft.dispatch.jobs.service import JobService
-from graft.dispatch.python_environments import PythonEnvironments
+from graft.dispatch.stages import Attempt, Stage, Wait
 from graft.engine.commands import PauseRun, UnpauseRun
-from graft.engine.driver.host import AttemptRunner, Host
+from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.records import Run
 from graft.errors import GraftError, StorageError
-from graft.ids import StepKey
-from graft.plan import ErrorRecord
 from graft.plan.actions import PythonAction
 from graft.plan.deployment import scheduled_run_id
 from graft.service.anomalies import unassessed_runs
 from graft.statuses import FINAL, INTERRUPTED
-from graft.worker import Assignment, Outcome, Settle
-from graft.worker.heartbeat import ProgressNote
+from graft.worker import HostedWorker, Outcome
 from graft.worker.hosts.caller import CallerEnvironment
-from graft.worker.hosts.caller_hosts import CallerHosts
 
 SWEEP_SECONDS: Final = 1.0
 START_SECONDS: Final = 60.0  # how long a binding waits for its run to appear
@@ -58,24 +55,14 @@ class _Binding:
     created_at: float = Factory(trio.current_time)
 
 
-class RunEnvironments(MemberObserver):
-    """An `AttemptRunner` that chooses the worker by run.
+class RunEnvironments(Stage, MemberObserver):
+    """A stage that gives each attempt the environment of its run.
 
-    `worker` executes in `own`, the environment of this process's command. Under `graft serve`, `own` is None and
-    `worker` has the server's configured environment.
+    `own` is the environment of this process's command, or None under `graft serve`.
     """
 
-    def __init__(
-        self,
-        host: Host,
-        worker: AttemptRunner,
-        hosts: CallerHosts,
-        jobs: JobService,
-        data: Path,
-        own: CallerEnvironment | None = None,
-    ) -> None:
+    def __init__(self, host: Host, hosts: HostedWorker, data: Path, own: CallerEnvironment | None = None) -> None:
         self._host, self._hosts, self.own = host, hosts, own
-        self._worker = PythonEnvironments(host, worker, hosts, jobs, is_server=own is None, own=own)
         self._fingerprints = FingerprintFiles(data)
         self._bindings: dict[str, _Binding] = {}
         self._schedules: dict[str, CallerEnvironment] = {}
@@ -244,7 +231,7 @@ class RunEnvironments(MemberObserver):
         task_status.started()
         while True:
             await trio.sleep(SWEEP_SECONDS)
-            if self._bindings or self._orphans or any(self._hosts):
+            if self._bindings or self._orphans or self._hosts.has_runs:
                 self._sweep()
 
     def _sweep(self) -> None:
@@ -258,33 +245,29 @@ class RunEnvironments(MemberObserver):
         oldest = trio.current_time() - START_SECONDS
         self._bindings = {id: bound for id, bound in self._bindings.items() if id in live or bound.created_at > oldest}
         self._orphans &= live
-        self._hosts.retire_unused(live)
+        self._hosts.retain_runs(live)
 
     def run_removed(self, run_id: str, plans: Sequence[str] = ()) -> None:
         if run_id == root_run_id(run_id) and run_id not in self._requests:
             self._store(run_id, None, None)
             self._orphans.discard(run_id)
 
-    def lease_renewed(self, until: float) -> None:
-        clock = self._host.environment.clock
-        self._hosts.lease(clock.boottime() + until - clock.monotonic())
-
     # Attempts
 
-    def start(self, assignment: Assignment, settle: Settle) -> None:
+    def prepare(self, attempt: Attempt) -> Wait | None:
+        assignment = attempt.assignment
         root = root_run_id(assignment.run_id)
         if root in self._orphans and self.is_standalone:  # the engine woke it, for example to cancel it for a newer run
             self._adopt_if_unchanged(root, [binding.environment for binding in self._bindings.values()])
             if root in self._orphans:
-                trio.lowlevel.current_trio_token().run_sync_soon(self._reject_orphan, assignment, settle)
-                return
+                return Wait(partial(self._reject_orphan, attempt), inf)
         binding = self._bindings.get(root)
         environment = self._unbound_environment(root) if binding is None else binding.environment
-        directory = b""
         if environment is None and isinstance(assignment.node.action, PythonAction) and assignment.workspace.is_shared:
             moved = self._fingerprints.load(root)
-            directory = moved.directory if moved is not None and os.path.isdir(moved.directory) else b""
-        self._worker.start(assignment, settle, None if environment is self.own else environment, directory)
+            attempt.directory = moved.directory if moved is not None and os.path.isdir(moved.directory) else b""
+        attempt.caller = None if environment is self.own else environment
+        return None
 
     def _unbound_environment(self, run_id: str) -> CallerEnvironment | None:
         if self.own is None:
@@ -298,18 +281,8 @@ class RunEnvironments(MemberObserver):
         bound = None if run is None else self._schedules.get(run.schedule) or self._flows.get(run.name)
         return bound or self.server_environment
 
-    def _reject_orphan(self, assignment: Assignment, settle: Settle) -> None:
-        run = self._host.engine.state.runs.get(assignment.key[0])
+    async def _reject_orphan(self, attempt: Attempt) -> Outcome:  # noqa: ASYNC124 - not while the log is applied
+        run = self._host.engine.state.runs.get(attempt.assignment.key[0])
         if run is not None and root_run_id(run.id) in self._orphans and self._host.attempts.is_serving:
             self._interrupt(run)
-        title = "the run's environment was lost with the process that ran it"
-        settle(assignment, Outcome("lost", error=ErrorRecord("lost_member", title, "", assignment.path)))
-
-    def cancel(self, key: StepKey, token: int) -> None:
-        self._worker.cancel(key, token)
-
-    def limit_slots(self, count: int | None) -> None:
-        self._worker.limit_slots(count)
-
-    def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
-        return self._worker.progress(run_no)
+        return attempt.outcome_lost("the run's environment was lost with the process that ran it", "lost_member")

@@ -1,7 +1,8 @@
 """Run workspaces: a scratch directory and, for a bundled run, a copy of the bundle.
 
 The bundle is unpacked before the run's first step on this member, and steps may modify it like a local flow directory.
-It is not synced to disk, so it is trusted only until the next reboot. `run_directories` removes it.
+With `hosts = "shared"`, all runs of a version use one read-only copy instead. A copy is not synced to disk, so it is
+trusted only until the next reboot. `run_directories` removes it.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -19,33 +21,32 @@ from msgspec.structs import replace
 from graft.api.blob_fetch import Fetch, fetch_all, no_fetch, read_bundle
 from graft.api.bundles import BundledFile, create_layout, split_base
 from graft.dispatch.run_directories import RunDirectories, RunPaths
-from graft.engine.driver.host import AttemptRunner, Host
+from graft.dispatch.stages import Attempt, Stage, Wait
+from graft.engine.driver.host import Host
 from graft.engine.records import NONE
 from graft.errors import GraftError, StoreCorrupt
-from graft.ids import StepKey, short_hash
+from graft.ids import short_hash
 from graft.interfaces import BlobStore
-from graft.plan import ErrorRecord
+from graft.namespaces import namespace_of
 from graft.plan.artifacts import WORKSPACES_SINCE
 from graft.platform.processes import boot_id
 from graft.service.queries.history import FILES
 from graft.storage.failures import translate
-from graft.worker import Assignment, Outcome, Settle
+from graft.worker import Assignment, Outcome
 from graft.worker.files.file_clock import wait_for_file_clock
-from graft.worker.heartbeat import ProgressNote
 from graft.worker.workspace import Workspace
 
 STAGING_PREFIX: Final = ".new-"
 
 
-class WorkspaceWorker:
-    """A worker that adds the run's workspace to each assignment. Satisfies `AttemptRunner`.
+class Workspaces(Stage):
+    """A stage that adds the run's workspace to each assignment.
 
     `directory` is the data directory. `owner_of` maps a run id to a path that belongs to the user of its steps.
     """
 
     def __init__(
         self,
-        worker: AttemptRunner,
         host: Host,
         directory: Path,
         nursery: trio.Nursery,
@@ -53,28 +54,38 @@ class WorkspaceWorker:
         owner_of: Callable[[str], Path] | None = None,
     ) -> None:
         assert host.environment.blobs is not None, "bundles require a blob store"
-        self._worker, self._host, self._nursery, self._fetch = worker, host, nursery, fetch
+        self._host, self._fetch = host, fetch
         self._blobs: BlobStore = host.environment.blobs
         self._root, self._boot = directory.resolve(), boot_id()[:8]
         self._owner_of = owner_of or (lambda run_id: self._root / FILES)
         self._directories = RunDirectories(host, self._root, nursery)
-        self._waiting: dict[tuple[StepKey, int], trio.CancelScope] = {}
 
-    def start(self, assignment: Assignment, settle: Settle) -> None:
+    def prepare(self, attempt: Attempt) -> Wait | None:
+        assignment = attempt.assignment
         paths = self._directories.paths_of(assignment.key[0])
         scratch = os.fsencode(paths.scratch)
         modes = self._host.environment.transport is None or self._host.driver.version >= WORKSPACES_SINCE
         bundle, subpath = split_base(str(assignment.base)) or ("", "")
-        if not bundle and not paths.is_archived:
+        code = (self._shared_paths(assignment, bundle) if bundle else None) or paths
+        if paths.is_archived or (bundle and bundle not in code.unpacked):
+            return Wait(partial(self._provide, paths, code, bundle, attempt))
+        if bundle:
+            copy = self._bundle_path(code, bundle)
+            workspace = Workspace(scratch, bytes(copy), code.unpacked[bundle], modes, is_read_only=code is not paths)
+            attempt.assignment = replace(assignment, base=copy / subpath, workspace=workspace)
+        else:
             workspace = Workspace(scratch, b"", paths.since_ns, modes, self._follows_reuse(assignment))
-            self._worker.start(replace(assignment, workspace=workspace), settle)
-        elif bundle in paths.unpacked and not paths.is_archived:
-            copy = self._bundle_path(paths, bundle)
-            workspace = Workspace(scratch, os.fsencode(copy), paths.unpacked[bundle], modes)
-            self._worker.start(replace(assignment, base=copy / subpath, workspace=workspace), settle)
-        elif (assignment.key, assignment.token) not in self._waiting:
-            self._waiting[assignment.key, assignment.token] = trio.CancelScope()
-            self._nursery.start_soon(self._unpack_and_start, paths, bundle, assignment, settle)
+            attempt.assignment = replace(assignment, workspace=workspace)
+        return None
+
+    def _shared_paths(self, assignment: Assignment, bundle: str) -> RunPaths | None:
+        """Return the directories of the run's version if it has shared hosts. A hook follows the run that called it."""
+        run = self._host.values.run(assignment.key[0])
+        root = (self._host.view.run(run.caller) if run.caller else None) or run
+        if self._host.values.plan(root.no).plan.hosts != "shared":
+            return None
+        version = (namespace_of(run.id), self._owner_of(run.id).name, root.plan, bundle)
+        return self._directories.shared_paths(version, run.no)
 
     def _follows_reuse(self, assignment: Assignment) -> bool:
         """Return whether a step with output paths may collect the files of an earlier one that did not have to run."""
@@ -92,33 +103,23 @@ class WorkspaceWorker:
     def _bundle_path(self, paths: RunPaths, bundle: str) -> Path:
         return Path(paths.bundles, f"{short_hash(bundle)}-{self._boot}")
 
-    async def _unpack_and_start(self, paths: RunPaths, bundle: str, assignment: Assignment, settle: Settle) -> None:
-        problem: GraftError | None = None
-        with self._waiting[assignment.key, assignment.token] as scope:
-            try:
-                if paths.is_archived:
-                    await self._directories.restore(paths)
-                if bundle:
-                    await self._ensure_unpacked(paths, bundle, self._owner_of(assignment.run_id))
-            except GraftError as error:
-                problem = error
-        del self._waiting[assignment.key, assignment.token]
-        if assignment.key not in self._host.engine.state.steps:  # the run continued without this member
-            scope.cancel()
-        self._directories.release(assignment.key[0])
-        if scope.cancel_called:  # not `cancelled_caught`: the unpacking thread runs to completion
-            settle(assignment, Outcome("cancelled"))
-        elif problem is None:
-            self.start(assignment, settle)
-        else:  # the attempt may succeed on another member
+    async def _provide(self, paths: RunPaths, code: RunPaths, bundle: str, attempt: Attempt) -> Outcome | None:
+        """Restore a run's archived directories, and unpack its bundle into `code`."""
+        assignment, outcome = attempt.assignment, None
+        try:
+            if paths.is_archived:
+                await self._directories.restore(paths)
+            if bundle:
+                await self._ensure_unpacked(code, bundle, self._owner_of(assignment.run_id), code is not paths)
+        except GraftError as error:
             subject = "run's archived files" if paths.is_archived else "flow's bundle"
-            title = f"cannot unpack the {subject}: {problem.message}"
-            settle(
-                assignment,
-                Outcome("lost", error=ErrorRecord("shortage", title, "", assignment.path, assignment.attempt)),
-            )
+            outcome = attempt.outcome_lost(f"cannot unpack the {subject}: {error.message}")
+        finally:
+            self._directories.release(assignment.key[0])
+        is_current = assignment.key in self._host.engine.state.steps  # or else the run continued without this member
+        return outcome if is_current else Outcome("cancelled")
 
-    async def _ensure_unpacked(self, paths: RunPaths, bundle: str, owner: Path) -> None:
+    async def _ensure_unpacked(self, paths: RunPaths, bundle: str, owner: Path, is_read_only: bool) -> None:
         async with paths.unpacking:
             if bundle in paths.unpacked:
                 return
@@ -129,23 +130,8 @@ class WorkspaceWorker:
                 missing = await trio.to_thread.run_sync(lambda: [name for name in hashes if not self._blobs.has(name)])
                 if missing and await fetch_all(self._blobs, self._fetch, missing):
                     raise StoreCorrupt("some of its files are not on any reachable member")
-                await trio.to_thread.run_sync(unpack, self._blobs, files, target, owner)
+                await trio.to_thread.run_sync(unpack, self._blobs, files, target, owner, is_read_only)
             paths.unpacked[bundle] = await trio.to_thread.run_sync(_open_for_steps, target.parent)
-
-    # Delegation to the wrapped worker
-
-    def cancel(self, key: StepKey, token: int) -> None:
-        scope = self._waiting.get((key, token))
-        if scope is None:
-            self._worker.cancel(key, token)
-        else:
-            scope.cancel()
-
-    def limit_slots(self, count: int | None) -> None:
-        self._worker.limit_slots(count)
-
-    def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
-        return self._worker.progress(run_no)
 
 
 def _open_for_steps(directory: Path) -> int:
@@ -159,7 +145,9 @@ def _open_for_steps(directory: Path) -> int:
     return unpacked_ns + 1
 
 
-def unpack(blobs: BlobStore, files: Sequence[BundledFile], target: Path, owner: Path) -> None:
+def unpack(
+    blobs: BlobStore, files: Sequence[BundledFile], target: Path, owner: Path, is_read_only: bool = False
+) -> None:
     """Atomically unpack a bundle into `target`. Raises StorageError.
 
     The result gets the ownership of the path `owner`, that is, the worker user. That user does not own the parent and
@@ -172,7 +160,7 @@ def unpack(blobs: BlobStore, files: Sequence[BundledFile], target: Path, owner: 
         staging = Path(tempfile.mkdtemp(prefix=STAGING_PREFIX, dir=target.parent))
         for file in create_layout(files, staging):
             _write(blobs, file, staging / file.path)
-        _chown_tree(staging, os.stat(owner))
+        _finish_tree(staging, os.stat(owner), 0o555 if is_read_only else 0o777)
         shutil.rmtree(target, ignore_errors=True)
         staging.rename(target)
     except OSError as error:
@@ -193,12 +181,14 @@ def _write(blobs: BlobStore, file: BundledFile, path: Path) -> None:
     path.chmod(0o755 if file.is_program else 0o644)
 
 
-def _chown_tree(staging: Path, owner: os.stat_result) -> None:
-    """Transfer ownership bottom-up, so that the tree stays inaccessible until it is complete."""
+def _finish_tree(staging: Path, owner: os.stat_result, allowed: int) -> None:
+    """Limit modes to `allowed` and transfer ownership, bottom-up so that the tree is inaccessible until complete."""
     is_ours = owner.st_uid == os.geteuid()
     for directory, _, names in os.walk(staging, topdown=False):
         for path in (*(os.path.join(directory, name) for name in names), directory):
             if path == directory:
-                os.chmod(path, 0o700 if path == str(staging) and not is_ours else 0o755)
+                os.chmod(path, allowed & (0o700 if path == str(staging) and not is_ours else 0o755))
+            elif allowed != 0o777 and not os.path.islink(path):
+                os.chmod(path, allowed & os.stat(path).st_mode)
             if not is_ours:
                 os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

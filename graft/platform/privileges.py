@@ -13,6 +13,7 @@ from collections.abc import Sequence
 
 CAPABILITIES = {"CHOWN": 0, "DAC_OVERRIDE": 1, "FOWNER": 3, "KILL": 5, "SETGID": 6, "SETUID": 7}  # bit numbers
 _CAPABILITY_VERSION_3 = 0x20080522
+_PR_CAPBSET_DROP, _PR_SET_NO_NEW_PRIVS = 24, 38
 
 
 def missing_capabilities() -> list[str]:
@@ -23,6 +24,27 @@ def missing_capabilities() -> list[str]:
     except (OSError, IndexError):
         effective = -1 if os.geteuid() == 0 else 0
     return [name for name, bit in CAPABILITIES.items() if not effective >> bit & 1]
+
+
+def enforce_permissions() -> None:
+    """Give up CAP_DAC_OVERRIDE, with which root ignores file permissions, in this thread and all that it starts.
+
+    This does nothing on a system without capabilities. Raises OSError.
+    """
+    if sys.platform != "linux" or "DAC_OVERRIDE" in missing_capabilities():
+        return
+    import ctypes
+
+    libc, bit = ctypes.CDLL(None, use_errno=True), CAPABILITIES["DAC_OVERRIDE"]
+    libc.prctl.argtypes = (ctypes.c_int, *[ctypes.c_ulong] * 4)
+    header, sets = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
+    # Root would regain it in the next program. The first way to prevent that needs CAP_SETPCAP.
+    may_regain = libc.prctl(_PR_CAPBSET_DROP, bit, 0, 0, 0) and libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+    if not (may_regain or libc.capget(header, sets)):
+        sets[:3] = [mask & ~(1 << bit) for mask in sets[:3]]  # effective, permitted and inheritable
+        if not libc.capset(header, sets):
+            return
+    raise OSError(ctypes.get_errno(), "cannot drop CAP_DAC_OVERRIDE")
 
 
 def command_as(uid: int, gid: int, groups: Sequence[int], command: Sequence[str]) -> tuple[str, ...]:

@@ -17,7 +17,6 @@ from graft.api.bundles import absolute_base
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
 from graft.api.starts import Start, new_run_id
-from graft.dispatch.blob_claims import enable_namespaces
 from graft.engine.commands import (
     DECIDED_SINCE,
     LEADER_SINCE,
@@ -61,6 +60,7 @@ from graft.service.answers import AnswerValidator, WaitAnswer
 from graft.service.attribution import format_attribution
 from graft.service.audit.context import START_RECORDER
 from graft.service.deployments import DeploymentOperations
+from graft.service.maintenance.blob_claims import enable_namespaces
 from graft.service.maintenance.quotas import Quotas
 from graft.service.maintenance.retention import removal_batches, removal_command
 from graft.service.plan_registry import PlanRegistry

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -70,6 +71,7 @@ if TYPE_CHECKING:
 
 EMPTY_TABLE: Tree = ("dict",)
 NO_LOG = StepLog(None, 0)
+_DENIED = re.compile("permission|EACCES|read-?only|(unable to|cannot|could not) (open|create|write)", re.IGNORECASE)
 
 
 class RunningAttempt:
@@ -293,6 +295,10 @@ class RunningAttempt:
             failure.detail = "\n".join(
                 filter(None, (_missed_base_class(self.assignment.node, failure), failure.detail))
             )
+        workspace = self.assignment.workspace
+        text = f"{failure.title} {failure.detail} {failure.cause}" if workspace.is_read_only else ""
+        if _DENIED.search(text) and workspace.read_only_hint not in text:
+            failure.detail = f"{failure.detail}\n{workspace.read_only_hint}".lstrip("\n")
         return Outcome("failed", error=self.record(failure), retry_after_ms=failure.retry_after_ms)
 
     def with_artifacts(self, outcome: Outcome) -> Outcome:

@@ -60,7 +60,7 @@ class AttemptSlots:
 # The resources that all attempts of a worker share.
 
 if TYPE_CHECKING:
-    from graft.worker.hosts.isolation import IsolatedHosts
+    from graft.worker.hosts.pool import HostedWorker
     from graft.worker.kinds.http_client import HttpClient
 
 
@@ -92,16 +92,17 @@ class WorkerResources:
         self.process_slots = AttemptSlots(settings.process_limit)
         self.processes_running = 0
         self.grace_seconds = settings.stop_grace_ms / 1000
-        self.isolated_hosts: IsolatedHosts | None = None  # created lazily, for `executor = "process"`
+        self.hosts: HostedWorker | None = None  # created lazily, for `executor = "process"`
+        self.isolated_slots = trio.CapacityLimiter(settings.isolated_limit)
         self.http_client: HttpClient | None = None  # created lazily
         self.http_client_lock = trio.Lock()
         self.seen_runs = set[tuple[str, int]]()  # (run id, generation) pairs that have run Python here
 
     async def close(self) -> None:
+        if self.hosts is not None:  # first, because its task ignores cancellation
+            await self.hosts.kill()
         self.watchdog.close()
         self.output_capture.close()
         await close_pools(self.supervisor)
-        if self.isolated_hosts is not None:
-            await self.isolated_hosts.close()
         if self.http_client is not None:
             await self.http_client.close()

@@ -24,10 +24,11 @@ class WorkerSettings:
     stop_seconds: float = 10.0  # shutdown timeout, on top of the grace period
     capture_print: bool = True  # send the output of Python steps to their logs
     is_isolated: bool = False  # this worker runs in the process for `executor = "process"`
-    serves_one_run: bool = False  # only one at a time, so it may enter a bundled run's directory
+    serves_one_run: bool = False  # or the runs of one read-only directory, so it may enter the directory of a bundle
     lock_dir: Path | None = None  # for output locks that other machines must see
     is_job: bool = False  # it runs the jobs of an external executor, and is killed once a step has been stopped
     secrets: Mapping[str, str] = field(factory=dict, repr=False)  # declared secrets that were resolved elsewhere
+    is_read_only: bool = False  # its host must not be able to override the permissions of a code directory
 
 
 @frozen
@@ -58,6 +59,11 @@ class HostSettings:
     hang_seconds: float = 0.5  # a host that is unresponsive for this long gets no new attempts
     lease_grace_ms: int = 500  # between lease expiry and SIGKILL
     namespaces: Mapping[str, NamespacePolicy] = field(factory=dict)
+
+    @property
+    def is_confined(self) -> bool:
+        """True if the steps of some namespace have their own user, or a list of allowed executors."""
+        return bool(self.user or self.group or any(own.user or own.executors for own in self.namespaces.values()))
 
     def policy(self, namespace: str) -> NamespacePolicy:
         return self.namespaces.get(namespace) or NamespacePolicy()

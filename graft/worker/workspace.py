@@ -27,6 +27,7 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
     packages: str = ""  # a digest of the Python environment that the flow declares
     warning: str = ""  # for the step's log: why that environment is not used
     is_confined: bool = False  # the member has privileges that the run lacks, so it must not read files for its jobs
+    is_read_only: bool = False  # `bundle` is the copy that all runs of the version use (`hosts = "shared"`)
 
     @property
     def ledger(self) -> str:
@@ -37,6 +38,16 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
     def is_shared(self) -> bool:
         """True if other runs use the same working directory, and this one can keep track of its files there."""
         return bool(self.scratch) and not self.bundle
+
+    @property
+    def read_only_hint(self) -> str:
+        return (
+            f'with `hosts = "shared"` the flow\'s directory is read-only: write to the scratch directory '
+            f'{os.fsdecode(self.scratch)} (`ctx.scratch` or ${SCRATCH_VARIABLE}), or set `hosts = "private"`'
+        )
+
+    def forbids_writing(self, path: str) -> bool:
+        return self.is_read_only and _is_below(os.path.normpath(path) + "/", self.bundle)
 
     def make_scratch(self) -> str:
         """Create the scratch directory if necessary and return its path. Raises OSError."""

@@ -13,12 +13,14 @@ from attrs import evolve
 from graft import raft
 from graft.api.runs import RunView
 from graft.api.starts import Start
+from graft.dispatch.blobs import Replication
+from graft.dispatch.stages import Pipeline
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.driver.environment import MemberEnvironment, Offer
 from graft.engine.driver.host import AttemptRunner
 from graft.errors import Unreachable
 from graft.interfaces import Snapshots, Store
-from graft.member.cluster.files import FileExchange, ReplicatingWorker
+from graft.member.cluster.files import FileExchange
 from graft.member.cluster.lease_times import LeaseTimes
 from graft.member.cluster.member import ClusterMember
 from graft.member.cluster.shared_files import SharedFiles
@@ -112,7 +114,7 @@ class Node:
             self.standbys = Standbys(self.member, None if shared else exchange.fetch, flush_logs)
             nursery.start_soon(self.standbys.run)
             nursery.start_soon(exchange.run)
-            await self.member.run(ReplicatingWorker(worker, exchange, nursery), task_status=task_status)
+            await self.member.run(Pipeline([Replication(exchange, nursery)], worker, nursery), task_status=task_status)
 
     async def kill(self) -> None:
         """Simulate a crash by isolating the member before cancelling it."""

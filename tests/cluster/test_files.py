@@ -17,11 +17,13 @@ import trio.testing
 from attrs import evolve
 from obstore.store import MemoryStore
 
+from graft.dispatch.blobs import Replication
+from graft.dispatch.stages import Pipeline
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.driver.host import Host
 from graft.errors import StoreCorrupt, StoreFull
 from graft.interfaces import Blob
-from graft.member.cluster.files import KIND, FileConnections, FileExchange, ReplicatingWorker
+from graft.member.cluster.files import KIND, FileConnections, FileExchange
 from graft.member.cluster.shared_files import SharedFiles
 from graft.plan import Node as PlanNode
 from graft.plan.actions import SleepAction
@@ -383,9 +385,11 @@ async def test_step_cancelled_during_a_fetch_never_starts(autojump_clock: object
         async def replicate(self, *_: object) -> None:
             raise AssertionError("it kept none")
 
-    assignment = SimpleNamespace(key=(1, 0, 0), token=7, recall=None, node=PlanNode("a", SleepAction(("const", 1))))
+    assignment = SimpleNamespace(
+        key=(1, 0, 0), token=7, recall=None, state=(), node=PlanNode("a", SleepAction(("const", 1)))
+    )
     async with trio.open_nursery() as nursery:
-        worker = ReplicatingWorker(cast(Any, Lacking()), cast(Any, Files()), nursery)
+        worker = Pipeline([Replication(cast(Any, Files()), nursery)], cast(Any, Lacking()), nursery)
         worker.start(cast(Any, assignment), lambda _, outcome: settled.append(outcome))
         await trio.sleep(1)
         worker.cancel((1, 0, 0), 7)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -22,9 +21,10 @@ from graft.platform.clocks import boottime
 from graft.platform.system import SystemClock
 from graft.security.certs import generate_dev_certificates
 from graft.security.tls import ClientSecurity, TlsFiles
+from graft.worker.hosts.groups import HostGroup
 from graft.worker.hosts.pool import HostedWorker
 from tests.chaos.fleet import free_port
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.support.waiting import PATIENCE_SECONDS
 
 NAME = "test"
 
@@ -69,14 +69,13 @@ def steady_members(steady_clock, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(autouse=True)
 def lazy_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Start a member's worker hosts with its first step. They cost more than the member, which often runs no step."""
-    maintain_host = HostedWorker._maintain_host
+    resize = HostedWorker._resize
 
-    async def maintain_once_needed(worker: HostedWorker) -> None:
-        if not worker._settings.worker.serves_one_run and worker._caller is None:  # the others start on demand already
-            await until(lambda: worker._attempts, math.inf)
-        await maintain_host(worker)
+    def resize_once_needed(worker: HostedWorker, group: HostGroup, now: float) -> None:
+        if group.unsettled or group.hosts or group.failed_starts:
+            resize(worker, group, now)
 
-    monkeypatch.setattr(HostedWorker, "_maintain_host", maintain_once_needed)
+    monkeypatch.setattr(HostedWorker, "_resize", resize_once_needed)
 
 
 class Field:

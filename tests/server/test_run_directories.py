@@ -7,8 +7,9 @@ from textwrap import dedent
 
 import pytest
 
+from graft.app.analysis.explanation import explain_step
 from graft.dispatch import run_directories
-from graft.worker.hosts import run_hosts
+from graft.worker.hosts import groups, pool
 from graft_dsl import compile_file
 from tests.server.harness import Field
 from tests.support.waiting import until
@@ -162,7 +163,8 @@ async def test_a_module_that_can_be_imported_only_once_gets_a_new_host(member, f
 
 
 async def test_runs_wait_for_a_host_at_the_limit_and_can_be_cancelled(member, flow, tmp_path, monkeypatch):
-    monkeypatch.setattr(run_hosts, "BYTES_PER_HOST", 1 << 60)
+    monkeypatch.setattr(groups, "BYTES_PER_HOST", 1 << 60)
+    monkeypatch.setattr(pool, "QUEUED_SECONDS", 1e-9)
     text = f"""
         outputs.o = "${{ a.out[0] }}"
         [nodes.a]
@@ -175,12 +177,18 @@ async def test_runs_wait_for_a_host_at_the_limit_and_can_be_cancelled(member, fl
     async def is_started(who):
         return any(step.node == "a" and step.status == "running" for step in (await client.get(who)).steps)
 
+    async def advice(who):
+        causes = (await explain_step(client, await client.get(who), "a")).causes
+        return [cause.text for cause in causes if cause.code == "host"]
+
     async with member() as client:
         for who in ("ada", "bob", "eve"):
             await client.start(plan, {"who": who}, bundle=flow, run_id=who)
             await until(partial(is_started, who))
+        assert 'hosts = "shared"' in (await until(partial(advice, "eve")))[0]
         await client.cancel("bob")
         assert (await client.wait("bob")).status == "cancelled"
         (tmp_path / "meeting/go").touch()
         assert [await output(client, who) for who in ("ada", "eve")] == ["ada", "eve"]
+        assert (len(await advice("ada")), len(await advice("eve"))) == (0, 1)
     assert not (tmp_path / "meeting/bob").exists()

@@ -13,13 +13,13 @@ from graft.api.operations import Approve, Cancel, Upgrade
 from graft.api.plans import decode_untrusted_plan
 from graft.api.run_query import RunQuery
 from graft.api.starts import Start
-from graft.dispatch.blob_claims import release_claims
 from graft.errors import PlanError, StoreCorrupt, UnknownRun, UsageError
 from graft.member.embedded.engine import open_embedded
 from graft.namespaces import stored_name
 from graft.plan import encode
 from graft.plan.spilled import INLINE_BYTES, spill
 from graft.service.local import LocalService
+from graft.service.maintenance.blob_claims import release_claims
 from graft.service.maintenance.retention import Pruner
 from graft.web.problems import to_problem
 from graft_dsl import compile_text

@@ -38,7 +38,7 @@ WORKER_LIMITS = {
 MEMBER_LIMITS = {
     "graft.platform.processes.EXEC_SECONDS": PATIENCE_SECONDS,
     "graft.worker.hosts.isolation.KILL_SECONDS": LONG_SECONDS,
-    "graft.worker.hosts.pool.REPLACE_SECONDS": LONG_SECONDS,
+    "graft.worker.hosts.groups.REPLACE_SECONDS": LONG_SECONDS,
     "graft.worker.hosts.pool.STOP_SLACK_SECONDS": LONG_SECONDS,
     "graft.worker.hosts.process.ACCEPT_SECONDS": LONG_SECONDS,
     "graft.worker.hosts.process.CLOSE_SECONDS": LONG_SECONDS,

@@ -245,9 +245,9 @@ async def test_spare_host_takes_over_from_a_hung_host(tmp_path: Path, monkeypatc
         (pid,) = hosted(bench).host_pids
         with monkeypatch.context() as patch:
             async with holding_the_gil(bench):
-                patch.setattr("graft.worker.hosts.pool.REPLACE_SECONDS", 0.7)
+                patch.setattr("graft.worker.hosts.groups.REPLACE_SECONDS", 0.7)
                 assert await value(begin(bench, "pid")) != pid
-            await until(lambda: hosted(bench)._extras == 0)
+            await until(lambda: sum(not host.is_retiring for host in hosted(bench)._hosts) == 1)
         await until(lambda: hosted(bench).host_pids == [pid])
         assert await value(begin(bench, "pid")) == pid
 

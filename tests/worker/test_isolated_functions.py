@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from graft.plan import DeclaredSecret
-from graft.worker.hosts import isolation
+from graft.worker.hosts import pool
 from tests.support.attempts import Bench, error, everywhere_in_ci, for_release, value
 from tests.support.processes import gone, marked
 from tests.support.step_functions import STEPS, begin
@@ -65,8 +65,8 @@ async def test_isolated_secrets_are_redacted(bench: Bench, monkeypatch: pytest.M
 
 @pytest.mark.slow
 async def test_idle_process_exits(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(isolation, "IDLE_POLL_SECONDS", 0.05)
-    monkeypatch.setattr(isolation, "IDLE_SECONDS", 0.1)
+    monkeypatch.setattr(pool, "IDLE_PING_SECONDS", 0.05)
+    monkeypatch.setattr(pool, "IDLE_SECONDS", 0.1)
     first = value(await bench.call("steps:pid", isolation="process"))
     await until(lambda: not os.path.exists(f"/proc/{first}"))
     assert value(await bench.call("steps:pid", isolation="process")) != first

@@ -23,6 +23,7 @@ from graft.statuses import (
     BETWEEN_ITERATIONS,
     FINAL,
     FINALLY_TIMEOUT,
+    HOST_WAIT,
     INTERRUPTED,
     JOB_PREFIX,
     LOST_MEMBER,
@@ -49,6 +50,7 @@ if TYPE_CHECKING:
 CAUSE_CODES: Final = {
     "need": "a dependency is unfinished, or did not finish with the required status",
     "slot": "waiting for a free slot on a member",
+    "host": "waited for a private worker host, because other runs occupied them all",
     "pool": "waiting for capacity in a pool",
     "key": "waiting for its `concurrency` key",
     "member": "no live member can run it",
@@ -100,10 +102,11 @@ def find_causes(
     *,
     run_events: Iterable[EventView] = (),
     undo: StepView | None = None,
+    progress: str = "",
 ) -> list[Cause]:
     """Return the causes of a step's state, given its own history and that of the run.
 
-    Pass `undo` if the step's undo is not part of `tree`.
+    Pass `undo` if the step's undo is not part of `tree`, and the `progress` of a running step.
     """
     is_held = bool(tree.view.paused) and tree.view.status not in FINAL and step.status not in FINAL
     result = [*_paused_causes(tree, step)] if is_held else []
@@ -111,6 +114,9 @@ def find_causes(
         result += _BY_STATUS.get(step.status, _nothing)(tree, step)
     if step.status == "uncertain":
         result = [evolve(cause, at=_last(events, "uncertain")) if cause.code == "doubt" else cause for cause in result]
+    for text in (step.reason, progress):
+        if text.startswith(HOST_WAIT):
+            result.append(Cause("host", f'{text}: with `hosts = "shared"` in the flow, its runs share hosts'))
     result += _rerun_causes(tree, step, events, run_events)
     return [*result, *_undo(tree, step, undo or tree.undos.get(step.path))]
 

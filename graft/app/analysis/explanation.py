@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import attrs
@@ -64,15 +64,29 @@ class RunExplanation:
             }
 
 
-def explain_run(view: RunView, events: Sequence[EventView], now: int) -> RunExplanation:
+async def read_progress(source: RunReader, view: RunView) -> dict[str, str]:
+    """Return the latest progress of the run's running steps, by path."""
+    if view.status in FINAL or view.is_interrupted:
+        return {}
+    return {update.path: update.text for update in await source.progress(view.run_id)}
+
+
+def explain_run(
+    view: RunView, events: Sequence[EventView], now: int, progress: Mapping[str, str] | None = None
+) -> RunExplanation:
     """Explain a run from its complete history. `now` is in Unix milliseconds."""
-    tree = RunTree(view)
+    tree, notes = RunTree(view), progress or {}
     by_path: dict[str, list[EventView]] = {}
     for event in events:
         by_path.setdefault(event.path, []).append(event)
     run_events = by_path.get("", [])
     step_causes = [
-        (step, find_causes(tree, step, by_path.get(step.path, ()), run_events=run_events))
+        (
+            step,
+            find_causes(
+                tree, step, by_path.get(step.path, ()), run_events=run_events, progress=notes.get(step.path, "")
+            ),
+        )
         for step in tree.steps.values()
     ]
     since = min([view.started_at, *(event.at for event in events[:1])])  # include time spent queued
@@ -107,9 +121,9 @@ async def explain_step(source: RunReader, view: RunView, path: str) -> StepExpla
     run_events: list[EventView] = []
     if any(event.what in FINAL for event in events[:-1]):  # retries are recorded in the run's own events
         run_events = [event for event in await source.events(view.run_id) if not event.path]
-    undo = await _undo(source, tree, step)
+    undo, progress = await _undo(source, tree, step), await read_progress(source, view)
     step_causes = [
-        *find_causes(tree, step, events, run_events=run_events, undo=undo),
+        *find_causes(tree, step, events, run_events=run_events, undo=undo, progress=progress.get(path, "")),
         *await _changes(source, tree, step),
         *_placement(tree, step, events),
     ]

@@ -41,7 +41,7 @@ def prepare_data_directory(root: Path, users: Iterable[HostUser]) -> None:
             if path.is_symlink():
                 path.unlink()
             elif path.is_dir():
-                path.chmod(PRIVATE)
+                path.chmod(PRIVATE & path.stat().st_mode)  # shared code stays read-only
     _reclaim(root / SCRATCH, TRAVERSABLE)
     _reclaim(root / LOGS, TRAVERSABLE)
     for user in users:

@@ -26,7 +26,7 @@ from graft.dispatch.jobs.settings import JobSettings
 from graft.engine import jobs
 from graft.engine.commands import ForgetJobs, JobReport, ReportJobs
 from graft.engine.driver.attempts import JobAttempt
-from graft.engine.driver.host import AttemptRunner, Host
+from graft.engine.driver.host import Host
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.records import HOUR_MS, JobRecord
 from graft.engine.retries import SHORTAGE
@@ -269,11 +269,11 @@ class ExternalRunner:
         assignment: Assignment,
         settle: Settle,
         environment: CallerEnvironment,
-        local: Callable[[], AttemptRunner],
+        local: Callable[[Assignment, Settle], None],
         *,
         is_local: bool,
     ) -> None:
-        """Submit an attempt's job or reattach to it. The `local` worker looks up cached results."""
+        """Submit an attempt's job or reattach to it. The worker behind `local` looks up cached results."""
         key, state, handle = assignment.key, self._host.engine.state, assignment.job
         attempt, step = self._host.attempts.job_attempt(key, assignment.token), state.steps.get(key)
         if attempt is None or step is None or handle is None:
@@ -326,7 +326,7 @@ class ExternalRunner:
 
     # One attempt
 
-    async def _run(self, task: _Task, local: Callable[[], AttemptRunner]) -> None:
+    async def _run(self, task: _Task, local: Callable[[Assignment, Settle], None]) -> None:
         with task.scope:
             try:
                 outcome = await self._cached_outcome(task, local) or await self._job_outcome(task)
@@ -344,11 +344,11 @@ class ExternalRunner:
                 self._reaper.unstarted.add(task.handle.key)
         task.settle(task.assignment, outcome)
 
-    async def _cached_outcome(self, task: _Task, local: Callable[[], AttemptRunner]) -> Outcome | None:
+    async def _cached_outcome(self, task: _Task, local: Callable[[Assignment, Settle], None]) -> Outcome | None:
         if task.assignment.recall is None or task.attempt.may_run or task.is_cancelled:
             return None
         send, receive = trio.open_memory_channel[Outcome](1)
-        local().start(replace(task.assignment, cache_only=True), lambda _, outcome: send.send_nowait(outcome))
+        local(replace(task.assignment, cache_only=True), lambda _, outcome: send.send_nowait(outcome))
         outcome = await receive.receive()
         return outcome if outcome.status == "succeeded" or outcome.lacks else None
 

@@ -37,6 +37,9 @@ class JobService(MemberObserver):
         if self._runner is not None:
             self._runner.cancel(key, token)
 
+    def limit_slots(self, count: int | None) -> None:
+        """Do nothing, because jobs take no slots on this member."""
+
     def detach(self, key: StepKey, token: int) -> None:
         if self._runner is not None:
             self._runner.detach(key, token)

@@ -4,7 +4,7 @@ A namespace may read a blob that it has *claimed*, and it claims one only by sup
 the references in its runs was rejected, because a param or an expression can spell any reference.
 
 Nothing is recorded while only `default` is in use, and a blob that has no claim at all belongs to it. See
-`graft.dispatch.blob_claims` for the switch to tracking, and for the expiry of claims.
+`graft.service.maintenance.blob_claims` for the switch to tracking, and for the expiry of claims.
 """
 
 from __future__ import annotations

@@ -93,7 +93,9 @@ class Collector:
     ) -> None:
         changes = [replace(change, path=_move(change.path, moves)) for change in report.changes]
         for change in changes:
-            if not self.run.may_write(path := os.fsdecode(change.path)):
+            if assignment.workspace.forbids_writing(path := os.fsdecode(change.path)):
+                raise JobRejected(f"it changed {path}, but {assignment.workspace.read_only_hint}")
+            if not self.run.may_write(path):
                 raise JobRejected(f"it changed {path}, which is outside the run's directories")
         with tempfile.TemporaryDirectory(prefix="graft-") as directory:
             downloads = BlobDirectory(Path(directory))

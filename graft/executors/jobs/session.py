@@ -179,6 +179,7 @@ class Session:
             serves_one_run=True,
             lock_dir=self._directory if self._mirror else request.files.locks,
             is_job=True,
+            is_read_only=request.start.workspace.is_read_only,
             secrets=secrets,
         )
         self._manifest: tuple[str, Manifest] = ("", {})

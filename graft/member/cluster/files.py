@@ -12,11 +12,10 @@ tries its peers in turn.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from itertools import chain
-from math import inf
 from typing import Final, Protocol
 
 import msgspec
@@ -24,14 +23,10 @@ import trio
 from attrs import Factory, define, evolve
 
 from graft.api.blob_fetch import fetch_all
-from graft.engine.driver.host import AttemptRunner, Host
+from graft.engine.driver.host import Host
 from graft.errors import GraftError, StorageError, StoreCorrupt
-from graft.ids import KeyParts, StepKey
 from graft.interfaces import BlobStore
 from graft.member.cluster.shared_files import SharedFiles
-from graft.plan import ErrorRecord
-from graft.plan.artifacts import stored_bytes, stored_hashes
-from graft.plan.spilled import value_blobs
 from graft.raft.quorum import Voters, has_quorum
 from graft.security.tls import FILES, ClientSecurity
 from graft.service.maintenance.blob_collector import missing_files
@@ -41,10 +36,6 @@ from graft.transport.limits import Limits
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.rpc import PeerRpc
 from graft.transport.rpc_endpoint import RpcRequest
-from graft.worker import Assignment, Outcome, Settle
-from graft.worker.assignment import CacheHit, CacheLookup
-from graft.worker.heartbeat import ProgressNote
-from graft.worker.inputs import names_read
 
 KIND: Final = "keep_files"
 MIN_VERSION: Final = 4  # the cluster version that introduced replication
@@ -53,7 +44,6 @@ REQUEST_SECONDS: Final = 5.0  # request timeout; a download in progress continue
 RETRY_SECONDS: Final = 0.5
 ROUND_SECONDS: Final = 60.0  # interval between rereading the set of voters
 FETCH_SECONDS: Final = 60.0  # maximum time that a step waits for an input file
-STOP_SECONDS: Final = 5.0  # grace period for a cancelled attempt to replicate its files
 FIRST_MIRROR_SECONDS, MIRROR_SECONDS = 30.0, 3600.0  # backoff range, as a source may be briefly down
 UNUSED_SECONDS: Final = 60.0  # idle connection timeout
 MAX_DOWNLOADS: Final = 32  # concurrent downloads
@@ -332,104 +322,3 @@ class FileExchange:
             self._rpc.reply(request, refused="not_kept", text=f"{len(missing)} files could not be stored")
         else:
             self._rpc.reply(request)
-
-
-class ReplicatingWorker:
-    """An `AttemptRunner` wrapper that replicates output artifacts and fetches input artifacts.
-
-    An attempt finishes only once its artifacts are durable. An attempt that lacks an input reports it before running
-    any user code, and is restarted when the file arrives.
-    """
-
-    def __init__(self, worker: AttemptRunner, files: FileExchange, nursery: trio.Nursery) -> None:
-        self._worker, self._files, self._nursery = worker, files, nursery
-        self._transfers: dict[tuple[StepKey, int], trio.CancelScope] = {}
-
-    def start(self, assignment: Assignment, settle: Settle) -> None:
-        if (assignment.key, assignment.token) not in self._transfers:
-            if assignment.recall is not None:
-                assignment = msgspec.structs.replace(assignment, recall=partial(self._look_up, assignment.recall))
-            self._worker.start(assignment, partial(self._finished, settle))
-
-    def _look_up(self, lookup: CacheLookup, key: KeyParts, respond: Callable[[CacheHit | None], None]) -> None:
-        """Look up a cached result, and fetch its large values, which another member may have produced."""
-
-        async def fetch(hit: CacheHit) -> None:
-            await self._files.prefetch(value_blobs(hit.value))
-            respond(hit)
-
-        lookup(
-            key, lambda hit: self._nursery.start_soon(fetch, hit) if hit and value_blobs(hit.value) else respond(hit)
-        )
-
-    def _finished(self, settle: Settle, assignment: Assignment, outcome: Outcome) -> None:
-        payloads = [data for data in (outcome.value, outcome.artifacts, outcome.state) if data]
-        hashes = {sha256 for data in payloads for sha256 in stored_hashes(data)}
-        if not hashes and not outcome.lacks:
-            settle(assignment, outcome)
-            return
-        self._transfers[assignment.key, assignment.token] = scope = trio.CancelScope()
-        spread = partial(self._files.replicate, hashes, sum(map(stored_bytes, payloads)))
-        self._nursery.start_soon(self._transfer, scope, settle, assignment, outcome, spread)
-
-    async def _transfer(
-        self,
-        scope: trio.CancelScope,
-        settle: Settle,
-        assignment: Assignment,
-        outcome: Outcome,
-        spread: Callable[[], Awaitable[None]],
-    ) -> None:
-        is_fetched = False
-        with scope:
-            if outcome.lacks:
-                try:
-                    await self._files.fetch(outcome.lacks)
-                    await self._files.prefetch(_input_blobs(assignment))  # instead of one restart for each
-                    is_fetched = True
-                except StorageError:
-                    pass  # the attempt is lost; another member may reach the file
-            else:
-                try:
-                    await spread()
-                except StorageError as error:
-                    outcome = without_files(assignment, outcome, error)
-        del self._transfers[assignment.key, assignment.token]
-        was_cancelled = scope.deadline < inf
-        if scope.cancelled_caught or (outcome.lacks and was_cancelled):  # it never started
-            settle(assignment, Outcome("cancelled"))
-        elif is_fetched:
-            self.start(assignment, settle)
-        else:
-            settle(assignment, outcome)
-
-    def cancel(self, key: StepKey, token: int) -> None:
-        scope = self._transfers.get((key, token))
-        if scope is None:
-            self._worker.cancel(key, token)
-        else:
-            scope.deadline = min(scope.deadline, trio.current_time() + STOP_SECONDS)
-
-    def limit_slots(self, count: int | None) -> None:
-        self._worker.limit_slots(count)
-
-    def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
-        return self._worker.progress(run_no)
-
-
-def _input_blobs(assignment: Assignment) -> set[str]:
-    """Return the hashes of the large values that an attempt may read."""
-    hashes = set[str]()
-    for name in names_read(assignment.node):
-        with suppress(GraftError):
-            hashes.update(value_blobs(msgspec.json.encode(assignment.lookup(name))))
-    return hashes
-
-
-def without_files(assignment: Assignment, outcome: Outcome, error: StorageError) -> Outcome:
-    """Return the outcome of an attempt whose files cannot be stored. An earlier failure keeps its own error."""
-    if outcome.status != "succeeded":
-        return msgspec.structs.replace(outcome, artifacts=None)
-    title = f"the files of the step cannot be stored: {error.message}"
-    record = ErrorRecord("output_schema", title, error.hint or "", assignment.path, assignment.attempt)
-    return Outcome("failed", error=record)

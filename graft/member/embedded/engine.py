@@ -11,15 +11,12 @@ from typing import Final
 
 import trio
 
-from graft.dispatch.blob_claims import ClaimingWorker
-from graft.dispatch.jobs.service import open_jobs
 from graft.dispatch.jobs.settings import JobSettings
-from graft.dispatch.python_environments import PythonEnvironments
+from graft.dispatch.pipeline import open_pipeline
 from graft.dispatch.run_environments import RunEnvironments
-from graft.dispatch.workspaces import WorkspaceWorker
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer, machine_capacity
-from graft.engine.driver.host import AttemptRunner, Host
+from graft.engine.driver.host import Host
 from graft.engine.driver.leader_tasks import run_forever
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.records import Run
@@ -54,9 +51,8 @@ from graft.statuses import FINAL, PERSON
 from graft.storage import LOCK, MemoryStore, keep_alive, last_alive, open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.space import check_disk
-from graft.worker import WorkerSettings, open_worker
+from graft.worker import WorkerSettings, open_hosted_worker
 from graft.worker.hosts.caller import CallerEnvironment
-from graft.worker.hosts.caller_hosts import open_caller_hosts
 from graft.worker.settings import HostSettings
 
 ALIVE_SECONDS: Final = 1.0
@@ -203,16 +199,12 @@ async def _open_engine(
                 await nursery.start(host.driver.run)
                 await _raise_version(host.driver)
                 settings = WorkerSettings(logs, None if blobs is None else blobs.directory)
+                jobs = JobSettings(directory or data, settings, is_ephemeral=ephemeral)
                 async with (
-                    open_jobs(host, JobSettings(directory or data, settings, is_ephemeral=ephemeral)) as jobs,
-                    open_caller_hosts(HostSettings(settings)) as hosts,
-                    open_worker(settings) as worker,
+                    open_hosted_worker(HostSettings(settings), on_demand=True) as hosts,
+                    open_pipeline(host, hosts, nursery, jobs, data=data, own=caller) as (pipeline, environments),
                 ):
-                    environments = None if caller is None else RunEnvironments(host, worker, hosts, jobs, data, caller)
-                    if environments is not None:
-                        await nursery.start(environments.run)
-                    runner = environments or PythonEnvironments(host, worker, hosts, jobs)
-                    await host.serve_standalone(_with_bundles(runner, host, directory, nursery), stopped_at)
+                    await host.serve_standalone(pipeline, stopped_at)
                     if not ephemeral:
                         nursery.start_soon(_record_liveness, lock)
                     engine = Embedded(host, space, sweeper, collector)
@@ -254,13 +246,6 @@ async def _raise_version(driver: RaftDriver) -> None:
     await driver.read_index()  # after a crash, the log tail may hold a version change that has to commit first
     if driver.version < CLUSTER_VERSION:
         await driver.raise_version(CLUSTER_VERSION)
-
-
-def _with_bundles(worker: AttemptRunner, host: Host, directory: Path | None, nursery: trio.Nursery) -> AttemptRunner:
-    """Add bundle support, for runs that came from a cluster or were uploaded by a client."""
-    if directory is None:
-        return worker
-    return WorkspaceWorker(ClaimingWorker(worker, host, nursery), host, directory, nursery)
 
 
 async def _record_liveness(lock: Path) -> None:

@@ -20,17 +20,15 @@ from attrs import frozen
 from graft.config import Settings
 from graft.config.consistency import is_single_node
 from graft.config.namespaces import namespace_settings
-from graft.dispatch.blob_claims import ClaimingWorker
+from graft.dispatch.isolation.confinement import NamespaceUsers
 from graft.dispatch.isolation.diagnosis import access_warnings
-from graft.dispatch.isolation.worker import Confinement
-from graft.dispatch.jobs.service import open_jobs
 from graft.dispatch.jobs.settings import JobSettings
+from graft.dispatch.pipeline import open_pipeline
 from graft.dispatch.run_environments import RunEnvironments
-from graft.dispatch.workspaces import WorkspaceWorker
 from graft.engine.driver.environment import MemberEnvironment
 from graft.engine.driver.observer import MemberObserver
 from graft.interfaces import Clock, Store
-from graft.member.cluster.files import FileConnections, FileExchange, ReplicatingWorker
+from graft.member.cluster.files import FileConnections, FileExchange
 from graft.member.cluster.log_archiver import LogArchiver
 from graft.member.cluster.member import ClusterMember
 from graft.member.cluster.operators import ClusterOperators
@@ -67,7 +65,6 @@ from graft.member.server.join_handler import JoinHandler
 from graft.member.server.lifecycle import MemberProcess
 from graft.member.server.prober import Peers, Prober, Profile
 from graft.member.server.web import OpenWeb, WebHost, check_web
-from graft.namespaces import DEFAULT_NAMESPACE
 from graft.observability.audit import REMOVED, TOKENS_CHANGED, Audit, AuditRecord
 from graft.platform.clocks import boottime
 from graft.platform.system import SystemClock, SystemEntropy
@@ -94,8 +91,7 @@ from graft.storage.space import check_disk
 from graft.transport.custom import Relay
 from graft.transport.peers import PeerHub
 from graft.transport.server import Server, open_server
-from graft.worker import HostedWorker, HostSettings, open_hosted_worker
-from graft.worker.hosts.caller_hosts import open_caller_hosts
+from graft.worker import HostedWorker, open_hosted_worker
 from graft.worker.hosts.environment import CONFIGURED_ENVIRONMENT
 
 FETCH_TIMEOUT_SECONDS: Final = 5.0  # how long a client waits while a file is fetched from peers
@@ -133,7 +129,7 @@ async def open_member_process(
     probe is sent. Raises the same errors as `Factory.open`.
     """
     directory = Path(settings.storage.directory)
-    Confinement(host_settings(settings, directory), directory)  # validate the users before contacting peers
+    NamespaceUsers(host_settings(settings, directory), directory)  # validate the users before contacting peers
     objects = open_objects(settings.storage.files) if settings.storage.files else None
     check_web(settings, web)
     if settings.webhooks.listen:
@@ -220,10 +216,11 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         await _found_or_join(parts, prober, peers)
     BlobDirectory(parts.directory / FILES).clear_leftovers()
     hosting = host_settings(settings, parts.directory)
-    confinement = _confine_steps(parts, settings, hosting)
+    NamespaceUsers(hosting, parts.directory).prepare()
+    for warning in access_warnings(settings):
+        tell(WARNING, warning)
     async with (
-        open_hosted_worker(hosting.for_namespace(DEFAULT_NAMESPACE)) as worker,
-        open_caller_hosts(hosting) as hosts,
+        open_hosted_worker(hosting) as worker,
         trio.open_nursery() as nursery,
         AsyncExitStack() as stack,
     ):
@@ -246,17 +243,18 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         files = serving.files = FileExchange(member.host, member.rpc, copy, shared)
         serving.archiver = LogArchiver(member.host, files.replicate)
         serving.standbys = Standbys(member, None if shared else files.fetch, serving.archiver.flush)
-        job_settings = JobSettings(parts.directory, hosting.worker, settings.executors, is_server=True)
-        jobs = await stack.enter_async_context(open_jobs(member.host, job_settings))
-        environments = RunEnvironments(member.host, worker, hosts, jobs, parts.directory)
-        await nursery.start(environments.run)
+        jobs = JobSettings(parts.directory, hosting.worker, settings.executors, is_server=True)
+        traceparent = serving.monitor.traceparent
+        pipeline, environments = await stack.enter_async_context(
+            open_pipeline(
+                member.host, worker, nursery, jobs, data=parts.directory, files=files, traceparent=traceparent
+            )
+        )
+        assert environments is not None, "a server binds runs to environments"
         web_host = _install_handlers(parts, member, prober, files, collector, environments, nursery)
         async with trio.open_nursery() as starting:
             starting.start_soon(log_waiting, member, prober.foreign_members, tell)
-            carrying = ReplicatingWorker(confinement.wrap(environments, nursery), files, nursery)
-            claiming = ClaimingWorker(carrying, member.host, nursery)
-            runner = WorkspaceWorker(claiming, member.host, parts.directory, nursery, files.fetch, confinement.blobs_of)
-            await nursery.start(member.run, serving.monitor.traced(runner))
+            await nursery.start(member.run, pipeline)
             starting.cancel_scope.cancel()
         nursery.start_soon(watch_hosts, member, worker, settings, tell)  # noqa: ASYNC113
         nursery.start_soon(files.run)  # noqa: ASYNC113 - no need to wait for start-up
@@ -326,14 +324,6 @@ def _make_prober(parts: _Components, known: KnownCluster) -> Prober:
         audit=parts.audit,
         cluster=known,
     )
-
-
-def _confine_steps(parts: _Components, settings: Settings, hosting: HostSettings) -> Confinement:
-    confinement = Confinement(hosting, parts.directory)
-    confinement.prepare()
-    for warning in access_warnings(settings):
-        parts.serving.log(WARNING, warning)
-    return confinement
 
 
 def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:

@@ -14,9 +14,11 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
+from graft.dispatch.blobs import Replication
+from graft.dispatch.stages import Pipeline
 from graft.engine.commands import AttemptSettled, Command
 from graft.errors import Rejected, StoreCorrupt, Unreachable
-from graft.member.cluster.files import FileExchange, ReplicatingWorker
+from graft.member.cluster.files import FileExchange
 from graft.member.cluster.member import ClusterMember
 from graft.plan.artifacts import stored_file, stored_hashes
 from graft.service.maintenance.blob_collector import FileCollector
@@ -49,13 +51,13 @@ class ProcessFiles:
     def __init__(self, process: ArtifactHost, rng: SplitMix, named: set[str]) -> None:
         self._process, self._rng, self._referenced = process, rng, named
 
-    def wrap_worker(self, worker: Worker, nursery: trio.Nursery) -> ReplicatingWorker:
+    def wrap_worker(self, worker: Worker, nursery: trio.Nursery) -> Pipeline:
         """Wrap a worker so that attempts finish only once their artifacts are replicated."""
         member = self._process.member
         exchange = FileExchange(member.host, member.rpc, self._copy)
         nursery.start_soon(exchange.run)
         nursery.start_soon(self._collect, FileCollector(member.host, member.runs.fresh))
-        return ReplicatingWorker(worker, exchange, nursery)
+        return Pipeline([Replication(exchange, nursery)], worker, nursery)
 
     async def _collect(self, collector: FileCollector) -> None:
         blobs = self._process.blobs

@@ -20,7 +20,16 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import msgspec
 
 from graft.errors import StorageError, StoreCorrupt
-from graft.plan.artifacts import DEFAULT_MODE, PERMISSIONS, files_in, is_stored, mode_of, replace_stored, stored_file
+from graft.plan.artifacts import (
+    DEFAULT_MODE,
+    PERMISSIONS,
+    SCRATCH_VARIABLE,
+    files_in,
+    is_stored,
+    mode_of,
+    replace_stored,
+    stored_file,
+)
 from graft.worker.failures import AttemptLost, StepFailure
 from graft.worker.files.access import AbandonFlag, evaluate_path, in_thread, is_os_safe, read_chunks
 from graft.worker.files.appends import append_predicate
@@ -174,7 +183,11 @@ class StepFiles:
                 await self._shared.record(msgspec.json.decode(result), self._since_ns, has_paths=self.returns_paths)
 
     def _output_path(self, directory: Path, name: str, *, is_pattern: bool = True) -> OutputPath:
-        directory, name = self._attempt.assignment.workspace.locate(directory, name)
+        workspace = self._attempt.assignment.workspace
+        directory, name = workspace.locate(directory, name)
+        if workspace.forbids_writing(os.path.join(directory, name)):
+            title = f"the output `{name}` is in the flow's directory: declare it as `${SCRATCH_VARIABLE}/{name}`"
+            raise StepFailure("output_schema", title, workspace.read_only_hint)
         return OutputPath(str(directory), name or ".", is_pattern)
 
     def _artifact_paths(self) -> list[OutputPath]:

@@ -12,6 +12,7 @@ import signal
 import socket
 import sys
 
+from graft.platform.privileges import enforce_permissions
 from graft.security.keys.file_keys import grant_file_key
 from graft.worker.hosts.wire import FROM_MEMBER, FrameReader, Hello, MemberMessage
 from graft.worker.processes.fork_signals import reset_signals_in_forks
@@ -52,6 +53,8 @@ def main() -> None:
     frames = FrameReader(FROM_MEMBER)
     hello, pending = read_hello(channel, frames)
     grant_file_key(hello.settings.log_dir, hello.file_key)
+    if hello.settings.is_read_only:
+        enforce_permissions()
     if hello.umask is not None:
         os.umask(hello.umask)
     sys.path += [entry for entry in hello.import_path if entry not in sys.path]

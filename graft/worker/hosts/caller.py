@@ -37,6 +37,9 @@ class CallerEnvironment(msgspec.Struct, frozen=True):
     def __repr__(self) -> str:
         return f"<environment of process {self.pid}>"  # variables may be secret
 
+    def __hash__(self) -> int:
+        return hash((self.pid, self.interpreter))
+
     @classmethod
     def capture(cls) -> CallerEnvironment:
         """Return the environment of this process."""

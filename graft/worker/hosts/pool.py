@@ -1,4 +1,7 @@
-"""A worker that runs attempts in host processes, keeping user code out of the process that runs Raft.
+"""The host pool: a worker that runs attempts in host processes, keeping user code out of the process that runs Raft.
+
+Each attempt names the kind of host that it needs with a `HostKey`. `groups` decides which attempts share a host and how
+many hosts there are; this module starts, supervises and stops them, in the same way for every key.
 
 A step that blocks, holds the GIL or crashes affects only its host. When a host exits, its attempts settle as `lost` and
 it is replaced. Hosts stop their attempts when the lease expires. The process supervisor kills them and their
@@ -14,23 +17,31 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 import time
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator, Set
+from functools import partial
 
 import attrs
 import trio
 import trio.lowlevel
+from msgspec.structs import replace
 
-from graft.ids import StepKey
+from graft.ids import HOOK_MARK, StepKey
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import ErrorRecord
+from graft.plan.actions import PythonAction
 from graft.platform.clocks import boottime
+from graft.statuses import HOST_WAIT
+from graft.usercode.importer import is_flow_directory
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import render_seconds
 from graft.worker.heartbeat import ProgressNote, describe_missed_heartbeat
 from graft.worker.hosts import wire
 from graft.worker.hosts.caller import CallerEnvironment
-from graft.worker.hosts.environment import HostUser, host_environment, resolve_user
+from graft.worker.hosts.environment import HostUser, host_environment, resolve_user, with_graft_on_path
+from graft.worker.hosts.groups import GROW_SECONDS, MAX_FAILED_STARTS, HostGroup, HostKey, Sharing
 from graft.worker.hosts.process import (
     COMMAND,
     HostedAttempt,
@@ -40,7 +51,7 @@ from graft.worker.hosts.process import (
     start_host,
     working_directory,
 )
-from graft.worker.hosts.run_hosts import RunHosts, needs_run_host
+from graft.worker.hosts.run_directory import needs_new_host
 from graft.worker.logs.store import LogStore
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorClient, SupervisorLost, open_supervisor
 from graft.worker.python.exceptions import unwrap_group
@@ -52,17 +63,31 @@ DISPATCH_SECONDS = 0.005  # time spent dispatching before yielding
 START_SECONDS = 60.0  # a host that is not ready by then is killed
 FIRST_BACKOFF_SECONDS = 0.05
 LAST_BACKOFF_SECONDS = 10.0
-MAX_FAILED_STARTS = 3
 HEALTHY_SECONDS = 30.0  # uptime after which the restart backoff resets
-REPLACE_SECONDS = 3.0  # a host that is unresponsive for this long is replaced
 STOP_SLACK_SECONDS = 2.0  # added to the grace period before a hung host is killed
+IDLE_SECONDS = 60.0  # before an unused host exits
+LINGER_SECONDS = 1.0  # the same for a command's hosts once its runs have finished: time to start its next run
+QUEUED_SECONDS = 1.0  # a longer wait for a private host is reported
+MAX_SWITCHES = 1000  # between tenants; bounds what unloaded modules leak in a host
+MAX_ENVIRONMENTS = 8  # beyond this, commands with the same flow and identical environments share hosts
+
+
+def sharing_of(assignment: Assignment) -> Sharing:
+    """Return the kind of host that an attempt needs."""
+    node, workspace = assignment.node, assignment.workspace
+    if workspace.is_read_only:  # commands too, which inherit the host's lack of privileges
+        return "shared"
+    if not workspace.bundle or not isinstance(node.action, PythonAction):
+        return "general"
+    return "general" if node.requests_process and node.cache is None else "private"  # keys may have relative paths
 
 
 class HostedWorker:
     """A `Worker` equivalent backed by hosts. Its methods must be called on the Trio thread, and never block.
 
-    With a `caller`, hosts use its environment and interpreter instead of the configured ones. If hosts keep failing to
-    start, attempts fail. With `defers`, they are deferred instead, for another member to run them.
+    Its own hosts run as `user`, in the environment of `caller` or else the configured one. They start at once, unless
+    `on_demand` is set. If hosts keep failing to start, attempts fail. With `defers`, those for its own hosts are
+    deferred instead, for another member to run them.
     """
 
     def __init__(
@@ -73,30 +98,27 @@ class HostedWorker:
         caller: CallerEnvironment | None = None,
         *,
         defers: bool = False,
+        on_demand: bool = False,
     ) -> None:
-        self._caller, self._defers = caller, defers
-        self._settings = settings
-        self._supervisor = guardians
-        self._user = user
+        self.settings = settings
+        self._supervisor, self._user, self._caller, self._defers = guardians, user, caller, defers
         self._logs = LogStore(settings.worker.log_dir)
         self._grace_seconds = settings.worker.stop_grace_ms / 1000
-        self._attempts: dict[tuple[StepKey, int], HostedAttempt] = {}
-        self._waiting: deque[HostedAttempt] = deque()
-        self._hosts: list[HostProcess] = []
-        self._failed_starts = 0  # since a host last became ready
-        self._start_error = ""
-        self._extras = 0  # temporary replacements for hung hosts
+        self._attempts: dict[tuple[StepKey, int], tuple[HostGroup, HostedAttempt]] = {}
+        self._groups: dict[HostKey, HostGroup] = {}
         self._lease: float | None = None
-        self._slots: int | None = None  # per host; None uses the configured limit
+        self._slots: int | None = None  # None uses the configured limit
         self._last_error: str | None = None
-        self._leased = trio.Event()
         self._busy = trio.Event()
         self._work = trio.Event()  # an attempt was queued, or a host has capacity
         self._closing = False
         self._trio_token = trio.lowlevel.current_trio_token()
         self._tasks = trio.CancelScope(shield=True)
+        self._nursery: trio.Nursery | None = None  # set by `run`
         self._finished = trio.Event()
-        self._run_hosts = RunHosts(settings, self._make_run_host)
+        if not on_demand:
+            group = self._group_for(HostKey(environment=caller), "")
+            group.minimum = group.width
 
     @property
     def logs(self) -> LogStore:
@@ -106,6 +128,10 @@ class HostedWorker:
     def guardian_pid(self) -> int | None:
         """The PID of the process supervisor."""
         return self._supervisor.pid
+
+    @property
+    def _hosts(self) -> list[HostProcess]:
+        return [host for group in self._groups.values() for host in group.hosts]
 
     @property
     def host_pids(self) -> list[int]:
@@ -119,36 +145,36 @@ class HostedWorker:
 
     @property
     def failure(self) -> str:
-        """The reason why hosts keep failing to start, including those of bundled runs, or an empty string."""
-        return next(filter(None, (worker._own_failure() for worker in (self, *self._run_hosts.workers))), "")
-
-    def _own_failure(self) -> str:
-        if self._failed_starts < MAX_FAILED_STARTS:
-            return ""
+        """The reason why its own hosts keep failing to start, including the private ones, or an empty string."""
         now = trio.current_time()
-        return "" if any(host.is_responsive(now, REPLACE_SECONDS) for host in self._hosts) else self._start_error
+        return next(filter(None, (group.failure(now) for group in self._groups.values() if group.minimum)), "")
 
-    def start(self, assignment: Assignment, settle: Settle) -> None:
+    def start(self, assignment: Assignment, settle: Settle, key: HostKey | None = None) -> None:
         """Run an attempt and call `settle(assignment, outcome)` when it finishes. Duplicate starts are ignored."""
-        identity = (assignment.key, assignment.token)
+        if key is None:
+            sharing = "general" if self.settings.worker.serves_one_run else sharing_of(assignment)
+            key = HostKey(sharing, environment=self._caller, code=str(assignment.base) if sharing == "shared" else "")
+        self.submit(HostedAttempt(assignment, settle), key)
+
+    def submit(self, attempt: HostedAttempt, key: HostKey) -> None:
+        """Like `start`, for a caller that observes the attempt."""
+        identity = (attempt.assignment.key, attempt.assignment.token)
         if self._closing or identity in self._attempts:
             return
-        if needs_run_host(assignment) and not self._settings.worker.serves_one_run:
-            self._run_hosts.start(assignment, settle)
-            return
-        attempt = self._attempts[identity] = HostedAttempt(assignment, settle)
+        group = self._group_for(key, attempt.assignment.run_id)
+        self._attempts[identity] = group, attempt
+        group.unsettled += 1
+        if not group.waiting:
+            group.freed_at = trio.current_time()
+        group.waiting.setdefault(group.tenant_of(attempt), deque()).append(attempt)
         self._busy.set()
-        self._waiting.append(attempt)
         if not self._work.is_set():  # send the first immediately and batch the rest
             self._dispatch(0.0)
         self._work.set()
 
     def cancel(self, key: StepKey, token: int) -> None:
         """Cancel an attempt. It settles as cancelled once all of its code has stopped."""
-        self._run_hosts.cancel(key, token)
-        for worker in self._run_hosts.workers:
-            worker.cancel(key, token)
-        attempt = self._attempts.get((key, token))
+        _, attempt = self._attempts.get((key, token), (None, None))
         if attempt is None or attempt.cancelled:
             return
         attempt.cancelled = True
@@ -163,57 +189,80 @@ class HostedWorker:
 
         On expiry, attempts are stopped and settle as lost, and none start until the lease is renewed.
         """
-        grace = self._settings.lease_grace_ms / 1000
+        grace = self.settings.lease_grace_ms / 1000
         self._supervisor.lease(None if until_boottime_seconds is None else until_boottime_seconds + grace)
-        for worker in (self, *self._run_hosts.workers):
-            worker._renew(until_boottime_seconds)
-
-    def _renew(self, until_boottime_seconds: float | None) -> None:
         self._lease = until_boottime_seconds
         for host in self._hosts:
             host.send(wire.Lease(until_boottime_seconds))
-        self._leased.set()
+        self._busy.set()
         self._work.set()
 
     def limit_slots(self, count: int | None) -> None:
-        """Limit concurrent attempts across all hosts to roughly `count`, or remove the limit with None."""
-        self._slots = None if count is None else -(-count // self._settings.hosts)
-        for host in self._hosts:
-            host.send(wire.Limit(self._slots))
-        for worker in self._run_hosts.workers:
-            worker.limit_slots(self._slots)
+        """Limit concurrent attempts across the hosts of a key to roughly `count`, or remove the limit with None."""
+        self._slots = count
+        for group in self._groups.values():
+            for host in group.hosts:
+                host.send(self._limit(group))
+
+    def _limit(self, group: HostGroup) -> wire.Limit:
+        return wire.Limit(None if self._slots is None else -(-self._slots // group.width))
 
     def running(self) -> int:
         """Return the number of unsettled attempts."""
-        return len(self._attempts) + self._run_hosts.running()
+        return len(self._attempts)
 
     def progress(self, run_no: int) -> list[tuple[StepKey, ProgressNote]]:
-        """Return the latest progress of each attempt of a run."""
-        attempts = ((key, attempt.progress) for (key, _), attempt in self._attempts.items() if key[0] == run_no)
-        others = [note for worker in self._run_hosts.workers for note in worker.progress(run_no)]
-        return [(key, progress) for key, progress in attempts if progress is not None] + others
+        """Return the latest progress of each attempt of a run, which may be that it waits for a private host."""
+        notes = ((key, _progress(attempt)) for (key, _), (_, attempt) in self._attempts.items() if key[0] == run_no)
+        return [(key, note) for key, note in notes if note is not None]
+
+    @property
+    def has_runs(self) -> bool:
+        """True if some hosts are reserved for runs, so that `retain_runs` should be called."""
+        return any(group.runs for group in self._groups.values())
+
+    def retain_runs(self, run_ids: Set[str]) -> None:
+        """Report the unfinished runs, so that the hosts of other commands can exit."""
+        for group in self._groups.values():
+            group.runs &= run_ids
 
     def stop(self, grace_ms: int | None = None) -> None:
         """Stop all attempts without settling them. Closing the worker waits for them to exit."""
         self._closing = True
         if grace_ms is not None:
             self._grace_seconds = grace_ms / 1000
-        for attempt in self._waiting:
-            self._forget(attempt)
-        self._waiting.clear()
+        for group in self._groups.values():
+            for attempt in group.take_waiting():
+                self._settle(attempt, Outcome("cancelled"))
         for host in self._hosts:
             host.send(wire.Stop(grace_ms))
-        self._run_hosts.stop()
-        for worker in self._run_hosts.workers:
-            worker.stop(grace_ms)
-
-    def _make_run_host(self) -> HostedWorker:
-        single = attrs.evolve(self._settings, hosts=1, worker=attrs.evolve(self._settings.worker, serves_one_run=True))
-        worker = HostedWorker(single, self._supervisor, self._user, self._caller, defers=self._defers)
-        worker._lease, worker._slots = self._lease, self._slots
-        return worker
 
     # Dispatch
+
+    def _group_for(self, key: HostKey, run_id: str) -> HostGroup:
+        run_id = run_id.partition(HOOK_MARK)[0]
+        group = self._groups.get(key) or next(self._equivalent_groups(key, run_id), None)
+        if group is None:
+            settings, is_default = self.settings.for_namespace(key.namespace), key.namespace == DEFAULT_NAMESPACE
+            user = self._user if is_default else resolve_user(settings.user, settings.group)
+            group = self._groups[key] = HostGroup(key, settings, user)
+            group.minimum = int(key == HostKey("private"))
+        if key.environment is not None:
+            group.runs.add(run_id)
+        return group
+
+    def _equivalent_groups(self, key: HostKey, run_id: str) -> Iterator[HostGroup]:
+        """Yield the groups of other commands that a run may use, to bound memory.
+
+        Otherwise each command has its own hosts, so that its steps see freshly imported modules.
+        """
+        if key.environment is None:
+            return
+        is_crowded = sum(other.environment is not None for other in self._groups) >= MAX_ENVIRONMENTS
+        for other, group in self._groups.items():
+            may_share = (is_crowded or run_id in group.runs) and other._replace(environment=key.environment) == key
+            if may_share and other.environment is not None and other.environment.equals_apart_from_pid(key.environment):
+                yield group
 
     def _is_leased(self) -> bool:
         return self._lease is None or boottime() < self._lease
@@ -228,32 +277,29 @@ class HostedWorker:
                 await trio.lowlevel.checkpoint()
 
     def _dispatch(self, until: float) -> bool:
-        """Send queued attempts to the least loaded hosts. Return False if the time slice ran out."""
-        if not self._waiting or self._closing or not self._is_leased():
+        """Send queued attempts to hosts. Return False if the time slice ran out."""
+        if self._closing or not self._is_leased():
             return True
         now = trio.current_time()
-        capacity = self._settings.attempts_per_host
-        hosts = [host for host in self._hosts if host.is_responsive(now, self._settings.hang_seconds)]
-        if any(not host.ready.is_set() for host in self._hosts):  # leave a share to the hosts that are starting
-            capacity = min(capacity, -(-len(self._attempts) // len(self._hosts)))
-        try:
-            while self._waiting:
-                free = [host for host in hosts if host.has_capacity(capacity)]
-                if not free:
-                    return True
-                attempt = self._waiting.popleft()
-                if not attempt.cancelled:
-                    self._submit(attempt, min(free, key=_load), now)
-                if time.perf_counter() > until:
-                    return False
-            return True
-        finally:
-            for host in hosts:
-                host.flush()
+        for group in [group for group in self._groups.values() if group.waiting]:
+            self._resize(group, now)
+            try:
+                for attempt, host in group.placements(now):
+                    if not attempt.cancelled:
+                        self._send(attempt, host, now)
+                    if time.perf_counter() > until:
+                        self._groups[group.key] = self._groups.pop(group.key)  # the others go first next time
+                        return False
+            finally:
+                for host in group.hosts:
+                    host.flush()
+        return True
 
-    def _submit(self, attempt: HostedAttempt, host: HostProcess, now: float) -> None:
+    def _send(self, attempt: HostedAttempt, host: HostProcess, now: float) -> None:
         assignment = attempt.assignment
         attempt.heartbeat_at = now
+        if attempt.queued_at is not None:
+            attempt.queued_seconds, attempt.queued_at = now - attempt.queued_at, None
         try:
             host.start(attempt)
         except Exception as error:
@@ -261,6 +307,9 @@ class HostedWorker:
             problem = ErrorRecord("expression", title, type(error).__name__, assignment.path, assignment.attempt)
             self._trio_token.run_sync_soon(self._settle, attempt, Outcome("failed", error=problem))
             return
+        if attempt.observer is not None:
+            attempt.observer.begin_timeout()
+            attempt.observer.mark_started()
         if assignment.node.timeout_ms is not None:
             attempt.overdue_at = now + assignment.node.timeout_ms / 1000
             self._must_stop_by(attempt, attempt.overdue_at)
@@ -272,44 +321,63 @@ class HostedWorker:
             attempt.give_up_at = float("inf")
             attempt.overdue_at = float("inf") if is_waiting else attempt.heartbeat_at + timeout_ms / 1000
             self._must_stop_by(attempt, attempt.overdue_at)
+        if attempt.observer is not None:
+            attempt.observer.set_waiting(is_waiting)
+            if not is_waiting:
+                attempt.observer.mark_started()
 
     def _must_stop_by(self, attempt: HostedAttempt, when: float) -> None:
         attempt.give_up_at = min(attempt.give_up_at, when + self._grace_seconds + STOP_SLACK_SECONDS)
 
-    def _requeue(self, attempts: list[HostedAttempt]) -> None:
+    def _requeue(self, group: HostGroup, attempts: list[HostedAttempt]) -> None:
         """Requeue attempts that a host did not start, and reset their timeouts."""
         for attempt in reversed(attempts):
             attempt.overdue_at = attempt.give_up_at = float("inf")
-            attempt.missed_heartbeat = False
+            attempt.missed_heartbeat, attempt.host = False, None
+            if attempt.observer is not None:
+                attempt.observer.suspend_timeout()
             if attempt.cancelled:
                 self._trio_token.run_sync_soon(self._settle, attempt, Outcome("cancelled"))
             else:
-                self._waiting.appendleft(attempt)
+                group.put_back(attempt)
         self._work.set()
 
-    def _on_response(self) -> None:
-        if self._waiting:
+    def _wake(self, group: HostGroup) -> None:
+        if group.waiting:
             self._work.set()
 
     # Settling
 
-    def _settle(self, attempt: HostedAttempt, outcome: Outcome) -> None:
-        """Settle an attempt and reuse its capacity."""
-        if self._forget(attempt) and not self._closing:
-            attempt.settle(attempt.assignment, outcome)
-        if self._waiting:
-            self._work.set()
-
-    def _forget(self, attempt: HostedAttempt) -> bool:
-        return self._attempts.pop((attempt.assignment.key, attempt.assignment.token), None) is not None
-
-    def _settle_lost(self, host: HostProcess) -> None:
-        """Settle the attempts of a host that has exited."""
-        attempts = list(host.attempts.values())
-        host.attempts.clear()
+    def _on_outcome(self, group: HostGroup, host: HostProcess, attempt: HostedAttempt, outcome: Outcome) -> None:
         now = trio.current_time()
-        for attempt in attempts:
-            self._settle(attempt, _outcome_without_host(attempt, now, host.down_reason or ""))
+        if not host.attempts and now < host.used_at + GROW_SECONDS:
+            group.freed_at = now
+        host.used_at = now
+        if needs_new_host(outcome) and group.key.sharing != "general":
+            host.retire()
+            self._requeue(group, [attempt])
+            return
+        # A stopped step may leave a thread behind, which must not find itself in the directory of another run.
+        was_stopped = outcome.status in ("cancelled", "timed_out", "lost") and not outcome.lacks
+        if group.is_dedicated and (was_stopped or (host.switches >= MAX_SWITCHES and not host.attempts)):
+            host.retire()
+        if attempt.queued_seconds >= QUEUED_SECONDS and outcome.status == "succeeded" and not outcome.source:
+            outcome = replace(outcome, source=f"{HOST_WAIT}{attempt.queued_seconds:.1f} s")
+        self._settle(attempt, outcome)
+
+    def _settle(self, attempt: HostedAttempt, outcome: Outcome) -> None:
+        """Settle an attempt, unless it has settled, and reuse its capacity."""
+        identity = (attempt.assignment.key, attempt.assignment.token)
+        group, current = self._attempts.get(identity, (None, None))
+        if group is None or current is not attempt:
+            return
+        del self._attempts[identity]
+        group.unsettled -= 1
+        if attempt.cancelled and attempt.host is None:
+            group.drop_cancelled(attempt)
+        if not self._closing:
+            attempt.settle(attempt.assignment, outcome)
+        self._wake(group)
 
     # Host lifecycle
 
@@ -317,163 +385,181 @@ class HostedWorker:
         """Keep the hosts running until `close` is called."""
         try:
             with self._tasks:
-                async with trio.open_nursery() as nursery:
-                    for _ in range(self._settings.hosts):
-                        nursery.start_soon(self._maintain_host)
-                    nursery.start_soon(self._dispatch_loop)
-                    nursery.start_soon(self._run_hosts.run)
-                    await self._supervise(nursery)
+                async with trio.open_nursery() as self._nursery:
+                    self._nursery.start_soon(self._dispatch_loop)
+                    await self._supervise()
         finally:
             self._finished.set()
 
     async def close(self) -> None:
         """Wait for the hosts to exit after `stop`, and kill those that take too long."""
-        async with trio.open_nursery() as nursery:
-            for worker in self._run_hosts.workers:
-                nursery.start_soon(worker.close)
-            with trio.move_on_after(self._grace_seconds + self._settings.worker.stop_seconds, shield=True):
-                while self._hosts:
-                    await self._hosts[-1].finished.wait()
-                    await trio.lowlevel.checkpoint()
-            self._tasks.cancel()
+        with trio.move_on_after(self._grace_seconds + self.settings.worker.stop_seconds, shield=True):
+            while hosts := self._hosts:
+                await hosts[-1].finished.wait()
+                await trio.lowlevel.checkpoint()
+        await self.kill()
+
+    async def kill(self) -> None:
+        """Kill all hosts, and wait until their processes are gone."""
+        self._closing = True
+        self._tasks.cancel()
         await self._finished.wait()
 
-    async def _maintain_host(self) -> None:
-        """Keep one host running, restarting it with exponential backoff."""
-        backoff = FIRST_BACKOFF_SECONDS
-        while not self._closing:
-            await self._wait_for_lease()
-            started_at = trio.current_time()
-            await self._run_host()
-            healthy = trio.current_time() - started_at > HEALTHY_SECONDS
-            backoff = FIRST_BACKOFF_SECONDS if healthy else min(backoff * 2, LAST_BACKOFF_SECONDS)
-            await trio.sleep(backoff)
+    def _resize(self, group: HostGroup, now: float) -> None:
+        if self._nursery is None or self._closing or not self._is_leased():
+            return
+        shortfall = group.shortfall(now)
+        if shortfall < 0:
+            next(host for host in reversed(group.hosts) if not host.is_retiring).retire()
+        for _ in range(shortfall):
+            group.spawning += 1
+            self._nursery.start_soon(self._maintain_host, group)
 
-    async def _run_host(self, is_extra: bool = False) -> bool:
-        """Run a host until it exits, and return whether it was retired."""
+    async def _maintain_host(self, group: HostGroup) -> None:
+        """Run a host until it exits. If that was a failure, delay its successor with exponential backoff."""
+        started_at, host = trio.current_time(), None
         try:
-            host = await self._start_host()
+            host = await self._start_host(group)
         except (SpawnFailed, SupervisorLost, OSError) as error:
             self._last_error = f"a worker host could not be started: {error}"
-            self._start_failed(str(error))
-            return False  # retried after the backoff
-        host.is_replacement = is_extra
-        host.on_settled, host.on_response, host.on_returned = self._settle, self._on_response, self._requeue
+            self._start_failed(group, str(error))
+        finally:
+            group.spawning -= 1
+        if host is not None:
+            try:
+                await self._serve(group, host)
+            except BaseException:
+                await host.terminate()  # noqa: ASYNC102 - it is shielded
+                raise
+        is_expected = host is not None and (host.is_retiring or (group.is_dedicated and host.ready.is_set()))
+        if is_expected or trio.current_time() - started_at > HEALTHY_SECONDS:
+            group.backoff_seconds = 0.0
+        else:
+            group.backoff_seconds = min(2 * (group.backoff_seconds or FIRST_BACKOFF_SECONDS), LAST_BACKOFF_SECONDS)
+        group.backing_off += 1
+        if host is not None:
+            await host.terminate()
+            self._settle_lost(host)
+        await trio.sleep(group.backoff_seconds)
+        group.backing_off -= 1
+        self._resize(group, trio.current_time())
+
+    async def _serve(self, group: HostGroup, host: HostProcess) -> None:
+        """Serve a host until it is down, or this task is cancelled."""
+        host.on_settled, host.on_response = partial(self._on_outcome, group, host), partial(self._wake, group)
+        host.on_returned = partial(self._requeue, group)
         host.on_progress, host.on_waiting = _record_heartbeat, self._set_waiting
         host.send(wire.Lease(self._lease))
         if self._slots is not None:
-            host.send(wire.Limit(self._slots))
+            host.send(self._limit(group))
         if self._closing:
             host.send(wire.Stop(0))
-        self._hosts.append(host)
-        try:
-            with trio.move_on_after(START_SECONDS) as starting:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._when_ready, host, starting)
-                    await host.run()
-                    nursery.cancel_scope.cancel()
-            host.mark_down("it did not start in time")
-        finally:
-            self._hosts.remove(host)
-            self._last_error = f"the last worker host terminated: {host.down_reason}"
-            with trio.CancelScope(shield=True):
-                await host.terminate()
-            self._settle_lost(host)
+        group.hosts.append(host)
+        with trio.move_on_after(START_SECONDS) as starting:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_when_ready, group, host, starting)
+                await host.run()
+                nursery.cancel_scope.cancel()
+        host.mark_down("it did not start in time")
+        group.hosts.remove(host)
+        self._last_error = f"the last worker host terminated: {host.down_reason}"
         if not host.ready.is_set():
-            self._start_failed(host.down_reason or "", MAX_FAILED_STARTS if starting.cancelled_caught else 1)
-        return host.is_retiring
+            self._start_failed(group, host.down_reason or "", MAX_FAILED_STARTS if starting.cancelled_caught else 1)
 
-    async def _when_ready(self, host: HostProcess, starting: trio.CancelScope) -> None:
-        await host.ready.wait()
-        starting.deadline, self._failed_starts = float("inf"), 0
+    def _settle_lost(self, host: HostProcess) -> None:
+        """Settle the attempts of a host that has exited."""
+        attempts, now = list(host.attempts.values()), trio.current_time()
+        host.attempts.clear()
+        for attempt in attempts:
+            attempt.has_lost_host = True
+            self._settle(attempt, _outcome_without_host(attempt, now, host.down_reason or ""))
 
-    async def _start_host(self) -> HostProcess:
-        settings, caller, user = self._settings, self._caller, self._user
+    async def _start_host(self, group: HostGroup) -> HostProcess:
+        settings, caller, user = group.settings, group.key.environment, group.user
         worker, command = settings.worker, COMMAND if caller is None else caller.host_command()
+        if worker.is_isolated:  # it stands in for this process
+            hello = make_hello(worker, [entry for entry in sys.path if entry and not is_flow_directory(entry)])
+            return await start_host(self._supervisor, with_graft_on_path(os.environ), working_directory(), hello, True)
         if user is not None:
             worker = attrs.evolve(worker, file_dir=worker.file_dir and user.blob_directory(worker.file_dir))
             command = user.command(command)
-        greeting = make_hello(worker, umask=None if caller is None else caller.umask)
+        hello = make_hello(worker, umask=None if caller is None else caller.umask)
         if caller is None:
             variables = host_environment(os.environ, settings.pass_environment, settings.environment, user)
-            return await start_host(self._supervisor, variables, working_directory(), greeting, command=command)
+            return await start_host(self._supervisor, variables, working_directory(), hello, command=command)
         added = {**({} if user is None else user.variables), **settings.environment}
         added.pop("PATH", None)  # the caller's may activate a Python environment
         variables = caller.variables | {os.fsencode(name): os.fsencode(value) for name, value in added.items()}
-        return await start_host(self._supervisor, variables, caller.host_directory(), greeting, command=command)
+        return await start_host(self._supervisor, variables, caller.host_directory(), hello, command=command)
 
-    def _start_failed(self, reason: str, count: int = 1) -> None:
+    def _start_failed(self, group: HostGroup, reason: str, count: int = 1) -> None:
         if self._is_leased():  # otherwise the supervisor has killed it
-            self._failed_starts, self._start_error = self._failed_starts + count, reason or "it exited"
+            group.failed_starts, group.start_error = group.failed_starts + count, reason or "it exited"
 
-    def _reject_waiting(self, cause: str) -> None:
-        interpreter = COMMAND[0] if self._caller is None else os.fsdecode(self._caller.interpreter)
-        user = "" if self._user is None else f" as the user {self._user.variables['USER']}"
-        title = f"no worker host can be started with the interpreter {interpreter!r}{user}: {cause}"
-        waiting, self._waiting = self._waiting, deque()
-        for attempt in waiting:
-            error = ErrorRecord("shortage", title, "", attempt.assignment.path, attempt.assignment.attempt)
-            self._settle(attempt, Outcome("deferred" if self._defers else "failed", error=error))
-
-    async def _wait_for_lease(self) -> None:
-        while not self._is_leased():
-            self._leased = trio.Event()
-            await self._leased.wait()
-
-    async def _supervise(self, nursery: trio.Nursery) -> None:
-        """Ping the hosts, and handle hung hosts, overdue attempts and lease expiry."""
+    async def _supervise(self) -> None:
         while True:
-            now = trio.current_time()
-            for host in self._hosts:
-                host.ping(now)
-                if host.is_hung(now, self._settings.hang_seconds):
-                    host.reclaim()
-                    slack = self._grace_seconds + STOP_SLACK_SECONDS
-                    if host.mark_missed_heartbeats(now, slack) or _has_overdue(host, now):
-                        host.mark_down("it hung, and one of its attempts had to stop")
-            self._replace_hung(nursery, now)
-            if self._waiting and (cause := self._own_failure()):
-                self._reject_waiting(cause)
-            if self._waiting:
-                self._work.set() if self._is_leased() else self._lose_waiting()
+            for group in list(self._groups.values()):
+                self._check_hosts(group, trio.current_time())
+                self._check_waiting(group, trio.current_time())
             if self._attempts:
                 await trio.sleep(BUSY_PING_SECONDS)
             else:
                 self._busy = trio.Event()
-                with trio.move_on_after(IDLE_PING_SECONDS):
+                with trio.move_on_after(IDLE_PING_SECONDS if self._groups else float("inf")):
                     await self._busy.wait()
 
-    def _replace_hung(self, nursery: trio.Nursery, now: float) -> None:
-        """Start a temporary replacement for each hung host, up to the configured number of hosts."""
-        hung = sum(host.is_hung(now, REPLACE_SECONDS) for host in self._hosts)
-        needed = min(hung, self._settings.hosts) if self._is_leased() and not self._closing else 0
-        if self._extras < needed:
-            self._extras += 1
-            nursery.start_soon(self._run_replacement)
-        elif self._extras > needed:
-            surplus = [host for host in self._hosts if host.is_replacement and not host.is_retiring]
-            if surplus:
-                self._extras -= 1
-                surplus[0].retire()
+    def _check_hosts(self, group: HostGroup, now: float) -> None:
+        """Ping a group's hosts, handle those that are hung or idle, and forget the group once it is empty."""
+        is_finished = group.key.environment is not None and not group.runs and group.key.sharing != "shared"
+        idle_seconds = LINGER_SECONDS if is_finished else IDLE_SECONDS
+        hosts = [host for host in group.hosts if not host.is_retiring]
+        for host in hosts[group.minimum :]:
+            if host.ready.is_set() and not (host.attempts or group.waiting) and now > host.used_at + idle_seconds:
+                host.retire()
+        slack = self._grace_seconds + STOP_SLACK_SECONDS
+        for host in group.hosts:
+            host.ping(now)
+            if host.is_hung(now, self.settings.hang_seconds):
+                host.reclaim()
+                if host.mark_missed_heartbeats(now, slack) or _has_overdue(host, now):
+                    host.mark_down("it hung, and one of its attempts had to stop")
+                elif host.is_retiring and not host.attempts and host.is_hung(now, slack):
+                    host.mark_down("it hung while it was exiting")
+        self._resize(group, now)
+        if not (group.minimum or group.unsettled or group.hosts or group.spawning or group.backing_off):
+            del self._groups[group.key]
 
-    async def _run_replacement(self) -> None:
-        if not await self._run_host(is_extra=True):
-            self._extras -= 1
+    def _check_waiting(self, group: HostGroup, now: float) -> None:
+        """Settle the waiting attempts if no host can start or the lease has expired."""
+        if group.waiting and (cause := group.failure(now)):
+            caller = group.key.environment
+            interpreter = COMMAND[0] if caller is None else os.fsdecode(caller.interpreter)
+            user = "" if group.user is None else f" as the user {group.user.variables['USER']}"
+            title = f"no worker host can be started with the interpreter {interpreter!r}{user}: {cause}"
+            for attempt in group.take_waiting():
+                error = ErrorRecord("shortage", title, "", attempt.assignment.path, attempt.assignment.attempt)
+                self._settle(attempt, Outcome("deferred" if self._defers and group.minimum else "failed", error=error))
+        for attempt in () if self._is_leased() else group.take_waiting():
+            reason = "the member's lease expired before the step started"
+            self._settle(attempt, lost_outcome(attempt.assignment, reason))
+        self._wake(group)
 
-    def _lose_waiting(self) -> None:
-        waiting, self._waiting = list(self._waiting), deque()
-        for attempt in waiting:
-            self._settle(
-                attempt, lost_outcome(attempt.assignment, "the member's lease expired before the step started")
-            )
+
+async def _when_ready(group: HostGroup, host: HostProcess, starting: trio.CancelScope) -> None:
+    await host.ready.wait()
+    starting.deadline, group.failed_starts, host.used_at = float("inf"), 0, trio.current_time()
 
 
-def _record_heartbeat(attempt: HostedAttempt, _: ProgressNote) -> None:
+def _record_heartbeat(attempt: HostedAttempt, progress: ProgressNote) -> None:
     attempt.heartbeat_at = trio.current_time()
+    if attempt.observer is not None:
+        attempt.observer.beat(progress.text)
 
 
-def _load(host: HostProcess) -> int:
-    return len(host.attempts)
+def _progress(attempt: HostedAttempt) -> ProgressNote | None:
+    if attempt.queued_at is None or (seconds := trio.current_time() - attempt.queued_at) < QUEUED_SECONDS:
+        return attempt.progress
+    return ProgressNote(f"{HOST_WAIT}{seconds:.1f} s", time.time_ns() // 1_000_000)
 
 
 def _has_overdue(host: HostProcess, now: float) -> bool:
@@ -497,30 +583,27 @@ def _outcome_without_host(attempt: HostedAttempt, now: float, reason: str) -> Ou
 
 
 @contextlib.asynccontextmanager
-async def open_hosted_worker(settings: HostSettings | None = None) -> AsyncIterator[HostedWorker]:
+async def open_hosted_worker(
+    settings: HostSettings | None = None, *, on_demand: bool = False
+) -> AsyncIterator[HostedWorker]:
     """Open a hosted worker. On exit, stop all hosts and attempts without settling them.
 
     An exception from the block propagates as is. Raises UsageError if hosts cannot run as the configured user.
     """
+    settings = settings or HostSettings()
+    user = resolve_user(settings.for_namespace(DEFAULT_NAMESPACE).user, settings.group)
     try:
-        async with _open(settings or HostSettings()) as worker:
-            yield worker
+        async with open_supervisor() as supervisor, trio.open_nursery() as nursery:
+            worker = HostedWorker(settings, supervisor, user, defers=True, on_demand=on_demand)
+            nursery.start_soon(worker.run)  # noqa: ASYNC113 - it waits for attempts anyway
+            try:
+                yield worker
+            finally:
+                worker.stop()
+                with trio.CancelScope(shield=True):
+                    await worker.close()
     except BaseExceptionGroup as group:
         error = unwrap_group(group)
         if error is group:
             raise
         raise error from error.__cause__
-
-
-@contextlib.asynccontextmanager
-async def _open(settings: HostSettings) -> AsyncIterator[HostedWorker]:
-    identity = resolve_user(settings.user, settings.group)
-    async with open_supervisor() as supervisor, trio.open_nursery() as nursery:
-        worker = HostedWorker(settings, supervisor, identity, defers=True)
-        nursery.start_soon(worker.run)  # noqa: ASYNC113 - it waits for attempts anyway
-        try:
-            yield worker
-        finally:
-            worker.stop()
-            with trio.CancelScope(shield=True):
-                await worker.close()

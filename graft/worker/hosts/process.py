@@ -12,9 +12,9 @@ import socket
 import sys
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import attrs
 import trio
@@ -42,12 +42,27 @@ LEFTOVER_SECONDS = 2.0  # time for its supervisor to kill its processes
 COMMAND = (sys.executable, "-u", "-P", "-m", "graft.worker.hosts")
 
 
+class AttemptObserver(Protocol):
+    """The part of a `RunningAttempt` that follows its function into another process."""
+
+    def suspend_timeout(self) -> None: ...
+
+    def begin_timeout(self) -> None: ...
+
+    def set_waiting(self, is_waiting: bool) -> None: ...
+
+    def mark_started(self) -> None: ...
+
+    def beat(self, text: str = "") -> None: ...
+
+
 class HostedAttempt:
     """An unsettled attempt. `host` is None while it is queued."""
 
-    def __init__(self, assignment: Assignment, settle: Settle) -> None:
+    def __init__(self, assignment: Assignment, settle: Settle, observer: AttemptObserver | None = None) -> None:
         self.assignment = assignment
         self.settle = settle
+        self.observer = observer
         self.number = 0  # unique within the host
         self.host: HostProcess | None = None
         self.start_deadline = 0.0  # the latest allowed start (CLOCK_MONOTONIC)
@@ -59,6 +74,9 @@ class HostedAttempt:
         self.heartbeat_at = 0.0  # the start or last heartbeat (Trio time)
         self.is_waiting = False  # timeouts are paused while its files are prepared
         self.missed_heartbeat = False  # it missed a heartbeat in an unresponsive host
+        self.has_lost_host = False  # its host exited without reporting an outcome
+        self.queued_at: float | None = None  # set while it waits because other runs occupy the private hosts
+        self.queued_seconds = 0.0  # the length of that wait
 
     def is_overdue(self, now: float, pinged_at: float, slack: float) -> bool:
         """Return whether the attempt missed a heartbeat in a host that has been unresponsive since `pinged_at`.
@@ -85,7 +103,11 @@ class HostProcess:
         self.ready = trio.Event()
         self.finished = trio.Event()  # it has exited or must be killed
         self.down_reason: str | None = None
-        self.is_replacement = False  # a temporary replacement for a hung host
+        self.gone = trio.Event()  # its processes have been killed too
+        self.exit_status: int | None = None  # set if it exited without being marked as down
+        self.tenant: Hashable = None  # see `HostGroup.tenant_of`
+        self.switches = 0  # between tenants
+        self.used_at = trio.current_time()  # when it became ready or last reported an outcome
         self.is_retiring = False  # it exits after its current attempts
         self.on_settled: Callable[[HostedAttempt, Outcome], None] = lambda _, __: None
         self.on_progress: Callable[[HostedAttempt, ProgressNote], None] = lambda _, __: None
@@ -112,7 +134,9 @@ class HostProcess:
 
     def is_responsive(self, now: float, hang_seconds: float) -> bool:
         """Return whether the host is ready, responsive and not retiring."""
-        return self.ready.is_set() and not self.is_retiring and not self.is_hung(now, hang_seconds)
+        return (
+            self.ready.is_set() and not (self.is_retiring or self.down_reason) and not self.is_hung(now, hang_seconds)
+        )
 
     def has_capacity(self, attempts: int) -> bool:
         """Return whether the host can take another attempt, given a limit of `attempts`."""
@@ -244,6 +268,7 @@ class HostProcess:
         except SupervisorLost:
             self.mark_down("its process supervisor died")
         else:
+            self.exit_status = status if self.down_reason is None else None
             self.mark_down(f"it was killed by signal {-status}" if status < 0 else f"it exited with {status}")
 
     async def _write(self) -> None:
@@ -344,10 +369,12 @@ class HostProcess:
     async def terminate(self) -> None:
         """Kill the host and its processes, and wait a bounded time for them to exit."""
         self._channel.close()
-        with trio.move_on_after(CLOSE_SECONDS):
-            await self.process.close()
-        self.process.kill()
-        await trio.to_thread.run_sync(wait_until_gone, self.process.tag, LEFTOVER_SECONDS)
+        with trio.CancelScope(shield=True):
+            with trio.move_on_after(CLOSE_SECONDS):
+                await self.process.close()
+            self.process.kill()
+            await trio.to_thread.run_sync(wait_until_gone, self.process.tag, LEFTOVER_SECONDS)
+        self.gone.set()
 
 
 def wait_until_gone(tag: str, seconds: float) -> bool:

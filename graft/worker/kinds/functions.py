@@ -44,9 +44,8 @@ from graft.worker.python.typed_values import encode_typed, with_decoder
 from graft.worker.results import StoredValue
 
 if TYPE_CHECKING:
+    from graft.worker.assignment import Outcome
     from graft.worker.attempt import RunningAttempt
-    from graft.worker.hosts.isolation import IsolatedHosts
-    from graft.worker.resources import WorkerResources
 
 TERMINATE_SECONDS = KILLED_SECONDS + 1.0  # time to terminate subprocesses, on top of the grace period
 MAX_SEEN_RUNS = 1000
@@ -79,13 +78,13 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
     if attempt.assignment.workspace.bundle and not attempt.resources.settings.serves_one_run:
         if attempt.python_step is not None:
             attempt.resources.output_capture.detach(attempt.python_step)
-        return await _isolated_hosts(attempt.resources).run(attempt)  # this process cannot enter the run's directory
+        return await _run_isolated(attempt)  # this process cannot enter the run's directory
     function = load_function(attempt, action)
     resources, process_state, step = attempt.resources, attempt.resources.process_state, attempt.python_step
     assert step is not None
     if _needs_process(attempt, function):
         resources.output_capture.detach(step)
-        return await _isolated_hosts(resources).run(attempt)
+        return await _run_isolated(attempt)
     hook_libraries()
     step.is_called = True
     process_state.capture()
@@ -131,12 +130,10 @@ def _needs_process(attempt: RunningAttempt, function: PythonFunction) -> bool:
     return attempt.assignment.node.requests_process or attempt.assignment.node.effect == "once"
 
 
-def _isolated_hosts(resources: WorkerResources) -> IsolatedHosts:
-    if resources.isolated_hosts is None:
-        from graft.worker.hosts.isolation import IsolatedHosts
+async def _run_isolated(attempt: RunningAttempt) -> Outcome:
+    from graft.worker.hosts.isolation import run_isolated
 
-        resources.isolated_hosts = IsolatedHosts(resources.settings, resources.supervisor, resources.background)
-    return resources.isolated_hosts
+    return await run_isolated(attempt)
 
 
 async def _terminate_processes(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.api.protocol import RunReader
-from graft.app.analysis.explanation import RunExplanation, StepExplanation, explain_run, explain_step
+from graft.app.analysis.explanation import RunExplanation, StepExplanation, explain_run, explain_step, read_progress
 from graft.app.data_directory import find_step
 from graft.app.location import Location
 from graft.app.runs import find_target
@@ -63,7 +63,8 @@ def command(subject: str | None, step: str | None, stale: bool, as_json: bool, l
 async def _explanation(source: RunReader, run: str, step: str | None) -> RunExplanation | StepExplanation:
     view, named = await find_target(source, run, step)
     if named is None:
-        return explain_run(view, list(await source.events(view.run_id)), now_ms())
+        events = list(await source.events(view.run_id))
+        return explain_run(view, events, now_ms(), await read_progress(source, view))
     return await explain_step(source, view, find_step(view, named))
 
 

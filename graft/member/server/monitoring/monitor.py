@@ -3,27 +3,28 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from graft.config import Settings
-from graft.engine.driver.host import AttemptRunner, Host
+from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.records import Run
 from graft.errors import UsageError
 from graft.member.cluster.member import ClusterMember
 from graft.member.server.monitoring.flow_metrics import FlowMetrics
 from graft.member.server.monitoring.spans import trace_id
-from graft.member.server.monitoring.tracing import DROPPED, TracedWorker, Tracer
+from graft.member.server.monitoring.tracing import DROPPED, Tracer
 from graft.namespaces import namespace_of, unqualified
 from graft.observability.instruments import Measurements, Registry
 from graft.observability.logs import RUN_LOGGER
 from graft.plan import ErrorRecord
 from graft.service.anomalies import AnomalyCounter, AnomalyHooks
 from graft.statuses import BAD
+from graft.worker import Assignment
 
 # Log records for started and failed runs.
 
@@ -100,9 +101,10 @@ class Monitor:
             with trio.move_on_after(FLUSH_SECONDS):
                 await self._tracer.flush()
 
-    def traced(self, worker: AttemptRunner) -> AttemptRunner:
-        """Return a worker whose attempts receive their trace context, if tracing is enabled."""
-        return worker if self._tracer is None else TracedWorker(worker, self._tracer)
+    @property
+    def traceparent(self) -> Callable[[Assignment], str] | None:
+        """The source of the trace contexts of attempts, if tracing is enabled."""
+        return None if self._tracer is None else self._tracer.traceparent
 
     def snapshot(self) -> tuple[Measurements, Registry]:
         """Return the sampled and the recorded metrics, which another thread may then read."""

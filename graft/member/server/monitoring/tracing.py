@@ -8,16 +8,13 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import trio
-from msgspec.structs import replace
 
-from graft.engine.driver.host import AttemptRunner, Host
+from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.effects import Happened
-from graft.ids import StepKey
 from graft.interfaces import Counter, Instruments
 from graft.member.server.monitoring.spans import Position, Span, ends_run, run_spans, span_id, starts_attempt, trace_id
-from graft.worker.assignment import Assignment, Settle
-from graft.worker.heartbeat import ProgressNote
+from graft.worker.assignment import Assignment
 
 log = logging.getLogger("graft.server.monitoring.tracing")
 
@@ -132,22 +129,3 @@ class _AttemptStarts:
             for event in filter(starts_attempt, batch.events):
                 self._indexes.setdefault((event.scope, event.ordinal), batch.index)
         return self._indexes.get(position, 0)
-
-
-class TracedWorker:
-    """A worker wrapper that adds the trace context to assignments."""
-
-    def __init__(self, worker: AttemptRunner, tracer: Tracer) -> None:
-        self._worker, self._tracer = worker, tracer
-
-    def start(self, assignment: Assignment, settle: Settle) -> None:
-        self._worker.start(replace(assignment, traceparent=self._tracer.traceparent(assignment)), settle)
-
-    def cancel(self, key: StepKey, token: int) -> None:
-        self._worker.cancel(key, token)
-
-    def limit_slots(self, count: int | None) -> None:
-        self._worker.limit_slots(count)
-
-    def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
-        return self._worker.progress(run_no)

@@ -1,0 +1,90 @@
+"""The one path from an attempt to a process, under both `graft run` and `graft serve`.
+
+An attempt passes down this list, and its outcome passes back up (see `graft.dispatch.stages`).
+
+====================  ===============================================  =================================================
+stage                 what it does                                     why it is here
+====================  ===============================================  =================================================
+`Tracing`             adds the trace context                           first: it reads the log as of the start
+`Workspaces`          provides the scratch and code directories        the stages below grant and read them
+`BlobClaims`          limits reads to the namespace; claims outputs    a claim is recorded once the file is durable
+`Replication`         fetches missing inputs; replicates outputs       it works on the member's store…
+`Confinement`         applies the namespace's user and executors       …and this moves files between that and the user's
+`RunEnvironments`     finds the local command that the run belongs to  the next stage derives from its environment
+`PythonEnvironments`  selects the interpreter, and with it the worker  last: a build runs code as the namespace's user
+====================  ===============================================  =================================================
+
+The worker is this process (under `graft run`), the host pool, or an external executor.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+
+import trio
+from msgspec.structs import replace
+
+from graft.api.blob_fetch import no_fetch
+from graft.dispatch.blobs import BlobClaims, FileReplicas, Replication
+from graft.dispatch.jobs.service import open_jobs
+from graft.dispatch.jobs.settings import JobSettings
+from graft.dispatch.python_environments import PythonEnvironments
+from graft.dispatch.run_environments import RunEnvironments
+from graft.dispatch.stages import Attempt, Pipeline, Stage
+from graft.dispatch.workspaces import Workspaces
+from graft.engine.driver.host import Host
+from graft.worker import Assignment, HostedWorker, open_worker
+from graft.worker.hosts.caller import CallerEnvironment
+
+
+class Tracing(Stage):
+    def __init__(self, traceparent: Callable[[Assignment], str]) -> None:
+        self._traceparent = traceparent
+
+    def prepare(self, attempt: Attempt) -> None:
+        attempt.assignment = replace(attempt.assignment, traceparent=self._traceparent(attempt.assignment))
+
+
+@asynccontextmanager
+async def open_pipeline(
+    host: Host,
+    hosts: HostedWorker,
+    nursery: trio.Nursery,
+    settings: JobSettings,
+    *,
+    data: Path,
+    own: CallerEnvironment | None = None,
+    files: FileReplicas | None = None,
+    traceparent: Callable[[Assignment], str] | None = None,
+) -> AsyncIterator[tuple[Pipeline, RunEnvironments | None]]:
+    """Open the pipeline of a member with the data directory `data`. Its background tasks run in `nursery`.
+
+    Unless `settings.is_server`, steps run in this process where possible, and `own` is the environment of its command.
+    Without either, runs are not bound to environments, and the second value is None.
+    """
+    async with AsyncExitStack() as stack:
+        jobs = await stack.enter_async_context(open_jobs(host, settings))
+        worker = None if settings.is_server else await stack.enter_async_context(open_worker(settings.worker))
+        confinement = environments = None
+        if hosts.settings.is_confined:
+            from graft.dispatch.isolation.confinement import Confinement, NamespaceUsers
+
+            confinement = Confinement(NamespaceUsers(hosts.settings, data), nursery)
+        if settings.is_server or own is not None:
+            environments = RunEnvironments(host, hosts, data, own)
+            await nursery.start(environments.run)
+        has_files, fetch = host.environment.blobs is not None, no_fetch if files is None else files.fetch
+        owner_of = None if confinement is None else confinement.users.blobs_of
+        stages = (
+            None if traceparent is None else Tracing(traceparent),
+            Workspaces(host, settings.directory, nursery, fetch, owner_of) if has_files else None,
+            BlobClaims(host, nursery) if has_files else None,
+            None if files is None else Replication(files, nursery),
+            confinement,
+            environments,
+            PythonEnvironments(host, hosts, jobs, nursery, worker, own),
+        )
+        pipeline = Pipeline(list(filter(None, stages)), worker or hosts, nursery, (hosts, jobs) if worker else (jobs,))
+        yield pipeline, environments

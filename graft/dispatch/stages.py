@@ -1,0 +1,155 @@
+"""The mechanics of the dispatch pipeline. `graft.dispatch.pipeline` lists its stages.
+
+An attempt passes through each stage's `prepare` on its way to a worker, and its outcome passes through their `finish`
+in reverse order. Stages never block, because attempts start while the log is applied. One that needs time returns a
+`Wait`, and the pipeline deals with the cancellations and duplicate starts that arrive meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import count
+from math import inf
+from typing import NamedTuple, Protocol
+
+import trio
+from attrs import Factory, define
+
+from graft.engine.driver.host import AttemptRunner
+from graft.ids import StepKey
+from graft.plan import ErrorRecord
+from graft.worker import Assignment, Outcome, Settle
+from graft.worker.heartbeat import ProgressNote
+from graft.worker.hosts.caller import CallerEnvironment
+
+
+@define(eq=False)
+class Attempt:
+    """An attempt in the pipeline. Stages record their decisions here."""
+
+    assignment: Assignment  # in `finish`, as the stage first received it
+    settle: Settle
+    start: Callable[[Assignment, Settle], None]  # hands it to a worker
+    number: int  # the order of arrival
+    caller: CallerEnvironment | None = None  # that of the run's local command, unless it is the default worker's
+    directory: bytes = b""  # the working directory of a local run that continues in the server's environment
+    warning: str = ""  # why the Python environment that the flow declares is not used
+    awaited: object = None  # what a stage has waited for, and uses when it sees the attempt again
+    received: list[Assignment] = Factory(list)  # by each stage that it has entered
+
+    def outcome_lost(self, title: str, type: str = "shortage") -> Outcome:
+        """Return the outcome of an attempt that cannot start now, but may succeed later or on another member."""
+        return Outcome("lost", error=ErrorRecord(type, title, "", self.assignment.path, self.assignment.attempt))
+
+
+class Wait(NamedTuple):
+    """Work that delays an attempt. It returns an outcome, or None to start the attempt again from the same stage."""
+
+    work: Callable[[], Awaitable[Outcome | None]]
+    grace_seconds: float = 0.0  # how long it continues once the attempt is cancelled
+
+
+class Stage:
+    """A concern of every attempt. By default, it passes attempts and outcomes on."""
+
+    def prepare(self, attempt: Attempt) -> Outcome | Wait | None:
+        """Update the attempt and return None, or return an outcome instead of running it."""
+        return None
+
+    def finish(self, attempt: Attempt, outcome: Outcome) -> Outcome | Wait:
+        return outcome
+
+
+class Destination(Protocol):
+    """A worker in which a stage starts attempts."""
+
+    def cancel(self, key: StepKey, token: int) -> None: ...
+
+    def limit_slots(self, count: int | None) -> None: ...
+
+    def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]: ...
+
+
+class Pipeline:
+    """An `AttemptRunner` that passes attempts through `stages` to `worker`, unless a stage selects one of `others`."""
+
+    def __init__(
+        self, stages: Sequence[Stage], worker: AttemptRunner, nursery: trio.Nursery, others: Sequence[Destination] = ()
+    ) -> None:
+        self._stages, self._start, self._nursery = stages, worker.start, nursery
+        self._workers: Sequence[Destination] = (worker, *others)
+        self._numbers = count()
+        self._waiting: dict[tuple[StepKey, int], tuple[trio.CancelScope, Wait]] = {}
+        self._cancelled: set[tuple[StepKey, int]] = set()  # among those that are waiting
+        self._resumable: list[tuple[Attempt, Outcome | None]] = []
+
+    def start(self, assignment: Assignment, settle: Settle) -> None:
+        if (assignment.key, assignment.token) not in self._waiting:
+            self._prepare(Attempt(assignment, settle, self._start, next(self._numbers)))
+
+    def cancel(self, key: StepKey, token: int) -> None:
+        if (key, token) in self._waiting:
+            scope, wait = self._waiting[key, token]
+            scope.deadline = min(scope.deadline, trio.current_time() + wait.grace_seconds)
+            self._cancelled.add((key, token))
+        else:
+            for worker in self._workers:
+                worker.cancel(key, token)
+
+    def limit_slots(self, count: int | None) -> None:
+        for worker in self._workers:
+            worker.limit_slots(count)
+
+    def progress(self, run_no: int) -> Sequence[tuple[StepKey, ProgressNote]]:
+        return [note for worker in self._workers for note in worker.progress(run_no)]
+
+    def _prepare(self, attempt: Attempt) -> None:
+        for stage in self._stages[len(attempt.received) :]:
+            attempt.received.append(attempt.assignment)
+            if (result := stage.prepare(attempt)) is not None:
+                self._delay(attempt, result if isinstance(result, Wait) else Wait(partial(_return, result), inf))
+                return
+        attempt.start(attempt.assignment, lambda _, outcome: self._finish(attempt, outcome))
+
+    def _finish(self, attempt: Attempt, outcome: Outcome) -> None:
+        while attempt.received:
+            attempt.assignment = attempt.received[-1]
+            result = self._stages[len(attempt.received) - 1].finish(attempt, outcome)
+            if isinstance(result, Wait):
+                self._delay(attempt, result)
+                return
+            outcome = result
+            attempt.received.pop()
+        attempt.settle(attempt.assignment, outcome)
+
+    def _delay(self, attempt: Attempt, wait: Wait) -> None:
+        scope = trio.CancelScope()
+        self._waiting[attempt.assignment.key, attempt.assignment.token] = scope, wait
+        self._nursery.start_soon(self._wait, attempt, scope, wait)
+
+    async def _wait(self, attempt: Attempt, scope: trio.CancelScope, wait: Wait) -> None:
+        outcome: Outcome | None = Outcome("cancelled")
+        with scope:
+            outcome = await wait.work()
+        self._resumable.append((attempt, outcome))
+        await trio.lowlevel.checkpoint()  # Trio wakes tasks in arbitrary order, but attempts must start in order
+        resumable, self._resumable = self._resumable, []
+        for entry in sorted(resumable, key=lambda entry: entry[0].number):
+            self._resume(*entry)
+
+    def _resume(self, attempt: Attempt, outcome: Outcome | None) -> None:
+        attempt.assignment = attempt.received.pop()
+        identity = (attempt.assignment.key, attempt.assignment.token)
+        _, wait = self._waiting.pop(identity)
+        if identity in self._cancelled and (outcome is None or outcome.lacks or not wait.grace_seconds):
+            outcome = Outcome("cancelled")  # it never started
+        self._cancelled.discard(identity)
+        if outcome is None:
+            self._prepare(attempt)
+        else:
+            self._finish(attempt, outcome)
+
+
+async def _return(outcome: Outcome) -> Outcome:  # noqa: ASYNC124 - an attempt must not settle within `start`
+    return outcome

@@ -1,0 +1,130 @@
+"""Runs of one version share hosts and a read-only copy of their code."""
+
+import os
+from textwrap import dedent
+
+import pytest
+from attrs import evolve
+
+from graft.dispatch import run_directories
+from graft.worker.hosts import pool
+from graft_dsl import compile_file
+from tests.server.harness import Field
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+TASKS = """
+import os, time
+from pathlib import Path
+
+CALLS = []
+
+def meet(count, ctx):
+    (ctx.scratch / "who").write_text(ctx.run_id)
+    CALLS.append(ctx.run_id)
+    while len(CALLS) < count:
+        time.sleep(0.02)
+    return [os.getpid(), Path("data").read_text(), (ctx.scratch / "who").read_text()]
+
+def write(name):
+    Path(name).write_text("changed")
+
+def read(name):
+    return Path(name).read_text()
+
+def crash():
+    os._exit(3)
+"""
+MEET = """
+    params.count = { type = "int", default = 1 }
+    nodes.a = { python = "shared_tasks:meet", with.count = "${ params.count }" }
+    outputs.o = "${ a.out }"
+"""
+
+
+@pytest.fixture
+def flow(tmp_path):
+    directory = tmp_path / "flow"
+    directory.mkdir()
+    (directory / "shared_tasks.py").write_text(TASKS)
+    (directory / "data").write_text("one")
+    return directory
+
+
+@pytest.fixture
+async def client(tmp_path):
+    field = Field(tmp_path, "a")
+    async with field.open("a", ["a"], **{"engine.lease": "60s"}), field.client() as client:
+        yield client
+
+
+def shared_plan(flow, text):
+    (flow / "flow.toml").write_text('graft = 1\nname = "shared"\n' + dedent(text))
+    return evolve(compile_file(flow / "flow.toml").plan, hosts="shared")
+
+
+async def output(client, run_id):
+    view = await client.wait(run_id)
+    assert view.status == "succeeded", view.error
+    return view.outputs["o"]
+
+
+@pytest.fixture
+def short_idleness(monkeypatch):
+    monkeypatch.setattr(run_directories, "SHARED_IDLE_SECONDS", 0.3)
+    return lambda: monkeypatch.setattr(pool, "IDLE_SECONDS", 0)
+
+
+async def test_runs_of_a_version_share_one_host_until_it_is_idle(short_idleness, client, flow, tmp_path):
+    plan = shared_plan(flow, MEET)
+    runs = [await client.start(plan, {"count": 4}, bundle=flow, run_id=who) for who in ("ada", "bob", "eve")]
+    (flow / "data").write_text("two")
+    other_pid, data, _ = await output(client, await client.start(plan, bundle=flow))
+    assert data == "two"
+    (flow / "data").write_text("one")
+    assert len(list(tmp_path.glob("a/bundles/*/*/data"))) <= 2
+    pid, *_ = await output(client, await client.start(plan, bundle=flow))
+    assert [await output(client, who) for who in runs] == [[pid, "one", who] for who in runs]
+    assert pid != other_pid
+    short_idleness()
+    await until(lambda: not os.path.exists(f"/proc/{pid}") and not os.listdir(tmp_path / "a/bundles"))
+    assert (await output(client, await client.start(plan, bundle=flow)))[1] == "one"
+
+
+async def test_writing_to_the_code_directory_fails_and_names_the_alternatives(client, flow, tmp_path):
+    steps = {
+        "create": 'python = "shared_tasks:write", with.name = "new"',
+        "change": 'python = "shared_tasks:write", with.name = "data"',
+        "isolated": 'python = "shared_tasks:write", with.name = "new", executor = "process"',
+        "command": 'run = "LC_ALL=C touch new"',
+        "declared": 'run = "true", artifacts = ["*.png"]',
+    }
+    for name, step in steps.items():
+        view = await client.wait(await client.start(shared_plan(flow, f"nodes.{name} = {{ {step} }}"), bundle=flow))
+        (error,) = (step.error for step in view.steps)
+        assert error.detail.count('hosts = "shared"') == 1, error
+        assert f"{tmp_path}/a/scratch/" in error.detail
+    assert {path.read_text() for path in tmp_path.glob("a/bundles/*/*/data")} == {"one"}
+    assert {path.name for path in tmp_path.glob("a/bundles/*/*/*")} == {"data", "flow.toml", "shared_tasks.py"}
+
+
+@pytest.mark.release
+async def test_scratch_files_cached_results_retries_and_hooks_work_on_shared_hosts(client, flow, tmp_path):
+    text = f"""
+        nodes.read = {{ python = "shared_tasks:read", with.name = "data", cache = "1h" }}
+        nodes.file = {{ run = 'cp data "$GRAFT_SCRATCH/x"', output = "file", output_path = "$GRAFT_SCRATCH/x" }}
+        nodes.gate = {{ needs = ["read", "file"], run = 'cat {tmp_path}/fixed "$GRAFT_SCRATCH/x"' }}
+        on.success.run = '! touch new && cp data {tmp_path}/hooked'
+        outputs.o = "${{ [read.out, file.out.size, gate.out] }}"
+    """
+    plan = shared_plan(flow, text)
+    run_id = await client.start(plan, bundle=flow)
+    assert (await client.wait(run_id)).status == "failed"
+    (tmp_path / "fixed").touch()
+    await client.retry(run_id)
+    assert await output(client, run_id) == ["one", 3, "one"]
+    await until((tmp_path / "hooked").exists)
+    assert await output(client, second := await client.start(plan, bundle=flow)) == ["one", 3, "one"]
+    assert [step.node for step in (await client.get(second)).steps if "taken" in step.reason] == ["read"]
+    assert len(os.listdir(tmp_path / "a/bundles")) == 1
