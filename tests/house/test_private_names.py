@@ -10,6 +10,8 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "internals" / "patches.md").read_text()
 ATTRIBUTES = [
+    "asyncio:SelectorEventLoop._make_self_pipe",
+    "asyncio:SelectorEventLoop._write_to_self",
     "hypercorn.protocol.h11:H11Protocol._check_protocol",
     "hypercorn.protocol.h11:H11Protocol._create_stream",
     "hypercorn.trio.tcp_server:TCPServer._read_data",
