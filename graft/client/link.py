@@ -184,7 +184,7 @@ REROUTE_SECONDS: Final = 30.0  # how often a link in use looks for a nearer memb
 REROUTE_SAMPLES: Final = 3
 QUARANTINE_SECONDS: Final = 60.0
 """How long routing avoids a member after a failed request, since it may still pass health checks."""
-MAX_REQUESTS: Final = 256  # in progress, not counting streams
+MAX_REQUESTS: Final = 128  # in progress, not counting streams
 
 T = TypeVar("T")
 

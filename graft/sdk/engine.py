@@ -57,11 +57,14 @@ class _Connection:
         while self._notices:
             self._unsent += encode((call_id, "notice", pickle.dumps(self._notices.pop(0))))
         self._unsent += encode((call_id, kind, pickle.dumps(value)))
-        async with self._lock:
-            with suppress(ConnectionError):
-                while self._unsent:
-                    sent = await self.socket.send(self._unsent[:READ_BYTES])
-                    del self._unsent[:sent]
+        with suppress(ConnectionError):
+            while self._unsent:
+                try:  # without a checkpoint, or a burst of replies would take one scheduler tick each
+                    del self._unsent[: os.write(self.socket.fileno(), self._unsent[:READ_BYTES])]
+                except BlockingIOError:
+                    async with self._lock:
+                        if self._unsent:
+                            await self.socket.wait_writable()
 
     def stop_reading(self) -> None:
         """End the requests after those that have already arrived."""

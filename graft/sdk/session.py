@@ -54,6 +54,7 @@ MAX_PRINTED_LINES: Final = 5000  # per step; a command's result is logged too, a
 POLL_SECONDS: Final = 0.05
 MAX_STARTS: Final = 128  # in progress; the others queue
 MAX_FETCHES: Final = 32  # results that are being read, each of which may have a file open
+MAX_RESUMES: Final = 8
 MAX_POLLS: Final = 16  # per `POLL_SECONDS`, by all calls together
 _ITEM: Final = re.compile(r"\[[^]]*]")  # in the path of a step
 
@@ -127,6 +128,7 @@ class Session:
         self._warned: set[str] = set()
         self._monitor, self._lookups = RunMonitor(service, self._watch, nursery), _SharedLookups()
         self._starts, self._fetches = trio.Semaphore(MAX_STARTS), trio.Semaphore(MAX_FETCHES)
+        self._resumes = trio.Semaphore(MAX_RESUMES)
         self._followers, self._polls = trio.Semaphore(MAX_WATCHES), trio.Semaphore(MAX_POLLS)
 
     async def _watch(self, run_id: str, after: int = END_CURSOR) -> None:
@@ -352,11 +354,12 @@ class Session:
         resume: bool,
     ) -> Outputs:
         """Stream a run's log until it finishes, and return its outputs. `printed` counts the lines to skip by step."""
-        if resume:
-            async with self._fetches:
-                await self._resume(run_id)
+        if resume and seconds is not None:
+            await self._resume(run_id)
         async with trio.open_nursery() as nursery:
             nursery.cancel_scope.relative_deadline = math.inf if seconds is None else max(0.0, seconds)
+            if resume and seconds is None:
+                nursery.start_soon(self._resume_in_order, run_id)
             nursery.start_soon(self._follow_log, reply, run_id, printed)
             await self._wait_until_finished(reply, run_id)
             nursery.cancel_scope.cancel()
@@ -376,6 +379,11 @@ class Session:
         async with self._fetches:
             await download_payloads(self._service, view.outputs, payloads)
         return Outputs(view.hinted_outputs or view.outputs, payloads, Path(view.flow_base), uses_pickle(view.plan))
+
+    async def _resume_in_order(self, run_id: str) -> None:
+        """Resume a run in the background, so that a burst of waits delays neither other calls nor other results."""
+        async with self._resumes:
+            await self._resume(run_id)
 
     async def _follow_log(self, reply: Reply, run_id: str, printed: Counter[str]) -> None:
         await trio.sleep(FOLLOW_SECONDS)

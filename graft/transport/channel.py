@@ -71,8 +71,9 @@ class ClientCall:
         seconds: float | None,
         namespace: str,
         superseded: SupersededClusters,
+        opening: trio.Semaphore,
     ) -> None:
-        self._namespace, self._superseded = namespace, superseded
+        self._namespace, self._superseded, self._opening = namespace, superseded, opening
         self._protocol, self._connection = protocol, protocol.connection
         self._address, self._method, self._seconds = address, method, seconds
         self._deadline = math.inf if seconds is None else trio.current_time() + seconds
@@ -114,13 +115,20 @@ class ClientCall:
         headers += self._superseded.request_headers
         if self._seconds is not None:
             headers.append(("grpc-timeout", encode_timeout(self._seconds)))
-        while True:
-            await self._check_open()
-            id = connection.h2.get_next_available_stream_id()
-            with suppress(TooManyStreamsError):
-                connection.h2.send_headers(id, headers)
-                break
-            await connection.stream_released.park()
+        try:
+            self._opening.acquire_nowait()
+        except trio.WouldBlock:
+            await self._opening.acquire()
+        try:
+            while True:
+                await self._check_open()
+                id = connection.h2.get_next_available_stream_id()
+                with suppress(TooManyStreamsError):
+                    connection.h2.send_headers(id, headers)
+                    break
+                await connection.stream_released.park()
+        finally:
+            self._opening.release()
         stream.init_stream(id, connection)
         stream.buffer = stream.wrapper = self
         stream.window_updated = Signal(self._wake_sender)
@@ -361,6 +369,7 @@ class Channel:
         self._is_closed = False
         self._streams = 0  # including those that wait for a slot
         self._stream_slots = trio.CapacityLimiter(1)
+        self._opening = trio.Semaphore(1)  # calls get their streams in order, so that none starves until its timeout
         self.poll_slots = trio.Semaphore(MAX_POLLERS)
         self._calls = 0  # unary calls in flight
         self._is_idle = trio.Event()
@@ -385,7 +394,7 @@ class Channel:
     async def _unary(self, spec: Method, request: Any, seconds: float) -> Any:
         assert self._protocol is not None
         with closing(
-            ClientCall(self._protocol, self.address, spec, seconds, self._namespace, self._superseded)
+            ClientCall(self._protocol, self.address, spec, seconds, self._namespace, self._superseded, self._opening)
         ) as call:
             await call.send(request)
             try:
@@ -421,7 +430,9 @@ class Channel:
             try:
                 await self.ensure_connected()
                 assert self._protocol is not None
-                call = ClientCall(self._protocol, self.address, spec, timeout, self._namespace, self._superseded)
+                call = ClientCall(
+                    self._protocol, self.address, spec, timeout, self._namespace, self._superseded, self._opening
+                )
                 self._nursery.start_soon(call.send, request)
                 with closing(call):
                     yield call
