@@ -98,9 +98,9 @@ class RunDirectories(MemberObserver):
         """Return the directories for an attempt of a run."""
         paths = self._runs.get(number)
         if paths is None or not paths.since_ns:
-            run = self._find(number)
+            run = self.find_run(number)
             assert run is not None, "a run with an attempt is in the state"
-            if run.caller and self._find(run.caller) is not None:
+            if run.caller and self.find_run(run.caller) is not None:
                 self._callers[number] = run.caller
                 return self.paths_of(run.caller)
             expected = self._paths(f"{number}-{crc32(run.id.encode()):08x}")
@@ -139,7 +139,7 @@ class RunDirectories(MemberObserver):
     def _paths(self, name: str) -> RunPaths:
         return RunPaths(f"{self._root}/{SCRATCH}/{name}", f"{self._root}/{BUNDLES}/{name}")
 
-    def _find(self, number: int) -> Run | None:
+    def find_run(self, number: int) -> Run | None:
         return self._host.engine.state.runs.get(number) or self._host.view.run(number)
 
     def run_finished(self, number: int) -> None:
@@ -157,7 +157,7 @@ class RunDirectories(MemberObserver):
         paths = self._runs.get(number)
         if paths is None or paths.unpacking.locked():
             return
-        run = self._find(number)
+        run = self.find_run(number)
         if run is not None and (run.status not in FINAL or self._awaits_hooks(run)):
             return
         with suppress(OSError):

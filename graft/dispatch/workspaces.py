@@ -81,7 +81,7 @@ class Workspaces(Stage):
     def _shared_paths(self, assignment: Assignment, bundle: str) -> RunPaths | None:
         """Return the directories of the run's version if it has shared hosts. A hook follows the run that called it."""
         run = self._host.values.run(assignment.key[0])
-        root = (self._host.view.run(run.caller) if run.caller else None) or run
+        root = (run.caller and self._directories.find_run(run.caller)) or run
         if self._host.values.plan(root.no).plan.hosts != "shared":
             return None
         version = (namespace_of(run.id), self._owner_of(run.id).name, root.plan, bundle)

@@ -105,7 +105,9 @@ def _is_notable(report: RunExplanation, step: StepView, causes: Sequence[Cause])
     undo = report.tree.undos.get(step.path)
     if step.children and (undo is None or undo.children):
         return False
-    return step.status not in ("succeeded", "pending") or any(cause.code in NOTABLE_CAUSES for cause in causes)
+    return step.status not in ("succeeded", "pending") or any(
+        cause.code in NOTABLE_CAUSES or cause.code == "host" for cause in causes
+    )
 
 
 def _path_lines(report: RunExplanation) -> Iterator[list[Span]]:

@@ -9,9 +9,9 @@ import trio
 from graft.platform.processes import signal_name
 from graft.worker.assignment import Outcome
 from graft.worker.failures import AttemptLost, StepFailure
-from graft.worker.hosts.groups import HostKey
+from graft.worker.hosts.groups import HostedAttempt, HostKey
 from graft.worker.hosts.pool import HostedWorker
-from graft.worker.hosts.process import HostedAttempt, HostProcess
+from graft.worker.hosts.process import HostProcess
 from graft.worker.settings import HostSettings
 
 if TYPE_CHECKING:
@@ -41,10 +41,11 @@ async def run_isolated(attempt: RunningAttempt) -> Outcome:
             if outcome is None:
                 hosted.observer = None
                 pool.cancel(assignment.key, assignment.token)
-            if hosted.host is not None and (outcome is None or hosted.host.is_retiring):  # it may still be running
-                hosted.host.mark_down("its step was stopped")
+            host = hosted.host
+            if host is not None and (hosted.number in host.attempts or host.is_retiring):  # it may still be running
+                host.mark_down("its step was stopped")
                 with trio.move_on_after(KILL_SECONDS, shield=True):
-                    await hosted.host.gone.wait()
+                    await host.gone.wait()
     if hosted.host is not None and hosted.has_lost_host and outcome.status == "lost":
         raise _exit_failure(hosted.host)
     if hosted.host is None and outcome.error is not None and outcome.error.type == "shortage":

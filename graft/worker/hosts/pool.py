@@ -22,6 +22,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Set
 from functools import partial
+from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -34,29 +35,22 @@ from graft.plan import ErrorRecord
 from graft.plan.actions import PythonAction
 from graft.platform.clocks import boottime
 from graft.statuses import HOST_WAIT
-from graft.usercode.importer import is_flow_directory
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import render_seconds
 from graft.worker.heartbeat import ProgressNote, describe_missed_heartbeat
-from graft.worker.hosts import wire
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.hosts.environment import HostUser, host_environment, resolve_user, with_graft_on_path
-from graft.worker.hosts.groups import GROW_SECONDS, MAX_FAILED_STARTS, HostGroup, HostKey, Sharing
-from graft.worker.hosts.process import (
-    COMMAND,
-    HostedAttempt,
-    HostProcess,
-    lost_outcome,
-    make_hello,
-    start_host,
-    working_directory,
-)
+from graft.worker.hosts.groups import GROW_SECONDS, MAX_FAILED_STARTS, HostedAttempt, HostGroup, HostKey, Sharing
 from graft.worker.hosts.run_directory import needs_new_host
 from graft.worker.logs.store import LogStore
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorClient, SupervisorLost, open_supervisor
 from graft.worker.python.exceptions import unwrap_group
 from graft.worker.settings import HostSettings
 
+if TYPE_CHECKING:  # most local runs start no host, so the protocol is imported with the first one
+    from graft.worker.hosts.process import HostProcess
+
+COMMAND = (sys.executable, "-u", "-P", "-m", "graft.worker.hosts")
 BUSY_PING_SECONDS = 0.1
 IDLE_PING_SECONDS = 1.0
 DISPATCH_SECONDS = 0.005  # time spent dispatching before yielding
@@ -193,7 +187,7 @@ class HostedWorker:
         self._supervisor.lease(None if until_boottime_seconds is None else until_boottime_seconds + grace)
         self._lease = until_boottime_seconds
         for host in self._hosts:
-            host.send(wire.Lease(until_boottime_seconds))
+            host.lease(until_boottime_seconds)
         self._busy.set()
         self._work.set()
 
@@ -202,10 +196,10 @@ class HostedWorker:
         self._slots = count
         for group in self._groups.values():
             for host in group.hosts:
-                host.send(self._limit(group))
+                host.limit_slots(self._slots_per_host(group))
 
-    def _limit(self, group: HostGroup) -> wire.Limit:
-        return wire.Limit(None if self._slots is None else -(-self._slots // group.width))
+    def _slots_per_host(self, group: HostGroup) -> int | None:
+        return None if self._slots is None else -(-self._slots // group.width)
 
     def running(self) -> int:
         """Return the number of unsettled attempts."""
@@ -235,7 +229,7 @@ class HostedWorker:
             for attempt in group.take_waiting():
                 self._settle(attempt, Outcome("cancelled"))
         for host in self._hosts:
-            host.send(wire.Stop(grace_ms))
+            host.stop(grace_ms)
 
     # Dispatch
 
@@ -449,11 +443,11 @@ class HostedWorker:
         host.on_settled, host.on_response = partial(self._on_outcome, group, host), partial(self._wake, group)
         host.on_returned = partial(self._requeue, group)
         host.on_progress, host.on_waiting = _record_heartbeat, self._set_waiting
-        host.send(wire.Lease(self._lease))
+        host.lease(self._lease)
         if self._slots is not None:
-            host.send(self._limit(group))
+            host.limit_slots(self._slots_per_host(group))
         if self._closing:
-            host.send(wire.Stop(0))
+            host.stop(0)
         group.hosts.append(host)
         with trio.move_on_after(START_SECONDS) as starting:
             async with trio.open_nursery() as nursery:
@@ -475,22 +469,26 @@ class HostedWorker:
             self._settle(attempt, _outcome_without_host(attempt, now, host.down_reason or ""))
 
     async def _start_host(self, group: HostGroup) -> HostProcess:
+        from graft.usercode.importer import is_flow_directory
+        from graft.worker.hosts.process import make_hello, start_host, working_directory
+
         settings, caller, user = group.settings, group.key.environment, group.user
         worker, command = settings.worker, COMMAND if caller is None else caller.host_command()
         if worker.is_isolated:  # it stands in for this process
             hello = make_hello(worker, [entry for entry in sys.path if entry and not is_flow_directory(entry)])
-            return await start_host(self._supervisor, with_graft_on_path(os.environ), working_directory(), hello, True)
+            variables = with_graft_on_path(os.environ)
+            return await start_host(self._supervisor, variables, working_directory(), hello, command, is_silent=True)
         if user is not None:
             worker = attrs.evolve(worker, file_dir=worker.file_dir and user.blob_directory(worker.file_dir))
             command = user.command(command)
         hello = make_hello(worker, umask=None if caller is None else caller.umask)
         if caller is None:
             variables = host_environment(os.environ, settings.pass_environment, settings.environment, user)
-            return await start_host(self._supervisor, variables, working_directory(), hello, command=command)
+            return await start_host(self._supervisor, variables, working_directory(), hello, command)
         added = {**({} if user is None else user.variables), **settings.environment}
         added.pop("PATH", None)  # the caller's may activate a Python environment
         variables = caller.variables | {os.fsencode(name): os.fsencode(value) for name, value in added.items()}
-        return await start_host(self._supervisor, variables, caller.host_directory(), hello, command=command)
+        return await start_host(self._supervisor, variables, caller.host_directory(), hello, command)
 
     def _start_failed(self, group: HostGroup, reason: str, count: int = 1) -> None:
         if self._is_leased():  # otherwise the supervisor has killed it
@@ -523,8 +521,8 @@ class HostedWorker:
                 host.reclaim()
                 if host.mark_missed_heartbeats(now, slack) or _has_overdue(host, now):
                     host.mark_down("it hung, and one of its attempts had to stop")
-                elif host.is_retiring and not host.attempts and host.is_hung(now, slack):
-                    host.mark_down("it hung while it was exiting")
+                elif (host.is_retiring or group.is_dedicated) and not host.attempts and host.is_hung(now, slack):
+                    host.mark_down("it hung while it was idle")
         self._resize(group, now)
         if not (group.minimum or group.unsettled or group.hosts or group.spawning or group.backing_off):
             del self._groups[group.key]
@@ -541,7 +539,7 @@ class HostedWorker:
                 self._settle(attempt, Outcome("deferred" if self._defers and group.minimum else "failed", error=error))
         for attempt in () if self._is_leased() else group.take_waiting():
             reason = "the member's lease expired before the step started"
-            self._settle(attempt, lost_outcome(attempt.assignment, reason))
+            self._settle(attempt, _lost_outcome(attempt.assignment, reason))
         self._wake(group)
 
 
@@ -566,6 +564,11 @@ def _has_overdue(host: HostProcess, now: float) -> bool:
     return any(attempt.give_up_at < now for attempt in host.attempts.values())
 
 
+def _lost_outcome(assignment: Assignment, reason: str) -> Outcome:
+    error = ErrorRecord("lost_member", "the worker host running the step terminated", reason, assignment.path)
+    return Outcome("lost", error=error)
+
+
 def _outcome_without_host(attempt: HostedAttempt, now: float, reason: str) -> Outcome:
     assignment = attempt.assignment
     if attempt.cancelled:
@@ -579,7 +582,7 @@ def _outcome_without_host(attempt: HostedAttempt, now: float, reason: str) -> Ou
     if attempt.overdue_at <= now:
         title = f"timed out after {render_seconds(assignment.node.timeout_ms or 0)}"
         return Outcome("timed_out", error=ErrorRecord("timeout", title, reason, assignment.path, assignment.attempt))
-    return lost_outcome(assignment, reason)
+    return _lost_outcome(assignment, reason)
 
 
 @contextlib.asynccontextmanager
