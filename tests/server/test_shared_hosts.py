@@ -4,7 +4,6 @@ import os
 from textwrap import dedent
 
 import pytest
-from attrs import evolve
 
 from graft.dispatch import run_directories
 from graft.worker.hosts import pool
@@ -33,8 +32,10 @@ def write(name):
 def read(name):
     return Path(name).read_text()
 
-def crash():
-    os._exit(3)
+def crash_once(name):
+    if not os.path.exists(name):
+        Path(name).touch()
+        os._exit(3)
 """
 MEET = """
     params.count = { type = "int", default = 1 }
@@ -60,8 +61,8 @@ async def client(tmp_path):
 
 
 def shared_plan(flow, text):
-    (flow / "flow.toml").write_text('graft = 1\nname = "shared"\n' + dedent(text))
-    return evolve(compile_file(flow / "flow.toml").plan, hosts="shared")
+    (flow / "flow.toml").write_text('graft = 1\nname = "shared"\nhosts = "shared"\n' + dedent(text))
+    return compile_file(flow / "flow.toml").plan
 
 
 async def output(client, run_id):
@@ -128,3 +129,10 @@ async def test_scratch_files_cached_results_retries_and_hooks_work_on_shared_hos
     assert await output(client, second := await client.start(plan, bundle=flow)) == ["one", 3, "one"]
     assert [step.node for step in (await client.get(second)).steps if "taken" in step.reason] == ["read"]
     assert len(os.listdir(tmp_path / "a/bundles")) == 1
+
+
+@pytest.mark.release
+async def test_a_crashed_shared_host_is_replaced(client, flow, tmp_path):
+    plan = shared_plan(flow, f'nodes.a = {{ python = "shared_tasks:crash_once", with.name = "{tmp_path}/crashed" }}')
+    assert (await client.wait(await client.start(plan, bundle=flow))).status == "succeeded"
+    assert (tmp_path / "crashed").exists()

@@ -61,7 +61,7 @@ class HostProcess:
         self.exit_status: int | None = None  # set if it exited without being marked as down
         self.tenant: Hashable = None  # see `HostGroup.tenant_of`
         self.switches = 0  # between tenants
-        self.used_at = trio.current_time()  # when it became ready or last reported an outcome
+        self.used_at = 0.0  # when it became ready or last reported an outcome
         self.is_retiring = False  # it exits after its current attempts
         self.on_settled: Callable[[HostedAttempt, Outcome], None] = lambda _, __: None
         self.on_progress: Callable[[HostedAttempt, ProgressNote], None] = lambda _, __: None

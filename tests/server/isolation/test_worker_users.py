@@ -185,3 +185,16 @@ async def test_a_retry_can_modify_the_archived_files_of_its_run(run, home):
 
     script = "echo x | tee -a tries >> $GRAFT_SCRATCH/tries; mkdir first && exit 1; cat tries $GRAFT_SCRATCH/tries"
     assert await run("team", shell(f"{script}; stat -c %u:%a ."), meanwhile=retry) == [*"xxxx", f"{TEAM}:700"]
+
+
+@pytest.mark.release
+async def test_namespaces_have_their_own_shared_hosts_and_read_only_code(run, home, tmp_path):
+    (tmp_path / "tasks.py").write_text("import os\ndef who():\n    return [os.getuid(), os.getpid(), os.getcwd()]")
+    flow = 'hosts = "shared"\noutputs.o = "${ a.out }"\nnodes.a.python = "tasks:who"'
+    ours, theirs = await run("default", flow), await run("team", flow)
+    assert (ours[0], theirs[0]) == (STEPS, TEAM)
+    assert await run("team", flow) == theirs
+    assert [Path(directory).stat().st_mode & 0o777 for _, _, directory in (ours, theirs)] == [0o500] * 2
+    job = 'hosts = "shared"\noutputs.o = "${ a.out }"\nnodes.a = { executor = "hpc", run = "%s" }'
+    assert await run("team", job % "head -c 6 tasks.py | tee $GRAFT_SCRATCH/f") == "import"
+    assert "scratch directory" in str(await run("team", job % "touch f", status="failed"))
