@@ -35,7 +35,7 @@ def read(name):
 def crash_once(name):
     if not os.path.exists(name):
         Path(name).touch()
-        os._exit(3)
+        os.kill(os.getpid(), 9)
 """
 MEET = """
     params.count = { type = "int", default = 1 }
