@@ -52,7 +52,7 @@ class RunMonitor:
             self._nursery.start_soon(self._poll)
         try:
             with wait.scope:
-                if not self._lasting.value and self._brief.value:
+                if waiting is None and not self._lasting.value and self._brief.value:
                     with trio.move_on_after(POLL_SECONDS):
                         await self._watch_with(self._brief, wait)
                         return None
