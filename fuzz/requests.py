@@ -171,10 +171,10 @@ async def _run_inline(function: Callable[..., Any], *arguments: Any, **_options:
 
 async def _send(method: str, request: Any) -> GraftError | None:
     founding, clock = Founding(LOCAL_MEMBER, version=CLUSTER_VERSION), _VirtualClock()
-    site = MemberEnvironment(
+    environment = MemberEnvironment(
         founding, MemoryStore(), clock, SplitMix(0), blobs=MemoryBlobs(lambda: clock.wall() / 1000)
     )
-    host, rejection = Host(site, Offer((("*", 64),), version=CLUSTER_VERSION), strict=True), None
+    host, rejection = Host(environment, Offer((("*", 64),), version=CLUSTER_VERSION), strict=True), None
     async with trio.open_nursery() as nursery:
         await nursery.start(host.driver.run)
         await host.serve_standalone(_IdleWorker())

@@ -43,29 +43,29 @@ def ms(text: str) -> int:
     return int(datetime.fromisoformat(text).timestamp()) * 1000
 
 
-BEGIN, END = ms("2027-01-01T00:00Z"), ms("2028-01-01T00:00Z")
+START_MS, END = ms("2027-01-01T00:00Z"), ms("2028-01-01T00:00Z")
 
 
 def field(text: str, first: int, last: int) -> set[int]:
-    found: set[int] = set()
+    values: set[int] = set()
     for part in text.split(","):
         span, _, step = part.partition("/")
         low, _, high = span.partition("-")
-        begin, end = (first, last) if span == "*" else (int(low), int(high or low))
-        found |= set(range(begin, end + 1, int(step or 1)))
-    return found
+        start, end = (first, last) if span == "*" else (int(low), int(high or low))
+        values |= set(range(start, end + 1, int(step or 1)))
+    return values
 
 
 @lru_cache
 def offsets(zone: str) -> list[tuple[int, int]]:
     """Return (timestamp, UTC offset) for each half hour of the year. Offsets change only at these times."""
     known = ZoneInfo(zone)
-    found = []
-    for moment in range(BEGIN - HOUR, END, 30 * MINUTE):
-        offset = datetime.fromtimestamp(moment // 1000, known).utcoffset()
+    timestamps = []
+    for timestamp in range(START_MS - HOUR, END, 30 * MINUTE):
+        offset = datetime.fromtimestamp(timestamp // 1000, known).utcoffset()
         assert offset is not None
-        found.append((moment, round(offset.total_seconds() * 1000)))
-    return found
+        timestamps.append((timestamp, round(offset.total_seconds() * 1000)))
+    return timestamps
 
 
 def by_hand(cron: str, zone: str) -> list[int]:
@@ -81,43 +81,43 @@ def by_hand(cron: str, zone: str) -> list[int]:
         at = datetime.fromtimestamp(local // 1000, UTC)
         of_days = (at.day in days, at.isoweekday() % 7 in weekdays)
         if at.hour in hours and at.month in months and (any(of_days) if either else all(of_days)):
-            yield from (local + (each - at.minute) * MINUTE for each in minutes if 0 <= each - at.minute < 30)
+            yield from (local + (minute - at.minute) * MINUTE for minute in minutes if 0 <= minute - at.minute < 30)
 
-    found: set[int] = set()
+    timestamps: set[int] = set()
     latest, before = 0, 0  # the latest local half hour seen, and its offset
-    for moment, offset in offsets(zone):
-        local = moment + offset
+    for timestamp, offset in offsets(zone):
+        local = timestamp + offset
         for skipped in range(latest + 30 * MINUTE, local, 30 * MINUTE) if latest else ():
-            found.update(each - before for each in in_half_hour(skipped))
+            timestamps.update(timestamp - before for timestamp in in_half_hour(skipped))
         if local > latest or words[1] == "*":
-            found.update(each - offset for each in in_half_hour(local))
+            timestamps.update(timestamp - offset for timestamp in in_half_hour(local))
         latest, before = max(latest, local), offset
-    return sorted(each for each in found if BEGIN < each < END)
+    return sorted(timestamp for timestamp in timestamps if START_MS < timestamp < END)
 
 
-def year(schedule: DeclaredSchedule, after: int = BEGIN) -> list[int]:
-    return list(takewhile(lambda moment: moment < END, scheduled_times(schedule, after)))
+def year(schedule: DeclaredSchedule, after: int = START_MS) -> list[int]:
+    return list(takewhile(lambda timestamp: timestamp < END, scheduled_times(schedule, after)))
 
 
 @pytest.mark.parametrize("zone", [ZONES[0], *(pytest.param(zone, marks=pytest.mark.slow) for zone in ZONES[1:])])
 @pytest.mark.parametrize("cron", CRONS)
 def test_year_matches_the_reference_calendar(cron: str, zone: str) -> None:
-    found = year(DeclaredSchedule("f", cron, zone))
-    assert found == by_hand(cron, zone)
-    for at in range(0, len(found), max(1, len(found) // 20)):  # iteration can start anywhere
-        assert next(scheduled_times(DeclaredSchedule("f", cron, zone), found[at] - 1)) == found[at]
+    times = year(DeclaredSchedule("f", cron, zone))
+    assert times == by_hand(cron, zone)
+    for at in range(0, len(times), max(1, len(times) // 20)):  # iteration can start anywhere
+        assert next(scheduled_times(DeclaredSchedule("f", cron, zone), times[at] - 1)) == times[at]
 
 
 def on(day: str, cron: str, zone: str) -> list[str]:
     """Return a day's scheduled times in local time."""
     schedule = DeclaredSchedule("f", cron, zone)
-    begin = int(datetime.fromisoformat(day).replace(tzinfo=ZoneInfo(zone)).timestamp()) * 1000
+    start = int(datetime.fromisoformat(day).replace(tzinfo=ZoneInfo(zone)).timestamp()) * 1000
 
     def shown() -> Iterator[datetime]:
-        yield from (local_time(schedule, moment) for moment in scheduled_times(schedule, begin - 1))
+        yield from (local_time(schedule, timestamp) for timestamp in scheduled_times(schedule, start - 1))
 
     last = datetime.fromisoformat(day).date()
-    return [f"{each:%H:%M%z}" for each in takewhile(lambda each: each.date() == last, shown())]
+    return [f"{timestamp:%H:%M%z}" for timestamp in takewhile(lambda timestamp: timestamp.date() == last, shown())]
 
 
 def test_dst_transitions() -> None:
@@ -136,9 +136,9 @@ def test_dst_transitions() -> None:
 
 def test_fixed_interval() -> None:
     often = DeclaredSchedule("f", every_ms=90 * MINUTE)
-    found = year(often)
-    assert found[0] == ms("2027-01-01T01:30Z")
-    assert {later - earlier for earlier, later in pairwise(found)} == {90 * MINUTE}
+    times = year(often)
+    assert times[0] == ms("2027-01-01T01:30Z")
+    assert {later - earlier for earlier, later in pairwise(times)} == {90 * MINUTE}
 
 
 @pytest.mark.parametrize(
@@ -166,10 +166,10 @@ def test_invalid_time_zone_is_rejected(zone: str) -> None:
 
 def test_jitter_is_deterministic() -> None:
     schedule = DeclaredSchedule("f", "@daily", jitter_ms=HOUR)
-    delays = [starts_at(schedule, moment) - moment for moment in year(schedule)]
-    assert delays == [starts_at(schedule, moment) - moment for moment in year(schedule)]
+    delays = [starts_at(schedule, timestamp) - timestamp for timestamp in year(schedule)]
+    assert delays == [starts_at(schedule, timestamp) - timestamp for timestamp in year(schedule)]
     assert 0 <= min(delays) < HOUR // 8 < 7 * HOUR // 8 < max(delays) <= HOUR
-    assert starts_at(DeclaredSchedule("g", "@daily", jitter_ms=HOUR), BEGIN) != starts_at(schedule, BEGIN)
+    assert starts_at(DeclaredSchedule("g", "@daily", jitter_ms=HOUR), START_MS) != starts_at(schedule, START_MS)
 
 
 # Due and missed runs
@@ -180,32 +180,32 @@ def daily(catch_up: str) -> DeclaredSchedule:
 
 
 def test_nothing_is_due_before_its_time() -> None:
-    assert next_due(daily("all"), BEGIN, BEGIN + DAY - 1) is None
+    assert next_due(daily("all"), START_MS, START_MS + DAY - 1) is None
     for catch_up in ("none", "last", "all"):
-        assert next_due(daily(catch_up), BEGIN, BEGIN + DAY) == Due(BEGIN + DAY, waits=catch_up == "all")
+        assert next_due(daily(catch_up), START_MS, START_MS + DAY) == Due(START_MS + DAY, waits=catch_up == "all")
 
 
 def test_after_a_week_of_downtime() -> None:
-    now = BEGIN + 7 * DAY + HOUR
-    assert next_due(daily("none"), BEGIN, now) == Due(BEGIN + 7 * DAY, is_missed=True, missed=7)
-    assert next_due(daily("last"), BEGIN, now) == Due(BEGIN + 7 * DAY, missed=6, waits=True)
-    assert next_due(daily("all"), BEGIN, now) == Due(BEGIN + DAY, waits=True)
+    now = START_MS + 7 * DAY + HOUR
+    assert next_due(daily("none"), START_MS, now) == Due(START_MS + 7 * DAY, is_missed=True, missed=7)
+    assert next_due(daily("last"), START_MS, now) == Due(START_MS + 7 * DAY, missed=6, waits=True)
+    assert next_due(daily("all"), START_MS, now) == Due(START_MS + DAY, waits=True)
 
 
 def test_run_within_the_lateness_limit_is_not_missed() -> None:
-    now = BEGIN + 7 * DAY + LATE_MS
-    assert next_due(daily("none"), BEGIN, now) == Due(BEGIN + 7 * DAY, missed=6)
+    now = START_MS + 7 * DAY + LATE_MS
+    assert next_due(daily("none"), START_MS, now) == Due(START_MS + 7 * DAY, missed=6)
 
 
 @pytest.mark.parametrize(
     "count", [MAX_TIMES_PER_CALL - 1, MAX_TIMES_PER_CALL, MAX_TIMES_PER_CALL + 1, 5 * MAX_TIMES_PER_CALL]
 )
 def test_long_backlog_is_processed_in_batches(count: int) -> None:
-    now, after, missed = BEGIN + count * DAY + HOUR, BEGIN, 0
-    found = next_due(daily("last"), after, now)
-    while found is not None and found.is_missed:
-        after, missed = found.scheduled_at, missed + found.missed
-        found = next_due(daily("last"), after, now)
-    assert found is not None
-    assert (found.scheduled_at, missed + found.missed) == (BEGIN + count * DAY, count - 1)
-    assert timedelta(milliseconds=found.scheduled_at - BEGIN).days == count
+    now, after, missed = START_MS + count * DAY + HOUR, START_MS, 0
+    due = next_due(daily("last"), after, now)
+    while due is not None and due.is_missed:
+        after, missed = due.scheduled_at, missed + due.missed
+        due = next_due(daily("last"), after, now)
+    assert due is not None
+    assert (due.scheduled_at, missed + due.missed) == (START_MS + count * DAY, count - 1)
+    assert timedelta(milliseconds=due.scheduled_at - START_MS).days == count

@@ -24,9 +24,9 @@ def defaults(module: ast.Module) -> Iterator[tuple[str, ast.expr]]:
     for node in ast.walk(module):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             given = [*node.args.posonlyargs, *node.args.args]
-            yield from zip([each.arg for each in given[::-1]], node.args.defaults[::-1], strict=False)
+            yield from zip([argument.arg for argument in given[::-1]], node.args.defaults[::-1], strict=False)
             pairs = zip(node.args.kwonlyargs, node.args.kw_defaults, strict=True)
-            yield from ((each.arg, default) for each, default in pairs if default is not None)
+            yield from ((argument.arg, default) for argument, default in pairs if default is not None)
         elif isinstance(node, ast.ClassDef):
             for line in node.body:
                 if isinstance(line, ast.AnnAssign) and isinstance(line.target, ast.Name) and line.value is not None:
@@ -38,28 +38,28 @@ def disagreements(text: str, names: dict[str, Any]) -> list[str]:
 
     `names` holds the module's globals. Only names with a unit suffix are checked, since `kind` or `total` is ambiguous.
     """
-    found = []
+    matches = []
     for name, expression in defaults(ast.parse(text)):
         leaf = SETTINGS.get(strip_unit(name))
         if leaf is None or not UNIT.search(name):
             continue
         default = eval(ast.unparse(expression), names)
-        wanted = leaf.default * (MS if name.endswith("_ms") else 1)
-        if isinstance(default, int | float) and default != wanted:
-            found.append(f"{name} = {default}, but `{leaf.key}` is {wanted}")
-    return found
+        expected = leaf.default * (MS if name.endswith("_ms") else 1)
+        if isinstance(default, int | float) and default != expected:
+            matches.append(f"{name} = {default}, but `{leaf.key}` is {expected}")
+    return matches
 
 
 @pytest.mark.slow
 def test_code_defaults_match_settings() -> None:
-    found = {}
+    defaults_by_name = {}
     for path in sorted((ROOT / "graft").rglob("*.py")):
         name = path.relative_to(ROOT).as_posix()
         if not name.startswith(OTHERS) and path.name != "__main__.py":
             module = import_module(name.removesuffix(".py").removesuffix("/__init__").replace("/", "."))
             if wrong := disagreements(path.read_text(), vars(module)):
-                found[name] = wrong
-    assert not found
+                defaults_by_name[name] = wrong
+    assert not defaults_by_name
 
 
 @pytest.mark.parametrize(

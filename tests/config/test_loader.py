@@ -150,11 +150,11 @@ def test_every_problem_of_every_source_is_reported_at_once(write: Write) -> None
     )
     broken = write("b.yaml", "a: [\n")
     environ = {"GRAFT_TRANSPORT__MAX_MESSAGE_SIZE": "many", "GRAFT_ENGIN__GRACE": "1s"}
-    found = {
+    reported = {
         (p.where, p.key): p
         for p in problems(file, broken, "/no/such.toml", environ=environ, flags={"transport.max_calls": "x"})
     }
-    at = {key: where for where, key in found}
+    at = {key: where for where, key in reported}
     assert at == {
         "": "/no/such.toml",
         "node_id": f"{file}:1",
@@ -169,8 +169,8 @@ def test_every_problem_of_every_source_is_reported_at_once(write: Write) -> None
         "engin": "GRAFT_ENGIN__GRACE",
         "transport.max_calls": "--max-calls",
     }
-    assert len(found) == 13  # the broken YAML has no key either
-    by_key = {p.key: p for p in found.values()}
+    assert len(reported) == 13  # the broken YAML has no key either
+    by_key = {p.key: p for p in reported.values()}
     assert by_key["transport.listen_prt"].suggestion == "did you mean `transport.listen_port`?"
     assert by_key["engin"].suggestion == "did you mean `engine`?"
     assert by_key["transport.listen_port"].message == "expected at least 0 and at most 65535, got 70000"
@@ -228,8 +228,8 @@ def test_every_problem_of_every_source_is_reported_at_once(write: Write) -> None
     ],
 )
 def test_one_problem_names_key_expected_and_got(write: Write, text: str, key: str, message: str) -> None:
-    found = problems(write("g.toml", text))
-    assert [problem.key for problem in found if message in problem.message][:1] == [key]
+    reported = problems(write("g.toml", text))
+    assert [problem.key for problem in reported if message in problem.message][:1] == [key]
 
 
 def test_founder_ranges_are_expanded(write: Write) -> None:
@@ -238,19 +238,19 @@ def test_founder_ranges_are_expanded(write: Write) -> None:
         settings = load([file], host_name=pod).settings
         assert settings.node_id == pod
         assert settings.discovery.initial_set() == ("graft-0", "graft-1", "graft-2")
-    said = load(environ={"GRAFT_DISCOVERY__FOUNDERS": "graft-{0..1},x"}, host_name="x").settings
-    assert said.discovery.initial_set() == ("graft-0", "graft-1", "x")
+    loaded = load(environ={"GRAFT_DISCOVERY__FOUNDERS": "graft-{0..1},x"}, host_name="x").settings
+    assert loaded.discovery.initial_set() == ("graft-0", "graft-1", "x")
     assert len(load(flags={"discovery.founders": ["g{1..99}"]}, host_name="x").settings.discovery.initial_set()) == 99
 
 
 def test_unknown_key_suggests_other_sections(write: Write) -> None:
-    (found,) = problems(write("g.toml", "lease = '5s'\n"))
-    assert found.suggestion == "did you mean `engine.lease`?"
+    (problem,) = problems(write("g.toml", "lease = '5s'\n"))
+    assert problem.suggestion == "did you mean `engine.lease`?"
 
 
 def test_scalar_conflicts_with_a_table_in_the_environment(write: Write) -> None:
-    (found,) = problems(write("g.toml", "transport = 5\n"), environ={"GRAFT_TRANSPORT__MAX_CALLS": "3"})[:1]
-    assert "GRAFT_TRANSPORT__MAX_CALLS" in str(found) or "g.toml:1" in str(found)
+    (problem,) = problems(write("g.toml", "transport = 5\n"), environ={"GRAFT_TRANSPORT__MAX_CALLS": "3"})[:1]
+    assert "GRAFT_TRANSPORT__MAX_CALLS" in str(problem) or "g.toml:1" in str(problem)
 
 
 def test_overridden_value_is_not_validated(write: Write) -> None:
@@ -262,8 +262,8 @@ def test_overridden_value_is_not_validated(write: Write) -> None:
 def test_unreadable_file_is_explained(write: Write, name: str, text: str) -> None:
     file = write(name, "")
     Path(file).write_bytes(text.encode("latin-1"))
-    (found,) = problems(file)
-    assert found.message.startswith(("the file name must end with", "not UTF-8"))
+    (problem,) = problems(file)
+    assert problem.message.startswith(("the file name must end with", "not UTF-8"))
 
 
 # Secrets
@@ -287,16 +287,16 @@ def test_references_are_resolved_and_never_shown(write: Write, tmp_path: Path) -
 
 def test_secrets_are_redacted_in_errors(write: Write) -> None:
     text = '[transport]\nlisten_port = "env:P"\nlisten_host = "env:H"\n[security]\nkey_password = 7\n'
-    found = problems(write("g.toml", text), environ={"P": "hunter2", "H": "hunter 2"})
-    assert {p.key for p in found} == {"transport.listen_port", "transport.listen_host", "security.key_password"}
-    assert "hunter" not in "".join(map(str, found))
+    reported = problems(write("g.toml", text), environ={"P": "hunter2", "H": "hunter 2"})
+    assert {p.key for p in reported} == {"transport.listen_port", "transport.listen_host", "security.key_password"}
+    assert "hunter" not in "".join(map(str, reported))
 
 
 def test_unresolved_reference_is_reported(write: Write) -> None:
     text = '[security]\nkey_password = "file:no-such"\n[resources]\nzone = "env:NOPE"\n'
-    found = {p.key: p.message for p in problems(write("g.toml", text))}
-    assert found["resources.zone"] == "the environment variable NOPE is not set"
-    assert "no-such: cannot be read" in found["security.key_password"]
+    reported = {p.key: p.message for p in problems(write("g.toml", text))}
+    assert reported["resources.zone"] == "the environment variable NOPE is not set"
+    assert "no-such: cannot be read" in reported["security.key_password"]
 
 
 def test_a_secret_has_no_text_form() -> None:
@@ -435,12 +435,12 @@ def test_a_wrong_url_is_explained(server: tuple[str, dict[str, tuple[int, str, b
     answers["/big.json"] = (200, "", b" " * 2_000_000)
     answers["/what"] = (200, "text/html", b"")
     wrong = ("http://[x/y.toml", "http://a..b/x.toml")
-    found = problems(f"{url}/nope.toml", f"{url}/big.json", f"{url}/what", *wrong)
-    said = [problem.message for problem in found]
-    assert said[0] == "the server returned 404 Not Found"
-    assert said[1].startswith("too large")
-    assert "text/html" in said[2]
-    assert all(each.startswith("cannot be fetched") for each in said[3:])
+    diagnostics = problems(f"{url}/nope.toml", f"{url}/big.json", f"{url}/what", *wrong)
+    messages = [problem.message for problem in diagnostics]
+    assert messages[0] == "the server returned 404 Not Found"
+    assert messages[1].startswith("too large")
+    assert "text/html" in messages[2]
+    assert all(diagnostic.startswith("cannot be fetched") for diagnostic in messages[3:])
 
 
 def test_unavailable_server_is_not_a_configuration_error(
@@ -449,9 +449,9 @@ def test_unavailable_server_is_not_a_configuration_error(
     """After a power outage the server may still be booting, and a configuration error would prevent restarts."""
     url, answers = server
     answers["/busy.toml"] = (503, "text/plain", b"")
-    for each in (f"{url}/busy.toml", "http://me:hunter2@127.0.0.1:1/x.toml"):
+    for location in (f"{url}/busy.toml", "http://me:hunter2@127.0.0.1:1/x.toml"):
         with pytest.raises(Unreachable) as caught:
-            load([each], host_name="h")
+            load([location], host_name="h")
         assert caught.value.exit_code != UsageError.exit_code
         assert "hunter2" not in str(caught.value)
 

@@ -125,9 +125,11 @@ TREES: st.SearchStrategy[dict[str, Any]] = st.dictionaries(
 
 def paths(tree: Any, path: tuple[str, ...] = ()) -> set[tuple[str, ...]]:
     if isinstance(tree, dict):
-        return {each for name, value in tree.items() for each in {(*path, name), *paths(value, (*path, name))}}
+        return {
+            nested_path for name, value in tree.items() for nested_path in {(*path, name), *paths(value, (*path, name))}
+        }
     if isinstance(tree, list):
-        return {each for index, value in enumerate(tree) for each in paths(value, (*path, str(index)))}
+        return {nested_path for index, value in enumerate(tree) for nested_path in paths(value, (*path, str(index)))}
     return set()
 
 

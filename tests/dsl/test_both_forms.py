@@ -20,8 +20,10 @@ from graft_dsl.kinds import KINDS
 from tests.support.python_flows import compile_python, exported, forget
 
 ROOT = Path(__file__).resolve().parents[2]
-GOLDEN = sorted(each.parent for each in ROOT.glob("tests/dsl/golden/*/flow.py"))
-EXAMPLES = sorted({each.parent for each in ROOT.glob("examples/*/flow.*") if each.suffix in (".py", ".toml")})
+GOLDEN = sorted(file_path.parent for file_path in ROOT.glob("tests/dsl/golden/*/flow.py"))
+EXAMPLES = sorted(
+    {file_path.parent for file_path in ROOT.glob("examples/*/flow.*") if file_path.suffix in (".py", ".toml")}
+)
 
 IN_FILES: Final = frozenset({"graft", "include", "templates", "use"})
 """TOML-only keys. Python flows use functions and variables instead."""
@@ -63,7 +65,7 @@ RULES: Final[dict[str, set[str]]] = {
 """The keys and values that demonstrate each language rule."""
 
 
-@pytest.mark.parametrize("directory", [*GOLDEN, *EXAMPLES], ids=lambda each: each.name)
+@pytest.mark.parametrize("directory", [*GOLDEN, *EXAMPLES], ids=lambda directory: directory.name)
 def test_toml_and_python_compile_to_the_same_plan(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(directory)
     forget(*(file.stem for file in Path().glob("*.py")))
@@ -94,17 +96,17 @@ def words(value: Any) -> Iterator[str]:
     if isinstance(value, str):
         yield value
     elif isinstance(value, list):
-        for each in value:
-            yield from words(each)
+        for element in value:
+            yield from words(element)
     elif isinstance(value, dict):
         yield from value
-        for each in value.values():
-            yield from words(each)
+        for element in value.values():
+            yield from words(element)
 
 
 def test_golden_flows_cover_every_rule() -> None:
     page = (ROOT / "docs/internals/language.md").read_text()
     assert set(re.findall("^## (.+)$", page, re.MULTILINE)) == RULES.keys()
-    files = [each / "flow.toml" for each in GOLDEN]
+    files = [directory / "flow.toml" for directory in GOLDEN]
     shown = {word for file in files for word in words(tomllib.loads(file.read_text()))}
-    assert {rule: missing for rule, wanted in RULES.items() if (missing := wanted - shown)} == {}
+    assert {rule: missing for rule, expected in RULES.items() if (missing := expected - shown)} == {}

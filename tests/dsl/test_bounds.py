@@ -13,7 +13,7 @@ from tests.support.matrices import release_unless
 
 DIGITS = "9" * 4301  # one over Python's digit limit
 
-PLACES = {
+LOCATIONS = {
     "the top": "x = {}\n[nodes.a]\nvalue = 1",
     "the version": "graft = {}\n[nodes.a]\nvalue = 1",
     "a value": "[nodes.a]\nvalue = {}",
@@ -46,18 +46,18 @@ NUMBERS = [
 ]
 
 
-def told(text: str) -> list[Diagnostic]:
+def diagnose(text: str) -> list[Diagnostic]:
     with pytest.raises(InvalidFlow) as caught:
         compile_text(text)
-    return [each for each in caught.value.diagnostics if isinstance(each, Diagnostic)]
+    return [diagnostic for diagnostic in caught.value.diagnostics if isinstance(diagnostic, Diagnostic)]
 
 
-@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("location", LOCATIONS)
 @pytest.mark.parametrize("number", NUMBERS, ids=lambda number: number[:12])
-def test_integer_over_64_bits_is_reported_with_its_location(place: str, number: str) -> None:
-    text = PLACES[place].format(number)
-    found = next(each for each in told(text) if each.code == "GR030")
-    assert text.split("\n")[found.line - 1][found.column - 1 :].startswith(number)
+def test_integer_over_64_bits_is_reported_with_its_location(location: str, number: str) -> None:
+    text = LOCATIONS[location].format(number)
+    diagnostic = next(diagnostic for diagnostic in diagnose(text) if diagnostic.code == "GR030")
+    assert text.split("\n")[diagnostic.line - 1][diagnostic.column - 1 :].startswith(number)
 
 
 @pytest.mark.parametrize("number", [str(MAX_INT64), str(MIN_INT64), "0x7fff_ffff_ffff_ffff"])
@@ -76,7 +76,10 @@ def test_digit_limit_ignores_keys_strings_and_comments() -> None:
 
 
 def test_the_rest_of_the_file_is_checked_too() -> None:
-    assert {each.code for each in told(f"[nodes.a]\nvalue = {MAX_INT64 + 1}\nretrys = 3")} == {"GR010", "GR030"}
+    assert {diagnostic.code for diagnostic in diagnose(f"[nodes.a]\nvalue = {MAX_INT64 + 1}\nretrys = 3")} == {
+        "GR010",
+        "GR030",
+    }
 
 
 DEEP = 100_000
@@ -112,7 +115,7 @@ HOSTILE = {
 
 @pytest.mark.parametrize("name", HOSTILE)
 def test_limits_are_diagnostics(name: str) -> None:
-    assert told(HOSTILE[name])
+    assert diagnose(HOSTILE[name])
     flow_file(HOSTILE[name].encode())
 
 
@@ -124,8 +127,8 @@ MANY = {
 
 @pytest.mark.parametrize("name", release_unless(MANY, lambda name: name == "items"))
 def test_too_many_entries_are_rejected_early(name: str) -> None:
-    (found,) = told(MANY[name]())
-    assert (found.code, found.line) == ("GR005", 1)
+    (diagnostic,) = diagnose(MANY[name]())
+    assert (diagnostic.code, diagnostic.line) == ("GR005", 1)
 
 
 def test_separators_in_a_string_do_not_count_as_entries() -> None:
@@ -134,8 +137,8 @@ def test_separators_in_a_string_do_not_count_as_entries() -> None:
 
 @pytest.mark.parametrize(("name", "line", "column"), [("lists", 2, 409), ("tables", 2, 1209)])
 def test_excessive_nesting_is_reported_with_its_location(name: str, line: int, column: int) -> None:
-    (found,) = told(HOSTILE[name])
-    assert (found.code, found.line, found.column) == ("GR007", line, column)
+    (diagnostic,) = diagnose(HOSTILE[name])
+    assert (diagnostic.code, diagnostic.line, diagnostic.column) == ("GR007", line, column)
 
 
 @pytest.mark.parametrize("key", ["sleep = '0s'\n[nodes.b]\nvalue = 1", "run = 'true'\nretry = { initial = '0s' }"])

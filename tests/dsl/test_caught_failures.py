@@ -23,8 +23,8 @@ run = 'true'
 """
 
 
-def told(text: str) -> list[str]:
-    return [each.message for each in compile_text(text).warnings if each.code == "GR218"]
+def warning_messages(text: str) -> list[str]:
+    return [warning.message for warning in compile_text(text).warnings if warning.code == "GR218"]
 
 
 @pytest.mark.parametrize(
@@ -43,12 +43,12 @@ def told(text: str) -> list[str]:
     ],
 )
 def test_warns_if_a_node_runs_despite_a_caught_failure(ship: str, warned: bool) -> None:
-    assert len(told(f"{PAYMENT}[nodes.ship]\nrun = 'true'\n{ship}")) == warned
+    assert len(warning_messages(f"{PAYMENT}[nodes.ship]\nrun = 'true'\n{ship}")) == warned
 
 
 def test_reference_inside_a_group_is_a_dependency_of_the_group() -> None:
     ship = "[nodes.ship]\nneeds = ['label']\n[nodes.ship.nodes.a]\nvalue = '${ order.out }'"
-    assert told(PAYMENT + ship) == [
+    assert warning_messages(PAYMENT + ship) == [
         "`ship` still runs when a failure of `pay` is caught: "
         "its dependency `label` is skipped, which does not block it"
     ]
@@ -56,4 +56,4 @@ def test_reference_inside_a_group_is_a_dependency_of_the_group() -> None:
 
 def test_conditional_skip_does_not_warn() -> None:
     review = "[nodes.review]\nwhen = 'order.out > 1'\nrun = 'true'\n"
-    assert told(f"{PAYMENT}{review}[nodes.ship]\nneeds = ['review', 'order']\nrun = 'true'") == []
+    assert warning_messages(f"{PAYMENT}{review}[nodes.ship]\nneeds = ['review', 'order']\nrun = 'true'") == []

@@ -28,13 +28,13 @@ def diagnostics(code: Code, text: str, where: Path) -> tuple[Diagnostic, ...]:
             return compile_python(str(flow)).warnings
         return compile_file(flow, python=fake_signatures).warnings
     except InvalidFlow as error:
-        return tuple(each for each in error.diagnostics if isinstance(each, Diagnostic))
+        return tuple(diagnostic for diagnostic in error.diagnostics if isinstance(diagnostic, Diagnostic))
 
 
 @pytest.mark.parametrize("code", SHOWN, ids=lambda code: code.code)
 def test_bad_example_produces_only_its_code(code: Code, tmp_path: Path) -> None:
-    found = diagnostics(code, code.bad or "", tmp_path)
-    assert {each.code for each in found} == {code.code}
+    reported = diagnostics(code, code.bad or "", tmp_path)
+    assert {diagnostic.code for diagnostic in reported} == {code.code}
 
 
 @pytest.mark.parametrize("code", SHOWN, ids=lambda code: code.code)

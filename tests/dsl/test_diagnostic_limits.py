@@ -48,10 +48,10 @@ FILES: dict[str, Callable[[int], str]] = {
 }
 
 
-def told(text: str) -> list[Diagnostic]:
+def diagnose(text: str) -> list[Diagnostic]:
     with pytest.raises(InvalidFlow) as caught:
         compile_text(text)
-    return [each for each in caught.value.diagnostics if isinstance(each, Diagnostic)]
+    return [diagnostic for diagnostic in caught.value.diagnostics if isinstance(diagnostic, Diagnostic)]
 
 
 def calls(text: str) -> int:
@@ -64,7 +64,7 @@ def calls(text: str) -> int:
 
     sys.setprofile(count)
     try:
-        told(text)
+        diagnose(text)
     finally:
         sys.setprofile(None)
     return counted
@@ -83,25 +83,27 @@ def test_work_is_linear_in_file_size(name: str, unit: int) -> None:
 @pytest.mark.parametrize("name", FILES)
 @sizes("count", 300, 3000)
 def test_at_most_a_hundred_are_reported(name: str, count: int) -> None:
-    assert len(told(FILES[name](count))) <= MAX_SHOWN + 1
+    assert len(diagnose(FILES[name](count))) <= MAX_SHOWN + 1
 
 
 def test_omitted_diagnostics_are_counted() -> None:
-    found = told("".join(f"key{i} = 1\n" for i in range(20_000)) + B)
-    assert [each.line for each in found[:MAX_SHOWN]] == list(range(1, MAX_SHOWN + 1))
-    last = found[-1]
+    diagnostics = diagnose("".join(f"key{i} = 1\n" for i in range(20_000)) + B)
+    assert [diagnostic.line for diagnostic in diagnostics[:MAX_SHOWN]] == list(range(1, MAX_SHOWN + 1))
+    last = diagnostics[-1]
     assert (last.code, last.line) == (OVERFLOW_CODE, MAX_SHOWN + 1)
     assert last.message == "and 19,900 more problems; the next one is here"
 
 
 def test_exactly_a_hundred_have_no_overflow_notice() -> None:
-    assert OVERFLOW_CODE not in {each.code for each in told("".join(f"key{i} = 1\n" for i in range(MAX_SHOWN)) + B)}
+    assert OVERFLOW_CODE not in {
+        diagnostic.code for diagnostic in diagnose("".join(f"key{i} = 1\n" for i in range(MAX_SHOWN)) + B)
+    }
 
 
 def test_problems_on_one_line_share_its_text() -> None:
     """Otherwise a thousand problems on a 1 MB line would take 1 GB."""
-    found = told(FILES["unknown needs"](5000))
-    assert len({id(each.source_line) for each in found}) == 1
+    diagnostics = diagnose(FILES["unknown needs"](5000))
+    assert len({id(diagnostic.source_line) for diagnostic in diagnostics}) == 1
 
 
 def test_warnings_are_bounded_too() -> None:

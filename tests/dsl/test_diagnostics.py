@@ -55,11 +55,13 @@ def test_long_lines_are_cropped_around_the_error() -> None:
 
 
 def test_color_is_opt_in() -> None:
-    found = Diagnostic("GR201", "text", "f.toml", 1, 1, 2, "x", notes=(Note("n", SourcePlace("f.toml", 1, 1, 2, "x")),))
-    assert "\x1b" not in render([found])
-    colored = render([found], color=True)
-    assert re.sub(r"\x1b\[[0-9;]*m", "", colored) == render([found])
-    assert colored != render([found])
+    diagnostic = Diagnostic(
+        "GR201", "text", "f.toml", 1, 1, 2, "x", notes=(Note("n", SourcePlace("f.toml", 1, 1, 2, "x")),)
+    )
+    assert "\x1b" not in render([diagnostic])
+    colored = render([diagnostic], color=True)
+    assert re.sub(r"\x1b\[[0-9;]*m", "", colored) == render([diagnostic])
+    assert colored != render([diagnostic])
 
 
 def test_errors_and_warnings_are_counted() -> None:
@@ -73,7 +75,12 @@ def test_diagnostics_are_in_source_order() -> None:
     text = "[nodes.a]\nrun = 5\nzz = 1\ntimeout = 1\n[outputs]\nx = '${ nope }'\n"
     with pytest.raises(InvalidFlow) as caught:
         compile_text(text)
-    assert [each.line for each in caught.value.diagnostics if isinstance(each, Diagnostic)] == [2, 3, 4, 6]
+    assert [diagnostic.line for diagnostic in caught.value.diagnostics if isinstance(diagnostic, Diagnostic)] == [
+        2,
+        3,
+        4,
+        6,
+    ]
 
 
 @pytest.mark.parametrize(

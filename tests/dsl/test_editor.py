@@ -61,7 +61,10 @@ KNOWN = inspected(FLOW)
 def typed(more: str) -> dict[str, Completion]:
     """Append `more` to the flow and return the completions at its `|`."""
     text = FLOW + more
-    return {each.label: each for each in completions(text.replace("|", "", 1), text.index("|"), KNOWN.flow)}
+    return {
+        completion.label: completion
+        for completion in completions(text.replace("|", "", 1), text.index("|"), KNOWN.flow)
+    }
 
 
 def test_schedules_are_completed() -> None:
@@ -102,9 +105,9 @@ def test_schedules_are_completed() -> None:
     ],
 )
 def test_completion_is_offered(more: str, label: str, insert: str, replaced: int) -> None:
-    found = typed(more)
-    assert label in found, f"only {', '.join(found)}"
-    assert (found[label].insert, found[label].replaced) == (insert, replaced)
+    offered_labels = typed(more)
+    assert label in offered_labels, f"only {', '.join(offered_labels)}"
+    assert (offered_labels[label].insert, offered_labels[label].replaced) == (insert, replaced)
 
 
 @pytest.mark.parametrize(
@@ -146,7 +149,7 @@ def test_rename_detects_shadowing() -> None:
     text = "[nodes]\na.value = 1\nb.value = 2\ng.nodes.near.value = 3\nh.nodes.far.value = 4\n"
     flow = inspected(text).flow
     assert flow is not None
-    nodes = {each.name: each for each in flow.nodes()}
+    nodes = {node.name: node for node in flow.nodes()}
     taken = {name: {other for other in nodes if is_taken(flow, nodes[name], other)} for name in ("a", "near")}
     assert taken == {"a": {"b", "g", "h", "near", "far"}, "near": {"a", "b", "g", "h"}}
 
@@ -166,9 +169,9 @@ def test_rename_to_a_dashed_name_inside_single_quotes() -> None:
 
 def test_hovering() -> None:
     def about(part: str, *, into: int = 0) -> str:
-        found = hover(MentionIndex(KNOWN), FLOW.index(part) + into)
-        assert found is not None, part
-        return found.markdown
+        hover_text = hover(MentionIndex(KNOWN), FLOW.index(part) + into)
+        assert hover_text is not None, part
+        return hover_text.markdown
 
     assert "`fetch.out.total`: `int`" in about("fetch.out.total", into=12)
     assert "`fetch.out`: `record[" in about("fetch.out.total", into=7)
@@ -204,7 +207,7 @@ def test_go_to_definition(part: str, path: tuple[str, ...]) -> None:
 )
 def test_quick_fix_reduces_errors(wrong: str, right: str | None) -> None:
     known = inspected(wrong)
-    made = [fixed(known, each) for each in known.diagnostics if each.severity == "error"]
+    made = [fixed(known, diagnostic) for diagnostic in known.diagnostics if diagnostic.severity == "error"]
     assert made, "nothing is wrong"
     for text in made:
         assert right is None or text == right
@@ -228,8 +231,8 @@ def test_arbitrary_edits_do_not_crash_editor_features(text: str, data: st.DataOb
     offset = start + len(noise)
     find_cursor(typed, offset)
     known = inspected(typed)
-    for each in completions(typed, offset, known.flow or KNOWN.flow):
-        assert 0 <= each.replaced <= offset
+    for completion in completions(typed, offset, known.flow or KNOWN.flow):
+        assert 0 <= completion.replaced <= offset
     names = MentionIndex(known)
     hover(names, offset)
     definition(names, offset)

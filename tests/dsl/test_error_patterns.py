@@ -43,7 +43,7 @@ def test_unmatchable_pattern_is_reported(node: str, warned: bool, tmp_path: Path
     (tmp_path / "sub.toml").write_text("[nodes.x]\nfail = { message = 'x', type = 'none_left' }")
     text = f"[nodes.a]\n{node}\n[nodes.b]\n{'needs = []' if 'catch' in node else ''}\nrun = 'true'"
     warnings = compile_text(text, base=tmp_path, python=None).warnings
-    assert [each.code for each in warnings] == ["GR210"] * warned
+    assert [warning.code for warning in warnings] == ["GR210"] * warned
 
 
 def test_default_patterns_may_span_node_kinds() -> None:

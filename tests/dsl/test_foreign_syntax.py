@@ -16,11 +16,11 @@ from graft_dsl.kinds import KINDS
 NODE = "[params.x]\ntype = 'string'\n[nodes.a]\nvalue = 'x'\n[nodes.b]\n"
 
 
-def told(text: str) -> list[Diagnostic]:
+def list_diagnostics(text: str) -> list[Diagnostic]:
     try:
-        return [each for each in compile_text(text).warnings if isinstance(each, Diagnostic)]
+        return [warning for warning in compile_text(text).warnings if isinstance(warning, Diagnostic)]
     except InvalidFlow as error:
-        return [each for each in error.diagnostics if isinstance(each, Diagnostic)]
+        return [diagnostic for diagnostic in error.diagnostics if isinstance(diagnostic, Diagnostic)]
 
 
 def test_synonym_and_advice_tables_are_consistent() -> None:
@@ -32,8 +32,10 @@ def test_synonym_and_advice_tables_are_consistent() -> None:
 
 @pytest.mark.parametrize("key", [key for key, name in SYNONYMS.items() if name in MODIFIERS or name in KINDS])
 def test_synonym_is_preferred_over_a_similar_spelling(key: str) -> None:
-    found = next(each for each in told(f"[nodes.a]\n{key} = 1") if each.code == "GR010")
-    assert SYNONYMS[key] in (found.suggestion or "")
+    diagnostic = next(
+        diagnostic for diagnostic in list_diagnostics(f"[nodes.a]\n{key} = 1") if diagnostic.code == "GR010"
+    )
+    assert SYNONYMS[key] in (diagnostic.suggestion or "")
 
 
 @pytest.mark.parametrize(
@@ -68,8 +70,8 @@ def test_synonym_is_preferred_over_a_similar_spelling(key: str) -> None:
     ],
 )
 def test_keys_of_other_tools(key: str, suggestion: str) -> None:
-    (found,) = told(f"[nodes.a]\nrun = 'true'\n{key}")
-    assert suggestion in (found.suggestion or "")
+    (diagnostic,) = list_diagnostics(f"[nodes.a]\nrun = 'true'\n{key}")
+    assert suggestion in (diagnostic.suggestion or "")
 
 
 @pytest.mark.parametrize(
@@ -106,8 +108,8 @@ def test_keys_of_other_tools(key: str, suggestion: str) -> None:
     ],
 )
 def test_values_of_other_tools(value: str, code: str, suggestion: str) -> None:
-    (found,) = told(NODE + value)
-    assert (found.code, suggestion in (found.suggestion or "")) == (code, True), found
+    (diagnostic,) = list_diagnostics(NODE + value)
+    assert (diagnostic.code, suggestion in (diagnostic.suggestion or "")) == (code, True), diagnostic
 
 
 @pytest.mark.parametrize(
@@ -128,28 +130,28 @@ def test_values_of_other_tools(value: str, code: str, suggestion: str) -> None:
     ],
 )
 def test_intentional_braces_are_accepted(value: str) -> None:
-    assert told(NODE + value) == []
+    assert list_diagnostics(NODE + value) == []
 
 
 @pytest.mark.parametrize("char", sorted(CONFUSABLES.keys() - {"\r"}))
 @pytest.mark.parametrize("text", ["[nodes.a]\n{}run = 'x'", "[nodes.a]\nrun {}= 'x'", "[nodes.a]\nrun = {}x"])
 def test_confusable_character_is_identified(text: str, char: str) -> None:
-    (found,) = told(text.format(char))
+    (diagnostic,) = list_diagnostics(text.format(char))
     what, instead = CONFUSABLES[char]
-    assert (found.code, found.suggestion) == ("GR001", instead)
-    assert what in found.message
-    assert found.source_line[found.column - 1] == char
+    assert (diagnostic.code, diagnostic.suggestion) == ("GR001", instead)
+    assert what in diagnostic.message
+    assert diagnostic.source_line[diagnostic.column - 1] == char
 
 
 @pytest.mark.parametrize("char", sorted(CONFUSABLES.keys() - {"\r", "…"}))
 def test_confusable_character_is_identified_in_expressions(char: str) -> None:
-    (found,) = told(f"[nodes.a]\nvalue = '''${{ 1 {char}+ 2 }}'''")
-    assert (found.code, found.suggestion) == ("GR101", CONFUSABLES[char][1])
+    (diagnostic,) = list_diagnostics(f"[nodes.a]\nvalue = '''${{ 1 {char}+ 2 }}'''")
+    assert (diagnostic.code, diagnostic.suggestion) == ("GR101", CONFUSABLES[char][1])
 
 
 def test_confusable_characters_are_allowed_in_strings() -> None:
     every = "".join(CONFUSABLES.keys() - {"\r"})
-    assert told(f"[nodes.a]\nvalue = '''{every}'''\n[nodes.b]\nvalue = '''${{ len('{every}') }}'''") == []
+    assert list_diagnostics(f"[nodes.a]\nvalue = '''{every}'''\n[nodes.b]\nvalue = '''${{ len('{every}') }}'''") == []
 
 
 def test_utf_16_is_detected(tmp_path: Path) -> None:
@@ -160,5 +162,5 @@ def test_utf_16_is_detected(tmp_path: Path) -> None:
 
 
 def test_out_of_range_exit_code_gets_no_suggestion() -> None:
-    (found,) = told("[nodes.a]\nrun = 'true'\nretry = { on = [503] }")
-    assert found.suggestion is None
+    (diagnostic,) = list_diagnostics("[nodes.a]\nrun = 'true'\nretry = { on = [503] }")
+    assert diagnostic.suggestion is None

@@ -25,15 +25,15 @@ EXAMPLES = sorted(path for path in Path(__file__).parents[2].glob("examples/*/*.
 
 def comments(text: str) -> list[str]:
     """Return the comments of a document in order."""
-    found: list[str] = []
+    tokens: list[str] = []
     stack = list(reversed(list(scan(text))))
     while stack:
         item = stack.pop()
         if hasattr(item, "text") and hasattr(item, "own_line"):
-            found.append(item.text)
+            tokens.append(item.text)
         value = getattr(item, "value", None)
         stack += reversed(getattr(item, "items", []) or ([value] if value is not None else []))
-    return found
+    return tokens
 
 
 def readable(text: str) -> bool:

@@ -25,28 +25,28 @@ from tests.support.signatures import fake_signatures
 def refused(text: str, **more: object) -> list[Diagnostic]:
     with pytest.raises(InvalidFlow) as caught:
         compile_text(text, **more)  # type: ignore[arg-type]
-    return [each for each in caught.value.diagnostics if isinstance(each, Diagnostic)]
+    return [diagnostic for diagnostic in caught.value.diagnostics if isinstance(diagnostic, Diagnostic)]
 
 
 def codes(text: str) -> list[str]:
-    return [each.code for each in refused(text)]
+    return [diagnostic.code for diagnostic in refused(text)]
 
 
-def check_places(error: InvalidFlow, lines: list[str]) -> None:
+def check_locations(error: InvalidFlow, lines: list[str]) -> None:
     assert error.diagnostics
-    for each in error.diagnostics:
-        assert isinstance(each, Diagnostic)
-        assert 1 <= each.line <= len(lines)
-        assert 1 <= each.column <= len(lines[each.line - 1]) + 1
-        assert each.end_column > each.column
-        assert each.source_line == lines[each.line - 1]
+    for diagnostic in error.diagnostics:
+        assert isinstance(diagnostic, Diagnostic)
+        assert 1 <= diagnostic.line <= len(lines)
+        assert 1 <= diagnostic.column <= len(lines[diagnostic.line - 1]) + 1
+        assert diagnostic.end_column > diagnostic.column
+        assert diagnostic.source_line == lines[diagnostic.line - 1]
 
 
 def check_any(text: str) -> Plan | None:
     try:
         plan = compile_text(text, python=fake_signatures).plan
     except InvalidFlow as error:
-        check_places(error, text.split("\n"))
+        check_locations(error, text.split("\n"))
         return None
     assert encode(decode(encode(plan))) == encode(plan)
     return plan
@@ -129,7 +129,7 @@ def test_flow_name_defaults_to_the_file_name(tmp_path: Path) -> None:
 
 def test_warnings_do_not_fail_compilation() -> None:
     compiled = compile_text('[nodes.a]\nvalue = 1\n[nodes.b]\nneeds = ["a", "a"]\nvalue = 2\n')
-    assert [each.code for each in compiled.warnings] == ["GR208"]
+    assert [warning.code for warning in compiled.warnings] == ["GR208"]
     assert compiled.warnings[0].severity == "warning"
 
 
@@ -153,8 +153,12 @@ def test_shared_include_is_read_once(tmp_path: Path, monkeypatch: pytest.MonkeyP
     Path("flow.toml").write_text('include = ["./common.toml"]\n[nodes.a]\nflow = "leaf.toml"\n')
     with pytest.raises(InvalidFlow) as caught:
         compile_file(Path("flow.toml"))
-    found = [(each.code, each.line) for each in caught.value.diagnostics if isinstance(each, Diagnostic)]
-    assert sorted(found) == [("GR010", 3), ("GR015", 2)]
+    diagnostics = [
+        (diagnostic.code, diagnostic.line)
+        for diagnostic in caught.value.diagnostics
+        if isinstance(diagnostic, Diagnostic)
+    ]
+    assert sorted(diagnostics) == [("GR010", 3), ("GR015", 2)]
     Path("common.toml").write_text("[defaults]\ntimeout = '5s'\n")
     leaf = compile_file(Path("flow.toml")).plan.blocks[1]
     assert [node.timeout_ms for node in leaf.nodes] == [5000]
@@ -257,9 +261,9 @@ def test_long_cycle_with_dependents_is_reported_once() -> None:
     ring = "".join(f'[nodes.n{i}]\nneeds = ["n{(i + 1) % 3000}"]\nvalue = 1\n' for i in range(3_000))
     tail = "".join(f'[nodes.t{i}]\nneeds = ["{f"t{i - 1}" if i else "n0"}"]\nvalue = 1\n' for i in range(3_000))
     start = time.process_time()
-    (found,) = refused(ring + tail)
-    assert found.code == "GR203"
-    assert "more)" in found.message
+    (diagnostic,) = refused(ring + tail)
+    assert diagnostic.code == "GR203"
+    assert "more)" in diagnostic.message
     assert time.process_time() - start < 10
 
 
@@ -281,9 +285,9 @@ def test_unreadable_files_are_rejected(tmp_path: Path) -> None:
     for name, (code, text) in cases.items():
         with pytest.raises(InvalidFlow) as caught:
             compile_file(tmp_path / name)
-        (found,) = caught.value.diagnostics
-        assert isinstance(found, Diagnostic)
-        assert (found.code, text in found.message) == (code, True), found
+        (diagnostic,) = caught.value.diagnostics
+        assert isinstance(diagnostic, Diagnostic)
+        assert (diagnostic.code, text in diagnostic.message) == (code, True), diagnostic
 
 
 def test_invalid_utf8_is_reported_with_its_location(tmp_path: Path) -> None:
@@ -302,7 +306,7 @@ def test_unreadable_sub_flows_are_rejected(tmp_path: Path) -> None:
     (tmp_path / "flow.toml").write_text(text)
     with pytest.raises(InvalidFlow) as caught:
         compile_file(tmp_path / "flow.toml")
-    assert sorted(each.code for each in caught.value.diagnostics if isinstance(each, Diagnostic)) == [
+    assert sorted(diagnostic.code for diagnostic in caught.value.diagnostics if isinstance(diagnostic, Diagnostic)) == [
         "GR004",
         "GR401",
         "GR401",
@@ -315,9 +319,9 @@ def test_include_depth_is_limited(tmp_path: Path) -> None:
         (tmp_path / f"f{level}.toml").write_text(f'[nodes.n]\nflow = "f{level + 1}.toml"\n')
     with pytest.raises(InvalidFlow) as caught:
         compile_file(tmp_path / "f0.toml")
-    (found,) = caught.value.diagnostics
-    assert isinstance(found, Diagnostic)
-    assert (found.code, Path(found.file).name) == ("GR403", "f16.toml")
+    (diagnostic,) = caught.value.diagnostics
+    assert isinstance(diagnostic, Diagnostic)
+    assert (diagnostic.code, Path(diagnostic.file).name) == ("GR403", "f16.toml")
 
 
 def test_cycle_through_a_symlink_is_detected(tmp_path: Path) -> None:
@@ -328,9 +332,9 @@ def test_cycle_through_a_symlink_is_detected(tmp_path: Path) -> None:
 
 
 def test_control_characters_in_names_are_escaped() -> None:
-    (found, *_) = refused('[nodes."\\u001b[31mred\\u0007"]\nrun = "x"\n')
-    assert "\x1b" not in found.message
-    assert "\\x1b" in found.message
+    (diagnostic, *_) = refused('[nodes."\\u001b[31mred\\u0007"]\nrun = "x"\n')
+    assert "\x1b" not in diagnostic.message
+    assert "\\x1b" in diagnostic.message
     assert "\x1b" not in caught_text('["\\u001b[2J"]\nx = 1\n')
 
 

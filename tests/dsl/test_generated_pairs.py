@@ -78,11 +78,11 @@ def nodes(draw: st.DrawFn, name: str, before: list[str]) -> Pair:
     needs = draw(st.lists(st.sampled_from(before), unique=True)) if before else []
     when = draw(st.none() | st.builds(combined, numbers(before), st.just(">"), numbers(before)))
     lines = [f"[nodes.{name}]", kind.toml.replace("#", given.toml), f"needs = {json.dumps(needs)}"]
-    lines += [f"{key} = {json.dumps(each)}" for key, each in keys.items()]
+    lines += [f"{key} = {json.dumps(value)}" for key, value in keys.items()]
     lines += [] if when is None else [f'when = "{when.toml}"']
 
     def plan(names: Names) -> None:
-        step = kind.python(name, given.python(names), **keys).after(*(names[each] for each in needs))
+        step = kind.python(name, given.python(names), **keys).after(*(names[need] for need in needs))
         names[name] = step if when is None else step.when(when.python(names))
 
     return Pair("\n".join(lines), plan)
@@ -101,11 +101,11 @@ def test_toml_python_and_export_have_the_same_hash(data: st.DataObject, size: in
     @flow
     def pair(n: int) -> None:
         known = {"n": n}
-        for each in drawn:
-            each.python(known)
+        for step in drawn:
+            step.python(known)
 
     documents = write_documents(pair.recorded({}), INSPECTION)
-    written = hash_of('name = "pair"\n[params.n]\ntype = "int"\n' + "\n".join(each.toml for each in drawn))
+    written = hash_of('name = "pair"\n[params.n]\ntype = "int"\n' + "\n".join(step.toml for step in drawn))
     assert plan_hash(compile_documents(documents, Path()).plan) == written
     assert hash_of(to_toml(documents["pair.toml"].table)) == written
 

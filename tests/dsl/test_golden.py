@@ -30,18 +30,18 @@ def pretty(value: Any, indent: int = 0, width: int = 110) -> str:
         return flat
     pad = " " * (indent + 2)
     if isinstance(value, dict):
-        rows = [f"{pad}{json.dumps(key)}: {pretty(each, indent + 2, width)}" for key, each in value.items()]
+        rows = [f"{pad}{json.dumps(key)}: {pretty(child, indent + 2, width)}" for key, child in value.items()]
         return "{\n" + ",\n".join(rows) + "\n" + " " * indent + "}"
-    return "[\n" + ",\n".join(pad + pretty(each, indent + 2, width) for each in value) + "\n" + " " * indent + "]"
+    return "[\n" + ",\n".join(pad + pretty(element, indent + 2, width) for element in value) + "\n" + " " * indent + "]"
 
 
 def without_blanks(document: Any) -> Any:
     """Drop empty and default fields for readability."""
-    if isinstance(document, list) and any(isinstance(each, dict) for each in document):
-        return [without_blanks(each) for each in document]
+    if isinstance(document, list) and any(isinstance(item, dict) for item in document):
+        return [without_blanks(item) for item in document]
     if isinstance(document, dict):
-        kept = {key: without_blanks(value) for key, value in document.items()}
-        return {key: value for key, value in kept.items() if value not in BLANK and (key, value) not in DEFAULTS}
+        retained = {key: without_blanks(value) for key, value in document.items()}
+        return {key: value for key, value in retained.items() if value not in BLANK and (key, value) not in DEFAULTS}
     return document
 
 

@@ -151,20 +151,20 @@ def test_svg_is_xml_with_every_name(plan: Plan) -> None:
 
 def overlaps(drawing: Drawing) -> list[str]:
     """Return the overlapping boxes and upward edges of a drawing."""
-    found = []
-    boxes = [place for place in drawing.vertices if place.box is not None]
-    rows = sorted(boxes, key=lambda place: (place.row, place.x))
+    collisions = []
+    boxes = [box for box in drawing.vertices if box.box is not None]
+    rows = sorted(boxes, key=lambda box: (box.row, box.x))
     for left, right in pairwise(rows):
         if left.row == right.row and left.x + left.width / 2 > right.x - right.width / 2 + 0.01:
-            found.append(f"{left.box and left.box.path} on {right.box and right.box.path}")
+            collisions.append(f"{left.box and left.box.path} on {right.box and right.box.path}")
     for arrow in drawing.arrows:
         if any(upper.y + upper.height > lower.y + 0.01 for upper, lower in pairwise(arrow.vertices)):
-            found.append(f"{arrow.edge} goes up")
-    for place in boxes:
-        if place.x - place.width / 2 < -0.01 or place.x + place.width / 2 > drawing.width + 0.01:
-            found.append("outside")
-        found += overlaps(place.inner) if place.inner else []
-    return found
+            collisions.append(f"{arrow.edge} goes up")
+    for vertex in boxes:
+        if vertex.x - vertex.width / 2 < -0.01 or vertex.x + vertex.width / 2 > drawing.width + 0.01:
+            collisions.append("outside")
+        collisions += overlaps(vertex.inner) if vertex.inner else []
+    return collisions
 
 
 @sampled(100, flows())

@@ -193,7 +193,7 @@ def test_choice_options_are_strings() -> None:
     assert draft.document["defaults"]["run"]["cwd"] == "${ params.github_workspace }/src"
 
 
-def played(draft: Any, path: Path, **mock: Any) -> Mapping[str, str]:
+def simulate(draft: Any, path: Path, **mock: Any) -> Mapping[str, str]:
     (path / "ci.toml").write_text(draft.text())
     run = play(path / "ci.toml", mock=mock)
     assert run.status == "succeeded"
@@ -214,7 +214,7 @@ def test_dependents_run_after_continue_on_error(tmp_path: Path) -> None:
           d: { needs: [c], steps: [{ run: "true" }] }
     """)
     fails = {"errors": ["exit.1"]}
-    assert played(draft, tmp_path, **{"a/first": fails, "b/only": fails, "c/steps/only": fails}) == {
+    assert simulate(draft, tmp_path, **{"a/first": fails, "b/only": fails, "c/steps/only": fails}) == {
         "a": "succeeded",
         "a/first": "failed",
         "a/second": "succeeded",
@@ -240,7 +240,7 @@ def test_skips_propagate_between_jobs_but_not_steps(tmp_path: Path) -> None:
           b: { if: "github.ref == 'main'", steps: [{ run: "true" }] }
           c: { needs: [a, b], steps: [{ run: "true" }] }
     """)
-    assert played(draft, tmp_path) == {
+    assert simulate(draft, tmp_path) == {
         "a": "succeeded",
         "a/first": "skipped",
         "a/second": "succeeded",
@@ -362,7 +362,7 @@ _JOBS = st.one_of(
 
 @sampled(200, st.lists(_JOBS, min_size=1, max_size=3))
 def test_generated_workflows_compile(jobs: list[dict[str, Any]]) -> None:
-    chained = {f"j{n}": job | {"needs": [f"j{each}" for each in range(n)]} for n, job in enumerate(jobs)}
+    chained = {f"j{n}": job | {"needs": [f"j{index}" for index in range(n)]} for n, job in enumerate(jobs)}
     compile_text(import_workflow({"jobs": chained}, "ci").text())
 
 

@@ -13,9 +13,9 @@ HEAD += "[nodes.json]\nwhen = 'params.fast'\nrun = 'true'\noutput = 'json'\n"
 HANDLER = "[nodes.handler]\nrun = 'true'\n[nodes.second]\nrun = 'true'\n"
 
 
-def told(text: str) -> list[str]:
+def warning_messages(text: str) -> list[str]:
     warnings = compile_text(text, base=Path(__file__).parent).warnings
-    return [each.message for each in warnings if each.code == "GR212"]
+    return [warning.message for warning in warnings if warning.code == "GR212"]
 
 
 @pytest.mark.parametrize(
@@ -33,18 +33,18 @@ def told(text: str) -> list[str]:
     ],
 )
 def test_default_is_ineffective_if_the_reader_is_skipped_too(node: str, void: bool) -> None:
-    assert len(told(f"{HEAD}[nodes.reader]\n{node}")) == void
+    assert len(warning_messages(f"{HEAD}[nodes.reader]\n{node}")) == void
 
 
 def test_ineffective_default_in_a_group_or_after_a_tolerated_failure() -> None:
-    assert len(told(HEAD + "[nodes.g.nodes.x]\nvalue = '${ default(slow.out, 0) }'")) == 1
+    assert len(warning_messages(HEAD + "[nodes.g.nodes.x]\nvalue = '${ default(slow.out, 0) }'")) == 1
     failing = "[nodes.a]\nrun = 'true'\non_failure = 'continue'\n[nodes.b]\nvalue = \"${ default(a.out, '') }\""
-    assert len(told(failing)) == 1
+    assert len(warning_messages(failing)) == 1
 
 
 def test_defaults_in_outputs_and_finally_take_effect() -> None:
-    assert told(HEAD + "[outputs]\nx = '${ default(slow.out, 0) }'") == []
-    assert told(HEAD + "[finally.tidy]\nvalue = '${ default(slow.out, 0) }'") == []
+    assert warning_messages(HEAD + "[outputs]\nx = '${ default(slow.out, 0) }'") == []
+    assert warning_messages(HEAD + "[finally.tidy]\nvalue = '${ default(slow.out, 0) }'") == []
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_defaults_in_outputs_and_finally_take_effect() -> None:
 )
 def test_conflicting_settings_on_one_node(keys: str, void: int) -> None:
     rest = HANDLER if "catch" in keys else ""
-    assert len(told(f"[nodes.a]\nrun = 'true'\n{keys}\n{rest}")) == void
+    assert len(warning_messages(f"[nodes.a]\nrun = 'true'\n{keys}\n{rest}")) == void
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_conflicting_settings_on_one_node(keys: str, void: int) -> None:
     ],
 )
 def test_nested_timeouts(text: str, void: int) -> None:
-    assert len(told(text)) == void
+    assert len(warning_messages(text)) == void
 
 
 @pytest.mark.parametrize(
@@ -108,5 +108,5 @@ def test_nested_timeouts(text: str, void: int) -> None:
 )
 def test_failure_condition_is_ineffective_if_the_failure_skips_the_node(keys: str, void: int) -> None:
     head = "[params.fast]\ntype = 'bool'\n[nodes.a]\nrun = 'true'\non_failure = 'continue'\n[nodes.c]\nvalue = 1\n"
-    assert len(told(f"{head}[nodes.b]\nvalue = 1\n{keys}")) == void
-    assert told(f"{head}[finally.b]\nvalue = 1\nwhen = \"a.status == 'failed'\"") == []
+    assert len(warning_messages(f"{head}[nodes.b]\nvalue = 1\n{keys}")) == void
+    assert warning_messages(f"{head}[finally.b]\nvalue = 1\nwhen = \"a.status == 'failed'\"") == []

@@ -16,11 +16,11 @@ from tests.support.matrices import sampled
 
 
 def paths(value: Any, path: tuple[Any, ...] = ()) -> set[tuple[Any, ...]]:
-    found = {path} if path else set()
+    locations = {path} if path else set()
     items = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ()
-    for key, each in items:
-        found |= paths(each, (*path, key))
-    return found
+    for key, child in items:
+        locations |= paths(child, (*path, key))
+    return locations
 
 
 @sampled(100, documents())
@@ -66,23 +66,23 @@ def test_scalar_span_contains_its_source(text: str) -> None:
     ],
 )
 def test_string_characters_map_to_source_offsets(raw: str, value: str) -> None:
-    found = string_offsets(raw)
+    offsets = string_offsets(raw)
     assert tomli.loads(f"x = {raw}")["x"] == value
-    assert len(found) == len(value) + 1
+    assert len(offsets) == len(value) + 1
     for number, char in enumerate(value):
-        if raw[found[number]] != "\\":
-            assert raw[found[number]] == char
-    assert found == sorted(found)
+        if raw[offsets[number]] != "\\":
+            assert raw[offsets[number]] == char
+    assert offsets == sorted(offsets)
 
 
 def test_columns_count_characters_and_lines_end_at_line_breaks() -> None:
     source = TomlSource("f.toml", 'a = "x"\n"ö".b = """\nüü ${ y }\nz"""\n')
-    place = source.place(("ö", "b"), "value", (6, 7))
-    assert (place.line, place.column, place.end_column, place.source_line) == (3, 7, 8, "üü ${ y }")
-    place = source.place(("ö", "b"), "value", None)
-    assert (place.line, place.column, place.end_column) == (2, 9, 12)
-    place = source.place(("ö", "b"), "key", None)
-    assert (place.line, place.column, place.end_column) == (2, 5, 6)
+    location = source.place(("ö", "b"), "value", (6, 7))
+    assert (location.line, location.column, location.end_column, location.source_line) == (3, 7, 8, "üü ${ y }")
+    location = source.place(("ö", "b"), "value", None)
+    assert (location.line, location.column, location.end_column) == (2, 9, 12)
+    location = source.place(("ö", "b"), "key", None)
+    assert (location.line, location.column, location.end_column) == (2, 5, 6)
 
 
 def test_missing_path_falls_back_to_its_parent() -> None:

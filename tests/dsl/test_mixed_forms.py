@@ -81,8 +81,8 @@ def problem(text: str) -> Diagnostic:
     """Return the only diagnostic of a flow file."""
     with pytest.raises(InvalidFlow) as caught:
         compiled(text)
-    (found,) = (each for each in caught.value.diagnostics if isinstance(each, Diagnostic))
-    return found
+    (diagnostic,) = (diagnostic for diagnostic in caught.value.diagnostics if isinstance(diagnostic, Diagnostic))
+    return diagnostic
 
 
 def test_plan_is_independent_of_caller_and_callee_language() -> None:
@@ -92,7 +92,7 @@ def test_plan_is_independent_of_caller_and_callee_language() -> None:
     plans = [compiled(SHIP % (name, name)).plan for name in ("parts/pack.toml", "parts/pack.py", "parts/pack.py:pack")]
     Path("ship.py").write_text(SHIP_IN_PYTHON % 'pack = flow("parts/pack.toml")')
     plans.append(compile_python("ship.py").plan)
-    assert len({plan_hash(each) for each in plans}) == 1
+    assert len({plan_hash(plan) for plan in plans}) == 1
 
 
 def test_export_does_not_collide_with_a_called_toml_file() -> None:
@@ -110,27 +110,30 @@ def test_missing_file_is_reported_once_per_call_site() -> None:
     Path("ship.py").write_text(SHIP_IN_PYTHON % 'pack = flow("pack.toml")')
     with pytest.raises(InvalidFlow) as caught:
         compile_python("ship.py")
-    found = [each for each in caught.value.diagnostics if isinstance(each, Diagnostic)]
-    assert [(each.code, each.file, each.line) for each in found] == [("GR401", "ship.py", 7), ("GR401", "ship.py", 8)]
+    diagnostics = [diagnostic for diagnostic in caught.value.diagnostics if isinstance(diagnostic, Diagnostic)]
+    assert [(diagnostic.code, diagnostic.file, diagnostic.line) for diagnostic in diagnostics] == [
+        ("GR401", "ship.py", 7),
+        ("GR401", "ship.py", 8),
+    ]
 
 
 def test_errors_are_located_in_the_right_file() -> None:
     Path("pack.py").write_text(PACK_IN_PYTHON.replace("env=", "envs="))
-    found = problem(SHIP % ("pack.py", "pack.py"))
-    assert (found.code, found.file, found.line) == ("GR010", "pack.py", 6)
+    diagnostic = problem(SHIP % ("pack.py", "pack.py"))
+    assert (diagnostic.code, diagnostic.file, diagnostic.line) == ("GR010", "pack.py", 6)
     Path("pack.py").write_text(PACK_IN_PYTHON)
     forget("pack")
-    found = problem('[nodes.a]\nflow = "pack.py"\nwith = { order = 3 }')
-    assert (found.code, found.file, found.line) == ("GR303", "flow.toml", 3)
+    diagnostic = problem('[nodes.a]\nflow = "pack.py"\nwith = { order = 3 }')
+    assert (diagnostic.code, diagnostic.file, diagnostic.line) == ("GR303", "flow.toml", 3)
     forget("pack")
     assert problem('[nodes.a]\nflow = "pack.py:pick"').suggestion == "did you mean `pack`?"
 
 
 def test_cycle_across_languages_is_detected() -> None:
     Path("first.py").write_text("from graft import flow\n\n@flow\ndef first():\n    flow('flow.toml')()\n")
-    found = problem('[nodes.a]\nflow = "first.py"')
-    assert found.code == "GR402"
-    assert "flow.toml -> first.py -> flow.toml" in found.message
+    diagnostic = problem('[nodes.a]\nflow = "first.py"')
+    assert diagnostic.code == "GR402"
+    assert "flow.toml -> first.py -> flow.toml" in diagnostic.message
 
 
 def test_python_sub_flow_without_a_builder_suggests_export() -> None:

@@ -80,9 +80,9 @@ def test_command_line_strings_are_parsed(plan: Plan) -> None:
         "any": '{"a": [1]}',
         "maybe": "null",
     }
-    found = coerce_params(plan, raw)
-    assert (found["count"], found["size"], found["pause"]) == (7, 1000, 300.0)
-    assert (found["tags"], found["any"], found["maybe"]) == (["x", "y"], {"a": [1]}, None)
+    coerced = coerce_params(plan, raw)
+    assert (coerced["count"], coerced["size"], coerced["pause"]) == (7, 1000, 300.0)
+    assert (coerced["tags"], coerced["any"], coerced["maybe"]) == (["x", "y"], {"a": [1]}, None)
 
 
 def test_structured_values_are_not_reparsed(plan: Plan) -> None:
@@ -92,8 +92,8 @@ def test_structured_values_are_not_reparsed(plan: Plan) -> None:
 
 
 def test_all_problems_at_once(plan: Plan) -> None:
-    found = problems(plan, count="many", nmae="x", level="mid", day="yesterday")
-    assert found == [
+    reported = problems(plan, count="many", nmae="x", level="mid", day="yesterday")
+    assert reported == [
         "  - unknown param `nmae`; did you mean `name`?",
         "  - `name` is missing (string): who",
         "  - `count`: expected int, got 'many'",
@@ -115,8 +115,8 @@ def test_all_problems_at_once(plan: Plan) -> None:
     ],
 )
 def test_limits(plan: Plan, raw: dict[str, Any], problem: str) -> None:
-    (found,) = problems(plan, **raw)
-    assert found.startswith(f"  - {problem}")
+    (message,) = problems(plan, **raw)
+    assert message.startswith(f"  - {problem}")
 
 
 def test_limit_message_distinguishes_value_from_bound() -> None:
@@ -149,8 +149,8 @@ def test_allowed_values_must_be_scalars() -> None:
 
 
 def test_the_value_of_a_secret_param_is_not_shown(plan: Plan) -> None:
-    (found,) = problems(plan, name="a", token="hunter2")
-    assert "hunter2" not in found
+    (problem,) = problems(plan, name="a", token="hunter2")
+    assert "hunter2" not in problem
 
 
 def test_unknown_param_for_a_flow_without_params() -> None:

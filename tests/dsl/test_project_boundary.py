@@ -30,12 +30,12 @@ def problems(path: Path, *, allow_outside: bool = False) -> list[Diagnostic]:
     try:
         compile_file(path, flows=build_named, allow_outside=allow_outside)
     except InvalidFlow as error:
-        return [each for each in error.diagnostics if isinstance(each, Diagnostic)]
+        return [diagnostic for diagnostic in error.diagnostics if isinstance(diagnostic, Diagnostic)]
     return []
 
 
-def places(path: Path) -> list[tuple[str, int]]:
-    return [(each.code, each.line) for each in problems(path)]
+def diagnostic_lines(path: Path) -> list[tuple[str, int]]:
+    return [(diagnostic.code, diagnostic.line) for diagnostic in problems(path)]
 
 
 @pytest.mark.parametrize("mark", [".git", ".hg", ".jj", "pyproject.toml", ".graftignore"])
@@ -45,11 +45,14 @@ def test_flows_of_a_project_share_files(shop: Path, mark: str) -> None:
 
 
 def test_boundary_defaults_to_the_flow_directory(shop: Path) -> None:
-    found = problems(shop / "flows/a/flow.toml")
-    assert [(each.code, each.line, each.column) for each in found] == [("GR404", 1, 12), ("GR404", 3, 8)]
-    assert found[0].message == "`../../lib/common.toml` is outside the flow's project"
-    assert found[0].wanted == "a file under the flow's directory"
-    assert "--allow-outside" in str(found[0].suggestion)
+    diagnostics = problems(shop / "flows/a/flow.toml")
+    assert [(diagnostic.code, diagnostic.line, diagnostic.column) for diagnostic in diagnostics] == [
+        ("GR404", 1, 12),
+        ("GR404", 3, 8),
+    ]
+    assert diagnostics[0].message == "`../../lib/common.toml` is outside the flow's project"
+    assert diagnostics[0].wanted == "a file under the flow's directory"
+    assert "--allow-outside" in str(diagnostics[0].suggestion)
     assert problems(shop / "flows/a/flow.toml", allow_outside=True) == []
 
 
@@ -72,26 +75,26 @@ def test_sub_flows_use_the_boundary_of_the_root_flow(shop: Path) -> None:
 def test_symlinks_are_resolved(shop: Path) -> None:
     (shop / "flows/a/pick.toml").symlink_to(shop / "lib/pick.toml")
     (shop / "flows/a/flow.toml").write_text('[nodes.a]\nflow = "pick.toml"\n')
-    assert places(shop / "flows/a/flow.toml") == [("GR404", 2)]
+    assert diagnostic_lines(shop / "flows/a/flow.toml") == [("GR404", 2)]
 
 
 def test_outside_file_is_rejected_whether_or_not_it_exists(shop: Path) -> None:
     (shop / "flow.toml").write_text('include = ["/etc/none.toml"]\n[nodes.a]\nflow = "/etc/passwd"\n')
-    assert places(shop / "flow.toml") == [("GR404", 1), ("GR404", 3)]
+    assert diagnostic_lines(shop / "flow.toml") == [("GR404", 1), ("GR404", 3)]
 
 
 def test_boundary_applies_to_python_flows(shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     forget("outside", "ship")
     (shop / "lib/outside.py").write_text("raise SystemExit('imported')\n")
     (shop / "flows/a/flow.toml").write_text('[nodes.a]\nflow = "../../lib/outside.py"\n')
-    assert places(shop / "flows/a/flow.toml") == [("GR404", 2)]
+    assert diagnostic_lines(shop / "flows/a/flow.toml") == [("GR404", 2)]
 
     text = "from graft import flow\n\npick = flow('../../lib/pick.toml')\n\n@flow\ndef ship():\n    pick()\n"
     (shop / "flows/a/ship.py").write_text(text)
     monkeypatch.chdir(shop / "flows/a")
     with pytest.raises(InvalidFlow, match="GR404") as caught:
         compile_python("ship.py")
-    (found,) = (each for each in caught.value.diagnostics if isinstance(each, Diagnostic))
-    assert (found.file, found.line) == ("ship.py", 7)
+    (diagnostic,) = (diagnostic for diagnostic in caught.value.diagnostics if isinstance(diagnostic, Diagnostic))
+    assert (diagnostic.file, diagnostic.line) == ("ship.py", 7)
     (shop / ".git").touch()
     compile_python("ship.py")

@@ -88,7 +88,7 @@ class Row(TypedDict):
 
 DECIMALS = [Decimal(text) for text in ("9.50", "9.5", "10.25", "0.00", "-3", "1E+2")]
 EAST = timezone(timedelta(hours=2))
-MOMENTS = [datetime(2026, 3, 1, hour, tzinfo=zone) for hour, zone in ((12, EAST), (10, UTC), (11, UTC))]
+TIMESTAMPS = [datetime(2026, 3, 1, hour, tzinfo=zone) for hour, zone in ((12, EAST), (10, UTC), (11, UTC))]
 VALUES = {
     int: [0, 1, 3, 9, -2],
     float: [0.0, 0.1, 9.5],
@@ -96,8 +96,8 @@ VALUES = {
     str: ["a", "ab", "b c"],
     Decimal: DECIMALS,
     date: [date(2026, 2, 28), date(2026, 3, 1)],
-    datetime: MOMENTS,
-    time: [moment.timetz() for moment in MOMENTS],
+    datetime: TIMESTAMPS,
+    time: [timestamp.timetz() for timestamp in TIMESTAMPS],
     timedelta: [timedelta(0), timedelta(seconds=0.1), timedelta(seconds=0.2), timedelta(hours=-25)],
     Path: [Path("x/y"), Path("x-y"), Path("/x")],
     UUID: [UUID(int=9), UUID(int=10)],
@@ -116,13 +116,13 @@ VALUES = {
     frozenset[Decimal]: [frozenset(DECIMALS[:1]), frozenset(DECIMALS[1:4])],
     list[int]: [[], [3, 1]],
     list[Decimal]: [[], DECIMALS, DECIMALS[:1], DECIMALS[1:2], DECIMALS[3:4]],
-    list[datetime]: [MOMENTS, MOMENTS[:1], MOMENTS[1:2]],
+    list[datetime]: [TIMESTAMPS, TIMESTAMPS[:1], TIMESTAMPS[1:2]],
     list[Path]: [[Path("x-y"), Path("x/y")]],
     tuple[Decimal, str]: [(amount, "a") for amount in DECIMALS[:3]],
     dict[int, Decimal]: [{9: DECIMALS[0], 10: DECIMALS[2]}, {9: DECIMALS[1], 10: DECIMALS[2]}, {1: DECIMALS[3]}],
     dict[Decimal, int]: [{DECIMALS[0]: 1, DECIMALS[2]: 2}, {DECIMALS[1]: 1, DECIMALS[2]: 2}],
     dict[date, int]: [{date(2026, 3, 1): 1}],
-    dict[datetime, int]: [{MOMENTS[0]: 1}, {MOMENTS[1]: 1}],
+    dict[datetime, int]: [{TIMESTAMPS[0]: 1}, {TIMESTAMPS[1]: 1}],
     dict[Rank, int]: [{Rank.HIGH: 1}],
     dict[str, int]: [{}, {"a": 1}, {"a": 2, "ab": 3}],
     Decimal | None: [None, *DECIMALS[2:4]],
@@ -255,7 +255,7 @@ def differences(hint, seed, count):
         text, value = generate(rng, operands, rng.choice((1, 1, 2)), hint)
         is_untyped = any(source == "unannotated" for _, _, source in operands.values())
         try:
-            found = in_flow(text, operands)
+            actual = in_flow(text, operands)
         except (InvalidFlow, Misuse):
             continue
         except (ExpressionError, StepFailure) as error:
@@ -263,15 +263,15 @@ def differences(hint, seed, count):
                 wrong.append((text, operands, str(error)))
             continue
         expected = stored(value)
-        found = json.loads(json.dumps(found).replace("+00:00", "Z").replace("-01 1", "-01T1"))  # other ISO spellings
-        if isinstance(value, set | frozenset) and isinstance(found, list):
-            expected, found = sorted(map(Decimal, expected)), sorted(map(Decimal, found))
+        actual = json.loads(json.dumps(actual).replace("+00:00", "Z").replace("-01 1", "-01T1"))  # other ISO spellings
+        if isinstance(value, set | frozenset) and isinstance(actual, list):
+            expected, actual = sorted(map(Decimal, expected)), sorted(map(Decimal, actual))
         if is_untyped and isinstance(expected, float):  # an undeclared timedelta is a float of seconds
             expected = pytest.approx(expected, abs=1e-6)
-        if found == expected:
+        if actual == expected:
             right += 1
         else:
-            wrong.append((text, operands, found, expected))
+            wrong.append((text, operands, actual, expected))
     return wrong, right
 
 
@@ -319,12 +319,12 @@ def test_generated_date_expressions_agree_with_python(start):
         source = rng.choice(["annotated", "literal" if is_zoned else "param"])
         operands = {"a": (type(start), start, source), "b": (timedelta, shift, rng.choice(["annotated", "param"]))}
         try:
-            found = in_flow(text, operands)
+            actual = in_flow(text, operands)
         except (InvalidFlow, StepFailure):
             assert is_zoned or "BERLIN" in text, text
         except ExpressionError:
             assert start.tzinfo is None, text  # Python would use the machine's time zone
         else:
-            assert str(found).replace("+00:00", "Z") == str(expected).replace("+00:00", "Z"), text
+            assert str(actual).replace("+00:00", "Z") == str(expected).replace("+00:00", "Z"), text
             right += 1
     assert right >= 15, "nearly everything was rejected"

@@ -29,7 +29,7 @@ from tests.support.python_flows import INSPECTION, compile_python
 def document_of(plan: Callable[..., Any]) -> dict[str, Any]:
     """Return the document recorded from a flow function."""
     documents = write_documents(flow(plan).recorded({}), INSPECTION)
-    assert [each.problems for each in documents.values()] == [()] * len(documents)
+    assert [document.problems for document in documents.values()] == [()] * len(documents)
     return next(iter(documents.values())).table
 
 
@@ -65,7 +65,7 @@ class Expired(Declined): ...
     [
         (Exception, ["python"]),
         (Declined, ["python.Declined", "python.Expired"]),
-        (LookupError, [f"python.{each}" for each in ("LookupError", "Declined", "Expired", "IndexError", "KeyError")]),
+        (LookupError, [f"python.{name}" for name in ("LookupError", "Declined", "Expired", "IndexError", "KeyError")]),
     ],
 )
 def test_exception_class_matches_its_subclasses(cls: type[Exception], types: list[str]) -> None:
@@ -255,9 +255,9 @@ def test_template_syntax_in_a_plain_string_warns() -> None:
         value("meant", template("${{params.day}}"))
 
     (document,) = write_documents(flow(told).recorded({}), INSPECTION).values()
-    found = [(each.code, each.severity, each.at) for each in document.problems]
+    diagnostics = [(problem.code, problem.severity, problem.at) for problem in document.problems]
     warned = ("GR605", "warning")
-    assert found == [(*warned, ("nodes", "shell", "env", "DAY")), (*warned, ("nodes", "all", "value"))]
+    assert diagnostics == [(*warned, ("nodes", "shell", "env", "DAY")), (*warned, ("nodes", "all", "value"))]
 
 
 BOXES = """
@@ -300,7 +300,7 @@ def test_expression_depth_is_limited() -> None:
         value(n)
 
     (document,) = write_documents(flow(endless).recorded({}), INSPECTION).values()
-    assert [each.code for each in document.problems] == ["GR007"]
+    assert [problem.code for problem in document.problems] == ["GR007"]
 
 
 def test_step_count_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -408,7 +408,11 @@ def result_of(compile: Callable[[], Any]) -> Any:
     try:
         return plan_hash(compile().plan)
     except InvalidFlow as error:
-        return {each.code for each in error.diagnostics if isinstance(each, Diagnostic) and each.severity == "error"}
+        return {
+            diagnostic.code
+            for diagnostic in error.diagnostics
+            if isinstance(diagnostic, Diagnostic) and diagnostic.severity == "error"
+        }
 
 
 @pytest.mark.slow

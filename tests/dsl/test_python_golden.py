@@ -18,7 +18,7 @@ GOLDEN = Path(__file__).parent / "golden_python"
 FLOW = re.compile(r"^@flow.*\n(?:async )?def (\w+)", re.MULTILINE)
 
 
-def told(target: str) -> str:
+def render_warnings(target: str) -> str:
     try:
         compiled = compile_python(target)
     except InvalidFlow as error:
@@ -30,8 +30,8 @@ def told(target: str) -> str:
 def test_golden(name: str, rewrite: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(GOLDEN)
     flows = FLOW.findall(Path(f"{name}.py").read_text())
-    found = "\n\n".join(f"== {each}\n\n{told(f'{name}.py:{each}')}" for each in flows) + "\n"
+    actual = "\n\n".join(f"== {flow}\n\n{render_warnings(f'{name}.py:{flow}')}" for flow in flows) + "\n"
     path = Path(f"{name}.txt")
     if rewrite:
-        path.write_text(found)
-    assert path.read_text() == found
+        path.write_text(actual)
+    assert path.read_text() == actual

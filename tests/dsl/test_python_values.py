@@ -68,7 +68,7 @@ def test_value_is_preserved(tmp_path: Path, params: str, given: str, expected: o
 
 
 @pytest.mark.parametrize(
-    ("body", "code", "said"),
+    ("body", "code", "message"),
     [
         ("shell(f'echo {n!r}')", "GR602", "template("),
         ("value(f'{n=}')", "GR602", "template("),
@@ -82,14 +82,14 @@ def test_value_is_preserved(tmp_path: Path, params: str, given: str, expected: o
         ("shell('a').repeat(n > 1, max=2).repeat(n > 2, max=2)", "GR604", "`scope`"),
     ],
 )
-def test_unsupported_value_is_rejected_with_a_hint(tmp_path: Path, body: str, code: str, said: str) -> None:
+def test_unsupported_value_is_rejected_with_a_hint(tmp_path: Path, body: str, code: str, message: str) -> None:
     with pytest.raises(InvalidFlow) as caught:
         compile_python(written(tmp_path, "n: int", body))
-    told = str(caught.value)
-    assert f"error[{code}]" in told
-    assert f".py:{HEAD.count(chr(10)) + 2}:" in told
-    assert said in told
-    assert "_FieldOfStep" not in told
+    rendered = str(caught.value)
+    assert f"error[{code}]" in rendered
+    assert f".py:{HEAD.count(chr(10)) + 2}:" in rendered
+    assert message in rendered
+    assert "_FieldOfStep" not in rendered
 
 
 def test_catch_accepts_a_tuple(tmp_path: Path) -> None:
@@ -99,7 +99,7 @@ def test_catch_accepts_a_tuple(tmp_path: Path) -> None:
 
 def test_unresolved_annotation_does_not_affect_other_params(tmp_path: Path) -> None:
     path = written(tmp_path, "n: 'int', price: 'Decimal'", "value(n)")
-    assert [each.type for each in compile_python(path).plan.root.params] == ["int", "any"]
+    assert [param.type for param in compile_python(path).plan.root.params] == ["int", "any"]
 
 
 @pytest.mark.parametrize("hint", ["Annotated[int, Param(min=1)] | None", "Optional[Annotated[int, Param(min=1)]]"])

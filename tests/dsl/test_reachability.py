@@ -79,7 +79,7 @@ def courses(block: BlockDecl) -> Iterator[Course]:
         course: Course = {}
         for node, way in zip(block.order, choice, strict=True):
             if node.caught:
-                started = any(course[each.name] == "failed" for each in node.caught)
+                started = any(course[source.name] == "failed" for source in node.caught)
             else:
                 ends = [course[name] for name in node.needs]
                 counts = (ends.count("succeeded"), ends.count("failed"), ends.count("skipped"))
@@ -90,8 +90,8 @@ def courses(block: BlockDecl) -> Iterator[Course]:
 
 @sampled(150, shapes())
 def test_skippable_and_partial_are_exact(text: str) -> None:
-    block, found = declared(text)
-    assume(not any(each.severity == "error" for each in found))
+    block, diagnostics = declared(text)
+    assume(not any(diagnostic.severity == "error" for diagnostic in diagnostics))
     ends: dict[str, set[str]] = {}
     for course in courses(block):
         for name, end in course.items():
@@ -109,8 +109,8 @@ def test_possibly_absent_value_requires_a_default(text: str, data: st.DataObject
     reader = data.draw(st.integers(1, count - 1), label="reader")
     source = data.draw(st.integers(0, reader - 1), label="source")
     reading = text.replace(f"[nodes.n{reader}]\nvalue = 1\n", f'[nodes.n{reader}]\nvalue = "${{ n{source}.out }}"\n')
-    block, found = declared(reading)
-    errors = {each.code for each in found if each.severity == "error"}
+    block, diagnostics = declared(reading)
+    errors = {diagnostic.code for diagnostic in diagnostics if diagnostic.severity == "error"}
     assume(errors <= {"GR123"})
     absent = any(course[f"n{reader}"] != "skipped" and course[f"n{source}"] != "succeeded" for course in courses(block))
     if absent:
@@ -119,8 +119,8 @@ def test_possibly_absent_value_requires_a_default(text: str, data: st.DataObject
 
 @sampled(150, shapes())
 def test_node_reported_as_unreachable_never_starts(text: str) -> None:
-    block, found = declared(text)
-    named = {each.message.split("`")[1] for each in found if each.code == "GR204"}
+    block, diagnostics = declared(text)
+    named = {diagnostic.message.split("`")[1] for diagnostic in diagnostics if diagnostic.code == "GR204"}
     for course in courses(block):
         for name in named:
             assert course[name] == "skipped"
@@ -181,10 +181,10 @@ when = "{when}"
 def test_when_condition_narrows_nullable_values(when: str, node: str, codes: list[str]) -> None:
     try:
         compile_text(NULLABLE.format(when=when, node=node))
-        found: list[str] = []
+        diagnostics: list[str] = []
     except InvalidFlow as error:
-        found = [each.code for each in error.diagnostics if isinstance(each, Diagnostic)]
-    assert found == codes
+        diagnostics = [diagnostic.code for diagnostic in error.diagnostics if isinstance(diagnostic, Diagnostic)]
+    assert diagnostics == codes
 
 
 def test_output_of_a_conditional_node_requires_a_default() -> None:

@@ -35,8 +35,8 @@ def valid(schema: dict[str, Any], value: Any) -> bool:
     return all(_CHECKS[key](argument, value, schema) for key, argument in schema.items())
 
 
-def _type(wanted: str | list[str], value: Any, schema: Any) -> bool:
-    names = [wanted] if isinstance(wanted, str) else wanted
+def _type(types: str | list[str], value: Any, schema: Any) -> bool:
+    names = [types] if isinstance(types, str) else types
     if isinstance(value, bool):
         return "boolean" in names
     return any(isinstance(value, _TYPES[name]) for name in names)
@@ -45,8 +45,8 @@ def _type(wanted: str | list[str], value: Any, schema: Any) -> bool:
 def _additional(allowed: Any, value: Any, schema: Any) -> bool:
     if allowed is True or not isinstance(value, dict):
         return True
-    extra = [each for key, each in value.items() if key not in schema.get("properties", {})]
-    return not extra if allowed is False else all(valid(allowed, each) for each in extra)
+    extra = [child for key, child in value.items() if key not in schema.get("properties", {})]
+    return not extra if allowed is False else all(valid(allowed, item) for item in extra)
 
 
 def _reference(name: str, value: Any, schema: Any) -> bool:
@@ -67,17 +67,19 @@ _CHECKS: dict[str, Any] = {
     "minimum": lambda least, value, _: not isinstance(value, (int, float)) or value >= least,
     "maximum": lambda most, value, _: not isinstance(value, (int, float)) or value <= most,
     "minItems": lambda least, value, _: not isinstance(value, list) or len(value) >= least,
-    "items": lambda inner, value, _: not isinstance(value, list) or all(valid(inner, each) for each in value),
+    "items": lambda inner, value, _: not isinstance(value, list) or all(valid(inner, element) for element in value),
     "required": lambda keys, value, _: not isinstance(value, dict) or all(key in value for key in keys),
     "properties": lambda keys, value, _: (
-        not isinstance(value, dict) or all(valid(keys[key], each) for key, each in value.items() if key in keys)
+        not isinstance(value, dict) or all(valid(keys[key], child) for key, child in value.items() if key in keys)
     ),
     "additionalProperties": lambda allowed, value, schema: (
         not isinstance(value, dict) or _additional(allowed, value, schema)
     ),
     "propertyNames": lambda inner, value, _: not isinstance(value, dict) or all(valid(inner, key) for key in value),
     "minProperties": lambda least, value, _: not isinstance(value, dict) or len(value) >= least,
-    "dependencies": lambda wants, value, _: all(valid(want, value) for key, want in wants.items() if key in value),
+    "dependencies": lambda dependencies, value, _: all(
+        valid(subschema, value) for key, subschema in dependencies.items() if key in value
+    ),
     "allOf": lambda parts, value, _: all(valid(part, value) for part in parts),
     "anyOf": lambda parts, value, _: any(valid(part, value) for part in parts),
     "oneOf": lambda parts, value, _: sum(valid(part, value) for part in parts) == 1,
@@ -139,7 +141,7 @@ def tables(schema: Any) -> Iterator[dict[str, Any]]:
 
 def test_every_object_declares_additional_properties() -> None:
     """Strict TOML language servers otherwise warn about every key."""
-    assert [each for each in tables(SCHEMA) if "additionalProperties" not in each] == []
+    assert [table for table in tables(SCHEMA) if "additionalProperties" not in table] == []
     free = {"returns": {"file": "string"}, "on_timeout": {"value": {"cents": 0}}, "for_each": {"a": 1}}
     for key, value in free.items():
         assert valid(SCHEMA["definitions"]["node"]["properties"][key], value), key

@@ -28,7 +28,7 @@ def codes(given: str, where: Path) -> list[str]:
     try:
         compile_text(text, base=where)
     except InvalidFlow as error:
-        return [each.code for each in error.diagnostics if isinstance(each, Diagnostic)]
+        return [diagnostic.code for diagnostic in error.diagnostics if isinstance(diagnostic, Diagnostic)]
     return []
 
 

@@ -20,16 +20,16 @@ TASKS = {
 
 def compiled(text: str) -> tuple[dict[str, tuple[int | None, int | None]], list[str]]:
     """Return each node's (queue_timeout, heartbeat) in ms, and the warnings."""
-    found = compile_text(f"graft = 1\nname = 'x'\n{text}", base=Path(__file__).parent)
-    limits = {node.name: (node.queue_timeout_ms, node.heartbeat_ms) for node in found.plan.root.nodes}
-    return limits, [f"{each.code} {each.message}" for each in found.warnings]
+    compiled = compile_text(f"graft = 1\nname = 'x'\n{text}", base=Path(__file__).parent)
+    limits = {node.name: (node.queue_timeout_ms, node.heartbeat_ms) for node in compiled.plan.root.nodes}
+    return limits, [f"{warning.code} {warning.message}" for warning in compiled.warnings]
 
 
 def refused(text: str) -> list[str]:
     with pytest.raises(InvalidFlow) as caught:
         compiled(text)
     diagnostics: Any = caught.value.diagnostics
-    return [f"{each.code} {each.message}" for each in diagnostics]
+    return [f"{diagnostic.code} {diagnostic.message}" for diagnostic in diagnostics]
 
 
 @pytest.mark.parametrize("kind", TASKS)
@@ -59,20 +59,20 @@ def test_value_must_be_a_duration(key: str, value: str) -> None:
 
 def test_defaults_apply_only_to_supporting_kinds() -> None:
     nodes = "".join(f"[nodes.a_{kind}]\n{text}\n" for kind, text in TASKS.items())
-    found, _ = compiled(f"[defaults]\nheartbeat = '5s'\nqueue_timeout = '1m'\n{nodes}")
-    assert found == {f"a_{kind}": (60_000, None if kind == "http" else 5000) for kind in TASKS}
+    diagnostics, _ = compiled(f"[defaults]\nheartbeat = '5s'\nqueue_timeout = '1m'\n{nodes}")
+    assert diagnostics == {f"a_{kind}": (60_000, None if kind == "http" else 5000) for kind in TASKS}
 
 
 def test_ineffective_timeout_warns() -> None:
-    _, told = compiled("[nodes.a]\nrun = 'true'\nheartbeat = '2m'\ntimeout = '1m'")
-    assert told == ["GR212 2m is longer than the step's own `timeout`, 1m"]
-    _, told = compiled("[nodes.a]\nrun = 'true'\nqueue_timeout = '2m'\ntotal_timeout = '1m'")
-    assert told == ["GR212 2m is longer than the step's own `total_timeout`, 1m"]
+    _, warnings = compiled("[nodes.a]\nrun = 'true'\nheartbeat = '2m'\ntimeout = '1m'")
+    assert warnings == ["GR212 2m is longer than the step's own `timeout`, 1m"]
+    _, warnings = compiled("[nodes.a]\nrun = 'true'\nqueue_timeout = '2m'\ntotal_timeout = '1m'")
+    assert warnings == ["GR212 2m is longer than the step's own `total_timeout`, 1m"]
     assert compiled("[nodes.a]\nrun = 'true'\nqueue_timeout = '2m'\ntimeout = '1m'\nheartbeat = '10s'")[1] == []
 
 
 def test_heartbeat_pattern_without_a_heartbeat_warns() -> None:
     retry = "retry = { on = ['heartbeat'] }"
-    _, told = compiled(f"[nodes.a]\nrun = 'true'\n{retry}")
-    assert told == ["GR210 `heartbeat` never matches: the node has no `heartbeat`"]
+    _, warnings = compiled(f"[nodes.a]\nrun = 'true'\n{retry}")
+    assert warnings == ["GR210 `heartbeat` never matches: the node has no `heartbeat`"]
     assert compiled(f"[nodes.a]\nrun = 'true'\nheartbeat = '1s'\n{retry}")[1] == []

@@ -110,5 +110,5 @@ def test_triggers_do_not_change_the_plan_hash(tmp_path):
 def test_diagnostics(tmp_path, keys, message):
     with pytest.raises(InvalidFlow) as raised:
         compiled(tmp_path / "flow.toml", f"{FLOW}triggers = [{{ {keys} }}]\n")
-    [error] = [found for found in raised.value.diagnostics if found.severity == "error"]
+    [error] = [diagnostic for diagnostic in raised.value.diagnostics if diagnostic.severity == "error"]
     assert message in error.message

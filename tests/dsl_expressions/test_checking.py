@@ -252,8 +252,8 @@ EXPECTED = {
 @pytest.mark.parametrize(("text", "expected"), EXPECTED)
 def test_expected_type_is_enforced(text: str, expected: str) -> None:
     problem = EXPECTED[text, expected]
-    found = check(parse_expression(text), SCOPE, parse_type(expected)).problems
-    assert [(each.code, text[each.start : each.end], each.suggestion) for each in found] == (
+    checked = check(parse_expression(text), SCOPE, parse_type(expected)).problems
+    assert [(item.code, text[item.start : item.end], item.suggestion) for item in checked] == (
         [problem] if problem else []
     )
 
@@ -270,8 +270,8 @@ def test_mismatch_reports_expected_and_actual_types() -> None:
 def test_errors_do_not_cascade() -> None:
     text = "lower(params.wo) + fetsh.out.a.b - [r.x.y for r in params.rows][0] + lne(1)"
     parsed = parse_expression(text)
-    found = sorted((*parsed.problems, *check(parsed, SCOPE).problems), key=lambda each: each.start)
-    assert [text[each.start : each.end] for each in found] == ["wo", "fetsh.out", "x", "lne"]
+    diagnostics = sorted((*parsed.problems, *check(parsed, SCOPE).problems), key=lambda item: item.start)
+    assert [text[item.start : item.end] for item in diagnostics] == ["wo", "fetsh.out", "x", "lne"]
 
 
 def test_spans_are_relative_to_the_whole_template() -> None:

@@ -221,7 +221,11 @@ def test_syntax_error_is_reported_with_its_span(text: str) -> None:
 
 def test_all_errors_are_reported_together() -> None:
     text = "lne(x) + y.lower() + _z"
-    assert [text[each.start : each.end] for each in parse_expression(text).problems] == ["lne", "y.lower()", "_z"]
+    assert [text[problem.start : problem.end] for problem in parse_expression(text).problems] == [
+        "lne",
+        "y.lower()",
+        "_z",
+    ]
 
 
 def test_names_of_items_are_not_nodes() -> None:
@@ -237,24 +241,24 @@ def test_refs_include_implicit_function_inputs() -> None:
 
 def test_positions_count_characters_after_text_that_is_not_ascii() -> None:
     text = "'é€😀' + lne(1)\n+ '😀' + foo.bar()"
-    assert [text[each.start : each.end] for each in parse_expression(text).problems] == ["lne", "foo.bar()"]
+    assert [text[problem.start : problem.end] for problem in parse_expression(text).problems] == ["lne", "foo.bar()"]
 
 
 def test_positions_inside_of_f_strings_are_exact() -> None:
     text = "f'é{1 + lne(2)} {f\"{'😀'}{_x}\"}'"
-    assert [text[each.start : each.end] for each in parse_expression(text).problems] == ["lne", "_x"]
+    assert [text[problem.start : problem.end] for problem in parse_expression(text).problems] == ["lne", "_x"]
 
 
 @pytest.mark.parametrize("mark", ["\x1e", "\x85", "\u2028", "\x0c", "\x0b", "\r", "\r\n", "\n"])
 def test_positions_after_unusual_line_separators(mark: str) -> None:
     text = f"'''é{mark}''' + lne(1) + é.a"
-    assert [text[each.start : each.end] for each in parse_expression(text).problems] == ["lne", "é"]
+    assert [text[problem.start : problem.end] for problem in parse_expression(text).problems] == ["lne", "é"]
 
 
 def test_operator_span_covers_its_f_strings() -> None:
     text = "[f'{x}' + f'{x:>8}', 1]"
     parsed = parse_expression(text)
-    assert [text[slice(*parsed.span(each))] for each in parsed.tree[1:]] == ["f'{x}' + f'{x:>8}'", "1"]
+    assert [text[slice(*parsed.span(node))] for node in parsed.tree[1:]] == ["f'{x}' + f'{x:>8}'", "1"]
 
 
 TEMPLATES: dict[str, Any] = {
@@ -303,14 +307,14 @@ def test_template_error_is_reported_with_its_span(text: str, code: str, marked: 
 
 
 def test_every_template_expression_is_parsed() -> None:
-    assert [each.code for each in parse_template("${x +} ${lne(1)} ${y}").problems] == ["GR101", "GR105"]
+    assert [problem.code for problem in parse_template("${x +} ${lne(1)} ${y}").problems] == ["GR101", "GR105"]
 
 
 @pytest.mark.parametrize("text", ["x > 3", "${ x > 3 }", "  ${x > 3}\n", "${x} > 3 or ${y}"])
 def test_bare_expression_may_be_wrapped_in_braces(text: str) -> None:
     parsed = parse_bare(text)
     if text.endswith("${y}"):
-        assert [each.code for each in parsed.problems] == ["GR110"]
+        assert [problem.code for problem in parsed.problems] == ["GR110"]
         return
     assert parsed.tree == ("compare", x, ((">", const(3)),))
     start, end = parsed.span(parsed.tree)

@@ -53,7 +53,7 @@ def test_template_embeds_the_expression_tree(tree: Tree, before: str, after: str
 @sampled(80, trees(), environments())
 def test_evaluation_reads_only_free_variables(tree: Tree, environment: dict[str, Any]) -> None:
     parsed = parse_expression(render(tree))
-    assert parsed.refs == free_vars(tree) == {each[1] for each in walk(tree) if each[0] == "var"}
+    assert parsed.refs == free_vars(tree) == {node[1] for node in walk(tree) if node[0] == "var"}
     read: list[str] = []
 
     def lookup(name: str) -> Any:
@@ -166,14 +166,14 @@ def test_invalid_node_name_keeps_its_brackets() -> None:
 @sampled(60, trees())
 def test_span_covers_its_subexpression(tree: Tree) -> None:
     parsed = parse_expression(render(tree))
-    for each in walk(parsed.tree):
-        start, end = parsed.span(each)
-        piece = parsed.text[start:end]
-        if each[0] == "var":
-            assert piece == render(each)
-        elif each[0] in ("listcomp", "call", "attr", "index", "binary", "compare", "if"):
-            again = parse_expression(piece, NAMES)
-            assert not again.problems, piece
+    for node in walk(parsed.tree):
+        start, end = parsed.span(node)
+        fragment = parsed.text[start:end]
+        if node[0] == "var":
+            assert fragment == render(node)
+        elif node[0] in ("listcomp", "call", "attr", "index", "binary", "compare", "if"):
+            again = parse_expression(fragment, NAMES)
+            assert not again.problems, fragment
 
 
 def test_optional_types_are_narrowed() -> None:

@@ -137,7 +137,7 @@ class Victim:
                 view = history.run_view("victim")
         except (UnknownRun, StorageError):
             return None
-        steps = [each for step in view.steps for each in (step, *step.children)]
+        steps = [node for step in view.steps for node in (step, *step.children)]
         done = {step.path for step in steps if step.status == "succeeded" and not step.children}
         assert self.recorded <= done, "a recorded success is gone"
         self.recorded = done
@@ -151,7 +151,7 @@ class Victim:
 
 
 def torment(tmp_path: Path, flow: str, expected: object, longest: float) -> None:
-    moments = random.Random(20261122)
+    rng = random.Random(20261122)
     kills = runs = 0
     while kills < KILLS:
         victim = Victim(tmp_path / str(runs), flow)
@@ -160,7 +160,7 @@ def torment(tmp_path: Path, flow: str, expected: object, longest: float) -> None
         while status not in ("succeeded", "failed", "cancelled", "timed_out"):
             # After the last kill, let the run finish.
             try:
-                process.communicate(timeout=moments.uniform(0.05, longest) if kills < KILLS else 120)
+                process.communicate(timeout=rng.uniform(0.05, longest) if kills < KILLS else 120)
             except subprocess.TimeoutExpired:
                 os.kill(process.pid, signal.SIGKILL)
                 process.communicate()
@@ -196,14 +196,14 @@ def test_a_map_of_1000_items(tmp_path: Path) -> None:
 def test_once_only_steps_take_effect_exactly_once(tmp_path: Path) -> None:
     """Each kill interrupts eight steps in different phases: before the effect, after it, or during the check."""
     count = BATCH * KILLS
-    moments = random.Random(20261221)
+    rng = random.Random(20261221)
     victim = Victim(tmp_path / "once", once(count))
     process = victim.begin()
     for batch in range(KILLS):
         (victim.directory / f"open-{batch}").touch()
         stuck = {f"pay[{batch * BATCH + offset}]" for offset in range(STUCK)}
         until_sync(lambda stuck=stuck: stuck <= victim.lines().keys())  # type: ignore[misc]
-        pause_sync(moments.uniform(0, 0.12))
+        pause_sync(rng.uniform(0, 0.12))
         os.kill(process.pid, signal.SIGKILL)
         process.communicate()
         victim.check()

@@ -76,7 +76,7 @@ def test_early_signals_are_consumed_in_order(driven: EngineHarness) -> None:
 def test_signal_goes_to_first_waiting_node_after_reload(driven: EngineHarness) -> None:
     driven.start(flow(signal("a"), signal("b"), signal("c", "stop")))
     for name in ("b", "a"):
-        effect = next(each for each in driven.decides if each.key == driven.key(name))
+        effect = next(decide for decide in driven.decides if decide.key == driven.key(name))
         driven.decide(effect, "wait")
     driven.reload()
     driven.signal("go", "1")

@@ -24,7 +24,7 @@ def run_once(driven: EngineHarness, run_id: str, key: KeyParts = KEY, value: byt
     return run
 
 
-def begun() -> EngineHarness:
+def start_run() -> EngineHarness:
     driven = EngineHarness()
     driven.register()
     return driven
@@ -38,20 +38,20 @@ def stored(driven: EngineHarness) -> dict[bytes, bytes]:
 
 
 def test_result_is_cached_by_node_and_key() -> None:
-    driven = begun()
+    driven = start_run()
     run_once(driven, "r")
     run_once(driven, "s", OTHER, b"2")
     key = result_key("flow/a", KEY)
     assert stored(driven) == {key: b"1", result_key("flow/a", OTHER): b"2"}
-    found = decode_result(driven.stored["meta", key])
-    assert (found.node, found.parts, found.run, found.path, found.size) == ("flow/a", KEY, "r", "a", 1)
-    assert found.until - found.created_at == TTL_MS
-    assert not found.is_renewal
+    decoded = decode_result(driven.stored["meta", key])
+    assert (decoded.node, decoded.parts, decoded.run, decoded.path, decoded.size) == ("flow/a", KEY, "r", "a", 1)
+    assert decoded.until - decoded.created_at == TTL_MS
+    assert not decoded.is_renewal
     driven.reload()  # cached results stay in the store and are not loaded
 
 
 def test_latest_result_wins_and_records_renewal() -> None:
-    driven = begun()
+    driven = start_run()
     run_once(driven, "r")
     run_once(driven, "s", value=b"2")
     (key,) = stored(driven)
@@ -64,7 +64,7 @@ def test_latest_result_wins_and_records_renewal() -> None:
 
 
 def test_a_result_outlives_its_run() -> None:
-    driven = begun()
+    driven = start_run()
     run = run_once(driven, "r")
     driven.apply(RemoveRuns(((run, 1),), **driven.stamp()))
     assert driven.apply(SweepRun(run, 100, **driven.stamp())).result
@@ -72,7 +72,7 @@ def test_a_result_outlives_its_run() -> None:
 
 
 def test_clearing_spares_newer_results() -> None:
-    driven = begun()
+    driven = start_run()
     run_once(driven, "r")
     (key,) = stored(driven)
     driven.forget_results(key, age=1)
@@ -83,7 +83,7 @@ def test_clearing_spares_newer_results() -> None:
 
 
 def test_rejected_result_is_not_cached() -> None:
-    driven = begun()
+    driven = start_run()
     driven.start(CACHED)
     attempt = driven.attempts[1, 0, 0]
     late = AttemptSettled(1, 0, 0, attempt.token + 1, "succeeded", value=b"9", cache_key=KEY, **driven.stamp())
@@ -92,7 +92,7 @@ def test_rejected_result_is_not_cached() -> None:
 
 
 def test_cache_hit_reports_its_source() -> None:
-    driven = begun()
+    driven = start_run()
     run: int = driven.start(CACHED).result
     driven.settle((run, 0, 0), reason="taken from r0/a, 3h old")
     assert driven.last_events[run, 0, 0][:2] == ("succeeded", "taken from r0/a, 3h old")
@@ -107,6 +107,6 @@ def test_only_caching_plans_and_results_require_version_4() -> None:
 
 def test_cache_key_parts_are_validated() -> None:
     good = ("inputs", "code", "file:a.csv", "file:data/**/*.csv", "file:..a")
-    assert [part_problem(each) for each in good] == [None] * len(good)
+    assert [part_problem(sample) for sample in good] == [None] * len(good)
     bad = ("", "input", "a.csv", "file:", "file:.", "file:/a", "file:../a", "file:a/../../b", "file:~/a", "file:a\0b")
-    assert [each for each in bad if part_problem(each) is None] == []
+    assert [sample for sample in bad if part_problem(sample) is None] == []

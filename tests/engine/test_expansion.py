@@ -21,7 +21,7 @@ def added(*nodes: Node) -> bytes:
     return encode(Plan("flow", (Block("flow", "flow", ()), Block("group", "flow", nodes))))
 
 
-def begun(*others: Node) -> EngineHarness:
+def start_run(*others: Node) -> EngineHarness:
     """Start a run whose first step may add nodes."""
     driven = EngineHarness()
     driven.register()
@@ -34,7 +34,7 @@ def status(driven: EngineHarness, name: str, scope: int = 0) -> str:
 
 
 def test_downstream_steps_wait_for_added_nodes() -> None:
-    driven = begun(task("last", needs=("agent",)))
+    driven = start_run(task("last", needs=("agent",)))
     driven.settle(AGENT, value=b'"plan"', adds=added(task("x"), task("y", needs=("x",))))
     assert (status(driven, "agent"), list(driven.attempts)) == ("running", [(1, 1, 0)])
     driven.reload()  # the plan that was added is stored
@@ -46,7 +46,7 @@ def test_downstream_steps_wait_for_added_nodes() -> None:
 
 
 def test_retry_reruns_failed_nodes_without_expanding_again() -> None:
-    driven = begun()
+    driven = start_run()
     driven.settle(AGENT, adds=added(task("x"), task("y")))
     driven.settle((1, 1, 0))
     driven.settle((1, 1, 1), "failed")
@@ -59,7 +59,7 @@ def test_retry_reruns_failed_nodes_without_expanding_again() -> None:
 
 
 def test_added_nodes_are_undone_with_their_run() -> None:
-    driven = begun(task("last", needs=("agent",)))
+    driven = start_run(task("last", needs=("agent",)))
     driven.settle(AGENT, adds=added(task("x", undo=UNDO), task("y")))
     driven.settle((1, 1, 0))
     driven.settle((1, 1, 1))
@@ -86,16 +86,16 @@ def test_expansion_with_side_effects_is_not_repeated() -> None:
 
 
 def test_cancel_propagates_to_added_nodes() -> None:
-    driven = begun()
+    driven = start_run()
     driven.settle(AGENT, adds=added(task("x")))
     driven.cancel()
-    assert [each.key for each in driven.cancels] == [(1, 1, 0)]
+    assert [cancel.key for cancel in driven.cancels] == [(1, 1, 0)]
     driven.settle((1, 1, 0), "cancelled")
     assert driven.ended == {"r": "cancelled"}
 
 
 def test_a_success_after_the_cancel_adds_nothing() -> None:
-    driven = begun()
+    driven = start_run()
     driven.cancel(scope=0, ordinal=0)
     driven.settle(AGENT, adds=added(task("x")))
     assert not driven.attempts
@@ -103,7 +103,7 @@ def test_a_success_after_the_cancel_adds_nothing() -> None:
 
 
 def test_too_many_nodes_are_rejected() -> None:
-    driven = begun()
+    driven = start_run()
     driven.check = False
     driven.settle(AGENT, adds=added(*(task(f"x{i}", when=("const", False)) for i in range(MAX_NODES + 1))))
     error = driven.engine.state.steps[AGENT].error
@@ -114,8 +114,10 @@ def test_too_many_nodes_are_rejected() -> None:
     )
 
 
-@pytest.mark.parametrize(("rules", "kept"), [(3, b'{"total":5}'), (RULES, b"")])
-def test_oversized_expansion_discards_state_update(monkeypatch: pytest.MonkeyPatch, rules: int, kept: bytes) -> None:
+@pytest.mark.parametrize(("rules", "expected"), [(3, b'{"total":5}'), (RULES, b"")])
+def test_oversized_expansion_discards_state_update(
+    monkeypatch: pytest.MonkeyPatch, rules: int, expected: bytes
+) -> None:
     """Older rules applied the update even though the step failed."""
     monkeypatch.setattr(additions, "MAX_NODES", 1)
     driven = EngineHarness()
@@ -123,8 +125,8 @@ def test_oversized_expansion_discards_state_update(monkeypatch: pytest.MonkeyPat
     driven.start(flow(task("agent", expands=True), task("b"), state=(StateField("total", "int", "add", "0"),)))
     driven.settle(AGENT, state=b'{"total": 5}', adds=added(task("x"), task("y")))
     step = driven.engine.state.steps[AGENT]
-    assert (step.status, bool(step.state_update), step.out) == ("failed", bool(kept), 0)
-    assert driven.engine.state.scopes[1, 0].state == kept
+    assert (step.status, bool(step.state_update), step.out) == ("failed", bool(expected), 0)
+    assert driven.engine.state.scopes[1, 0].state == expected
 
 
 def test_oversized_expansion_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -156,7 +158,7 @@ def test_expanding_step_releases_its_concurrency_key() -> None:
 
 
 def test_too_many_levels_are_rejected() -> None:
-    driven, again = begun(), added(task("agent", expands=True))
+    driven, again = start_run(), added(task("agent", expands=True))
     for _ in range(MAX_LEVELS):
         driven.settle(next(iter(driven.attempts)), adds=again)
     assert not driven.ended
@@ -199,20 +201,20 @@ def test_key_requested_by_two_steps_runs_once(rules: int, shared: int) -> None:
 
 def test_cycle_of_keys_ends_and_duplicates_do_not_count_as_added(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(additions, "MAX_NODES", 4)
-    driven = begun()
+    driven = start_run()
     assert crawl(driven, {"home": ["a", "b"], "a": ["a", "b"], "b": ["a", "b"]}) == ["home", "a", "b"]
     assert driven.ended == {"r": "succeeded"}
 
 
 def test_duplicate_does_not_wait_for_its_delay() -> None:
-    driven = begun()
+    driven = start_run()
     driven.settle(AGENT, adds=visits("a"))
     driven.settle((1, 1, 0), adds=visits("a", delay_ms=1000))
     assert driven.ended == {"r": "succeeded"}
 
 
 def test_retry_runs_the_key_of_a_failed_step_but_no_skipped_duplicate() -> None:
-    driven = begun()
+    driven = start_run()
     driven.settle(AGENT, adds=visits("a"))
     driven.settle((1, 1, 0), adds=visits("a", "b"))
     driven.settle((1, 2, 1), "failed")

@@ -21,14 +21,14 @@ def caught(*types: str) -> dict[str, Any]:
     return {"catch": (Catch(types, "handler"),)}
 
 
-def begun(plan: Plan, rules: int = 3) -> EngineHarness:
+def start_run(plan: Plan, rules: int = 3) -> EngineHarness:
     driven = EngineHarness()
     driven.register(rules=rules)
     driven.start(plan)
     return driven
 
 
-def found(driven: EngineHarness, scope: int) -> list[Step]:
+def stored_steps(driven: EngineHarness, scope: int) -> list[Step]:
     """Return the stored steps of a scope."""
     driven.drain()
     state = load(driven.stored, len(driven.log), final=True).state
@@ -38,7 +38,9 @@ def found(driven: EngineHarness, scope: int) -> list[Step]:
 def test_catch_must_match_every_error_of_a_large_map() -> None:
     """Regression: only the first 16 errors were checked, so an unmatched failure was caught."""
     for last, status in ((BROKEN, "failed"), (DECLINED, "running")):
-        driven = begun(flow(task("m", for_each=ForEach(("list",), tolerate=19), **caught("http.402")), task("handler")))
+        driven = start_run(
+            flow(task("m", for_each=ForEach(("list",), tolerate=19), **caught("http.402")), task("handler"))
+        )
         driven.items(driven.decides[0], 20)
         for key in sorted(driven.attempts):
             driven.settle(key, "failed", error=last if key[2] == 19 else DECLINED)
@@ -47,17 +49,17 @@ def test_catch_must_match_every_error_of_a_large_map() -> None:
 
 def test_caught_failure_is_excluded_from_group_error() -> None:
     inner = group("g", task("a", catch=(Catch(("http.402",), "b"),)), task("b"), task("c", needs=("b",)))
-    driven = begun(flow(Node("g", GroupAction(1), **caught("exit.1")), task("handler"), blocks=(inner,)))
+    driven = start_run(flow(Node("g", GroupAction(1), **caught("exit.1")), task("handler"), blocks=(inner,)))
     driven.settle((1, 1, 0), "failed", error=DECLINED)
     driven.settle((1, 1, 1))
     driven.settle((1, 1, 2), "failed", error=BROKEN)
     assert driven.statuses() == {"g": "failed", "handler": "running"}
-    assert found(driven, 0)[0].error == BROKEN
+    assert stored_steps(driven, 0)[0].error == BROKEN
 
 
 def test_continued_failure_is_excluded_from_run_error() -> None:
     """Regression: it was included if the scope was already failing."""
-    driven = begun(flow(task("a", on_failure="continue"), task("b")))
+    driven = start_run(flow(task("a", on_failure="continue"), task("b")))
     driven.settle((1, 0, 1), "failed", error=BROKEN)
     driven.settle((1, 0, 0), "failed", error=DECLINED)
     run = driven.engine.state.runs[1]
@@ -66,7 +68,7 @@ def test_continued_failure_is_excluded_from_run_error() -> None:
 
 def test_caught_failure_is_excluded_from_finally_error() -> None:
     inner = group("g", task("a", catch=(Catch(("http.402",), "b"),)), task("b"), finals=(task("end"),))
-    driven = begun(flow(Node("g", GroupAction(1), **caught("exit.1")), task("handler"), blocks=(inner,)))
+    driven = start_run(flow(Node("g", GroupAction(1), **caught("exit.1")), task("handler"), blocks=(inner,)))
     driven.settle((1, 1, 0), "failed", error=DECLINED)
     driven.settle((1, 1, 1))
     driven.settle((1, 1, 2), "failed", error=BROKEN)
@@ -76,7 +78,7 @@ def test_caught_failure_is_excluded_from_finally_error() -> None:
 def test_failure_whose_handler_ends_the_scope_becomes_its_error() -> None:
     handlers = (task("b"), task("d", ends="failed"))
     inner = group("g", task("a", catch=(Catch(("*",), "b"),)), task("c", catch=(Catch(("*",), "d"),)), *handlers)
-    driven = begun(flow(Node("g", GroupAction(1), **caught("exit.1")), task("handler"), blocks=(inner,)))
+    driven = start_run(flow(Node("g", GroupAction(1), **caught("exit.1")), task("handler"), blocks=(inner,)))
     driven.settle((1, 1, 0), "failed", error=DECLINED)
     driven.settle((1, 1, 1), "failed", error=BROKEN)
     driven.settle((1, 1, 2))
@@ -85,16 +87,16 @@ def test_failure_whose_handler_ends_the_scope_becomes_its_error() -> None:
 
 
 def test_map_timeout_excludes_tolerated_failures() -> None:
-    each = ForEach(("list",), tolerate=2)
-    plan = flow(task("m", for_each=each, total_timeout_ms=100, **caught("timeout")), task("handler"))
+    for_each = ForEach(("list",), tolerate=2)
+    plan = flow(task("m", for_each=for_each, total_timeout_ms=100, **caught("timeout")), task("handler"))
     for late in (False, True):
-        driven = begun(plan)
+        driven = start_run(plan)
         driven.items(driven.decides[0], 3)
         driven.settle((1, 1, 0), "failed", error=BROKEN)
         driven.timers(100)
         driven.settle((1, 1, 1), "cancelled")
         driven.settle((1, 1, 2), "failed" if late else "cancelled", error=BROKEN if late else None)
-        (m, *_) = found(driven, 0)
+        (m, *_) = stored_steps(driven, 0)
         assert m.error is not None
         assert [leaf.type for leaf in m.error.leaves()] == ["timeout", "exit.1"][: 1 + late]
         assert m.contained == (not late)
@@ -103,7 +105,7 @@ def test_map_timeout_excludes_tolerated_failures() -> None:
 def test_cancelled_group_does_not_propagate_caught_failure() -> None:
     """Regression: it counted as a failure of the enclosing scope."""
     inner = group("g", task("a", catch=(Catch(("http.402",), "b"),)), task("b"))
-    driven = begun(flow(Node("g", GroupAction(1)), task("other"), blocks=(inner,)))
+    driven = start_run(flow(Node("g", GroupAction(1)), task("other"), blocks=(inner,)))
     driven.settle((1, 1, 0), "failed", error=DECLINED)
     driven.settle((1, 0, 1), "failed", error=BROKEN)
     driven.settle((1, 1, 1), "cancelled")
@@ -112,7 +114,7 @@ def test_cancelled_group_does_not_propagate_caught_failure() -> None:
 
 def test_old_rules_include_caught_failures() -> None:
     inner = group("g", task("a", catch=(Catch(("http.402",), "b"),)), task("b"), task("c", needs=("b",)))
-    driven = begun(flow(Node("g", GroupAction(1), **caught("exit.1")), task("handler"), blocks=(inner,)), rules=2)
+    driven = start_run(flow(Node("g", GroupAction(1), **caught("exit.1")), task("handler"), blocks=(inner,)), rules=2)
     driven.settle((1, 1, 0), "failed", error=DECLINED)
     driven.settle((1, 1, 1))
     driven.settle((1, 1, 2), "failed", error=BROKEN)
@@ -139,34 +141,34 @@ def test_nested_map_failures_match_model(
     """
     inner = Block("group", "g", (task("work", for_each=ForEach(("list",), tolerate=tolerate[1])),))
     node = Node("g", GroupAction(1), for_each=ForEach(("list",), tolerate=tolerate[0]), **caught(*patterns))
-    driven = begun(flow(node, task("handler"), blocks=(inner,)))
+    driven = start_run(flow(node, task("handler"), blocks=(inner,)))
     driven.items(driven.decides[0], len(items))
-    places: dict[int, int] = {}  # scope of an inner map -> number of its group
+    positions: dict[int, int] = {}  # scope of an inner map -> number of its group
     for effect in list(driven.decides):
         scope = driven.engine.state.scopes[effect.key[:2]]
         driven.items(effect, len(items[scope.parent_ordinal]))
-        places[driven.engine.state.steps[effect.key].child] = scope.parent_ordinal
-    while mine := sorted(key for key in driven.attempts if key[1] in places):
+        positions[driven.engine.state.steps[effect.key].child] = scope.parent_ordinal
+    while mine := sorted(key for key in driven.attempts if key[1] in positions):
         key = data.draw(st.sampled_from(mine))
-        error = items[places[key[1]]][key[2]]
+        error = items[positions[key[1]]][key[2]]
         driven.settle(key, "failed" if error else "succeeded", error=error)
-    failed = [sum(each is not None for each in item) > tolerate[1] for item in items]
-    outer = found(driven, 0)[0]
+    failed = [sum(element is not None for element in item) > tolerate[1] for item in items]
+    outer = stored_steps(driven, 0)[0]
     assert outer.status == ("failed" if sum(failed) > tolerate[0] else "succeeded")
     if outer.error is None:
         return
-    errors = [step.error for step in found(driven, outer.child) if step.error is not None]
+    errors = [step.error for step in stored_steps(driven, outer.child) if step.error is not None]
     assert outer.error.title == f"{len(errors)} of {len(items)} items failed"
     types = {leaf.type for error in errors for leaf in error.leaves()}
     assert {leaf.type for leaf in outer.error.leaves()} == types
     known = {"exit.1": {"exit.1"}, "http.402": {"http.402"}, "http": {"http.402"}, "*": types}
-    assert outer.contained == (types <= set().union(*(known[each] for each in patterns)))
+    assert outer.contained == (types <= set().union(*(known[pattern] for pattern in patterns)))
 
 
 @pytest.mark.parametrize("tolerate", [0, 1])
 def test_failure_count_includes_late_failures(tolerate: int) -> None:
     """Regression: counting stopped once the map started failing."""
-    driven = begun(flow(task("m", for_each=ForEach(("list",), tolerate=tolerate))))
+    driven = start_run(flow(task("m", for_each=ForEach(("list",), tolerate=tolerate))))
     driven.items(driven.decides[0], 4)
     for ordinal in range(3):
         driven.settle((1, 1, ordinal), "failed", error=BROKEN)
@@ -178,7 +180,7 @@ def test_failed_apply_restores_scope_errors(monkeypatch: pytest.MonkeyPatch) -> 
     def broken(*args: object) -> None:
         raise ValueError
 
-    driven = begun(flow(task("m", for_each=ForEach(("list",), tolerate=1))))
+    driven = start_run(flow(task("m", for_each=ForEach(("list",), tolerate=1))))
     driven.items(driven.decides[0], 2)
     driven.settle((1, 1, 0), "failed", error=BROKEN)
     driven.engine.strict = False

@@ -55,4 +55,4 @@ def test_feature_log_replays_to_recorded_state(name: str) -> None:
 def test_every_command_is_in_a_log() -> None:
     """A new command needs a scenario, or its behaviour could change unnoticed."""
     recorded = {type(decode_command(data)) for path in GOLDEN.glob("*/*.log") for data in read_log(path)}
-    assert [each.__name__ for each in COMMANDS if each not in recorded] == []
+    assert [command.__name__ for command in COMMANDS if command not in recorded] == []

@@ -73,9 +73,9 @@ def test_documented_retry_policy_survives_one_hour_outage(driven: EngineHarness)
     retry = compile_text(f"[nodes.a]\nrun = 'tell'\n{line}", base=Path("/")).plan.root.nodes[0].retry
     driven.start(with_hooks(task("a"), events=("failure",), retry=retry))
     driven.settle(driven.key("a"), "failed")
-    began, dice, tries = driven.now, Random(1), 0
-    while driven.now < began + HOUR_MS:
-        driven.settle((2, 0, 0), "failed", jitter=dice.getrandbits(32))
+    started, rng, tries = driven.now, Random(1), 0
+    while driven.now < started + HOUR_MS:
+        driven.settle((2, 0, 0), "failed", jitter=rng.getrandbits(32))
         driven.timers(driven.engine.state.steps[2, 0, 0].due - driven.now)
         tries += 1
     driven.settle((2, 0, 0))
@@ -102,8 +102,8 @@ def test_each_generation_fires_hooks(driven: EngineHarness) -> None:
 
 
 def test_waiting_hook_fires_once_per_approval(driven: EngineHarness) -> None:
-    ask = Node("ok", WaitAction("approval", ("var", "x")))
-    driven.start(with_hooks(ask, Node("go", WaitAction("signal", signal="go"))))
+    approval = Node("ok", WaitAction("approval", ("var", "x")))
+    driven.start(with_hooks(approval, Node("go", WaitAction("signal", signal="go"))))
     for effect in list(driven.decides):
         driven.decide(effect, "wait", data=b'"well?"', reason="well?")
     assert names(driven) == [("r~1", "flow.on.waiting")]  # signals do not fire the hook
@@ -128,8 +128,8 @@ def test_uncertain_step_fires_hook_unless_check_resolves_it(driven: EngineHarnes
     assert len(hooks(driven)) == 1
     driven.settle(driven.key("b"), "lost")
     assert len(hooks(driven)) == 1
-    asked = next(key for key in driven.attempts if key[:2] == (1, 1))
-    driven.settle(asked, value=b"null")
+    attempt_key = next(key for key in driven.attempts if key[:2] == (1, 1))
+    driven.settle(attempt_key, value=b"null")
     assert len(hooks(driven)) == 2
 
 

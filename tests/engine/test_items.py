@@ -16,7 +16,7 @@ from tests.support.engines import EngineHarness, ForEach, flow, task
 from tests.support.matrices import sampled
 from tests.support.recorded_logs import replay
 
-EACH = ForEach(("var", "params.items"))
+FOR_EACH = ForEach(("var", "params.items"))
 
 
 @pytest.fixture(autouse=True)
@@ -24,10 +24,10 @@ def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(items, "BATCH", 3)
 
 
-def mapping(plan: Plan, slots: int, **offer: object) -> EngineHarness:
+def mapping(plan: Plan, slots: int, **capacity: object) -> EngineHarness:
     """Start a run whose map has ten items."""
     driven = EngineHarness(slots=(("*", slots),))
-    driven.register(**offer)  # type: ignore[arg-type]
+    driven.register(**capacity)  # type: ignore[arg-type]
     driven.start(plan)
     driven.items(driven.decides[0], 10)
     return driven
@@ -39,7 +39,7 @@ def made(driven: EngineHarness) -> int:
 
 @pytest.mark.parametrize(("slots", "count"), [(1, 3), (2, 3), (3, 6), (7, 9), (20, 10)])
 def test_items_fill_all_slots_with_at_most_one_extra_batch(slots: int, count: int) -> None:
-    driven = mapping(flow(task("a", for_each=EACH)), slots)
+    driven = mapping(flow(task("a", for_each=FOR_EACH)), slots)
     assert made(driven) == count
     for ordinal in range(10):
         assert len(driven.attempts) == min(slots, 10 - ordinal)
@@ -49,24 +49,24 @@ def test_items_fill_all_slots_with_at_most_one_extra_batch(slots: int, count: in
 
 
 def test_a_map_keeps_its_priority_between_two_batches() -> None:
-    driven = mapping(flow(task("a", for_each=EACH, priority=("const", 5)), task("b", runs_on=(("gpu", "*"),))), 1)
+    driven = mapping(flow(task("a", for_each=FOR_EACH, priority=("const", 5)), task("b", runs_on=(("gpu", "*"),))), 1)
     driven.register("gpu", (("*", 8),), labels=(("gpu", "a100"),))
     assert sorted(driven.attempts) == [(1, 1, ordinal) for ordinal in range(9)]
 
 
 def test_map_continues_when_last_item_of_batch_is_cancelled() -> None:
-    driven = mapping(flow(task("a", for_each=ForEach(EACH.items, tolerate=1))), 1)
+    driven = mapping(flow(task("a", for_each=ForEach(FOR_EACH.items, tolerate=1))), 1)
     driven.cancel(1, 1, 2)
     assert made(driven) == 6
 
 
 @pytest.mark.parametrize("options", [{"queue_timeout_ms": 5000}, {"concurrency": Concurrency(limit=1)}], ids=str)
 def test_items_with_queue_timeout_or_concurrency_are_created_eagerly(options: dict[str, object]) -> None:
-    assert made(mapping(flow(task("a", for_each=EACH, **options)), 1)) == 10
+    assert made(mapping(flow(task("a", for_each=FOR_EACH, **options)), 1)) == 10
 
 
 def test_old_rules_create_items_eagerly() -> None:
-    assert made(mapping(flow(task("a", for_each=EACH)), 1, rules=6)) == 10
+    assert made(mapping(flow(task("a", for_each=FOR_EACH)), 1, rules=6)) == 10
 
 
 def one_by_one(s: State, scope: Scope, ordinals: range) -> None:

@@ -258,8 +258,8 @@ def test_step_is_uncertain_if_no_member_can_reattach():
 
 def test_expired_lease_detaches_a_job_and_renewal_reattaches_it():
     jobs = started()
-    site = MemberEnvironment(Founding("a"), MemoryStore(), SystemClock(), SystemEntropy())
-    orchestrator = Orchestrator(site, Offer(()), Overlay())
+    environment = MemberEnvironment(Founding("a"), MemoryStore(), SystemClock(), SystemEntropy())
+    orchestrator = Orchestrator(environment, Offer(()), Overlay())
     attempts = orchestrator.attempts
     attempts.incarnation, attempts.is_serving = 1, True
     for index, data in enumerate(jobs.log, 1):

@@ -17,9 +17,9 @@ from tests.support.engines import EngineHarness, ForEach, flow, group, task
 from tests.support.matrices import sizes
 
 
-def driven_with(slots: int = 100, **offer: Any) -> EngineHarness:
+def driven_with(slots: int = 100, **capacity: Any) -> EngineHarness:
     made = EngineHarness(slots=(("*", slots),))
-    made.register(**offer)
+    made.register(**capacity)
     return made
 
 
@@ -117,13 +117,13 @@ def test_rate_limit_holds_across_failover_and_restart() -> None:
     driven.check = False
     uses = (("api", 1),)
     driven.start(flow(*(task(f"t{i}", uses=uses) for i in range(3300)), resources=(DeclaredPool("api", 0, 50, 1000),)))
-    begin, started = driven.now, 0
+    start, started = driven.now, 0
     troubles = {20_000: driven.reload, 40_000: driven.restart}  # the next leader has only what was stored
-    while driven.now - begin < 60_000:
+    while driven.now - start < 60_000:
         while driven.attempts:
             started += 1
             driven.settle(min(driven.attempts))
-        if troubles and driven.now - begin > min(troubles):
+        if troubles and driven.now - start > min(troubles):
             troubles.pop(min(troubles))()
             driven.now += 1
             continue
@@ -159,12 +159,12 @@ def test_request_above_bucket_capacity_waits_for_full_bucket() -> None:
 
 def order(driven: EngineHarness, most: int = 10_000) -> list[int]:
     """Run steps on a single slot, and return their run numbers in start order."""
-    found: list[int] = []
-    while driven.attempts and len(found) < most:
+    served: list[int] = []
+    while driven.attempts and len(served) < most:
         (key,) = driven.attempts
-        found.append(key[0])
+        served.append(key[0])
         driven.settle(key)
-    return found
+    return served
 
 
 def test_a_higher_priority_goes_first() -> None:
@@ -294,12 +294,12 @@ def test_cancel_running_starts_newest_run_after_cleanup() -> None:
     for i in (1, 2):
         start(driven, newest, f"r{i}")
     assert driven.ended == {"r1": "cancelled"}  # it never started
-    began = []
+    started = []
     for status in ("cancelled", "succeeded", "succeeded"):
         (key,) = driven.attempts
-        began.append((key[0], driven.engine.state.node_of(driven.engine.state.steps[key]).name))
+        started.append((key[0], driven.engine.state.node_of(driven.engine.state.steps[key]).name))
         driven.settle(key, status)
-    assert began == [(1, "switch"), (1, "copy.undo"), (1, "clean")]
+    assert started == [(1, "switch"), (1, "copy.undo"), (1, "clean")]
     assert driven.ended["r0"] == "cancelled"
     assert running(driven) == [(3, 0)]
 
@@ -387,11 +387,11 @@ def test_reject_policy_fails_step_when_key_is_held() -> None:
 RUNS = 2000
 
 
-def remove_ended(driven: EngineHarness) -> None:
+def remove_finished(driven: EngineHarness) -> None:
     """Remove finished runs, so that restarts do not slow down as the store grows."""
-    ended = tuple((int(run_id[1:]), 1) for run_id in driven.ended)
+    finished = tuple((int(run_id[1:]), 1) for run_id in driven.ended)
     driven.ended.clear()
-    for run in driven.apply(RemoveRuns(ended, **driven.stamp())).result:
+    for run in driven.apply(RemoveRuns(finished, **driven.stamp())).result:
         assert driven.apply(SweepRun(run, 1000, **driven.stamp())).result
     driven.drain()
 
@@ -399,7 +399,7 @@ def remove_ended(driven: EngineHarness) -> None:
 @pytest.mark.slow
 @sizes("runs", RUNS // 5, RUNS)
 def test_nothing_leaks_over_thousands_of_random_runs_with_crashes(runs: int) -> None:
-    driven, dice = driven_with(6), Random(17)
+    driven, rng = driven_with(6), Random(17)
     driven.check = False
     pools = (DeclaredPool("db", 2), DeclaredPool("api", 3, 100, 1000))
     a = task("a", uses=(("db", 1),))
@@ -414,22 +414,22 @@ def test_nothing_leaks_over_thousands_of_random_runs_with_crashes(runs: int) -> 
     while started < runs or driven.engine.state.live_runs():
         if started < runs and len(driven.engine.state.live_runs()) < 20:
             started += 1
-            driven.apply(StartRun(f"r{started}", dice.choice(hashes), b"{}", **driven.stamp()))
+            driven.apply(StartRun(f"r{started}", rng.choice(hashes), b"{}", **driven.stamp()))
         if driven.attempts:
-            driven.settle(dice.choice(sorted(driven.attempts)), dice.choice(["succeeded", "succeeded", "failed"]))
-        match dice.randrange(200):
+            driven.settle(rng.choice(sorted(driven.attempts)), rng.choice(["succeeded", "succeeded", "failed"]))
+        match rng.randrange(200):
             case 0:
                 driven.restart()
             case 1:
                 driven.down()
                 driven.register()
             case 2 | 3:
-                driven.cancel(dice.choice(sorted(driven.engine.state.runs) or [1]))
+                driven.cancel(rng.choice(sorted(driven.engine.state.runs) or [1]))
             case number if number < 60:
-                driven.timers(dice.randrange(1, 50))
-        if dice.randrange(100) == 0:
+                driven.timers(rng.randrange(1, 50))
+        if rng.randrange(100) == 0:
             check(driven.engine.state)
-            remove_ended(driven)
+            remove_finished(driven)
     state = driven.engine.state
     check(state)
     assert (state.pool_ledger.holders, state.keys.holders, state.flows, len(state.queue)) == ({}, {}, {}, 0)

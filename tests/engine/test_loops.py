@@ -21,7 +21,7 @@ def poll(most: int = 3, every_ms: int = 0, **options: object) -> Node:
     return task("poll", repeat=Repeat(UNTIL, most, every_ms), **options)
 
 
-def begun(plan: Plan) -> EngineHarness:
+def start_run(plan: Plan) -> EngineHarness:
     driven = EngineHarness()
     driven.register()
     driven.start(plan)
@@ -48,7 +48,7 @@ def the_round(driven: EngineHarness) -> int:
 
 
 def test_loop_runs_until_condition_holds() -> None:
-    driven = begun(flow(poll(), task("after", needs=("poll",))))
+    driven = start_run(flow(poll(), task("after", needs=("poll",))))
     a_round(driven)
     assert the_round(driven) == 1
     a_round(driven, "done")
@@ -57,7 +57,7 @@ def test_loop_runs_until_condition_holds() -> None:
 
 
 def test_loop_fails_if_condition_never_holds() -> None:
-    driven = begun(flow(poll(2, retry=Retry(3))))
+    driven = start_run(flow(poll(2, retry=Retry(3))))
     a_round(driven)
     a_round(driven)
     assert driven.ended == {"r": "failed"}
@@ -65,7 +65,7 @@ def test_loop_fails_if_condition_never_holds() -> None:
 
 
 def test_interval_survives_restart_and_freezes_during_pause() -> None:
-    driven = begun(flow(poll(every_ms=30_000)))
+    driven = start_run(flow(poll(every_ms=30_000)))
     a_round(driven)
     assert not driven.attempts
     rest = driven.engine.state.steps[1, 1, 1]
@@ -84,7 +84,7 @@ def test_interval_survives_restart_and_freezes_during_pause() -> None:
 
 def test_iteration_error_fails_loop_after_retries() -> None:
     node = poll(retry=Retry(2, initial_ms=10, jitter=False), catch=(Catch(("exit.7",), "handler"),))
-    driven = begun(flow(node, task("handler")))
+    driven = start_run(flow(node, task("handler")))
     a_round(driven)
     for _ in range(2):
         (key,) = driven.attempts
@@ -96,7 +96,7 @@ def test_iteration_error_fails_loop_after_retries() -> None:
 
 @pytest.mark.parametrize("status", ["skipped", "timed_out", "cancelled"])
 def test_iteration_status_propagates_to_loop(status: str) -> None:
-    driven = begun(flow(poll(), task("after", needs=("poll",))))
+    driven = start_run(flow(poll(), task("after", needs=("poll",))))
     a_round(driven)
     (key,) = driven.attempts
     driven.settle(key, status)
@@ -104,7 +104,7 @@ def test_iteration_status_propagates_to_loop(status: str) -> None:
 
 
 def test_a_failing_condition_fails_the_node() -> None:
-    driven = begun(flow(poll()))
+    driven = start_run(flow(poll()))
     (key,) = driven.attempts
     driven.settle(key)
     driven.decide(driven.decides[0], "fail", reason="no", error=ErrorRecord("expression", "no"))
@@ -113,7 +113,7 @@ def test_a_failing_condition_fails_the_node() -> None:
 
 def test_stale_decision_from_another_leader_is_ignored() -> None:
     """It refers to the previous iteration, and would end the loop with an unchecked result."""
-    driven = begun(flow(poll()))
+    driven = start_run(flow(poll()))
     (key,) = driven.attempts
     driven.settle(key)
     (effect,) = driven.decides
@@ -130,7 +130,7 @@ def test_stale_decision_from_another_leader_is_ignored() -> None:
 
 def test_loop_can_be_cancelled_in_any_phase() -> None:
     for rounds in ("running", "waiting", "deciding"):
-        driven = begun(flow(poll(every_ms=1000)))
+        driven = start_run(flow(poll(every_ms=1000)))
         if rounds != "running":
             (key,) = driven.attempts
             driven.settle(key)
@@ -143,7 +143,7 @@ def test_loop_can_be_cancelled_in_any_phase() -> None:
 
 
 def test_total_timeout_covers_whole_loop() -> None:
-    driven = begun(flow(poll(every_ms=600, total_timeout_ms=1000)))
+    driven = start_run(flow(poll(every_ms=600, total_timeout_ms=1000)))
     a_round(driven)
     driven.timers(600)
     a_round(driven)
@@ -152,7 +152,7 @@ def test_total_timeout_covers_whole_loop() -> None:
 
 
 def test_map_items_repeat_independently() -> None:
-    driven = begun(flow(poll(for_each=ForEach(("list",)), when=("const", True))))
+    driven = start_run(flow(poll(for_each=ForEach(("list",)), when=("const", True))))
     driven.items(driven.decides[0], 2)
     assert sorted(driven.attempts) == [(1, 2, 0), (1, 3, 0)]
     driven.settle((1, 2, 0))
@@ -169,7 +169,7 @@ def test_map_items_repeat_independently() -> None:
 def test_groups_and_sub_flows_are_repeated_whole() -> None:
     repeat = Repeat(UNTIL, 2)
     inner = (group("g", task("a"), task("b", needs=("a",))), flow(task("c"), outputs=("dict",)).root)
-    driven = begun(
+    driven = start_run(
         flow(Node("g", GroupAction(1), repeat=repeat), Node("f", FlowAction(2), repeat=repeat), blocks=inner)
     )
     done: list[tuple[int, int, int]] = []
@@ -184,7 +184,7 @@ def test_groups_and_sub_flows_are_repeated_whole() -> None:
 
 
 def test_group_starts_next_iteration_after_interval() -> None:
-    driven = begun(flow(Node("g", GroupAction(1), repeat=Repeat(UNTIL, 2, 50)), blocks=(group("g", task("a")),)))
+    driven = start_run(flow(Node("g", GroupAction(1), repeat=Repeat(UNTIL, 2, 50)), blocks=(group("g", task("a")),)))
     a_round(driven)
     driven.timers(50)
     driven.restart()
@@ -209,7 +209,7 @@ def decide_next(driven: EngineHarness) -> None:
 
 
 def test_a_retry_goes_on_at_the_round_that_failed() -> None:
-    driven = begun(flow(task("before"), poll(5, needs=("before",))))
+    driven = start_run(flow(task("before"), poll(5, needs=("before",))))
     driven.settle((1, 0, 0))
     a_round(driven)
     a_round(driven)
@@ -222,7 +222,7 @@ def test_a_retry_goes_on_at_the_round_that_failed() -> None:
 
 
 def test_retry_of_exhausted_loop_renews_iteration_limit() -> None:
-    driven = begun(flow(poll(2, every_ms=500)))
+    driven = start_run(flow(poll(2, every_ms=500)))
     a_round(driven)
     driven.timers(500)
     a_round(driven)
@@ -231,17 +231,17 @@ def test_retry_of_exhausted_loop_renews_iteration_limit() -> None:
     a_round(driven)
     driven.timers(500)
     a_round(driven)
-    assert the_ended_rounds(driven) == 4
+    assert count_finished_rounds(driven) == 4
     assert driven.engine.state.live_runs() == []
 
 
-def the_ended_rounds(driven: EngineHarness) -> int:
+def count_finished_rounds(driven: EngineHarness) -> int:
     return len(driven.statuses(scope=1))
 
 
 def test_retry_evaluates_pending_condition() -> None:
     """The iteration that succeeded just before the cancellation may have been the last."""
-    driven = begun(flow(poll()))
+    driven = start_run(flow(poll()))
     (key,) = driven.attempts
     driven.settle(key)
     driven.cancel()
@@ -253,7 +253,7 @@ def test_retry_evaluates_pending_condition() -> None:
 
 
 def test_retry_from_iteration_discards_later_iterations() -> None:
-    driven = begun(flow(poll(5)))
+    driven = start_run(flow(poll(5)))
     for what in ("again", "again", "done"):
         a_round(driven, what)
     driven.retry(scope=1, ordinal=1)
@@ -265,7 +265,7 @@ def test_retry_inside_iteration_keeps_earlier_steps() -> None:
     plan = flow(
         Node("g", GroupAction(1), repeat=Repeat(UNTIL, 5)), blocks=(group("g", task("a"), task("b", needs=("a",))),)
     )
-    driven = begun(plan)
+    driven = start_run(plan)
     for what in ("again", "done"):
         for _ in range(2):
             driven.settle(min(driven.attempts))
@@ -276,7 +276,7 @@ def test_retry_inside_iteration_keeps_earlier_steps() -> None:
 
 
 def test_retry_restarts_skipped_loop() -> None:
-    driven = begun(flow(poll(), task("bad")))
+    driven = start_run(flow(poll(), task("bad")))
     driven.settle((1, 1, 0), "skipped")
     driven.settle((1, 0, 1), "failed")
     driven.retry()

@@ -30,7 +30,7 @@ def driven_on(*machines_of: str, cpu: int = 4, **more: int) -> EngineHarness:
 
 def running(driven: EngineHarness) -> list[str]:
     """Return the member of each running attempt."""
-    return sorted(each.member for each in driven.attempts.values())
+    return sorted(attempt.member for attempt in driven.attempts.values())
 
 
 def free(driven: EngineHarness, member: str = "a") -> int:
@@ -82,8 +82,8 @@ def test_unplaceable_step_reports_requirements_and_waits() -> None:
 def test_queued_step_reports_exhausted_resource() -> None:
     driven = driven_on()
     driven.start(flow(task("a", resources=ONE), task("b", resources=ALL)))
-    why = "it needs cpu=4, which is more than is free on a"
-    assert driven.engine.explain(driven.key("b")) == why
+    reason = "it needs cpu=4, which is more than is free on a"
+    assert driven.engine.explain(driven.key("b")) == reason
 
 
 def test_slot_and_resources_must_be_on_same_member() -> None:
@@ -100,8 +100,8 @@ def test_slot_and_resources_must_be_on_same_member() -> None:
 def test_lowered_capacity_only_blocks_new_attempts() -> None:
     driven = driven_on()
     driven.start(flow(*(task(f"t{i}", resources=TWO) for i in range(3))))
-    told = RegisterMember("a", driven.incarnations["a"], driven.slots, resources=TWO, **driven.stamp())
-    driven.apply(told)
+    registration = RegisterMember("a", driven.incarnations["a"], driven.slots, resources=TWO, **driven.stamp())
+    driven.apply(registration)
     assert len(driven.attempts) == 2
     driven.settle(min(driven.attempts))
     assert len(driven.attempts) == 1

@@ -14,10 +14,10 @@ from graft.plan.actions import RunAction
 from tests.support.engines import EngineHarness, flow, task
 
 
-def members(*names: str, slots: int = 10, **offer: Any) -> EngineHarness:
+def members(*names: str, slots: int = 10, **capacity: Any) -> EngineHarness:
     driven = EngineHarness(slots=(("*", slots),))
     for name in names:
-        driven.register(name, **offer)
+        driven.register(name, **capacity)
     return driven
 
 
@@ -417,10 +417,10 @@ def test_node_inherits_cluster_retry_policy() -> None:
 def test_the_configuration_survives_a_restart(config: dict[str, Any]) -> None:
     driven = members("a")
     driven.configure(**config)
-    kept = driven.engine.state.meta.config
-    assert kept == ClusterConfig(**config)
+    stored = driven.engine.state.meta.config
+    assert stored == ClusterConfig(**config)
     driven.reload()
-    assert driven.engine.state.meta.config == kept
+    assert driven.engine.state.meta.config == stored
     assert driven.apply(StartRun("r", "0" * 64, b"{}")).refused is not None
     assert driven.engine.state.ledger.cluster_limit() == (config.get("total") or None)
 

@@ -14,7 +14,7 @@ from tests.support.engines import EngineHarness, flow, group, task
 from tests.support.matrices import sampled
 
 
-def begun() -> EngineHarness:
+def start_run() -> EngineHarness:
     driven = EngineHarness()
     driven.register()
     return driven
@@ -28,9 +28,9 @@ def begun() -> EngineHarness:
     ),
 )
 def test_pauses_are_recorded_in_wall_clock_time(moves: list[tuple[str, int]]) -> None:
-    driven = begun()
+    driven = start_run()
     driven.start(flow(task("a")))
-    began = clock = driven.wall
+    started = clock = driven.wall
     idle: list[tuple[int, int]] = []
     for move, n in moves:
         driven.timers(n)
@@ -45,11 +45,11 @@ def test_pauses_are_recorded_in_wall_clock_time(moves: list[tuple[str, int]]) ->
             if paused:
                 idle[-1] = (idle[-1][0], max(clock, idle[-1][0]))
         else:
-            since = began + n * 2 - 5000 if move == "since" else 0
+            since = started + n * 2 - 5000 if move == "since" else 0
             refused = driven.apply(PauseRun(1, "person", since, **driven.stamp())).refused
             assert refused == ("the run is paused already" if paused else None)
             if not paused:
-                idle.append((max(began, min(since or clock, clock)), 0))
+                idle.append((max(started, min(since or clock, clock)), 0))
         assert driven.engine.state.runs[1].pauses == tuple(idle)
         assert driven.engine.state.meta.clock == clock
     driven.reload()
@@ -57,7 +57,7 @@ def test_pauses_are_recorded_in_wall_clock_time(moves: list[tuple[str, int]]) ->
 
 
 def test_pause_history_is_bounded() -> None:
-    driven = begun()
+    driven = start_run()
     driven.start(flow(task("a")))
     for _ in range(MAX_PAUSES + 5):
         driven.pause()
@@ -69,7 +69,7 @@ def test_pause_history_is_bounded() -> None:
 
 
 def test_history_names_member_only_in_multi_member_cluster() -> None:
-    driven = begun()
+    driven = start_run()
     driven.start(flow(task("a"), task("b", needs=("a",))))
     assert driven.last_events[driven.key("a")] == ("running", "", 1)
     assert driven.engine.state.steps[driven.key("a")].ran_on == "m"
@@ -83,34 +83,34 @@ def test_history_names_member_only_in_multi_member_cluster() -> None:
 
 
 def test_pause_does_not_carry_over_to_next_generation() -> None:
-    driven = begun()
+    driven = start_run()
     driven.start(flow(task("a")))
-    began = driven.wall
+    started = driven.wall
     driven.pause()
     driven.timers(1000)
     driven.settle(driven.key("a"), "failed")
     driven.timers(1000)
     driven.retry()
-    assert driven.engine.state.runs[1].pauses == ((began, began + 1000), (began + 1000, began + 2000))
+    assert driven.engine.state.runs[1].pauses == ((started, started + 1000), (started + 1000, started + 2000))
     assert driven.engine.state.runs[1].paused == ""
 
 
 def test_time_between_generations_counts_as_paused() -> None:
-    driven = begun()
+    driven = start_run()
     driven.start(flow(task("a")))
-    began = driven.wall
+    started = driven.wall
     driven.timers(1000)
     driven.settle(driven.key("a"), "failed")
     driven.timers(60_000)
     driven.retry()
     driven.timers(1000)
     driven.settle(driven.key("a"))
-    assert driven.engine.state.runs[1].pauses == ((began + 1000, began + 61_000),)
+    assert driven.engine.state.runs[1].pauses == ((started + 1000, started + 61_000),)
 
 
 @given(before=st.integers(0, 90), still=st.integers(0, 5000))
 def test_deadlines_shift_by_pause_duration(before: int, still: int) -> None:
-    driven = begun()
+    driven = start_run()
     backing_off = task("b", retry=Retry(initial_ms=100, jitter=False), total_timeout_ms=500)
     driven.start(flow(task("a", total_timeout_ms=300), backing_off, timeout_ms=900))
     driven.settle(driven.key("b"), "failed")
@@ -120,9 +120,9 @@ def test_deadlines_shift_by_pause_duration(before: int, still: int) -> None:
     assert list(driven.attempts) == [driven.key("a")]
     assert driven.cancels == []
     driven.unpause()
-    state, began = driven.engine.state, driven.now - before - still
+    state, started = driven.engine.state, driven.now - before - still
     a, b = (state.steps[driven.key(name)] for name in "ab")
-    expected = [began + each + still for each in (300, 500, 100, 900)]
+    expected = [started + offset + still for offset in (300, 500, 100, 900)]
     assert [a.deadline, b.deadline, b.due, state.scopes[1, 0].deadline] == expected
     driven.timers(100 - before)
     assert driven.key("b") in driven.attempts
@@ -131,23 +131,23 @@ def test_deadlines_shift_by_pause_duration(before: int, still: int) -> None:
 
 
 def test_pending_decisions_are_requested_again_on_resume() -> None:
-    driven = begun()
+    driven = start_run()
     inner = Block("flow", "inner", (task("x"),), outputs=("dict",))
     driven.start(flow(Node("sub", FlowAction(1)), task("w", when=("const", True)), blocks=(inner,)))
-    sub = next(each for each in driven.decides if each.key == driven.key("sub"))
+    sub = next(decide for decide in driven.decides if decide.key == driven.key("sub"))
     driven.decide(sub, "params", data=b"{}")
     driven.settle((1, 1, 0))
-    asked = {each.key for each in driven.decides}
-    assert asked == {driven.key("w"), (1, 1, NONE)}
+    requested = {decide.key for decide in driven.decides}
+    assert requested == {driven.key("w"), (1, 1, NONE)}
     driven.pause()
     driven.decides.clear()
-    assert {each.key for each in driven.engine.undecided()} == asked
+    assert {decide.key for decide in driven.engine.undecided()} == requested
     driven.unpause()
-    assert {each.key for each in driven.decides} == asked
+    assert {decide.key for decide in driven.decides} == requested
 
 
 def test_sleep_that_expires_during_pause_finishes_on_resume() -> None:
-    driven = begun()
+    driven = start_run()
     driven.start(flow(Node("nap", SleepAction(("const", 50))), task("b", needs=("nap",))))
     driven.decide(driven.decides[0], "sleep", number=50)
     driven.pause()
@@ -159,7 +159,7 @@ def test_sleep_that_expires_during_pause_finishes_on_resume() -> None:
 
 
 def test_timer_set_during_pause_starts_on_resume() -> None:
-    driven = begun()
+    driven = start_run()
     again = Retry(attempts=2, initial_ms=100, jitter=False)
     inner = group("g", task("c"), timeout_ms=500)
     nodes = (task("a", retry=again), task("b"), Node("g", GroupAction(1), needs=("b",)))

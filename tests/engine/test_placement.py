@@ -43,10 +43,10 @@ def test_queue_is_ordered_by_position(moves: list[tuple[str, str, int]]) -> None
             assert queue.head(line) == (waiting[order[0]], order[0])
             assert queue.pop(line) == order[0]
             del waiting[order[0]]
-        kept = {each: items for each, items in model.items() if items}
-        assert set(queue.lines()) == set(kept)
-        assert queue.is_empty() == (not kept)
-        assert sorted(queue) == sorted(item for items in kept.values() for item in items)
+        retained = {line: items for line, items in model.items() if items}
+        assert set(queue.lines()) == set(retained)
+        assert queue.is_empty() == (not retained)
+        assert sorted(queue) == sorted(item for items in retained.values() for item in items)
         assert len(queue) == len(list(queue))
 
 
@@ -84,10 +84,10 @@ def test_cluster_usage_is_sum_of_member_usage(moves: list[tuple[str, str, str, i
             assert model[member].count("run") <= 2
             limit = ledger.cluster_limit(kind)
             assert limit is None or ledger.cluster_used(kind) <= limit
-        for each in (*LINES, TOTAL):
-            counts = {who: len(out) if each == TOTAL else out.count(each) for who, out in model.items()}
-            assert {who: ledger.used(who, each) for who in model} == counts
-            assert ledger.cluster_used(each) == sum(counts.values())
+        for line in (*LINES, TOTAL):
+            counts = {who: len(out) if line == TOTAL else out.count(line) for who, out in model.items()}
+            assert {who: ledger.used(who, line) for who in model} == counts
+            assert ledger.cluster_used(line) == sum(counts.values())
 
 
 members = st.builds(
@@ -113,18 +113,18 @@ lines = st.builds(
 
 @sampled(
     100,
-    found=st.lists(members, max_size=4, unique_by=lambda m: m.id),
+    members=st.lists(members, max_size=4, unique_by=lambda m: m.id),
     line=lines,
     least=st.integers(0, 1),
     data=st.data(),
 )
 def test_eligibility_matches_model_in_any_member_order(
-    found: list[Member], line: Requirements, least: int, data: st.DataObject
+    members: list[Member], line: Requirements, least: int, data: st.DataObject
 ) -> None:
     def can(member: Member) -> bool:
-        slots, labels, offers = dict(member.slots), dict(member.labels), dict(member.resources)
+        slots, labels, capacity = dict(member.slots), dict(member.labels), dict(member.resources)
         return (
-            all(amount <= offers.get(name, 0) for name, amount in line.needs)
+            all(amount <= capacity.get(name, 0) for name, amount in line.needs)
             and member.live
             and member.version >= least
             and (not member.node_types or line[0] in member.node_types)
@@ -133,10 +133,10 @@ def test_eligibility_matches_model_in_any_member_order(
             and all(name in labels and value in ("*", labels[name]) for name, value in line[1])
         )
 
-    choice = choose(line, found, least)
-    assert choice == choose(line, data.draw(st.permutations(found)), least)
-    assert choice.members == tuple(sorted(m.id for m in found if can(m) and not m.draining and not m.stopping))
-    assert choice.is_placeable == (any(map(can, found)) or not any(m.live for m in found))
+    choice = choose(line, members, least)
+    assert choice == choose(line, data.draw(st.permutations(members)), least)
+    assert choice.members == tuple(sorted(m.id for m in members if can(m) and not m.draining and not m.stopping))
+    assert choice.is_placeable == (any(map(can, members)) or not any(m.live for m in members))
     assert choice.is_placeable == (not choice.reason)
 
 
@@ -147,21 +147,21 @@ def test_queued_step_reports_reason() -> None:
     for member in members.values():
         ledger.open(member.id, dict(member.slots))
 
-    def why(found: dict[str, Member], config: ClusterConfig | None = None) -> str:
-        choice = choose(line, found.values(), 0 if config is None else config.min_version)
-        return explain_queued(line, choice, found, config, ledger)
+    def explain(members: dict[str, Member], config: ClusterConfig | None = None) -> str:
+        choice = choose(line, members.values(), 0 if config is None else config.min_version)
+        return explain_queued(line, choice, members, config, ledger)
 
-    assert why(members) == ""
+    assert explain(members) == ""
     some = {name: replace(members[name], draining=name == "a", stopping=name == "b") for name in "ab"}
-    assert why(some) == "every member that could run it is draining: a, b"
-    assert why(some | {"c": replace(members["c"], version=-1)}, ClusterConfig(min_version=0)).endswith(": a, b")
-    assert why({"a": replace(members["a"], live=False)}) == "no member is live"
-    assert why({"a": replace(members["a"], node_types=("http",))}).startswith("unplaceable: ")
+    assert explain(some) == "every member that could run it is draining: a, b"
+    assert explain(some | {"c": replace(members["c"], version=-1)}, ClusterConfig(min_version=0)).endswith(": a, b")
+    assert explain({"a": replace(members["a"], live=False)}) == "no member is live"
+    assert explain({"a": replace(members["a"], node_types=("http",))}).startswith("unplaceable: ")
     for name in members:
         ledger.take(name, "run")
-    assert why(members) == "no slot for run steps is free on a, b, c and 2 more"
+    assert explain(members) == "no slot for run steps is free on a, b, c and 2 more"
     ledger.set_quotas(5, {}, 0)
-    assert why(members) == "the cluster's limit on concurrent run steps is reached"
+    assert explain(members) == "the cluster's limit on concurrent run steps is reached"
 
 
 @given(

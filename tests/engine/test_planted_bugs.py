@@ -19,7 +19,7 @@ from tests.engine.test_properties import Random
 Patch = Callable[[pytest.MonkeyPatch], None]
 
 
-def slot_kept(patch: pytest.MonkeyPatch) -> None:
+def leak_slot(patch: pytest.MonkeyPatch) -> None:
     def close(ledger: SlotLedger, member: str) -> None:
         ledger._limits.pop(member, None)
         ledger._used.pop(member, None)
@@ -27,7 +27,7 @@ def slot_kept(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(SlotLedger, "close", close)
 
 
-def attempts_kept(patch: pytest.MonkeyPatch) -> None:
+def leak_attempts(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(members, "lose_attempts", lambda s, member, run_no: None)
 
 
@@ -60,10 +60,10 @@ def cancel_and_completion_win(patch: pytest.MonkeyPatch) -> None:
 
 
 def clock_in_apply(patch: pytest.MonkeyPatch) -> None:
-    begin, clock = State.begin, count(10_000_000)
+    original_begin, clock = State.begin, count(10_000_000)
 
     def reads(s: State) -> None:
-        begin(s)
+        original_begin(s)
         s.edit(s.meta)
         s.meta.wall = next(clock)
 
@@ -75,8 +75,8 @@ def choices_not_forgotten(patch: pytest.MonkeyPatch) -> None:
 
 
 PLANTED: Final[dict[str, Patch]] = {
-    "21 slot not returned when a member dies": slot_kept,
-    "21 attempts of a dead member never end": attempts_kept,
+    "21 slot not returned when a member dies": leak_slot,
+    "21 attempts of a dead member never end": leak_attempts,
     "23 next step queued in a second log entry": placed_by_the_next_entry,
     "24 timer lost on a leader change": timers_not_loaded,
     "25 cancel races a completion and both win": cancel_and_completion_win,

@@ -60,7 +60,7 @@ bounds = st.builds(
     max_queue=st.sampled_from([None, 1]),
 )
 POOLS = (DeclaredPool("db", 2), DeclaredPool("api", 0, 3, 1000))
-asked = st.sampled_from([(), (), (), (("gpu", "*"),), (("gpu", "*"), ("zone", "eu"))])
+label_requests = st.sampled_from([(), (), (), (("gpu", "*"),), (("gpu", "*"), ("zone", "eu"))])
 
 coin = st.booleans()
 late = st.sampled_from(["fail", "skip", "value"])
@@ -80,7 +80,7 @@ effects: st.SearchStrategy[dict[str, Any]] = st.one_of(
 )
 
 MEMBERS = ("a", "b", "c")
-OFFERS: tuple[dict[str, Any], ...] = (
+CAPACITIES: tuple[dict[str, Any], ...] = (
     {},
     {"labels": (("gpu", "a100"),)},
     {"labels": (("gpu", "a100"), ("zone", "eu")), "zone": "eu"},
@@ -111,7 +111,7 @@ def blocks(draw: st.DrawFn, depth: int = 0) -> list[Block]:
     for i, name in enumerate(names):
         earlier = [] if i in targets else [names[j] for j in range(i)]
         needs = draw(st.sets(st.sampled_from(earlier), max_size=3)) if earlier else set()
-        rest = [each for each in earlier if each not in needs]
+        rest = [other for other in earlier if other not in needs]
         after = draw(st.sets(st.sampled_from(rest), max_size=1)) if rest else set()
         action: Any = draw(st.sampled_from([PythonAction("m:f"), RunAction("true")]))
         if depth < 2 and draw(st.integers(0, 4)) == 0:
@@ -132,7 +132,7 @@ def blocks(draw: st.DrawFn, depth: int = 0) -> list[Block]:
                 retry=draw(st.none() | retries),
                 timeout_ms=draw(st.none() | st.just(700)) if isinstance(action, str) else None,
                 total_timeout_ms=draw(st.none() | st.none() | st.just(900)),
-                runs_on=draw(asked),
+                runs_on=draw(label_requests),
                 queue_timeout_ms=draw(st.none() | st.none() | st.just(400)),
                 repeat=draw(repeats) if draw(st.integers(0, 3)) == 0 else None,
                 uses=draw(uses) if not isinstance(action, str) else (),
@@ -171,8 +171,8 @@ def _waiting(draw: st.DrawFn, node: Node) -> Node:
     """Replace the node with one that waits for an answer."""
     if isinstance(node.action, str):
         return node
-    kept = ("name", "needs", "after", "join", "when", "for_each", "on_failure", "catch", "repeat")
-    fields = {name: getattr(node, name) for name in kept}
+    retained = ("name", "needs", "after", "join", "when", "for_each", "on_failure", "catch", "repeat")
+    fields = {name: getattr(node, name) for name in retained}
     return Node(action=draw(waits), timeout_ms=draw(st.none() | st.just(600)), **fields)
 
 
@@ -323,14 +323,14 @@ class Random(RuleBasedStateMachine):
         self.driven.signal(name, id, run=self.run)
 
     def end_attempts(self, member: str) -> None:
-        self.old += [(key, each.token) for key, each in self.driven.attempts.items() if each.member == member]
+        self.old += [(key, attempt.token) for key, attempt in self.driven.attempts.items() if attempt.member == member]
 
-    @rule(member=st.sampled_from(MEMBERS), offer=st.sampled_from(OFFERS), crash=st.booleans())
-    def register(self, member: str, offer: dict[str, Any], crash: bool) -> None:
+    @rule(member=st.sampled_from(MEMBERS), capacity=st.sampled_from(CAPACITIES), crash=st.booleans())
+    def register(self, member: str, capacity: dict[str, Any], crash: bool) -> None:
         self.end_attempts(member)
         if crash:
             self.driven.reload()
-        assert self.driven.register(member, **offer).refused is None
+        assert self.driven.register(member, **capacity).refused is None
 
     @precondition(lambda self: self.driven.incarnations)
     @rule(data=st.data())
@@ -370,10 +370,10 @@ class Random(RuleBasedStateMachine):
         driven = self.driven
         member = data.draw(st.sampled_from(sorted(driven.incarnations)))
         record = driven.engine.state.members[member]
-        offer = {name: getattr(record, name) for name in ("labels", "node_types", "zone", "version")}
+        capacity = {name: getattr(record, name) for name in ("labels", "node_types", "zone", "version")}
         driven.drain()
         before = driven.engine.state_hash()
-        driven.apply(RegisterMember(member, record.incarnation, record.slots, **offer, **driven.stamp()))
+        driven.apply(RegisterMember(member, record.incarnation, record.slots, **capacity, **driven.stamp()))
         driven.drain()
         assert driven.engine.state_hash() == before
 
@@ -385,12 +385,12 @@ class Random(RuleBasedStateMachine):
     def pause(self) -> None:
         self.driven.pause()
 
-    @rule(why=st.sampled_from(["by ann", "by bob: lunch"]))
-    def person_pauses(self, why: str) -> None:
+    @rule(reason=st.sampled_from(["by ann", "by bob: lunch"]))
+    def person_pauses(self, reason: str) -> None:
         """Pause the run as an operator, so that nothing starts until it is resumed."""
         driven = self.driven
-        if driven.apply(PauseRun(self.run, "person", 0, why, **driven.stamp())).refused is None:
-            assert driven.engine.state.runs[self.run].pause_note == why
+        if driven.apply(PauseRun(self.run, "person", 0, reason, **driven.stamp())).refused is None:
+            assert driven.engine.state.runs[self.run].pause_note == reason
 
     @rule()
     def go_on(self) -> None:
@@ -415,7 +415,7 @@ class Random(RuleBasedStateMachine):
     def remove(self, generation: int, again: bool) -> None:
         """Remove the run and free its ID, unless it is still live."""
         driven, run = self.driven, self.run
-        live = {each.no for each in driven.engine.state.live_runs()}
+        live = {run.no for run in driven.engine.state.live_runs()}
         applied = driven.apply(RemoveRuns(((run, generation),), **driven.stamp()))
         assert applied.refused is None
         if not applied.result:
@@ -582,11 +582,11 @@ def test_step_statuses_match_model(case: tuple[Plan, dict[str, str]], data: st.D
         jitter=st.booleans(),
     ),
     attempt=st.integers(1, 10_000),
-    dice=st.integers(0, 2**32 - 1),
+    draw=st.integers(0, 2**32 - 1),
     after=st.none() | st.integers(0, 10**9),
 )
-def test_a_delay_is_never_longer_than_max(retry: Retry, attempt: int, dice: int, after: int | None) -> None:
-    assert 0 <= delay_ms(retry, attempt, dice, after) <= retry.max_ms
+def test_a_delay_is_never_longer_than_max(retry: Retry, attempt: int, draw: int, after: int | None) -> None:
+    assert 0 <= delay_ms(retry, attempt, draw, after) <= retry.max_ms
 
 
 @pytest.mark.parametrize("retry", [Retry(factor=1, jitter=False), Retry(initial_ms=0, jitter=False)])

@@ -16,7 +16,7 @@ from tests.support.engines import EngineHarness, flow, task
 TWO = flow(task("a"), task("b", needs=("a",)))
 
 
-def ended(driven: EngineHarness, run_id: str, plan: Plan = TWO) -> int:
+def complete_run(driven: EngineHarness, run_id: str, plan: Plan = TWO) -> int:
     """Complete a run and return its number."""
     run: int = driven.start(plan, run_id).result
     while driven.attempts:
@@ -46,16 +46,16 @@ def rows_of(driven: EngineHarness, run: int) -> list[tuple[str, bytes]]:
     return [(table, key) for table, key in driven.stored if table in ("runs", *RUN_TABLES) and key[:8] == run_key(run)]
 
 
-def begun() -> EngineHarness:
+def start_run() -> EngineHarness:
     driven = EngineHarness()
     driven.register()
     return driven
 
 
 def test_removed_run_leaves_no_trace() -> None:
-    driven, other = begun(), begun()
-    kept = [ended(each, "kept") for each in (driven, other)]
-    run = ended(driven, "gone")
+    driven, other = start_run(), start_run()
+    finished = [complete_run(harness, "kept") for harness in (driven, other)]
+    run = complete_run(driven, "gone")
     assert rows_of(driven, run)
     assert remove(driven, (run, 1)) == [run]
     assert ("runs", run_key(run)) not in rows_of(driven, run)
@@ -66,31 +66,31 @@ def test_removed_run_leaves_no_trace() -> None:
     assert sweep(driven, run) > 1
     assert rows_of(driven, run) == []
     assert ("live", run_key(run)) not in driven.stored
-    assert rows_of(driven, kept[0]) == rows_of(other, kept[1])
+    assert rows_of(driven, finished[0]) == rows_of(other, finished[1])
     # Only the counters still differ.
-    for each in (driven, other):
-        meta = each.engine.state.meta
-        each.engine.state.begin()
-        each.engine.state.edit(meta)
+    for candidate in (driven, other):
+        meta = candidate.engine.state.meta
+        candidate.engine.state.begin()
+        candidate.engine.state.edit(meta)
         meta.next_run = meta.next_position = 99
-        each.engine.state.commit()
-        each.drain()
+        candidate.engine.state.commit()
+        candidate.drain()
     assert driven.engine.state_hash() == other.engine.state_hash()
 
 
 def test_removal_is_independent_of_drain_timing() -> None:
-    driven = begun()
-    runs = [ended(driven, f"r{number}") for number in range(3)]
+    driven = start_run()
+    runs = [complete_run(driven, f"r{number}") for number in range(3)]
     remove(driven, (runs[0], 1), (runs[2], 1))
     driven.apply(SweepRun(runs[2], 2, **driven.stamp()))
-    ended(driven, "r0")  # its id is free
+    complete_run(driven, "r0")  # its id is free
     sweep(driven, runs[0])
     check_replay(driven)
 
 
 def test_run_can_finish_and_be_removed_between_drains() -> None:
-    driven = begun()
-    run = ended(driven, "r")
+    driven = start_run()
+    run = complete_run(driven, "r")
     remove(driven, (run, 1))
     state = driven.engine.state
     for index in (state.runs, state.steps, state.scopes, state.keys_of_run, state.children):
@@ -101,9 +101,9 @@ def test_run_can_finish_and_be_removed_between_drains() -> None:
 
 
 def test_removal_requires_finished_run_and_matching_generation() -> None:
-    driven = begun()
+    driven = start_run()
     live: int = driven.start(TWO, "live").result
-    run = ended_failed(driven, "again")
+    run = fail_run(driven, "again")
     driven.retry(run)
     assert remove(driven, (live, 1), (run, 1), (run, 2), (99, 1)) == []  # both are in flight
     while driven.attempts:
@@ -116,7 +116,7 @@ def test_removal_requires_finished_run_and_matching_generation() -> None:
     check_replay(driven)
 
 
-def ended_failed(driven: EngineHarness, run_id: str) -> int:
+def fail_run(driven: EngineHarness, run_id: str) -> int:
     run: int = driven.start(TWO, run_id).result
     mine = [key for key in driven.attempts if key[0] == run]
     driven.settle(mine[0], "failed")
@@ -124,10 +124,10 @@ def ended_failed(driven: EngineHarness, run_id: str) -> int:
 
 
 def test_removed_run_id_can_be_reused_before_sweep() -> None:
-    driven = begun()
-    first = ended(driven, "r")
+    driven = start_run()
+    first = complete_run(driven, "r")
     remove(driven, (first, 1))
-    second = ended(driven, "r")
+    second = complete_run(driven, "r")
     assert second != first
     sweep(driven, first)
     assert driven.statuses(second) == {"a": "succeeded", "b": "succeeded"}
@@ -136,8 +136,8 @@ def test_removed_run_id_can_be_reused_before_sweep() -> None:
 
 def test_retry_does_not_resurrect_removed_run() -> None:
     """The run stays in the store until the write batch that removes it is committed."""
-    driven = begun()
-    run = ended(driven, "r")
+    driven = start_run()
+    run = complete_run(driven, "r")
     driven.drain()
     remove(driven, (run, 1))
     assert driven.retry(run).refused == "no such run"
@@ -149,9 +149,9 @@ def test_retry_does_not_resurrect_removed_run() -> None:
 
 
 def test_unused_pools_are_dropped_and_recreated_on_start() -> None:
-    driven = begun()
+    driven = start_run()
     plan = flow(task("a", uses=(("db", 1),)), task("b", uses=(("db", 1),)), resources=(DeclaredPool("db", 1),))
-    run = ended(driven, "r", plan)
+    run = complete_run(driven, "r", plan)
     remove(driven, (run, 1))
     next_run = driven.engine.state.meta.next_run
     driven.apply(DropPlans((), next_run, ("flow/db", "flow/never"), **driven.stamp()))
@@ -163,28 +163,28 @@ def test_unused_pools_are_dropped_and_recreated_on_start() -> None:
 
 
 def test_removal_does_not_scan_live_runs(monkeypatch: pytest.MonkeyPatch) -> None:
-    driven = begun()
-    run = ended(driven, "r")
+    driven = start_run()
+    run = complete_run(driven, "r")
     driven.check = False  # the invariant check scans all runs
     monkeypatch.delattr(State, "live_runs")
     assert remove(driven, (run, 1)) == [run]
 
 
 def test_sweep_of_existing_run_is_rejected() -> None:
-    driven = begun()
-    run = ended(driven, "r")
+    driven = start_run()
+    run = complete_run(driven, "r")
     before = rows_of(driven, run)
     assert driven.apply(SweepRun(run, 100, **driven.stamp())).refused == "the run left nothing behind"
     assert rows_of(driven, run) == before
 
 
 def test_plan_drop_is_rejected_if_a_run_started_meanwhile() -> None:
-    driven = begun()
-    run = ended(driven, "r")
+    driven = start_run()
+    run = complete_run(driven, "r")
     hash = plan_hash(TWO)
     remove(driven, (run, 1))
     seen = driven.engine.state.meta.next_run
-    ended(driven, "s")
+    complete_run(driven, "s")
     assert driven.apply(DropPlans((hash,), seen, **driven.stamp())).refused == "a run was started since"
     remove(driven, (seen, 1))
     driven.apply(DropPlans((hash,), driven.engine.state.meta.next_run, **driven.stamp()))

@@ -321,8 +321,8 @@ def test_an_empty_map_succeeds(driven: EngineHarness) -> None:
 def test_a_map_tolerates_failed_items(
     tolerate: int, percent: bool, failures: int, status: str, driven: EngineHarness
 ) -> None:
-    each = ForEach(("list",), max_parallel=1, tolerate=tolerate, tolerate_percent=percent)
-    driven.start(flow(task("m", for_each=each)))
+    for_each = ForEach(("list",), max_parallel=1, tolerate=tolerate, tolerate_percent=percent)
+    driven.start(flow(task("m", for_each=for_each)))
     driven.items(driven.decides[0], 4)
     for i in range(4):
         if driven.attempts:
@@ -507,8 +507,8 @@ def test_caught_error_is_reported_but_excluded_from_scope_errors(driven: EngineH
     declined = ErrorRecord("http.402", "no money")
     driven.start(flow(task("charge", catch=(Catch(("http.402",), "declined"),)), task("declined")))
     effects = driven.settle(driven.key("charge"), "failed", error=declined).effects
-    told = [event for effect in effects if isinstance(effect, Happened) for event in effect.events]
-    assert (0, 0, "caught", "by declined", 1) in told
+    events = [event for effect in effects if isinstance(effect, Happened) for event in effect.events]
+    assert (0, 0, "caught", "by declined", 1) in events
     assert driven.engine.state.scopes[1, 0].errors == ()
     driven.settle(driven.key("declined"))
     assert errors(driven) is None
@@ -534,7 +534,9 @@ def test_stored_values_match_record_digests(driven: EngineHarness) -> None:
     for (run, number), scope in state.scopes.items():
         named[value_key(run, number, NONE, PARAMS)] = scope.params
         named[value_key(run, number, NONE, ITEMS)] = scope.items
-    assert {key: each for key, each in named.items() if each} == {key: digest(value) for key, value in values.items()}
+    assert {key: reference for key, reference in named.items() if reference} == {
+        key: digest(value) for key, value in values.items()
+    }
     assert sorted(values.values()) == [b"1", b"1", b"[null,[0]]", b"{1}", b"{2}", b"{3}", b"{}"]
 
 
@@ -560,9 +562,9 @@ def test_undecided_matches_decisions_requested_after_restart(driven: EngineHarne
     driven.start(flow(Node("sub", FlowAction(1)), task("w", when=("const", True)), task("t"), blocks=(inner,)))
     driven.decide(driven.decides[0], "params", data=b"{}")
     driven.settle((1, 1, 0))
-    asked = [effect for effect in driven.engine.outstanding() if isinstance(effect, Decide)]
-    assert {effect.key for effect in asked} == {driven.key("w"), (1, 1, NONE)}
-    assert sorted(driven.engine.undecided(), key=str) == sorted(asked, key=str)
+    requests = [effect for effect in driven.engine.outstanding() if isinstance(effect, Decide)]
+    assert {effect.key for effect in requests} == {driven.key("w"), (1, 1, NONE)}
+    assert sorted(driven.engine.undecided(), key=str) == sorted(requests, key=str)
     walk = driven.engine.undecided()
     first = next(walk)
     driven.cancel()  # mutate the state during iteration

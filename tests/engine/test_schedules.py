@@ -51,73 +51,77 @@ def past(driven: EngineHarness) -> ScheduleFiring:
 
 
 def test_scheduled_time_fires_once(driven: EngineHarness) -> None:
-    moment = schedule(driven)
-    assert driven.fire("flow", moment).refused is None
+    scheduled_time = schedule(driven)
+    assert driven.fire("flow", scheduled_time).refused is None
     (run,) = driven.engine.state.live_runs()
-    assert (run.id, run.schedule, run.scheduled_time) == (scheduled_run_id("flow", moment), "flow", moment)
-    assert driven.fire("flow", moment).refused == ALREADY_FIRED
-    assert past(driven) == ScheduleFiring(moment, run.id)
+    assert (run.id, run.schedule, run.scheduled_time) == (
+        scheduled_run_id("flow", scheduled_time),
+        "flow",
+        scheduled_time,
+    )
+    assert driven.fire("flow", scheduled_time).refused == ALREADY_FIRED
+    assert past(driven) == ScheduleFiring(scheduled_time, run.id)
     driven.settle(driven.key("a"))
     driven.apply(RemoveRuns(((run.no, 1),), **driven.stamp()))
     driven.reload()
-    assert driven.fire("flow", moment).refused == ALREADY_FIRED, "also when its run was removed"
-    assert driven.fire("flow", moment - 1).refused == ALREADY_FIRED
+    assert driven.fire("flow", scheduled_time).refused == ALREADY_FIRED, "also when its run was removed"
+    assert driven.fire("flow", scheduled_time - 1).refused == ALREADY_FIRED
 
 
 def test_overlapping_run_is_skipped(driven: EngineHarness) -> None:
-    moment = schedule(driven)
-    driven.fire("flow", moment)
-    driven.fire("flow", moment + 1000)
+    scheduled_time = schedule(driven)
+    driven.fire("flow", scheduled_time)
+    driven.fire("flow", scheduled_time + 1000)
     assert statuses(driven) == ["running"]
-    assert past(driven) == ScheduleFiring(moment + 1000, "", SKIPPED)
+    assert past(driven) == ScheduleFiring(scheduled_time + 1000, "", SKIPPED)
     driven.settle(driven.key("a"))
-    driven.fire("flow", moment + 2000)
+    driven.fire("flow", scheduled_time + 2000)
     assert statuses(driven) == ["running"]
 
 
 @pytest.mark.parametrize("options", [{"overlap": "queue"}, {}])
 def test_queued_runs_start_in_order(driven: EngineHarness, options: dict[str, Any]) -> None:
     """Catch-up runs are queued regardless of `overlap`."""
-    moment = schedule(driven, **options)
+    scheduled_time = schedule(driven, **options)
     for at in range(3):
-        driven.fire("flow", moment + at * 1000, waits=not options)
+        driven.fire("flow", scheduled_time + at * 1000, waits=not options)
     assert statuses(driven) == ["running", "queued", "queued"]
     driven.reload()
-    began = []
+    started = []
     while statuses(driven):
         (key,) = driven.attempts
-        began.append(key[0])
+        started.append(key[0])
         driven.settle(key)
-    assert began == [1, 2, 3]
+    assert started == [1, 2, 3]
 
 
 def test_full_queue_defers_next_firing(driven: EngineHarness) -> None:
-    moment = schedule(driven, overlap="queue")
+    scheduled_time = schedule(driven, overlap="queue")
     driven.check = False
     for at in range(MAX_WAITING + 1):
-        assert driven.fire("flow", moment + at * 1000).refused is None
-    after = moment + (MAX_WAITING + 1) * 1000
+        assert driven.fire("flow", scheduled_time + at * 1000).refused is None
+    after = scheduled_time + (MAX_WAITING + 1) * 1000
     assert driven.fire("flow", after).refused == FULL
     driven.settle(driven.key("a"))
     assert driven.fire("flow", after).refused is None
 
 
 def test_cancel_running_replaces_previous_run(driven: EngineHarness) -> None:
-    moment = schedule(driven, overlap="cancel_running")
+    scheduled_time = schedule(driven, overlap="cancel_running")
     for at in range(3):
-        driven.fire("flow", moment + at * 1000)
+        driven.fire("flow", scheduled_time + at * 1000)
     assert statuses(driven) == ["cancelling", "queued"], "the second one never began"
     driven.settle(next(iter(driven.attempts)), "cancelled")
     assert statuses(driven) == ["running"]
-    assert driven.engine.state.live_runs()[0].scheduled_time == moment + 2000
+    assert driven.engine.state.live_runs()[0].scheduled_time == scheduled_time + 2000
 
 
 def test_schedule_key_is_acquired_before_flow_key(driven: EngineHarness) -> None:
     plan = flow(task("a"), concurrency=Concurrency())
-    moment = schedule(driven, plan, overlap="queue")
+    scheduled_time = schedule(driven, plan, overlap="queue")
     driven.start(plan, "by hand")
-    driven.fire("flow", moment)
-    driven.fire("flow", moment + 1000)
+    driven.fire("flow", scheduled_time)
+    driven.fire("flow", scheduled_time + 1000)
     assert statuses(driven) == ["running", "queued", "queued"]
     assert [run.waits_for for run in driven.engine.state.live_runs()[1:]] == ["flow", "schedule flow"]
     driven.pause(3)
@@ -131,9 +135,9 @@ def test_schedule_key_is_acquired_before_flow_key(driven: EngineHarness) -> None
 
 def test_run_upgraded_while_queued_keeps_its_new_generation(driven: EngineHarness) -> None:
     plan = flow(task("a"), concurrency=Concurrency())
-    moment = schedule(driven, plan, overlap="queue")
-    driven.fire("flow", moment)
-    driven.fire("flow", moment + 1000)
+    scheduled_time = schedule(driven, plan, overlap="queue")
+    driven.fire("flow", scheduled_time)
+    driven.fire("flow", scheduled_time + 1000)
     driven.start(plan, "by hand")
     assert driven.upgrade(flow(task("a"), task("b"), concurrency=Concurrency()), run=2).refused is None
     driven.settle(driven.key("a"))
@@ -143,69 +147,71 @@ def test_run_upgraded_while_queued_keeps_its_new_generation(driven: EngineHarnes
 
 def test_reject_policy_applies_after_schedule_key_is_acquired(driven: EngineHarness) -> None:
     plan = flow(task("a"), concurrency=Concurrency(when_full="reject"))
-    moment = schedule(driven, plan, overlap="queue")
-    driven.fire("flow", moment)
-    driven.fire("flow", moment + 1000)
+    scheduled_time = schedule(driven, plan, overlap="queue")
+    driven.fire("flow", scheduled_time)
+    driven.fire("flow", scheduled_time + 1000)
     assert statuses(driven) == ["running", "queued"]
     driven.settle(driven.key("a"))
     assert statuses(driven) == ["running"], "the key was free again"
     driven.settle(next(iter(driven.attempts)))
     driven.start(plan, "by hand")
-    driven.fire("flow", moment + 2000)
+    driven.fire("flow", scheduled_time + 2000)
     assert "nothing may wait" in past(driven).why
 
 
 def test_retried_run_needs_schedule_key(driven: EngineHarness) -> None:
-    moment = schedule(driven)
-    driven.fire("flow", moment)
+    scheduled_time = schedule(driven)
+    driven.fire("flow", scheduled_time)
     driven.settle(driven.key("a"), "failed")
-    driven.fire("flow", moment + 1000)
+    driven.fire("flow", scheduled_time + 1000)
     refused = driven.retry(1).refused
     assert refused is not None
     assert "has the key `schedule flow`" in refused
     driven.settle((2, 0, 0))
     assert driven.retry(1).refused is None
-    driven.fire("flow", moment + 2000)
+    driven.fire("flow", scheduled_time + 2000)
     assert past(driven).why == SKIPPED
 
 
 def test_firing_adopts_manually_started_run(driven: EngineHarness) -> None:
-    moment = schedule(driven)
-    driven.start(PLAN, scheduled_run_id("flow", moment))
-    driven.fire("flow", moment)
-    assert past(driven) == ScheduleFiring(moment, scheduled_run_id("flow", moment))
+    scheduled_time = schedule(driven)
+    driven.start(PLAN, scheduled_run_id("flow", scheduled_time))
+    driven.fire("flow", scheduled_time)
+    assert past(driven) == ScheduleFiring(scheduled_time, scheduled_run_id("flow", scheduled_time))
     assert len(statuses(driven)) == 1
 
 
 def test_missed_times_are_recorded_without_starting_runs(driven: EngineHarness) -> None:
-    moment = schedule(driven)
+    scheduled_time = schedule(driven)
     hash = driven.engine.state.schedules["flow"].plan
-    driven.apply(FireSchedule("flow", moment, hash, missed=7, why="missed", **driven.stamp()))
-    assert past(driven) == ScheduleFiring(moment, "", "missed", 7)
+    driven.apply(FireSchedule("flow", scheduled_time, hash, missed=7, why="missed", **driven.stamp()))
+    assert past(driven) == ScheduleFiring(scheduled_time, "", "missed", 7)
     assert not statuses(driven)
     for at in range(1, 2 * MAX_PAST):
-        driven.apply(FireSchedule("flow", moment + at, hash, why="missed", **driven.stamp()))
+        driven.apply(FireSchedule("flow", scheduled_time + at, hash, why="missed", **driven.stamp()))
     assert len(driven.engine.state.schedules["flow"].past) == MAX_PAST
 
 
 def test_schedule_can_be_paused_and_resumed(driven: EngineHarness) -> None:
-    moment = schedule(driven)
+    scheduled_time = schedule(driven)
     driven.apply(PauseSchedule("flow", True, "by ann", **driven.stamp()))
-    assert driven.fire("flow", moment).refused == PAUSED
+    assert driven.fire("flow", scheduled_time).refused == PAUSED
     driven.timers(5000)
     driven.apply(PauseSchedule("flow", False, **driven.stamp()))
-    assert driven.fire("flow", moment).refused == ALREADY_FIRED, "what passed in the pause is not caught up with"
+    assert driven.fire("flow", scheduled_time).refused == ALREADY_FIRED, (
+        "what passed in the pause is not caught up with"
+    )
     assert driven.fire("flow", driven.wall + 1).refused is None
     assert driven.apply(PauseSchedule("other", True, **driven.stamp())).refused == UNKNOWN_SCHEDULE
 
 
 def test_schedule_resets_only_when_changed(driven: EngineHarness) -> None:
-    moment = schedule(driven)
+    scheduled_time = schedule(driven)
     driven.timers(5000)
-    assert schedule(driven) == moment
-    assert schedule(driven, catch_up="all") == moment + 5000
+    assert schedule(driven) == scheduled_time
+    assert schedule(driven, catch_up="all") == scheduled_time + 5000
     driven.apply(SetClockOffset(-3000, **driven.stamp()))
-    assert schedule(driven, catch_up="last") == moment + 5000, "a clock that was set back brings nothing back"
+    assert schedule(driven, catch_up="last") == scheduled_time + 5000, "a clock that was set back brings nothing back"
     schedule(driven, paused=True)
     schedule(driven)
     assert driven.engine.state.schedules["flow"].paused, "only a person resumes it"
@@ -225,22 +231,22 @@ def test_declaring_schedules_replaces_previous_ones(driven: EngineHarness) -> No
 
 
 def test_the_plan_of_a_schedule_is_not_dropped(driven: EngineHarness) -> None:
-    moment = schedule(driven)
+    scheduled_time = schedule(driven)
     used = driven.engine.state.schedules["flow"].plan
     unused = driven.apply(RegisterPlan(encode(flow(task("b"))), **driven.stamp())).result
     driven.apply(DropPlans((used, unused), 1, **driven.stamp()))
     driven.reload()
     assert [key for table, key in driven.stored if table == "plans"] == [bytes.fromhex(used)]
-    assert driven.fire("flow", moment).refused is None
+    assert driven.fire("flow", scheduled_time).refused is None
     rules = (encode_schedule(DeclaredSchedule("flow", "@daily")),)
     assert driven.apply(SetSchedules(unused, "", rules, **driven.stamp())).refused == "its plan is not registered"
-    assert driven.apply(FireSchedule("flow", moment + 1, unused, **driven.stamp())).refused == CHANGED
+    assert driven.apply(FireSchedule("flow", scheduled_time + 1, unused, **driven.stamp())).refused == CHANGED
 
 
 def test_cancelling_queued_run_admits_next(driven: EngineHarness) -> None:
-    moment = schedule(driven, overlap="queue")
+    scheduled_time = schedule(driven, overlap="queue")
     for at in range(3):
-        driven.fire("flow", moment + at * 1000)
+        driven.fire("flow", scheduled_time + at * 1000)
     driven.cancel(2, NONE)
     driven.cancel(1, NONE)
     driven.settle(next(iter(driven.attempts)), "cancelled")

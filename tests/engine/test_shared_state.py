@@ -27,9 +27,9 @@ def sharing(*nodes: Node, **options: Any) -> Plan:
 def state(driven: EngineHarness, run: int = 1, scope: int = 0) -> dict[str, Any]:
     """Return the stored state of a scope."""
     driven.drain()
-    kept = load(driven.stored, len(driven.log), final=True).state.scopes[run, scope].state
-    found: dict[str, Any] = json.loads(kept or b"{}")
-    return found
+    loaded = load(driven.stored, len(driven.log), final=True).state.scopes[run, scope].state
+    shared: dict[str, Any] = json.loads(loaded or b"{}")
+    return shared
 
 
 def give(driven: EngineHarness, name: str, total: int = 1, scope: int = 0, run: int = 1) -> str | None:
@@ -135,11 +135,11 @@ def test_resolved_step_reapplies_update_from_earlier_generation(driven: EngineHa
 def test_reducers(reduce: str, type_: Any, gifts: list[Any], result: Any) -> None:
     start = {"append": "[]", "add": "0", "merge": "[]" if type_[0] == "list" else "{}"}.get(reduce, "null")
     fields = (StateField("x", type_, reduce, start),)
-    kept = b""
+    content = b""
     for gift in gifts:
         assert validate_update(fields, {"x": gift}) == []
-        kept = apply_reducers(fields, kept, json.dumps({"x": gift}).encode())
-    assert json.loads(kept) == {"x": result}
+        content = apply_reducers(fields, content, json.dumps({"x": gift}).encode())
+    assert json.loads(content) == {"x": result}
     assert reduce in REDUCERS
 
 

@@ -12,13 +12,13 @@ from graft.plan import Block, Node, Retry
 from graft.plan.actions import FlowAction, GroupAction, SleepAction
 from tests.support.engines import EngineHarness, ForEach, flow, group, task
 
-WHY = "cancelled by ann: wrong file"
+REASON = "cancelled by ann: wrong file"
 PAUSE = Retry(attempts=1, then="pause")
 BACK_OFF = Retry(initial_ms=60_000, jitter=False)
 
 
 def cancel(driven: EngineHarness, key: tuple[int, int, int]) -> None:
-    assert driven.apply(CancelRun(*key, WHY, **driven.stamp())).refused is None
+    assert driven.apply(CancelRun(*key, REASON, **driven.stamp())).refused is None
 
 
 def stop(driven: EngineHarness) -> None:
@@ -43,8 +43,8 @@ CASES: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("state", CASES)
-@pytest.mark.parametrize("place", ["flow", "group", "sub-flow", "map"])
-def test_step_can_be_cancelled_in_any_state_and_scope(state: str, place: str) -> None:
+@pytest.mark.parametrize("scope", ["flow", "group", "sub-flow", "map"])
+def test_step_can_be_cancelled_in_any_state_and_scope(state: str, scope: str) -> None:
     driven = EngineHarness()
     driven.register(labels=(("slow", "1"),), slots=(("*", 1000),))
     if state == "queued":  # drain the only eligible member
@@ -52,57 +52,57 @@ def test_step_can_be_cancelled_in_any_state_and_scope(state: str, place: str) ->
         driven.register("other")
     step = task("x", **CASES[state])
     key = (1, 0, 0)
-    if place == "flow":
+    if scope == "flow":
         driven.start(flow(step, task("other")))
-    elif place == "map":
+    elif scope == "map":
         driven.start(flow(task("x", for_each=ForEach(("list",), tolerate=1), **CASES[state]), task("other")))
         driven.items(driven.decides[0], 2)
         key = (1, 1, 1)
     else:
-        inner = group("in", step) if place == "group" else Block("flow", "in", (step,))
-        action = GroupAction(1) if place == "group" else FlowAction(1)
+        inner = group("in", step) if scope == "group" else Block("flow", "in", (step,))
+        action = GroupAction(1) if scope == "group" else FlowAction(1)
         driven.start(flow(Node("in", action), task("other"), blocks=(inner,)))
-        if place == "sub-flow":
+        if scope == "sub-flow":
             driven.decide(driven.decides[0], "params", data=b"{}")
         key = (1, 1, 0)
     bring(driven, key, state)
     cancel(driven, key)
     stop(driven)
-    assert driven.last_events[key][:2] == ("cancelled", WHY)
+    assert driven.last_events[key][:2] == ("cancelled", REASON)
     assert key not in driven.attempts
-    if place == "map":  # the other item continues
+    if scope == "map":  # the other item continues
         assert driven.engine.state.steps[1, 1, 0].status == ("queued" if state == "queued" else "running")
     assert driven.ended == {}, "the run goes on"
-    assert driven.apply(CancelRun(*key, WHY, **driven.stamp())).refused == "the step has ended or not begun"
+    assert driven.apply(CancelRun(*key, REASON, **driven.stamp())).refused == "the step has ended or not begun"
 
 
-@pytest.mark.parametrize("place", ["group", "map", "sub-flow"])
-def test_cancelling_scope_cancels_its_steps(place: str) -> None:
+@pytest.mark.parametrize("scope", ["group", "map", "sub-flow"])
+def test_cancelling_scope_cancels_its_steps(scope: str) -> None:
     driven = EngineHarness()
     driven.register()
-    if place == "map":
+    if scope == "map":
         driven.start(flow(task("x", for_each=ForEach(("list",), max_parallel=2)), task("other")))
         driven.items(driven.decides[0], 5)
     else:
         steps = (task("a"), task("b", retry=PAUSE), Node("c", SleepAction(("const", 5))), task("d", needs=("a",)))
-        inner = group("x", *steps) if place == "group" else Block("flow", "x", steps, finals=(task("tidy"),))
+        inner = group("x", *steps) if scope == "group" else Block("flow", "x", steps, finals=(task("tidy"),))
         driven.start(
-            flow(Node("x", GroupAction(1) if place == "group" else FlowAction(1)), task("other"), blocks=(inner,))
+            flow(Node("x", GroupAction(1) if scope == "group" else FlowAction(1)), task("other"), blocks=(inner,))
         )
-        if place == "sub-flow":
+        if scope == "sub-flow":
             driven.decide(driven.decides[0], "params", data=b"{}")
-        driven.decide(next(each for each in driven.decides if each.key[1] == 1), "sleep", number=60_000)
+        driven.decide(next(decide for decide in driven.decides if decide.key[1] == 1), "sleep", number=60_000)
         driven.settle((1, 1, 1), "failed")
     cancel(driven, (1, 0, 0))
     stop(driven)
-    if place == "sub-flow":
+    if scope == "sub-flow":
         assert driven.statuses()["x"] == "cancelling", "its `finally` runs"
         driven.settle((1, 1, 4))
-    assert driven.last_events[1, 0, 0][:2] == ("cancelled", WHY)
+    assert driven.last_events[1, 0, 0][:2] == ("cancelled", REASON)
     assert set(driven.attempts) == {driven.key("other")}
     driven.settle(driven.key("other"))
     assert driven.ended == {"r": "cancelled"}
-    assert driven.engine.state.runs[1].reason == WHY
+    assert driven.engine.state.runs[1].reason == REASON
 
 
 def test_cancelling_nested_step_does_not_affect_other_items() -> None:
@@ -123,8 +123,8 @@ def test_cancelling_nested_step_does_not_affect_other_items() -> None:
     assert driven.ended == {"r": "succeeded"}
 
 
-def paused(driven: EngineHarness, why: str = "by ann: deploy") -> None:
-    assert driven.apply(PauseRun(1, "person", 0, why, **driven.stamp())).refused is None
+def paused(driven: EngineHarness, reason: str = "by ann: deploy") -> None:
+    assert driven.apply(PauseRun(1, "person", 0, reason, **driven.stamp())).refused is None
 
 
 def test_manual_pause_survives_step_cancellation() -> None:
@@ -152,22 +152,22 @@ def test_cancelling_run_clears_manual_pause() -> None:
     stop(driven)
     driven.settle(driven.key("tidy"))
     run = driven.engine.state.runs[1]
-    assert (run.status, run.reason, run.pause_note) == ("cancelled", WHY, "")
+    assert (run.status, run.reason, run.pause_note) == ("cancelled", REASON, "")
 
 
 def test_history_records_who_retried() -> None:
-    why = "retried by ann: fixed it"
+    reason = "retried by ann: fixed it"
     driven = EngineHarness()
     driven.register()
     driven.start(flow(task("a"), task("b", retry=PAUSE)))
     driven.settle(driven.key("b"), "failed")
-    driven.apply(RetryRun(1, NONE, NONE, 0, why, **driven.stamp()))
+    driven.apply(RetryRun(1, NONE, NONE, 0, reason, **driven.stamp()))
     driven.settle(driven.key("b"), "failed")
     cancel(driven, (1, NONE, NONE))
     stop(driven)
-    driven.apply(RetryRun(1, NONE, NONE, 0, why, **driven.stamp()))
-    assert driven.last_events[1, 0, NONE] == ("running", why, 2)
-    assert driven.engine.state.runs[1].reason == why
+    driven.apply(RetryRun(1, NONE, NONE, 0, reason, **driven.stamp()))
+    assert driven.last_events[1, 0, NONE] == ("running", reason, 2)
+    assert driven.engine.state.runs[1].reason == reason
 
 
 @pytest.mark.parametrize("first", ["cancel", "completion"])
@@ -175,8 +175,8 @@ def test_cancel_races_with_completion(first: str, driven: EngineHarness) -> None
     """In either log order, the step is recorded and undone once, and its successor does not complete."""
     pay, ship = (1, 0, 0), (1, 0, 1)
     driven.start(flow(task("pay", undo=task("back")), task("ship", needs=("pay",)), finals=(task("end"),)))
-    moment = [lambda: driven.cancel(), lambda: driven.settle(pay)]
-    for happens in moment if first == "cancel" else reversed(moment):
+    events = [lambda: driven.cancel(), lambda: driven.settle(pay)]
+    for happens in events if first == "cancel" else reversed(events):
         happens()
     assert driven.last_events[pay][0] == "succeeded"
     assert (ship in driven.attempts) == (first == "completion")

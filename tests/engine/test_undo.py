@@ -24,12 +24,12 @@ def undone(name: str, **options: Any) -> Node:
 def names(driven: EngineHarness) -> list[str]:
     """Return the node names of running attempts, with indexes for map items."""
     state = driven.engine.state
-    found = []
+    running = []
     for key in sorted(driven.attempts):
         scope = state.scopes[key[:2]]
         name = state.node_of(state.steps[key]).name
-        found.append(f"{name}[{key[2]}]" if scope.kind == "map" else name)
-    return found
+        running.append(f"{name}[{key[2]}]" if scope.kind == "map" else name)
+    return running
 
 
 def out(driven: EngineHarness, name: str) -> tuple[int, int, int]:
@@ -167,8 +167,8 @@ def test_sub_flow_undo_replaces_inner_undos(driven: EngineHarness) -> None:
 
 
 def test_items_are_undone_concurrently_within_max_parallel(driven: EngineHarness) -> None:
-    each = ForEach(("list",), max_parallel=2, tolerate=1)
-    driven.start(flow(undone("a", for_each=each), task("b", needs=("a",))))
+    for_each = ForEach(("list",), max_parallel=2, tolerate=1)
+    driven.start(flow(undone("a", for_each=for_each), task("b", needs=("a",))))
     driven.items(driven.decides[0], 4)
     driven.settle(out(driven, "a[0]"))
     driven.settle(out(driven, "a[1]"), "failed")

@@ -93,7 +93,9 @@ def test_changed_running_step_is_stopped_first(driven: EngineHarness) -> None:
     driven.start(flow(task("a"), task("b"), task("c", needs=("a",))))
     new = flow(changed("a"), task("b"), task("c", needs=("a",)))
     assert driven.upgrade(new).result is False
-    assert [driven.engine.state.node_of(driven.engine.state.steps[each.key]).name for each in driven.cancels] == ["a"]
+    assert [driven.engine.state.node_of(driven.engine.state.steps[cancel.key]).name for cancel in driven.cancels] == [
+        "a"
+    ]
     assert driven.upgrade(new).result is False  # still pending, and no second cancel is sent
     assert len(driven.cancels) == 1
     driven.settle(driven.key("a"), "cancelled")
@@ -158,10 +160,10 @@ def test_items_use_new_plan_for_pending_steps(driven: EngineHarness) -> None:
 
 
 def test_pending_approval_survives_upgrade(driven: EngineHarness) -> None:
-    ask = Node("ask", WaitAction("approval", ("const", "well?")))
-    driven.start(flow(ask, task("b", needs=("ask",))))
+    approval = Node("ask", WaitAction("approval", ("const", "well?")))
+    driven.start(flow(approval, task("b", needs=("ask",))))
     driven.decide(driven.decides[0], "wait", data=b'"well?"', reason="well?")
-    assert driven.upgrade(flow(ask, changed("b", needs=("ask",)))).result is True
+    assert driven.upgrade(flow(approval, changed("b", needs=("ask",)))).result is True
     key = driven.key("ask")
     assert driven.answer(key, "1").refused is None
     driven.drain()
@@ -174,7 +176,7 @@ def test_decision_for_old_plan_is_rejected(driven: EngineHarness) -> None:
     before = driven.decides[0]
     assert driven.upgrade(flow(Node("s", SleepAction(("params.y",))))).result is True
     assert driven.decide(before, "sleep", number=9).refused == "the run has another generation"
-    assert [each.generation for each in driven.decides] == [2]
+    assert [decide.generation for decide in driven.decides] == [2]
     driven.decide(driven.decides[0], "sleep", number=5)
     driven.timers(5)
     assert driven.ended == {"r": "succeeded"}
@@ -245,19 +247,19 @@ def test_undoable_step_cannot_be_removed(driven: EngineHarness) -> None:
 
 
 @pytest.mark.parametrize(
-    ("new", "why"),
+    ("new", "reason"),
     [
         (Plan("other", flow(task("a")).blocks), "it is a run of the flow flow, and not of other"),
         (flow(task("a"), state=(StateField("n", "int"),)), "`state` of the flow has changed"),
     ],
 )
-def test_incompatible_flow_is_rejected(driven: EngineHarness, new: Plan, why: str) -> None:
+def test_incompatible_flow_is_rejected(driven: EngineHarness, new: Plan, reason: str) -> None:
     fields = (StateField("m", "int", "add", "0"),)
     driven.start(flow(task("a"), task("b"), state=fields))
     driven.settle(driven.key("b"), state=b'{"m":1}')
     refused = driven.upgrade(new).refused
     assert refused is not None
-    assert refused.startswith(why)
+    assert refused.startswith(reason)
     assert out(driven) == ["a"]
 
 

@@ -41,7 +41,7 @@ from tests.raft_driver.members import Dice
 LINK_SECONDS = 0.001
 SILENCE_SECONDS = 1.0
 AGAIN_SECONDS = 0.5
-BEGAN_MS = 1_700_000_000_000  # wall time at the start of the simulation
+START_MS = 1_700_000_000_000  # wall time at the start of the simulation
 
 
 class World:
@@ -57,7 +57,7 @@ class World:
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._numbers = count()
         self.founders = tuple(raft.RaftMember(id, number + 1, "voter") for number, id in enumerate(ids))
-        self.processes = {each.id: Process(self, each.id, MemoryStore()) for each in self.founders}
+        self.processes = {founder.id: Process(self, founder.id, MemoryStore()) for founder in self.founders}
 
     # Shared clock
 
@@ -67,7 +67,7 @@ class World:
     boottime = monotonic
 
     def wall(self) -> int:
-        return BEGAN_MS + round(self.now * 1000)
+        return START_MS + round(self.now * 1000)
 
     def after(self, seconds: float, call: Callable[[], None]) -> None:
         heappush(self._heap, (self.now + seconds, next(self._numbers), call))
@@ -85,7 +85,7 @@ class World:
 
     @property
     def leader(self) -> Process | None:
-        return next((each for each in self.processes.values() if each.alive and each.half.time.leads), None)
+        return next((process for process in self.processes.values() if process.alive and process.half.time.leads), None)
 
     def submit(self, command: Command, done: Callable[[Applied], None] = lambda applied: None) -> None:
         """Resubmit a command until it is applied. Its natural key makes duplicates harmless."""
@@ -125,13 +125,13 @@ class Process:
 
     def __init__(self, world: World, id: str, store: MemoryStore) -> None:
         self.world, self.id, self.store, self.alive = world, id, store, True
-        dice = Dice(sum(id.encode()) + len(store.scan("members")))
-        site = MemberEnvironment(Founding(id, world.founders), store, world, dice)
-        identity, recovered = open_member(store, site.founding, dice, None)
+        rng = Dice(sum(id.encode()) + len(store.scan("members")))
+        environment = MemberEnvironment(Founding(id, world.founders), store, world, rng)
+        identity, recovered = open_member(store, environment.founding, rng, None)
         config = raft.Config(id=id, incarnation=identity.incarnation, max_version=CLUSTER_VERSION)
-        core = raft.Raft(config, recovered, dice.u64, world.now)
-        self.replica = Replica(core, store, self, world, snapshots=None, entropy=dice)
-        self.half = Orchestrator(site, Offer((("*", 4),)), self.replica.overlay, strict=True)
+        core = raft.Raft(config, recovered, rng.u64, world.now)
+        self.replica = Replica(core, store, self, world, snapshots=None, entropy=rng)
+        self.half = Orchestrator(environment, Offer((("*", 4),)), self.replica.overlay, strict=True)
         self.half.attempts.is_serving = True
         self._stopped: set[tuple[object, int]] = set()
         self._wakes_at = float("inf")
@@ -238,8 +238,8 @@ class Process:
 
     def _end(self, assignment: Assignment, end: bytes | Outcome) -> None:
         is_stopped = (assignment.key, assignment.token) in self._stopped
-        ended = end if isinstance(end, Outcome) else Outcome("succeeded", value=end)
-        outcome = Outcome("cancelled") if is_stopped else ended
+        result = end if isinstance(end, Outcome) else Outcome("succeeded", value=end)
+        outcome = Outcome("cancelled") if is_stopped else result
 
         def settle() -> None:
             self.half.attempts.settled(assignment, outcome, CLUSTER_VERSION)

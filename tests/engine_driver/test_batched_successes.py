@@ -41,7 +41,7 @@ with = {{ n = "${{ item }}", size = {size} }}
 
 
 def shared(log: dict[int, bytes]) -> list[SucceedAttempts]:
-    return [each for each in map(decode_command, log.values()) if isinstance(each, SucceedAttempts)]
+    return [command for command in map(decode_command, log.values()) if isinstance(command, SucceedAttempts)]
 
 
 async def run_map(base: Path, count: int, size: int) -> list[SucceedAttempts]:
@@ -52,8 +52,8 @@ async def run_map(base: Path, count: int, size: int) -> list[SucceedAttempts]:
             run_id = await engine.start_run(Start(plan, {}, base=base))
             await engine.wait_end(run_id)
             assert engine.output(run_id, "each") == [None if n % 50 == 49 else [n, "x" * size] for n in range(count)]
-            ended = [event.path for event in engine.events(run_id) if event.what in ("succeeded", "failed")]
-            assert ended == [*(f"each[{n}]" for n in range(count)), "each", ""]
+            finished_paths = [event.path for event in engine.events(run_id) if event.what in ("succeeded", "failed")]
+            assert finished_paths == [*(f"each[{n}]" for n in range(count)), "each", ""]
             assert engine.host.attempts.are_recorded
             assert engine.host.attempts.unrecorded_bytes == 0
     return shared(log)
@@ -61,18 +61,18 @@ async def run_map(base: Path, count: int, size: int) -> list[SucceedAttempts]:
 
 async def test_items_share_entries_and_finish_in_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(attempts, "MAX_BATCH_SIZE", 20)
-    counts = [len(each.successes) for each in await run_map(tmp_path, COUNT, 1)]
+    counts = [len(result.successes) for result in await run_map(tmp_path, COUNT, 1)]
     assert max(counts) == 20
     assert sum(counts) > COUNT // 2
 
 
 async def test_large_results_fill_an_entry_sooner(tmp_path: Path) -> None:
     entries = await run_map(tmp_path, COUNT, attempts.MAX_BATCH_BYTES // 4)
-    assert max(len(each.successes) for each in entries) == 3
+    assert max(len(log_entry.successes) for log_entry in entries) == 3
 
 
 async def test_steps_finishing_in_one_tick_share_an_entry(tmp_path: Path) -> None:
-    assert [len(each.successes) for each in await run_map(tmp_path, 3, 1)] == [3]
+    assert [len(result.successes) for result in await run_map(tmp_path, 3, 1)] == [3]
 
 
 async def test_batching_does_not_wait_for_slower_step(tmp_path: Path) -> None:
@@ -118,13 +118,13 @@ def test_under_faults_no_item_succeeds_twice(tier: str, monkeypatch: pytest.Monk
 
     def check(seed: int) -> None:
         world = FlowWorld(simulator.scenario, draw_trial(seed, simulator.profile, simulator.kinds))
-        hear, by_index = world.cluster.applied, dict[int, list[tuple[int, int, int]]]()
+        on_applied, by_index = world.cluster.applied, dict[int, list[tuple[int, int, int]]]()
 
         def note(index: int, command: Command, applied: Applied) -> None:
-            hear(index, command, applied)
+            on_applied(index, command, applied)
             kinds.add(type(command))
             taken = accepted_results(command, applied)
-            by_index[index] = [(each.run, each.scope, each.ordinal) for each in taken if each.status == "succeeded"]
+            by_index[index] = [(step.run, step.scope, step.ordinal) for step in taken if step.status == "succeeded"]
 
         world.cluster.applied = note  # type: ignore[method-assign]
         result = world.simulate()

@@ -42,9 +42,9 @@ def perform(assignment: Assignment) -> tuple[float, Outcome]:
     answers: list[CacheHit | None] = []
     assert assignment.recall is not None
     assignment.recall(key, answers.append)
-    (kept,) = answers
-    if kept is not None:
-        return 0.001, Outcome("succeeded", kept.value, source=kept.source)
+    (response,) = answers
+    if response is not None:
+        return 0.001, Outcome("succeeded", response.value, source=response.source)
     return 1.0, Outcome("succeeded", b'"%s"' % assignment.run_id.encode(), cache_key=key)
 
 
@@ -60,7 +60,7 @@ class Prices:
     def run(self, run_id: str, day: int = 1, *, no_cache: bool = False) -> tuple[bytes | None, str]:
         """Run the flow and return the step's result and its source."""
         run = self.world.request(StartRun(run_id, self.plan, b'{"day":%d}' % day, no_cache=no_cache)).result
-        self.world.run_until(lambda: all(run not in each.half.engine.state.runs for each in self.members))
+        self.world.run_until(lambda: all(run not in member.half.engine.state.runs for member in self.members))
         view = self.members[0].half.view
         step = view.step(run, 0, 0)
         assert step is not None
@@ -68,7 +68,7 @@ class Prices:
 
     @property
     def members(self) -> list[Process]:
-        return [each for each in self.world.processes.values() if each.alive]
+        return [process for process in self.world.processes.values() if process.alive]
 
 
 def test_cache_is_shared_between_members() -> None:
@@ -82,9 +82,9 @@ def test_cache_is_shared_between_members() -> None:
     assert prices.run("r3", day=2) == (b'"r3"', "")
     assert prices.run("r4", no_cache=True) == (b'"r4"', "")
     assert prices.run("r5")[0] == b'"r4"', "what it gave is kept all the same"
-    assert len({each.half.engine.state_hash() for each in prices.members}) == 1
+    assert len({member.half.engine.state_hash() for member in prices.members}) == 1
     view = prices.members[0].half.view
-    assert [(each.run_id, each.node) for each in cached_views(view, "prices", 9)] == [
+    assert [(cached.run_id, cached.node) for cached in cached_views(view, "prices", 9)] == [
         ("r4", "prices/fetch"),
         ("r3", "prices/fetch"),
     ]
@@ -114,10 +114,10 @@ async def test_expired_results_are_deleted(tmp_path: Path) -> None:
             for run_id in ("r1", "r2"):
                 await graft.wait_end(await graft.start_run(Start(flow.plan, {"day": 1}, base=tmp_path, run_id=run_id)))
                 await pause(0.002)
-            assert [each.run_id for each in graft.cached()] == ["r2"]
+            assert [cached.run_id for cached in graft.cached()] == ["r2"]
             await graft.start_run(Start(flow.plan, {"day": 1}, base=tmp_path, run_id="r3"))  # advances the clock
             await graft._sweeper.expire_results()
-            assert "r2" not in [each.run_id for each in graft.cached()]
+            assert "r2" not in [cached.run_id for cached in graft.cached()]
             assert not [key for key, _ in graft.host.view.cached_results(node_prefix("other/fetch"))]
 
 

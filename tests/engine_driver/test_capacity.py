@@ -30,6 +30,6 @@ def test_cgroup_limits_reduce_capacity(tmp_path: Path, monkeypatch: pytest.Monke
 
 def test_settings_override_capacity() -> None:
     settings = Settings(resources=ResourcesSettings(cpu=1.5, devices={"gpu": 2}))
-    offer = member_capacity(settings, "h:1")
-    assert offer.resources == machine_capacity(1.5) | {"gpu": 2}
+    capacity = member_capacity(settings, "h:1")
+    assert capacity.resources == machine_capacity(1.5) | {"gpu": 2}
     assert member_capacity(Settings(resources=ResourcesSettings(roles=("voter",))), "h:1").resources == {}

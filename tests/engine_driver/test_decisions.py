@@ -60,13 +60,13 @@ LEASES = LeaseTimes(lease=60.0)
 def lazy(monkeypatch: pytest.MonkeyPatch) -> set[Decisions]:
     """Return a set to which `Decisions` instances can be added to suspend them."""
     lazy: set[Decisions] = set()
-    look = Decisions.poll
+    poll = Decisions.poll
 
     def unless_lazy(of: Decisions) -> list[ProposeCommand]:
         if of in lazy:
             of.end_term()
             return []
-        return look(of)
+        return poll(of)
 
     monkeypatch.setattr(Decisions, "poll", unless_lazy)
     return lazy
@@ -77,9 +77,9 @@ async def test_start_includes_decisions_that_depend_only_on_params(tmp_path: Pat
     plan = plan_of(FIRST)
     async with open_engine(tmp_path) as engine:
         decider = engine.host.orchestrator.decider
-        found = decider.decide_initial(plan_graph(plan, plan_hash(plan)), "r", b'{"n": 2, "list": [1, 2]}')
+        decision = decider.decide_initial(plan_graph(plan, plan_hash(plan)), "r", b'{"n": 2, "list": [1, 2]}')
         names = [node.name for node in plan.root.nodes]
-        assert {names[each.ordinal]: (each.kind, each.number) for each in found} == {
+        assert {names[decided.ordinal]: (decided.kind, decided.number) for decided in decision} == {
             "rest": ("sleep", 2000),
             "no": ("skip", 0),
             "each": ("items", 2),

@@ -24,20 +24,20 @@ from graft_dsl import compile_text
 from tests.support.engines import EngineHarness, flow, task
 
 HOUR_MS = 3_600_000
-moments = st.integers(0, 1000)
+crash_points = st.integers(0, 1000)
 
 
-@given(moments, moments, st.lists(st.tuples(moments, moments), max_size=5), st.booleans())
+@given(crash_points, crash_points, st.lists(st.tuples(crash_points, crash_points), max_size=5), st.booleans())
 def test_active_time_excludes_pauses(since: int, until: int, pauses: list[tuple[int, int]], lasts: bool) -> None:
     """Compare with a model that checks every millisecond."""
-    bounds = sorted({moment for pair in pauses for moment in pair})
+    bounds = sorted({timestamp for pair in pauses for timestamp in pair})
     idle = list(zip(bounds[::2], bounds[1::2], strict=False))
     if lasts and len(bounds) % 2:
         idle.append((bounds[-1], 0))
     active = [
-        moment
-        for moment in range(since, until)
-        if not any(begin <= moment and (not end or moment < end) for begin, end in idle)
+        timestamp
+        for timestamp in range(since, until)
+        if not any(start <= timestamp and (not end or timestamp < end) for start, end in idle)
     ]
     assert active_ms(since, until, tuple(idle)) == len(active)
 
@@ -81,11 +81,11 @@ def test_reported_interruption_time_is_clamped() -> None:
     driven = EngineHarness()
     driven.register()
     driven.start(flow(task("a")))
-    run, began = driven.key("a")[0], driven.wall
+    run, started = driven.key("a")[0], driven.wall
     driven.wall += 1000
-    for said, kept in ((began + 10 * HOUR_MS, began + 1000), (1, began)):
-        driven.apply(PauseRun(run, "interrupted", said, **driven.stamp()))
-        assert driven.engine.state.runs[run].pauses[-1] == (kept, 0)
+    for reported_ms, expected in ((started + 10 * HOUR_MS, started + 1000), (1, started)):
+        driven.apply(PauseRun(run, "interrupted", reported_ms, **driven.stamp()))
+        assert driven.engine.state.runs[run].pauses[-1] == (expected, 0)
         driven.apply(UnpauseRun(run, **driven.stamp()))
 
 

@@ -112,9 +112,9 @@ async def test_invalid_path_is_reported_as_unknown(tmp_path: Path, path: str) ->
             pass
         with pytest.raises(UnknownRun):
             await handler["Step"](pb.StepRequest(run_id=run_id, path=path), HERE)
-        for act in ("cancel", "retry"):
+        for operation in ("cancel", "retry"):
             with pytest.raises(UnknownRun):
-                await handler["Act"](pb.ActRequest(act=act, run_id=run_id, path=path), HERE)
+                await handler["Act"](pb.ActRequest(act=operation, run_id=run_id, path=path), HERE)
 
 
 @pytest.mark.parametrize(
@@ -129,13 +129,13 @@ async def test_unsupported_operation_is_rejected(tmp_path: Path, fields: dict[st
 
 
 @pytest.mark.parametrize(
-    ("act", "lacks"),
+    ("operation", "lacks"),
     [("upgrade", "plan"), ("resolve", "path"), ("approve", "path"), ("reject", "path"), ("signal", "name")],
 )
-async def test_missing_operation_argument_is_reported(tmp_path: Path, act: str, lacks: str) -> None:
+async def test_missing_operation_argument_is_reported(tmp_path: Path, operation: str, lacks: str) -> None:
     async with handlers(tmp_path) as handler:
-        with pytest.raises(UsageError, match=f"{act}: missing a required argument: '{lacks}'"):
-            await handler["Act"](pb.ActRequest(act=act, run_id="r"), HERE)
+        with pytest.raises(UsageError, match=f"{operation}: missing a required argument: '{lacks}'"):
+            await handler["Act"](pb.ActRequest(act=operation, run_id="r"), HERE)
 
 
 @pytest.mark.parametrize("after", [1 << 20, 1 << 62, (1 << 64) - 1])

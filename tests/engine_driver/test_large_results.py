@@ -64,11 +64,11 @@ async def test_unrecorded_results_are_bounded(
     waiting = []
     bound = host.Host._apply_backpressure
 
-    def look(self: host.Host, added: int = 0) -> None:
+    def check_bound(self: host.Host, added: int = 0) -> None:
         waiting.append(self.attempts.unrecorded_bytes + self.driver.overlay.bytes)
         bound(self, added)
 
-    monkeypatch.setattr(host.Host, "_apply_backpressure", look)
+    monkeypatch.setattr(host.Host, "_apply_backpressure", check_bound)
     plan = compile_text(FLOW, filename="flow.toml", base=base).plan
     async with open_embedded(base / ".graft") as engine:
         run_id = await engine.start_run(Start(plan, {}, base=base))
@@ -93,11 +93,11 @@ async def test_simultaneous_results_are_bounded(base: Path, size: int, monkeypat
     monkeypatch.setattr(host, "MAX_WAITING_BYTES", 20 * size)
     waiting, settled = [], attempts.Attempts.settled
 
-    def look(self: attempts.Attempts, *given: Any) -> Any:
+    def poll(self: attempts.Attempts, *given: Any) -> Any:
         waiting.append(self.unrecorded_bytes)
         return settled(self, *given)
 
-    monkeypatch.setattr(attempts.Attempts, "settled", look)
+    monkeypatch.setattr(attempts.Attempts, "settled", poll)
     async with open_embedded(base / ".graft") as engine:
         run_id = await start_awaiting(engine, base)
         await engine.wait_end(run_id)
@@ -136,12 +136,12 @@ async def test_pending_results_are_recorded_on_shutdown(base: Path, monkeypatch:
     monkeypatch.setattr(attempts, "MAX_SUBMITTED_BYTES", 1)
     monkeypatch.setattr(embedded, "RECORD_SECONDS", 600)
     plan = compile_text(FLOW.replace(str(COUNT), "8"), filename="flow.toml", base=base).plan
-    ended, one_waits = 0, trio.Event()
+    finished, one_waits = 0, trio.Event()
     settled = attempts.Attempts.settled
 
     def count(self: attempts.Attempts, *given: Any) -> Any:
-        nonlocal ended
-        ended += self.is_serving  # later steps are stopped and rerun
+        nonlocal finished
+        finished += self.is_serving  # later steps are stopped and rerun
         orders = settled(self, *given)
         if not orders:
             one_waits.set()
@@ -152,7 +152,7 @@ async def test_pending_results_are_recorded_on_shutdown(base: Path, monkeypatch:
         run_id = await engine.start_run(Start(plan, {}, base=base))
         with trio.fail_after(60):
             await one_waits.wait()
-    before = ended
+    before = finished
     async with open_embedded(base / ".graft") as engine:
         (everything,) = engine.run_view(run_id).steps
         assert sum(step.status == "succeeded" for step in everything.children) == before
@@ -160,16 +160,16 @@ async def test_pending_results_are_recorded_on_shutdown(base: Path, monkeypatch:
 
 async def test_slot_limit_is_lifted_after_worker_resumes_serving(base: Path) -> None:
     """The same worker resumes after a lease expiry, for example."""
-    told: list[int | None] = []
+    reports: list[int | None] = []
     async with open_embedded(base / ".graft") as engine:
         member = engine.host
         worker = member._worker
         assert worker is not None
-        member._worker = SimpleNamespace(limit_slots=told.append)
+        member._worker = SimpleNamespace(limit_slots=reports.append)
         member.attempts.unrecorded_bytes += 2 * host.MAX_WAITING_BYTES
         member._apply_backpressure(1000)
         member.attempts.unrecorded_bytes -= 2 * host.MAX_WAITING_BYTES
         member.serve(member._worker)
         member._apply_backpressure()
         member._worker = worker
-    assert told == [0, None]
+    assert reports == [0, None]

@@ -12,6 +12,6 @@ def test_consecutive_runs_form_one_range() -> None:
 
 def test_range_size_is_bounded() -> None:
     runs = range(5, 5 + 2 * MAX_RANGE + 1)
-    found = consecutive_ranges(runs)
-    assert [run for first, last in found for run in range(first, last + 1)] == list(runs)
-    assert max(last - first + 1 for first, last in found) == MAX_RANGE
+    ranges = consecutive_ranges(runs)
+    assert [run for first, last in ranges for run in range(first, last + 1)] == list(runs)
+    assert max(last - first + 1 for first, last in ranges) == MAX_RANGE

@@ -19,7 +19,7 @@ from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.actions import ValueAction
 from tests.support.waiting import until
 
-PLANS, KEPT = 60, 8
+PLANS, CACHED = 60, 8
 
 
 def plan_number(number: int) -> Plan:
@@ -28,9 +28,9 @@ def plan_number(number: int) -> Plan:
 
 @pytest.fixture(autouse=True)
 def _small_caches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state, "MAX_PLANS", KEPT)
-    monkeypatch.setattr(evaluation, "CACHED_PLANS", KEPT)
-    monkeypatch.setattr(view, "CACHED_PLANS", KEPT)
+    monkeypatch.setattr(state, "MAX_PLANS", CACHED)
+    monkeypatch.setattr(evaluation, "CACHED_PLANS", CACHED)
+    monkeypatch.setattr(view, "CACHED_PLANS", CACHED)
 
 
 async def run(graft: Embedded, number: int, base: Path) -> str:
@@ -47,7 +47,7 @@ async def test_unused_plans_are_evicted(tmp_path: Path) -> None:
             half = graft.host.orchestrator
             await until(lambda: not graft.host.driver.overlay)  # eviction happens on drain
             caches: list[Any] = [half.engine.state.plans, half.view._plans, half.decisions._decider._programs]
-            assert all(len(cache) <= KEPT + 1 for cache in caches), [len(cache) for cache in caches]
+            assert all(len(cache) <= CACHED + 1 for cache in caches), [len(cache) for cache in caches]
             assert [graft.output(run_id, "one") for run_id in runs] == list(range(PLANS)), "old runs can be read"
             assert graft.output(await run(graft, 0, tmp_path), "one") == 0, "and their flows started again"
 

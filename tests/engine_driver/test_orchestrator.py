@@ -72,8 +72,8 @@ def run_flow(directory: Path, text: str, *faults: Fault) -> FlowWorld:
     world = FlowWorld(FlowSimulator.of(compiled.plan, compiled.simulation).scenario, FlowTrial(1, faults))
     assert world.simulate().status == "succeeded"
     processes = world.cluster.processes
-    world.cluster.run_until(lambda: all(each.alive for each in processes.values()))
-    world.cluster.run_until(lambda: len({each.applied for each in processes.values()}) == 1)
+    world.cluster.run_until(lambda: all(process.alive for process in processes.values()))
+    world.cluster.run_until(lambda: len({process.applied for process in processes.values()}) == 1)
     return world
 
 

@@ -49,31 +49,31 @@ async def test_unplaceable_step_reports_missing_label(tmp_path: Path) -> None:
 async def test_queued_step_reports_draining_members(tmp_path: Path) -> None:
     """The reason appears in the run view, the tree and the live output."""
     plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
-    why = "every member that could run it is draining: local"
+    reason = "every member that could run it is draining: local"
     with trio.fail_after(60):
         async with open_embedded(tmp_path / ".graft") as graft:
             await graft.host.propose(DrainMember("local", True, **graft.host.stamp()))
             run = await graft.start_run(Start(plan, {}, base=tmp_path))
             await until(lambda: step_of(graft.run_view(run), "here").status == "queued")
             view = graft.run_view(run)
-            assert step_of(view, "here").reason == why
+            assert step_of(view, "here").reason == reason
             rows = Board.of(view).rows(10)
-            assert any(why in text for row in rows for text, _ in render_row(row, 0, 20, unicode=True))
-            said: list[str] = []
+            assert any(reason in text for row in rows for text, _ in render_row(row, 0, 20, unicode=True))
+            messages: list[str] = []
 
-            async def look(run_id: str, *, brief: bool) -> RunView:
+            async def read_view(run_id: str, *, brief: bool) -> RunView:
                 return graft.run_view(run_id, brief=brief)
 
-            screen = SimpleNamespace(notify=lambda pieces: said.append("".join(text for text, _ in pieces)))
-            engine: Any = SimpleNamespace(get=look)
+            screen = SimpleNamespace(notify=lambda chunks: messages.append("".join(text for text, _ in chunks)))
+            engine: Any = SimpleNamespace(get=read_view)
             follower = _Follower(engine, run, Board.of(view), cast(Any, screen), wait=True)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(follower._poll_queued)
-                await until(lambda: bool(said))
+                await until(lambda: bool(messages))
                 await graft.host.propose(DrainMember("local", False, **graft.host.stamp()))
-                await until(lambda: len(said) > 1)
+                await until(lambda: len(messages) > 1)
                 nursery.cancel_scope.cancel()
-            assert said == [f"here is queued: {why}", ""]
+            assert messages == [f"here is queued: {reason}", ""]
             await graft.cancel(run)
             assert (await graft.wait(run)).status == "cancelled"
 

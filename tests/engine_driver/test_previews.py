@@ -96,15 +96,15 @@ def test_simulated_logs_are_independent_of_slicing(examples: int) -> None:
 PLAN = flow(task("a"))
 HASH = plan_hash(PLAN)
 START = StartRun("r", HASH, b"{}")
-ENDED = (START, CancelRun(1, NONE, NONE))
+FINISHED = (START, CancelRun(1, NONE, NONE))
 
 
 @pytest.mark.parametrize(
     ("before", "together"),
     [
-        pytest.param(ENDED, (RemoveRuns(((1, 1),)), RetryRun(1, NONE, NONE)), id="retry of a removed run"),
-        pytest.param(ENDED, (RemoveRuns(((1, 1),)), UpgradeRun(1, HASH, 1, b"{}")), id="upgrade of a removed run"),
-        pytest.param(ENDED, (RemoveRuns(((1, 1),)), START), id="id of a removed run"),
+        pytest.param(FINISHED, (RemoveRuns(((1, 1),)), RetryRun(1, NONE, NONE)), id="retry of a removed run"),
+        pytest.param(FINISHED, (RemoveRuns(((1, 1),)), UpgradeRun(1, HASH, 1, b"{}")), id="upgrade of a removed run"),
+        pytest.param(FINISHED, (RemoveRuns(((1, 1),)), START), id="id of a removed run"),
         pytest.param((), (DropPlans((HASH,), 1), START), id="start of a dropped plan"),
     ],
 )

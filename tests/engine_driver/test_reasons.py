@@ -6,7 +6,7 @@ from graft.engine.driver.state.reasons import display_reason, plain_reason
 
 
 @pytest.mark.parametrize(
-    ("logged", "told"),
+    ("logged", "message"),
     [
         ("a step failed: exit.3: the command exited with 3", "a step failed: exit.3: the command exited with 3"),
         ("a step failed: a step failed: a step failed: exit.3: x", "a step failed: exit.3: x"),
@@ -16,8 +16,8 @@ from graft.engine.driver.state.reasons import display_reason, plain_reason
         ("", ""),
     ],
 )
-def test_repeated_prefixes_are_collapsed(logged: str, told: str) -> None:
-    assert plain_reason(logged) == told
+def test_repeated_prefixes_are_collapsed(logged: str, message: str) -> None:
+    assert plain_reason(logged) == message
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ from graft.service.queries.history import RunReader
 from graft.statuses import INTERRUPTED, PERSON
 from graft.storage import MemoryStore
 from graft_dsl import compile_text
-from tests.calendars.test_moments import BEGIN, DAY, END, HOUR, MINUTE, by_hand
+from tests.calendars.test_moments import DAY, END, HOUR, MINUTE, START_MS, by_hand
 from tests.engine_driver.heap import World
 from tests.raft_driver.members import Dice
 from tests.support.attempts import for_release
@@ -82,7 +82,7 @@ class Leaders:
     boottime = monotonic
 
     def wall(self) -> int:
-        return BEGIN + self.passed + self.set
+        return START_MS + self.passed + self.set
 
     def apply(self, command: Command) -> None:
         before, index = self.half.engine.state.meta.next_run, next(self._indexes)
@@ -126,7 +126,7 @@ class Leaders:
 @pytest.mark.parametrize("zone", ["Europe/Amsterdam", *for_release("America/New_York", "Australia/Lord_Howe")])
 def test_year_of_firings_with_failovers_matches_calendar(zone: str) -> None:
     leader = Leaders(f'cron = "30 2 * * *"\ntz = "{zone}"\ncatch_up = "all"', members="ab")
-    for hour in range((END - BEGIN) // HOUR):
+    for hour in range((END - START_MS) // HOUR):
         leader.go_on(HOUR - 1) if hour % 100 else leader.sleep(HOUR - 1)
     assert leader.started == by_hand("30 2 * * *", zone)
     one, other = leader.halves
@@ -137,8 +137,8 @@ def test_year_of_firings_with_failovers_matches_calendar(zone: str) -> None:
 def test_after_a_week_of_downtime(catch_up: str, runs: int, missed: int) -> None:
     leader = Leaders(f'cron = "@daily"\ncatch_up = "{catch_up}"')
     leader.sleep(7 * DAY + HOUR)
-    assert leader.started == [BEGIN + at * DAY for at in range(8 - runs, 8)]
-    assert sum(each.missed for each in leader.past()) == missed
+    assert leader.started == [START_MS + at * DAY for at in range(8 - runs, 8)]
+    assert sum(entry.missed for entry in leader.past()) == missed
     assert leader.past()[-1].why == (MISSED if not runs else "")
     leader.sleep(HOUR)
     assert len(leader.started) == runs, "it is caught up with once"
@@ -152,7 +152,7 @@ def test_leader_change_misses_no_firings() -> None:
         leader.go_on(50_000)
         leader.sleep(20_000)
     expected = list(
-        takewhile(lambda moment: moment <= leader.wall(), scheduled_times(_declared('every = "1m"'), BEGIN))
+        takewhile(lambda timestamp: timestamp <= leader.wall(), scheduled_times(_declared('every = "1m"'), START_MS))
     )
     assert leader.started == expected
 
@@ -168,12 +168,12 @@ def test_backward_clock_jump_does_not_repeat_firings() -> None:
     leader.set -= 3 * HOUR
     for _ in range(6):
         leader.go_on(HOUR)
-    assert leader.started == [BEGIN + hour * HOUR for hour in range(1, 9)]
+    assert leader.started == [START_MS + hour * HOUR for hour in range(1, 9)]
     leader.set += 10 * HOUR + 30 * MINUTE  # the skipped times are missed
     leader.go_on(0)
     assert leader.past()[-1].why == MISSED
     leader.go_on(30 * MINUTE)
-    assert leader.started[-1] == BEGIN + 19 * HOUR
+    assert leader.started[-1] == START_MS + 19 * HOUR
 
 
 def test_run_receives_its_scheduled_date() -> None:
@@ -183,7 +183,7 @@ def test_run_receives_its_scheduled_date() -> None:
     half = leader.half
     view = RunReader(half.view, half.values, half.paths).run_view("report@2027-01-01T23:30:00Z")
     assert (view.outputs, view.schedule) == ({"day": "2027-01-02"}, "report")
-    assert view.scheduled_for == BEGIN + DAY - 30 * MINUTE
+    assert view.scheduled_for == START_MS + DAY - 30 * MINUTE
 
 
 def test_invalid_params_are_reported_without_blocking_schedule() -> None:
@@ -191,7 +191,7 @@ def test_invalid_params_are_reported_without_blocking_schedule() -> None:
     leader.go_on(HOUR)
     leader.go_on(HOUR)
     assert leader.started == []
-    assert [each.moment for each in leader.past()] == [BEGIN + HOUR, BEGIN + 2 * HOUR]
+    assert [entry.moment for entry in leader.past()] == [START_MS + HOUR, START_MS + 2 * HOUR]
     assert leader.past()[0].why.startswith("not started: ")
 
 
@@ -215,14 +215,14 @@ def test_disabled_scheduler_starts_no_runs() -> None:
     assert leader.started == []
     leader.half.scheduler.enable()
     leader.look()
-    assert leader.started == [BEGIN + HOUR]
+    assert leader.started == [START_MS + HOUR]
 
 
 def test_jitter_preserves_scheduled_time() -> None:
     leader = Leaders('every = "1d"\njitter = "6h"')
     for _ in range(60 * 60):
         leader.go_on(MINUTE)
-    assert leader.started == [BEGIN + DAY, BEGIN + 2 * DAY]
+    assert leader.started == [START_MS + DAY, START_MS + 2 * DAY]
     runs = leader.half.view.runs()
     delays = [run.started_wall - run.scheduled_time for run in runs]
     assert max(delays) > HOUR
@@ -235,21 +235,21 @@ def test_several_members_start_each_run_once() -> None:
     compiled = compile_text(text, base=Path("/"))
     world.request(RegisterPlan(encode(compiled.plan)))
     world.request(SetSchedules(plan_hash(compiled.plan), "/", tuple(map(encode_schedule, compiled.schedules))))
-    began = world.wall()
+    started = world.wall()
     crashing = world.leader
     assert crashing is not None
-    world.after(60 - (began // 1000) % 60, lambda: world.crash(crashing))
+    world.after(60 - (started // 1000) % 60, lambda: world.crash(crashing))
     world.after(260, lambda: None)
     end = world.now + 250
     world.run_until(lambda: world.now >= end)
     leader = world.leader
     (schedule,) = leader.half.engine.state.schedules.values()
-    told = [each.moment for each in schedule.past]
-    assert told == list(range(told[0], told[0] + len(told) * MINUTE, MINUTE))
-    assert len(told) >= 4
-    assert {each.why for each in schedule.past} <= {"", SKIPPED}
+    timestamps = [entry.moment for entry in schedule.past]
+    assert timestamps == list(range(timestamps[0], timestamps[0] + len(timestamps) * MINUTE, MINUTE))
+    assert len(timestamps) >= 4
+    assert {entry.why for entry in schedule.past} <= {"", SKIPPED}
     ids = [run.id for run in leader.half.view.runs()]
-    assert len(ids) == len(set(ids)) == len([each for each in schedule.past if each.run_id])
+    assert len(ids) == len(set(ids)) == len([entry for entry in schedule.past if entry.run_id])
 
 
 def test_schedule_name_and_params_are_encoded(tmp_path: Path) -> None:

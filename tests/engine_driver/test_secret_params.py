@@ -36,15 +36,15 @@ VALUES = {"token": {"key": "hunter2-hunter2", "numbers": [12345678, True, None]}
 
 def test_only_secrets_are_encrypted_and_masked() -> None:
     params = PLAN.root.params
-    kept = encrypt(SecretCipher(KEY), "r1", params, VALUES)
-    assert kept["open"] == "hello"
-    assert "hunter2" not in json.dumps(kept)
-    assert decrypt(SecretCipher(KEY), "r1", params, kept) == VALUES
-    assert stored_secrets(SecretCipher(KEY), "r1", params, kept) == {"hunter2-hunter2", "12345678"}
-    assert stored_secrets(SecretCipher(), "r1", params, kept) == frozenset(), (
+    encrypted = encrypt(SecretCipher(KEY), "r1", params, VALUES)
+    assert encrypted["open"] == "hello"
+    assert "hunter2" not in json.dumps(encrypted)
+    assert decrypt(SecretCipher(KEY), "r1", params, encrypted) == VALUES
+    assert stored_secrets(SecretCipher(KEY), "r1", params, encrypted) == {"hunter2-hunter2", "12345678"}
+    assert stored_secrets(SecretCipher(), "r1", params, encrypted) == frozenset(), (
         "what cannot be opened here no step here can read"
     )
-    assert mask(params, kept) == {"token": "***", "open": "hello"}
+    assert mask(params, encrypted) == {"token": "***", "open": "hello"}
     assert mask(params, VALUES) == {"token": "***", "open": "hello"}, "also of a run from before there were seals"
 
 

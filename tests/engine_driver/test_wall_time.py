@@ -50,8 +50,8 @@ def test_time_advances_steadily_and_offset_tracks_clock(steps: list[tuple[int, i
     for passes, step in steps:
         clocks.passed += passes
         clocks.set += step
-        told = time.new_offset()
-        offset = offset if told is None else told
+        new_offset = time.new_offset()
+        offset = offset if new_offset is None else new_offset
         assert abs(time.now() - EPOCH_MS - clocks.passed) <= 1
         assert abs(time.now() + offset - clocks.wall()) <= STEP_MS
         assert time.new_offset() is None
@@ -62,9 +62,9 @@ def test_new_process_resumes_from_stored_time(offset: int, ahead: int) -> None:
     """A clock behind the stored time adds nothing. A clock ahead of it indicates downtime."""
     clocks = Clocks()
     time = WallTime(clocks)
-    told = clocks.wall() - offset + ahead
-    time.begin(told, offset)
-    assert time.now() == max(told, clocks.wall() - offset)
+    wall_time = clocks.wall() - offset + ahead
+    time.begin(wall_time, offset)
+    assert time.now() == max(wall_time, clocks.wall() - offset)
     assert (time.new_offset() is None) == (ahead < STEP_MS)
 
 

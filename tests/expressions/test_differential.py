@@ -37,8 +37,8 @@ class Record(dict[str, Any]):
 
 def python_value(value: Any) -> Any:
     if isinstance(value, dict):
-        return Record({name: python_value(each) for name, each in value.items()})
-    return [python_value(each) for each in value] if isinstance(value, list) else value
+        return Record({name: python_value(child) for name, child in value.items()})
+    return [python_value(element) for element in value] if isinstance(value, list) else value
 
 
 def python_names(environment: dict[str, Any]) -> dict[str, Any]:
@@ -51,7 +51,7 @@ def python_names(environment: dict[str, Any]) -> dict[str, Any]:
         else:
             names[name] = python_value(value)
     functions = (len, min, max, sum, sorted, abs, round, any, all, int, float, bool, list)
-    names |= {each.__name__: each for each in functions}
+    names |= {function.__name__: function for function in functions}
     return names | {
         "range": lambda *bounds: list(range(*bounds)),
         "lower": str.lower,
@@ -67,8 +67,8 @@ def python_names(environment: dict[str, Any]) -> dict[str, Any]:
 @pytest.mark.slow
 @sampled(200, trees(), environments())
 def test_results_match_python(tree: Tree, environment: dict[str, Any]) -> None:
-    used = {each[1] if each[0] == "call" else each[0] for each in walk(tree)}
-    reads = {each[1] for each in walk(tree) if each[0] == "var"}
+    used = {node[1] if node[0] == "call" else node[0] for node in walk(tree)}
+    reads = {node[1] for node in walk(tree) if node[0] == "var"}
     assume(not used & OURS and "gone.out" not in reads)
     text = render(tree)
     expected: str | Exception

@@ -132,15 +132,15 @@ def test_operators_and_conditions_are_lazy() -> None:
 
 
 def test_a_variable_is_looked_up_once_and_only_when_needed() -> None:
-    asked: list[str] = []
+    lookups: list[str] = []
 
-    def ask(name: str) -> Any:
-        asked.append(name)
+    def request(name: str) -> Any:
+        lookups.append(name)
         return [1, 2]
 
     tree = ("listcomp", ("binary", "+", ("var", "xs"), ("var", "xs")), ((("i",), ("var", "xs"), ()),))
-    evaluate(("if", const(True), tree, ("var", "other")), ask)
-    assert asked == ["xs"]
+    evaluate(("if", const(True), tree, ("var", "other")), request)
+    assert lookups == ["xs"]
 
 
 def test_constants_are_folded() -> None:
@@ -230,7 +230,7 @@ def test_overly_deep_tree_is_rejected_but_renders() -> None:
     tree: Any = N
     for _ in range(100_000):
         tree = ("unary", "-", tree)
-    for use in (compile_tree, free_vars, lambda each: list(walk(each))):
+    for use in (compile_tree, free_vars, lambda subtree: list(walk(subtree))):
         with pytest.raises(ExpressionError, match=f"deeper than {MAX_DEPTH} levels"):
             use(tree)
     assert render(tree).endswith("…")

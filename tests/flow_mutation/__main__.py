@@ -86,8 +86,8 @@ def print_totals(results: Sequence[Result]) -> None:
     print("\nremoved  harmful  found as shipped  with requirements")
     for operator in ("undo", "key", "needs", "limit", "all"):
         group = [result for result in results if operator in (result.operator, "all")]
-        shipped, found = sum(has_alarm(result.shipped) for result in group), sum(result.is_found for result in group)
-        print(f"{operator:7}  {len(group):7}  {shipped:16}  {found:17}")
+        shipped, detected = sum(has_alarm(result.shipped) for result in group), sum(result.is_found for result in group)
+        print(f"{operator:7}  {len(group):7}  {shipped:16}  {detected:17}")
 
 
 def main() -> int:

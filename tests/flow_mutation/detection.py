@@ -24,7 +24,7 @@ class Report(NamedTuple):
     subject: str
 
 
-class _Found(Exception):
+class _FindingReached(Exception):
     """Stops a sweep at its first finding."""
 
 
@@ -37,7 +37,7 @@ class _Collector:
     def progress(self, tier: Any, total: int) -> None:
         if tier.sweep.found:
             self.reports |= {Report(FINDING, *key) for key in tier.sweep.found}
-            raise _Found
+            raise _FindingReached
 
     def counterexample(self, tier: Any, finding: Any, *_: Any) -> None:
         self.reports.add(Report(FINDING, finding.rule, finding.subject))
@@ -56,7 +56,7 @@ def _simulate(flow: str, seeds: int) -> set[Report]:
     collector = _Collector()
     try:
         simulate(flow, SimulationOptions(range(seeds)), collector)
-    except _Found:
+    except _FindingReached:
         pass
     except (InvalidFlow, UsageError) as error:
         return {Report(ERROR, type(error).__name__, error.message.partition("\n")[0])}

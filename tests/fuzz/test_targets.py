@@ -49,8 +49,8 @@ def test_seeds_and_damaged_seeds(name: str, data: st.DataObject) -> None:
 @pytest.mark.parametrize("name", MUTATORS)
 @sizes("count", 60, 300)
 def test_structurally_mutated_seeds(name: str, count: int) -> None:
-    dice, seeds = Random(0), list(SEEDS[name]())
-    changed = {mutate_input(name, dice.choice(seeds), dice) for _ in range(count)} - {None, *seeds}
+    rng, seeds = Random(0), list(SEEDS[name]())
+    changed = {mutate_input(name, rng.choice(seeds), rng) for _ in range(count)} - {None, *seeds}
     assert len(changed) > count // 10
     for data in filter(None, changed):
         TARGETS[name](data)
@@ -107,13 +107,13 @@ def test_compiled_plans_pass_untrusted_decoding() -> None:
 def test_missing_or_mistyped_key_never_crashes_the_compiler(file: Path) -> None:
     """Later passes must tolerate input that an earlier pass reported as invalid."""
     document = tomli.loads(file.read_text())
-    for holder, key in [each for each in walk_tree(document) if isinstance(each[0], dict)]:
-        right = holder.pop(key)
+    for container, key in [location for location in walk_tree(document) if isinstance(location[0], dict)]:
+        right = container.pop(key)
         compiles_or_is_refused(document)
         if not isinstance(right, dict):
-            holder[key] = "?" if isinstance(right, int) else 2
+            container[key] = "?" if isinstance(right, int) else 2
             compiles_or_is_refused(document)
-        holder[key] = right
+        container[key] = right
 
 
 def compiles_or_is_refused(document: dict[str, object]) -> None:

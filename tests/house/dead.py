@@ -22,8 +22,8 @@ DECORATORS = ["@click.*", "@*.command"]
 def main() -> int:
     used = {name for names in tomllib.loads(EXCEPTIONS.read_text()).values() for name in names}
     vulture = Vulture(ignore_names=["__getattr__", "__dir__", "_on_*"], ignore_decorators=DECORATORS)
-    vulture.scavenge([str(ROOT / each) for each in CODE], exclude=FOREIGN)
-    packages = tuple(str(ROOT / each) for each in PACKAGES)
+    vulture.scavenge([str(ROOT / directory) for directory in CODE], exclude=FOREIGN)
+    packages = tuple(str(ROOT / package) for package in PACKAGES)
     dead = [item for item in vulture.get_unused_code() if str(item.filename).startswith(packages)]
     for item in dead:
         if item.name not in used:

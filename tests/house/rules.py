@@ -47,15 +47,15 @@ class Tree:
     @cached_property
     def modules(self) -> dict[str, ast.Module]:
         """Every Python file by its path in the tree."""
-        found = sorted(path for package in self.code for path in (self.root / package).rglob("*.py"))
-        names = {path.relative_to(self.root).as_posix(): path for path in found}
+        paths = sorted(path for package in self.code for path in (self.root / package).rglob("*.py"))
+        names = {path.relative_to(self.root).as_posix(): path for path in paths}
         return {name: ast.parse(path.read_text()) for name, path in names.items() if not name.startswith(FOREIGN)}
 
     def classes(self) -> Iterator[tuple[str, ast.ClassDef]]:
         """Yield the top-level classes of the packages."""
         for name, module in self.modules.items():
             if name.startswith(self.packages):
-                yield from ((name, each) for each in module.body if isinstance(each, ast.ClassDef))
+                yield from ((name, statement) for statement in module.body if isinstance(statement, ast.ClassDef))
 
     def texts(self) -> Iterator[tuple[str, str]]:
         """Yield the path and content of every text file."""
@@ -73,49 +73,49 @@ def import_cycles(tree: Tree) -> Violations:
     """Find import cycles, including function-level and TYPE_CHECKING imports."""
     graph = grimp.build_graph(*(Path(package).name for package in tree.packages), cache_dir=None)
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
-    found: dict[str, list[str]] = defaultdict(list)
+    cycles: dict[str, list[str]] = defaultdict(list)
     for cycle in strongly_connected(imports):
         packages = {".".join(module.split(".")[:2]) for module in cycle}
-        found[" ".join(sorted(packages))].append(" ↔ ".join(sorted(cycle)))
-    return {package: "; ".join(sorted(each)) for package, each in found.items()}
+        cycles[" ".join(sorted(packages))].append(" ↔ ".join(sorted(cycle)))
+    return {package: "; ".join(sorted(descriptions)) for package, descriptions in cycles.items()}
 
 
 def long_functions(tree: Tree) -> Violations:
-    found = {}
+    violations = {}
     for name, module in tree.modules.items():
         for qualified, function in functions(module):
             lines = (function.end_lineno or 0) - function.lineno + 1
             if lines >= MAX_FUNCTION_LINES:
-                found[f"{Path(name).name}:{qualified}"] = f"{name}:{function.lineno} ({lines} lines)"
-    return found
+                violations[f"{Path(name).name}:{qualified}"] = f"{name}:{function.lineno} ({lines} lines)"
+    return violations
 
 
 def sleeps(tree: Tree) -> Violations:
     """Find tests that sleep on a real clock instead of using `support/waiting.py`."""
-    found = {}
+    violations = {}
     for name, module in tree.modules.items():
         if not name.startswith("tests/") or name.startswith(MAY_SLEEP):
             continue
         if "autojump" in (tree.root / name).read_text():
             continue
-        for each in ast.walk(module):
-            if isinstance(each, ast.Call) and ast.unparse(each.func) in ("trio.sleep", "time.sleep"):
-                found[name] = f"line {each.lineno}"
-    return found
+        for node in ast.walk(module):
+            if isinstance(node, ast.Call) and ast.unparse(node.func) in ("trio.sleep", "time.sleep"):
+                violations[name] = f"line {node.lineno}"
+    return violations
 
 
 def missing_f_prefixes(tree: Tree) -> Violations:
     """Find concatenated f-strings in which a part has a placeholder but no `f` prefix."""
-    found = {}
+    violations = {}
     for name, module in tree.modules.items():
         if not name.startswith(tree.packages):
             continue
-        texts = [part for each in ast.walk(module) if isinstance(each, ast.JoinedStr) for part in each.values]
+        texts = [part for node in ast.walk(module) if isinstance(node, ast.JoinedStr) for part in node.values]
         for part in texts:
             hit = PLACEHOLDER.search(str(part.value)) if isinstance(part, ast.Constant) else None
             if hit is not None:
-                found[f"{Path(name).name}:{hit[0]}"] = f"{name}:{part.lineno}"
-    return found
+                violations[f"{Path(name).name}:{hit[0]}"] = f"{name}:{part.lineno}"
+    return violations
 
 
 def address_sets(tree: Tree) -> Violations:
@@ -125,29 +125,29 @@ def address_sets(tree: Tree) -> Violations:
         for name, cls in tree.classes()
         if _is_hashed_by_address(cls)
     }
-    found = {}
+    violations = {}
     for name, module in tree.modules.items():
         if not name.startswith(tree.packages) or name.startswith(NOT_SIMULATED):
             continue
         classes = {cls.name for cls in module.body if isinstance(cls, ast.ClassDef) and _is_hashed_by_address(cls)}
         imports = (node for node in ast.walk(module) if isinstance(node, ast.ImportFrom))
         classes |= {alias.name for node in imports for alias in node.names if (node.module, alias.name) in by_address}
-        for each in ast.walk(module):
-            if isinstance(each, ast.Subscript) and ast.unparse(each.value) in ("set", "frozenset"):
-                for held in classes.intersection(re.findall(r"\w+", ast.unparse(each.slice))):
-                    found[f"{Path(name).name}:{held}"] = f"{name}:{each.lineno}"
-    return found
+        for node in ast.walk(module):
+            if isinstance(node, ast.Subscript) and ast.unparse(node.value) in ("set", "frozenset"):
+                for held in classes.intersection(re.findall(r"\w+", ast.unparse(node.slice))):
+                    violations[f"{Path(name).name}:{held}"] = f"{name}:{node.lineno}"
+    return violations
 
 
 def external_references(tree: Tree) -> Violations:
     """Find references to material outside the repository, which readers cannot follow."""
-    found = {}
+    violations = {}
     here = {path.name for path in tree.root.glob("*.md")}
     for name, text in tree.texts():
-        hits = [each[0] for each in OUTSIDE.finditer(text) if each[0] not in here]
+        hits = [match[0] for match in OUTSIDE.finditer(text) if match[0] not in here]
         if hits and name not in ("tests/house/rules.py", "tests/house/test_rules.py"):
-            found[name] = ", ".join(hits)
-    return found
+            violations[name] = ", ".join(hits)
+    return violations
 
 
 def strongly_connected(edges: dict[str, set[str]]) -> list[set[str]]:
@@ -156,14 +156,16 @@ def strongly_connected(edges: dict[str, set[str]]) -> list[set[str]]:
     def reached(start: str) -> set[str]:
         seen, todo = set[str](), [start]
         while todo:
-            for each in edges[todo.pop()] - seen:
-                seen.add(each)
-                todo.append(each)
+            for successor in edges[todo.pop()] - seen:
+                seen.add(successor)
+                todo.append(successor)
         return seen
 
     reach = {node: reached(node) for node in edges}
     cyclic = sorted(node for node in edges if node in reach[node])
-    groups = {frozenset({node, *(each for each in reach[node] if node in reach[each])}) for node in cyclic}
+    groups = {
+        frozenset({node, *(successor for successor in reach[node] if node in reach[successor])}) for node in cyclic
+    }
     return [set(group) for group in sorted(groups, key=sorted) if len(group) > 1]
 
 
@@ -172,17 +174,17 @@ def functions(module: ast.Module) -> Iterator[tuple[str, Function]]:
     todo: list[tuple[str, ast.AST]] = [("", module)]
     while todo:
         prefix, node = todo.pop()
-        for each in ast.iter_child_nodes(node):
+        for child in ast.iter_child_nodes(node):
             inner = prefix
-            if isinstance(each, Function | ast.ClassDef):
-                inner = f"{prefix}{each.name}."
-            if isinstance(each, Function):
-                yield f"{prefix}{each.name}", each
-            todo.append((inner, each))
+            if isinstance(child, Function | ast.ClassDef):
+                inner = f"{prefix}{child.name}."
+            if isinstance(child, Function):
+                yield f"{prefix}{child.name}", child
+            todo.append((inner, child))
 
 
-def _is_hashed_by_address(each: ast.ClassDef) -> bool:
-    head = [ast.unparse(part) for part in (*each.decorator_list, *each.bases, *each.keywords)]
+def _is_hashed_by_address(node: ast.ClassDef) -> bool:
+    head = [ast.unparse(part) for part in (*node.decorator_list, *node.bases, *node.keywords)]
     return not head or any("eq=False" in part for part in head)
 
 

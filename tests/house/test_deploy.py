@@ -30,8 +30,8 @@ def test_kubernetes_manifests_are_valid() -> None:
     validate = pytest.importorskip("kubernetes_validate")
     objects = list(yaml.safe_load_all((DEPLOY / "kubernetes" / "graft.yaml").read_text()))
     assert len(objects) == 7
-    for each in objects:
-        validate.validate(each, "1.30", strict=True)
+    for obj in objects:
+        validate.validate(obj, "1.30", strict=True)
     objects[-1]["spec"]["replica"] = 3
     with pytest.raises(validate.ValidationError):
         validate.validate(objects[-1], "1.30", strict=True)
@@ -53,7 +53,7 @@ def test_compose_services_have_valid_settings() -> None:
         assert settings.resources.worker_user
         assert (service["cap_drop"], service["cap_add"]) == (["ALL"], list(CAPABILITIES))
         assert settings.security.cert_file.endswith(f"/{name}.crt")
-        mounts = dict(each.split(":")[:2] for each in service["volumes"])
+        mounts = dict(volume.split(":")[:2] for volume in service["volumes"])
         assert mounts.keys() <= compose["volumes"].keys()
         assert settings.storage.directory in mounts.values()
         assert set(service["depends_on"]) == {"certs"}

@@ -120,9 +120,9 @@ def test_weather_recomputes_only_changed_months(examples: Examples) -> None:
     data.write_text(data.read_text().replace("2012/01/02,10.9,", "2012/01/02,11.9,"))
     examples.run("weather")
     shown = [json.loads(line) for line in examples.graft("show", "--json").stdout.splitlines()]
-    months = [each for each in shown if each.get("path", "").startswith("summaries[")]
+    months = [row for row in shown if row.get("path", "").startswith("summaries[")]
     assert len(months) == 48
-    assert [each["path"] for each in months if not each["reason"].startswith("taken from ")] == ["summaries[0]"]
+    assert [month["path"] for month in months if not month["reason"].startswith("taken from ")] == ["summaries[0]"]
 
 
 @pytest.mark.release
@@ -139,10 +139,10 @@ def test_almanac(examples: Examples) -> None:
 
 
 def test_agent(examples: Examples) -> None:
-    found = {"Eiffel Tower": 1889, "Golden Gate Bridge": 1937, "difference": 48}
-    assert examples.run("agent") == {"answer": "The Eiffel Tower is 48 years older.", "notes": found}
+    years = {"Eiffel Tower": 1889, "Golden Gate Bridge": 1937, "difference": 48}
+    assert examples.run("agent") == {"answer": "The Eiffel Tower is 48 years older.", "notes": years}
     shown = [json.loads(line) for line in examples.graft("show", "--json").stdout.splitlines()]
-    tools = [each["path"] for each in shown if "/" in each.get("path", "")]
+    tools = [row["path"] for row in shown if "/" in row.get("path", "")]
     assert tools == ["agent[0]/look_up", "agent[0]/look_up-2", "agent[1]/subtract"]
     tested = examples.graft("test", "agent")
     assert tested.returncode == 0, tested.stdout + tested.stderr

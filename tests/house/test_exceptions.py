@@ -19,16 +19,20 @@ def caught(file: Path) -> list[str]:
     text = file.read_text()
     if not re.search(r"msgspec\.\w*Error", text):  # parsing every file takes seconds
         return []
-    handlers = (each for each in ast.walk(ast.parse(text)) if isinstance(each, ast.ExceptHandler))
-    named = [(handler.lineno, each) for handler in handlers if handler.type for each in ast.walk(handler.type)]
+    handlers = (node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.ExceptHandler))
+    named = [(handler.lineno, node) for handler in handlers if handler.type for node in ast.walk(handler.type)]
     return [
-        f"{file.relative_to(ROOT)}:{line}: {each.attr}"
-        for line, each in named
-        if isinstance(each, ast.Attribute) and isinstance(each.value, ast.Name) and each.value.id == "msgspec"
+        f"{file.relative_to(ROOT)}:{line}: {expression.attr}"
+        for line, expression in named
+        if isinstance(expression, ast.Attribute)
+        and isinstance(expression.value, ast.Name)
+        and expression.value.id == "msgspec"
     ]
 
 
 def test_decoding_errors_are_caught_as_valueerror() -> None:
-    found = [each for room in ("graft", "dsl") for file in (ROOT / room).rglob("*.py") for each in caught(file)]
-    assert found, "no handler names msgspec at all: does this test still look?"
-    assert [each for each in found if each.rpartition(" ")[2] in TOO_NARROW] == []
+    violations = [
+        handler for package in ("graft", "dsl") for file in (ROOT / package).rglob("*.py") for handler in caught(file)
+    ]
+    assert violations, "no handler names msgspec at all: does this test still look?"
+    assert [violation for violation in violations if violation.rpartition(" ")[2] in TOO_NARROW] == []

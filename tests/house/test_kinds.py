@@ -25,8 +25,8 @@ MODULE_NAMES = sorted(path.stem for path in MODULES.glob("*.py") if "NodeKind(" 
 
 
 def test_every_action_class_is_registered() -> None:
-    classes = {each for _, each in inspect.getmembers(actions, inspect.isclass) if issubclass(each, Action)}
-    missing = {each.__name__ for each in classes - {Action} - set(ACTIONS.values())}
+    classes = {cls for _, cls in inspect.getmembers(actions, inspect.isclass) if issubclass(cls, Action)}
+    missing = {cls.__name__ for cls in classes - {Action} - set(ACTIONS.values())}
     assert not missing, f"add {missing} to ACTIONS in graft/plan/actions.py"
 
 

@@ -108,10 +108,10 @@ def test_every_contract_has_a_planted_violation() -> None:
 
 
 def test_purity_contract_covers_every_pure_package() -> None:
-    (contract,) = (each for each in CONTRACTS if each["id"] == "pure-cores")
+    (contract,) = (contract for contract in CONTRACTS if contract["id"] == "pure-cores")
     exist = {
-        room
-        for room in PURE
-        if any((ROOT / "graft").glob(f"{room}.py")) or (ROOT / "graft" / room / "__init__.py").exists()
+        package
+        for package in PURE
+        if any((ROOT / "graft").glob(f"{package}.py")) or (ROOT / "graft" / package / "__init__.py").exists()
     }
-    assert set(contract["source_modules"]) == {f"graft.{room}" for room in exist}
+    assert set(contract["source_modules"]) == {f"graft.{directory}" for directory in exist}

@@ -46,12 +46,12 @@ def test_every_generator_is_used_by_a_page(generate: ModuleType) -> None:
 
 def test_modules_cited_in_internals_exist() -> None:
     """A citation is a file name, such as `steps.py`, or a path suffix."""
-    code = [path for room in ("graft", "dsl", "tests", "docs", "fuzz") for path in (ROOT / room).rglob("*.py")]
+    code = [path for package in ("graft", "dsl", "tests", "docs", "fuzz") for path in (ROOT / package).rglob("*.py")]
     names = {"/".join(path.parts[start:]) for path in code for start in range(len(ROOT.parts), len(path.parts))}
     pages = [page for folder in ("internals", "decisions") for page in (ROOT / "docs" / folder).rglob("*.md")]
     named = {(page.name, name) for page in pages for name in re.findall(r"`([\w/]+\.py)`", page.read_text())}
     assert len(named) > 100
-    assert sorted(each for each in named if each[1] not in names) == []
+    assert sorted(reference for reference in named if reference[1] not in names) == []
 
 
 def test_the_architecture_page_names_every_package_and_top_level_module() -> None:

@@ -37,7 +37,7 @@ PLANTED = {
         "three.py": "# README.md\n",
     },
 }
-FOUND = {
+VIOLATIONS = {
     "import_cycles": ["{top}.a"],
     "long_functions": ["one.py:C.long"],
     "sleeps": ["{top}/one.py"],
@@ -70,4 +70,4 @@ def test_planted_violation_is_detected(name: str, tmp_path: Path, monkeypatch: p
     (tmp_path / "README.md").touch()
     monkeypatch.syspath_prepend(tmp_path)
     violations = RULES[name].violations(Tree(tmp_path, packages=(top,), code=(top,)))
-    assert sorted(violations) == [key.replace("{top}", top) for key in FOUND[name]]
+    assert sorted(violations) == [key.replace("{top}", top) for key in VIOLATIONS[name]]

@@ -19,7 +19,7 @@ FILE = Path(__file__).resolve().parents[2] / "examples" / "deploy" / "kubernetes
 
 @pytest.fixture(scope="module")
 def objects() -> dict[str, Any]:
-    return {each["kind"]: each for each in yaml.safe_load_all(FILE.read_text())}
+    return {document["kind"]: document for document in yaml.safe_load_all(FILE.read_text())}
 
 
 def settings_of(objects: dict[str, Any], pod: str, directory: Path) -> Settings:
@@ -70,12 +70,13 @@ def test_manifests_are_consistent(objects: dict[str, Any], tmp_path: Path) -> No
     assert service["spec"]["publishNotReadyAddresses"] is True
     assert service["spec"]["selector"].items() <= template["metadata"]["labels"].items()
     assert spec["selector"]["matchLabels"].items() <= template["metadata"]["labels"].items()
-    ports = {each["name"]: each["port"] for each in service["spec"]["ports"]}
+    ports = {port["name"]: port["port"] for port in service["spec"]["ports"]}
     assert ports[settings.discovery.kubernetes.port_name] == settings.transport.listen_port
     (container,) = template["spec"]["containers"]
-    mounts = {each["name"]: each["mountPath"] for each in container["volumeMounts"]}
+    mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
     volumes = {
-        each["name"] for each in [*template["spec"]["volumes"], *(v["metadata"] for v in spec["volumeClaimTemplates"])]
+        volume["name"]
+        for volume in [*template["spec"]["volumes"], *(v["metadata"] for v in spec["volumeClaimTemplates"])]
     }
     assert set(mounts) == volumes
     assert mounts["data"] == settings.storage.directory
@@ -87,10 +88,10 @@ def test_manifests_are_consistent(objects: dict[str, Any], tmp_path: Path) -> No
 def test_initial_pods_bootstrap_and_an_extra_pod_waits(objects: dict[str, Any], tmp_path: Path) -> None:
     founders = settings_of(objects, "graft-0", tmp_path).discovery.initial_set()
     members = tuple(RaftMember(name, n + 1) for n, name in enumerate(founders))
-    seen = {each.id: PeerState(each.id, each.incarnation, f"{each.id}.graft:7400", "", members) for each in members}
-    for each in members:
-        others = {name: answer for name, answer in seen.items() if name != each.id}
+    seen = {peer.id: PeerState(peer.id, peer.incarnation, f"{peer.id}.graft:7400", "", members) for peer in members}
+    for member in members:
+        others = {name: answer for name, answer in seen.items() if name != member.id}
         assert isinstance(
-            decide(DirectoryIdentity(each.id, each.incarnation), "graft", founders, 0, others), FoundCluster
+            decide(DirectoryIdentity(member.id, member.incarnation), "graft", founders, 0, others), FoundCluster
         )
     assert isinstance(decide(DirectoryIdentity("graft-3", 9), "graft", founders, 0, seen), Wait)

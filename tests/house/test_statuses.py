@@ -48,9 +48,11 @@ def test_every_rejection_reason_is_registered() -> None:
     for source in (source for source in sources if "Rejected(" in source):  # parsing every file takes seconds
         for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "Rejected":
-                reasons = [each.value for each in node.keywords if each.arg == "reason"]
+                reasons = [keyword.value for keyword in node.keywords if keyword.arg == "reason"]
                 given |= {
-                    each.value for each in reasons if isinstance(each, ast.Constant) and isinstance(each.value, str)
+                    reason.value
+                    for reason in reasons
+                    if isinstance(reason, ast.Constant) and isinstance(reason.value, str)
                 }
     assert len(given) > 10
     assert given <= REJECTION_REASONS.keys(), (

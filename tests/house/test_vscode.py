@@ -16,7 +16,9 @@ from graft.lsp.documents import Document
 
 EXTENSION = Path(__file__).resolve().parents[2] / "examples" / "vscode"
 MANIFEST = json.loads((EXTENSION / "package.json").read_text())
-SETTINGS = {name: each["default"] for name, each in MANIFEST["contributes"]["configuration"]["properties"].items()}
+SETTINGS = {
+    name: setting["default"] for name, setting in MANIFEST["contributes"]["configuration"]["properties"].items()
+}
 
 # Stubs for the editor and npm modules. The client prints its constructor arguments.
 EDITOR = """

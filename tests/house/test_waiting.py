@@ -10,8 +10,8 @@ from tests.support.waiting import until, until_sync
 
 
 async def test_until_returns_the_first_truthy_result(autojump_clock: trio.testing.MockClock) -> None:
-    found = iter([0, "", "this"])
-    assert await until(lambda: next(found)) == "this"
+    results = iter([0, "", "this"])
+    assert await until(lambda: next(results)) == "this"
 
 
 async def test_timeout_reports_the_condition(autojump_clock: trio.testing.MockClock) -> None:

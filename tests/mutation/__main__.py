@@ -97,18 +97,18 @@ class Hunt:
         """Run the unmutated suite to record each test's duration and coverage."""
         child, answer = self._fork(lambda write: self._run_all(session, write))
         with os.fdopen(answer) as file:
-            told = file.read()
+            content = file.read()
         _, status = os.waitpid(child, 0)
         if os.waitstatus_to_exitcode(status) != SURVIVED:
-            pytest.exit(f"the tests fail without a mutant: {told}", 1)
-        for test, seconds, entered in json.loads(told):
+            pytest.exit(f"the tests fail without a mutant: {content}", 1)
+        for test, seconds, entered in json.loads(content):
             self.seconds[test], self.entered[test] = seconds, set(entered)
         print(f"{len(self.seconds)} tests, {sum(self.seconds.values()):.1f} s of CPU", flush=True)
 
     def _run_all(self, session: pytest.Session, write: int) -> int:
-        told = []
+        measurements = []
         for item in session.items:
-            began, entered = time.process_time(), set[str]()
+            started, entered = time.process_time(), set[str]()
 
             def note(frame: FrameType, event: str, _: object, entered: set[str] = entered) -> None:
                 if event == "call":
@@ -120,15 +120,15 @@ class Hunt:
             if failed:
                 os.write(write, item.nodeid.encode())
                 return KILLED
-            ours = sorted(each for each in entered if each.startswith(f"{ROOT}/graft/"))
-            told.append((item.nodeid, time.process_time() - began, ours))
+            ours = sorted(file_name for file_name in entered if file_name.startswith(f"{ROOT}/graft/"))
+            measurements.append((item.nodeid, time.process_time() - started, ours))
         with os.fdopen(write, "w") as file:
-            json.dump(told, file)
+            json.dump(measurements, file)
         return SURVIVED
 
     def _try(self, session: pytest.Session, mutant: Mutant, write: int) -> int:
-        place = f"{mutant.path} {mutant.function}"
-        items = [item for item in session.items if place in self.entered[item.nodeid]]
+        location = f"{mutant.path} {mutant.function}"
+        items = [item for item in session.items if location in self.entered[item.nodeid]]
         if not items:
             return SURVIVED
         resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
@@ -156,21 +156,21 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--jobs", type=int, default=1)
     parser.add_argument("--only", default="", help="mutants whose name contains this text")
-    asked = parser.parse_args(arguments)
-    files = [file for file in sorted((ROOT / "graft" / asked.room).glob("*.py")) if file.name not in NOT_MUTATED]
+    options = parser.parse_args(arguments)
+    files = [file for file in sorted((ROOT / "graft" / options.room).glob("*.py")) if file.name not in NOT_MUTATED]
     every = [mutant for file in files for mutant in find_mutants(file, ROOT)]
     equivalents: dict[str, str] = tomllib.loads(EQUIVALENTS.read_text())
-    room = f"graft/{asked.room}/"
-    if gone := sorted({name for name in equivalents if name.startswith(room)} - {mutant.name for mutant in every}):
+    package = f"graft/{options.room}/"
+    if gone := sorted({name for name in equivalents if name.startswith(package)} - {mutant.name for mutant in every}):
         print("equivalents.toml names what is no mutant (any more):", *gone, sep="\n  ", file=sys.stderr)
         return 2
-    mutants = [mutant for mutant in every if mutant.name not in equivalents and asked.only in mutant.name]
-    if asked.sample is not None:
-        mutants = random.Random(asked.seed).sample(mutants, min(asked.sample, len(mutants)))
+    mutants = [mutant for mutant in every if mutant.name not in equivalents and options.only in mutant.name]
+    if options.sample is not None:
+        mutants = random.Random(options.seed).sample(mutants, min(options.sample, len(mutants)))
     print(f"{len(every)} mutants, {len(every) - len(mutants)} of them equivalent or not asked for", flush=True)
-    hunt = Hunt(mutants, asked.jobs)
+    hunt = Hunt(mutants, options.jobs)
     quiet = ["-q", "-s", "--no-header", "-o", "faulthandler_timeout=0"]
-    if code := pytest.main([*quiet, str(ROOT / "tests" / asked.room)], plugins=[hunt]):
+    if code := pytest.main([*quiet, str(ROOT / "tests" / options.room)], plugins=[hunt]):
         return int(code)
     report(mutants, hunt.survivors)
     return int(bool(hunt.survivors))

@@ -30,9 +30,9 @@ class Mutant:
     def apply(self) -> None:
         """Patch the function in this process."""
         code = self._compile()
-        for each in gc.get_objects():
-            if isinstance(each, FunctionType) and _place(each.__code__) == _place(code):
-                each.__code__ = code
+        for obj in gc.get_objects():
+            if isinstance(obj, FunctionType) and _location(obj.__code__) == _location(code):
+                obj.__code__ = code
                 return
         raise LookupError(f"{self.function} of {self.path} is not imported")
 
@@ -58,14 +58,14 @@ class Change:
 def find_mutants(path: Path, root: Path) -> list[Mutant]:
     """Return all mutants of a file."""
     seen: Counter[str] = Counter()
-    found: list[Mutant] = []
+    mutants: list[Mutant] = []
     for number, change in enumerate(_changes(ast.parse(path.read_text()))):
         name = f"{path.relative_to(root)} {change.function}: {change.what} {_head(change.old)}"
         seen[name] += 1
         if seen[name] > 1:
             name += f" ({seen[name]})"
-        found.append(Mutant(name, path, change.old.lineno, change.function, number))
-    return found
+        mutants.append(Mutant(name, path, change.old.lineno, change.function, number))
+    return mutants
 
 
 def _changes(tree: ast.Module) -> Iterator[Change]:
@@ -127,7 +127,7 @@ def _function_code(code: CodeType, function: str) -> CodeType:
     raise LookupError(function)
 
 
-def _place(code: CodeType) -> tuple[str, str]:
+def _location(code: CodeType) -> tuple[str, str]:
     return code.co_filename, code.co_qualname
 
 

@@ -44,7 +44,7 @@ PLAN = Plan(
 
 def copies(*requests: NextNode) -> Plan:
     nodes = {node.name: node for node in PLAN.root.nodes}
-    return plan_of_next(PLAN.root, [(PLAN, nodes[each.name], each) for each in requests])
+    return plan_of_next(PLAN.root, [(PLAN, nodes[request.name], request) for request in requests])
 
 
 def test_copy_has_new_inputs_and_no_dependencies() -> None:

@@ -30,11 +30,11 @@ GIVEN: dict[str, list[str]] = {
 }
 """Error types as the worker reports them, by family."""
 
-TYPES = [*PLAIN, *OWN, *(each for family in GIVEN.values() for each in family)]
+TYPES = [*PLAIN, *OWN, *(error_type for family in GIVEN.values() for error_type in family)]
 
 
 def test_signal_table_matches_the_platform() -> None:
-    assert {each.value: each.name for each in signal.Signals} == SIGNALS
+    assert {member.value: member.name for member in signal.Signals} == SIGNALS
 
 
 def test_every_family_is_covered() -> None:
@@ -45,12 +45,12 @@ def test_every_family_is_covered() -> None:
 @pytest.mark.parametrize("spelling", ["{}", "{}.*"])
 def test_family_matches_exactly_its_types(family: str, spelling: str) -> None:
     pattern = canonical_pattern(spelling.format(family))
-    assert {each for each in TYPES if matches(pattern, each)} == set(GIVEN[family])
+    assert {type_name for type_name in TYPES if matches(pattern, type_name)} == set(GIVEN[family])
 
 
 @pytest.mark.parametrize("error_type", TYPES)
 def test_type_matches_only_itself(error_type: str) -> None:
-    assert [each for each in TYPES if matches(canonical_pattern(error_type), each)] == [error_type]
+    assert [type_name for type_name in TYPES if matches(canonical_pattern(error_type), type_name)] == [error_type]
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def test_type_matches_only_itself(error_type: str) -> None:
     ],
 )
 def test_other_spellings(written: str, meant: list[str]) -> None:
-    assert [each for each in TYPES if matches(canonical_pattern(written), each)] == meant
+    assert [type_name for type_name in TYPES if matches(canonical_pattern(written), type_name)] == meant
 
 
 NEVER = """exit.0 exit.256 exit.one exit. exit.-1 exit.١ signal.NOPE signal.0 signal.65
@@ -94,7 +94,7 @@ def test_accepted_pattern_matches_some_type(written: str) -> None:
     assert canonical_pattern(pattern) == pattern
     family, _, rest = pattern.partition(".")
     if pattern in ("*", "http.4xx", "http.5xx") or (family in FAMILIES and not rest):
-        assert any(matches(pattern, each) for each in TYPES)
+        assert any(matches(pattern, type_name) for type_name in TYPES)
         return
     assert matches(pattern, pattern)
     match family:

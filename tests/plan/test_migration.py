@@ -21,14 +21,14 @@ def flow(*nodes: Node, finals: tuple[Node, ...] = (), blocks: tuple[Block, ...] 
     return Plan("flow", (Block("flow", "flow", nodes, finals), *blocks))
 
 
-def places(plan: Plan, block: int = 0) -> tuple[str, ...]:
+def node_names(plan: Plan, block: int = 0) -> tuple[str, ...]:
     return names_of(plan.blocks[block])
 
 
 def test_node_keeps_its_number_when_reordered() -> None:
     old = flow(task("a"), task("b"), finals=(task("last"),))
     new = align_plan(old, flow(task("new"), task("b"), task("a"), finals=(task("last"),)))
-    assert places(new) == ("a", "b", "last", "new")
+    assert node_names(new) == ("a", "b", "last", "new")
     assert align_plan(old, flow(task("a"), task("b"), finals=(task("last"),))) == old
 
 
@@ -36,8 +36,8 @@ def test_number_of_a_removed_node_is_not_reused() -> None:
     first = flow(task("a"), task("b"))
     second = align_plan(first, flow(task("b")))
     third = align_plan(second, flow(task("c"), task("b")))
-    assert (places(second), places(third)) == (("a", "b"), ("a", "b", "c"))
-    assert places(align_plan(third, first)) == ("a", "b", "c")  # and back
+    assert (node_names(second), node_names(third)) == (("a", "b"), ("a", "b", "c"))
+    assert node_names(align_plan(third, first)) == ("a", "b", "c")  # and back
 
 
 def test_original_plan_is_recoverable_after_alignment() -> None:
@@ -47,10 +47,10 @@ def test_original_plan_is_recoverable_after_alignment() -> None:
     assert plan_hash(moved) != plan_hash(new) == plan_hash(as_written(moved))
 
 
-@pytest.mark.parametrize("places", [("a",), ("a", "b", "b"), ("b", "c")])
-def test_inconsistent_node_numbering_is_rejected(places: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("paths", [("a",), ("a", "b", "b"), ("b", "c")])
+def test_inconsistent_node_numbering_is_rejected(paths: tuple[str, ...]) -> None:
     plan = flow(task("a"), task("b"))
-    wrong = evolve(plan, blocks=(evolve(plan.root, places=places),))
+    wrong = evolve(plan, blocks=(evolve(plan.root, places=paths),))
     with pytest.raises(PlanError, match="places"):
         decode(encode(wrong))
 
@@ -69,9 +69,9 @@ def test_groups_are_found_by_their_paths() -> None:
         ),
     )
     moved = align_plan(old, new)
-    assert [places(moved, number) for number in range(4)] == [("outer", "other"), ("x",), ("inner",), ("x", "y")]
-    found = {each.path: (each.fate, each.is_inside, each.place) for each in compare_plans(old, moved)}
-    assert found == {
+    assert [node_names(moved, number) for number in range(4)] == [("outer", "other"), ("x",), ("inner",), ("x", "y")]
+    changes = {change.path: (change.fate, change.is_inside, change.place) for change in compare_plans(old, moved)}
+    assert changes == {
         "other": ("new", False, (0, 1)),
         "outer": ("same", True, (0, 0)),
         "outer/inner": ("same", True, (2, 0)),
@@ -80,7 +80,7 @@ def test_groups_are_found_by_their_paths() -> None:
     }
 
 
-EACH = ForEach(("params.items",))
+FOR_EACH = ForEach(("params.items",))
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ EACH = ForEach(("params.items",))
         ({"doc": "words", "labels": (("team", "x"),)}, "same"),
         ({"retry": Retry(5), "timeout_ms": 5, "queue_timeout_ms": 5, "uses": (("gpu", 1),)}, "same"),
         ({"undo": task("undo"), "on_failure": "continue", "priority": ("const", 1)}, "same"),
-        ({"for_each": evolve(EACH, max_parallel=3, tolerate=1)}, "same"),
+        ({"for_each": evolve(FOR_EACH, max_parallel=3, tolerate=1)}, "same"),
         ({"for_each": ForEach(("params.others",))}, "changed"),
         ({"for_each": None}, "changed"),
         ({"when": ("const", True)}, "changed"),
@@ -99,11 +99,11 @@ EACH = ForEach(("params.items",))
     ],
 )
 def test_node_is_changed_only_if_its_result_could_differ(change: dict[str, Any], fate: str) -> None:
-    node = task("a", for_each=EACH)
-    (found,) = compare_plans(flow(node), flow(evolve(node, **change)))
-    assert found.fate == fate
+    node = task("a", for_each=FOR_EACH)
+    (difference,) = compare_plans(flow(node), flow(evolve(node, **change)))
+    assert difference.fate == fate
 
 
 def test_user_may_keep_a_changed_node_of_the_same_shape() -> None:
-    old, new = flow(task("a"), task("b")), flow(Node("a", RunAction("true")), task("b", for_each=EACH))
-    assert [each.fate for each in compare_plans(old, new, ["a", "b"])] == ["same", "changed"]
+    old, new = flow(task("a"), task("b")), flow(Node("a", RunAction("true")), task("b", for_each=FOR_EACH))
+    assert [change.fate for change in compare_plans(old, new, ["a", "b"])] == ["same", "changed"]

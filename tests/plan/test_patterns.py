@@ -90,7 +90,7 @@ def test_the_whole_value_is_matched(pattern: str, value: str, fits: bool) -> Non
 
 
 @pytest.mark.parametrize(
-    ("pattern", "position", "told"),
+    ("pattern", "position", "message"),
     [
         (r"(a)\1", 3, "back references"),
         ("a(?=b)", 1, "look-around"),
@@ -121,8 +121,8 @@ def test_the_whole_value_is_matched(pattern: str, value: str, fits: bool) -> Non
         ("(" * 60 + ")" * 60, 50, "deeper"),
     ],
 )
-def test_rejection_gives_reason_and_position(pattern: str, position: int, told: str) -> None:
-    with pytest.raises(PatternError, match=told) as caught:
+def test_rejection_gives_reason_and_position(pattern: str, position: int, message: str) -> None:
+    with pytest.raises(PatternError, match=message) as caught:
         compile_pattern(pattern)
     assert caught.value.position == position
 

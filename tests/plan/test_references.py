@@ -26,7 +26,7 @@ def plan(*nodes: Node, inner: tuple[Node, ...] = (), **more: Any) -> Plan:
 
 
 @pytest.mark.parametrize(
-    ("bad", "why"),
+    ("bad", "reason"),
     [
         (plan(value("a", needs=("b",))), "a names b, which does not exist"),
         (plan(value("a", after=("b",))), "a names b, which does not exist"),
@@ -44,13 +44,13 @@ def plan(*nodes: Node, inner: tuple[Node, ...] = (), **more: Any) -> Plan:
         (plan(value("a", undo=group("b", 0))), "b opens block 0"),
         (plan(hooks=(group("a", 1),)), "a opens block 1"),
     ],
-    ids=lambda each: each if isinstance(each, str) else "",
+    ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_dangling_reference_is_rejected(bad: Plan, why: str) -> None:
+def test_dangling_reference_is_rejected(bad: Plan, reason: str) -> None:
     assert decode(encode(bad)) == bad
-    with pytest.raises(PlanError, match=why):
+    with pytest.raises(PlanError, match=reason):
         check_references(bad)
-    with pytest.raises(InvalidAddition, match=why):
+    with pytest.raises(InvalidAddition, match=reason):
         read_added(encode(bad))
 
 

@@ -165,7 +165,7 @@ ROW = parse_type({"total": "int", "lines": [{"sku": "string"}], "note": "string?
 
 
 @pytest.mark.parametrize(
-    ("type_", "value", "found"),
+    ("type_", "value", "expected"),
     [
         (ROW, {"total": 1, "lines": []}, []),
         (ROW, {"total": 1, "lines": [], "note": None, "extra": 1}, []),
@@ -194,8 +194,8 @@ ROW = parse_type({"total": "int", "lines": [{"sku": "string"}], "note": "string?
         (("list", "int"), ["x"] * 100, [f"`out[{index}]`: expected int, got string" for index in range(20)]),
     ],
 )
-def test_problems_include_paths(type_: Type, value: Any, found: list[str]) -> None:
-    assert problems(type_, value, "out") == found
+def test_problems_include_paths(type_: Type, value: Any, expected: list[str]) -> None:
+    assert problems(type_, value, "out") == expected
 
 
 def test_root_value_needs_no_name() -> None:
@@ -392,8 +392,8 @@ def test_enums_distinguish_numbers_from_bools() -> None:
 @sampled(100, st.data(), st.lists(types, min_size=1, max_size=3))
 def test_union_accepts_exactly_the_values_of_its_members(data: st.DataObject, members: list[Type]) -> None:
     value = data.draw(st.one_of(json_values, *map(values_of, members)))
-    assert bool(problems(one_of(members), value)) == all(problems(each, value) for each in members)
-    assert all(assignable(each, one_of(members)) for each in members)
+    assert bool(problems(one_of(members), value)) == all(problems(member, value) for member in members)
+    assert all(assignable(member, one_of(members)) for member in members)
 
 
 def test_enum_values_may_span_union_members() -> None:

@@ -31,12 +31,12 @@ def test_a_write_lock_that_outlives_its_owner_is_reported_and_not_waited_for(tmp
     open_store(tmp_path).close()
     DirectoryLock.acquire(tmp_path / "lock").release(closed_at=None)  # as a killed owner leaves it
     command = [sys.executable, "-c", HOLD_WRITE_LOCK, tmp_path / "store"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
-        holder.stdout.readline()
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
+        owner.stdout.readline()
         monkeypatch.setattr("graft.storage.environment.PROBE_SECONDS", [0.1])
         with pytest.raises(StorageError, match="previous owner was killed"):
             open_store(tmp_path)
-        holder.communicate(b"\n")
+        owner.communicate(b"\n")
     monkeypatch.setattr("graft.storage.environment.PROBE_SECONDS", [600])
     open_store(tmp_path).close()
 

@@ -59,15 +59,15 @@ class Walk:
 
     def step(self) -> None:
         cluster = self.cluster
-        dice_value = self.below(100)
-        if dice_value < 55 and cluster.wire:
+        roll = self.below(100)
+        if roll < 55 and cluster.wire:
             message = cluster.wire.pop(self.below(min(len(cluster.wire), 8)))
             fate = self.below(100)
             if fate < 5:
                 cluster.wire.append(message)
             if fate >= self.noise // 2:
                 cluster.pass_on(message)
-        elif dice_value < 68:
+        elif roll < 68:
             cluster.now += self.below(40) / 1000
             cluster.wake()
         else:
@@ -187,8 +187,10 @@ class Walk:
             for answer in server.answers:
                 if isinstance(answer, fx.AnswerRead):
                     for request in answer.requests:
-                        want = self.reads.pop(request, 0)
-                        assert answer.index >= want, f"S16: {id} reads at {answer.index}, {want} was acknowledged"
+                        minimum_index = self.reads.pop(request, 0)
+                        assert answer.index >= minimum_index, (
+                            f"S16: {id} reads at {answer.index}, {minimum_index} was acknowledged"
+                        )
             server.answers = []
 
     def recover(self) -> None:

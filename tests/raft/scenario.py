@@ -184,10 +184,10 @@ class Script:
 
     def wait(self, seconds: str, *words: str) -> None:
         """Advance time and deliver messages. `wait 1 telling TYPE...` also prints messages of those types."""
-        told, pass_on = set(words[1:]) if words[:1] == ("telling",) else set(), self.c.pass_on
+        recipients, pass_on = set(words[1:]) if words[:1] == ("telling",) else set(), self.c.pass_on
 
         def watched(message: Message) -> None:
-            if type(message).__name__ in told:
+            if type(message).__name__ in recipients:
                 self.out.append(format_record(message))
             pass_on(message)
 
@@ -393,19 +393,19 @@ COMMANDS: dict[str, Callable[..., None]] = {
 
 def scenarios(text: str) -> dict[str, list[str]]:
     """Return the lines of each scenario by title."""
-    found: dict[str, list[str]] = {}
+    sections: dict[str, list[str]] = {}
     lines: list[str] = []
     for text_line in text.splitlines():
         if text_line.startswith("=== "):
             title = text_line[4:]
-            assert title not in found, f"two scenarios are called {title!r}"
-            lines = found[title] = []
+            assert title not in sections, f"two scenarios are called {title!r}"
+            lines = sections[title] = []
         else:
             lines.append(text_line)
-    return found
+    return sections
 
 
-def play(lines: list[str]) -> list[str]:
+def run_scenario(lines: list[str]) -> list[str]:
     """Run the scenario and return it with its actual output."""
     script = Script()
     result: list[str] = []
@@ -421,7 +421,9 @@ def play(lines: list[str]) -> list[str]:
 def rewrite(path: Path) -> bool:
     """Update the expected output, and return whether the file changed."""
     old = path.read_text()
-    parts = [f"=== {title}\n" + "\n".join(play(lines)).rstrip() + "\n" for title, lines in scenarios(old).items()]
+    parts = [
+        f"=== {title}\n" + "\n".join(run_scenario(lines)).rstrip() + "\n" for title, lines in scenarios(old).items()
+    ]
     new = "\n".join(parts)
     path.write_text(new)
     return new != old
@@ -431,7 +433,7 @@ def main(arguments: list[str]) -> None:
     paths = [Path(name) for name in arguments if not name.startswith("-")] or sorted(DIRECTORY.glob("*.txt"))
     for path in paths:
         if "--rewrite" not in arguments:
-            print("\n".join(play([p for part in scenarios(path.read_text()).values() for p in part])))
+            print("\n".join(run_scenario([p for part in scenarios(path.read_text()).values() for p in part])))
         elif rewrite(path):
             print(f"rewrote {path.name}")
 

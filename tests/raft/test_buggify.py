@@ -9,15 +9,15 @@ from tests.raft.timing import quick
 
 def _cluster(*points: str) -> tuple[Cluster, list[str]]:
     c = Cluster("a", "b", "c", config=quick("", max_window_bytes=1, retain_entries=100))
-    asked: list[str] = []
+    consulted: list[str] = []
 
     def hook(point: str) -> bool:
-        asked.append(point)
+        consulted.append(point)
         return point in points
 
     for id in "abc":
         c[id].raft.state.buggify = hook
-    return c, asked
+    return c, consulted
 
 
 def _run(c: Cluster) -> None:
@@ -32,11 +32,11 @@ def _run(c: Cluster) -> None:
 
 def test_members_converge_with_each_buggify_point() -> None:
     for point in (*POINTS, ""):
-        c, asked = _cluster(point)
+        c, requests = _cluster(point)
         _run(c)
         states = [c[id].state for id in "abc"]
         assert states == [["one", "two", "three", "four"]] * 3, point
-        assert not point or point in asked
+        assert not point or point in requests
 
 
 def test_early_snapshot_is_sent_despite_available_log() -> None:

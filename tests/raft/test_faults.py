@@ -316,8 +316,8 @@ def test_repair_ignores_unsolicited_reply_and_reports_absent_entry() -> None:
     entry = Entry(1, 1, EntryKind.COMMAND, b"forged")
     assert c.tell("b", ev.MessageReceived(ms.RepairReply("a", "b", 1, 1, 1, 1, entry))) == []
     c["b"].damaged = {1}
-    asked = c.tell("a", ev.MessageReceived(ms.RepairRequest("b", "a", 1, 1, 7, 1)))
-    (send,) = asked
+    effects = c.tell("a", ev.MessageReceived(ms.RepairRequest("b", "a", 1, 1, 7, 1)))
+    (send,) = effects
     assert isinstance(send, fx.Send)
     assert isinstance(send.message, ms.RepairReply)
     assert send.message.absent
@@ -343,8 +343,8 @@ def test_stale_entry_with_valid_checksum_is_corrupt() -> None:
     )
     effects = raft.handle(ev.EntriesRead(read.read, stored), 0.0)
     assert [entry.index for e in effects if isinstance(e, fx.ApplyEntries) for entry in e.entries] == [1, 2]
-    asked = [e.message for e in effects if isinstance(e, fx.Send) and isinstance(e.message, ms.RepairRequest)]
-    assert {(m.index, m.entry_term) for m in asked} == {(3, 2)}
+    requests = [e.message for e in effects if isinstance(e, fx.Send) and isinstance(e.message, ms.RepairRequest)]
+    assert {(m.index, m.entry_term) for m in requests} == {(3, 2)}
 
 
 def test_read_from_before_truncation_is_not_corruption() -> None:

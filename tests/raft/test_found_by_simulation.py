@@ -32,7 +32,7 @@ def _sync(raft: Raft, effects: list[fx.Effect], now: float) -> list[fx.Effect]:
     return raft.handle(ev.Persisted(max(tickets)), now)
 
 
-def _heard(raft: Raft, message: ms.Message, now: float) -> list[fx.Effect]:
+def _receive(raft: Raft, message: ms.Message, now: float) -> list[fx.Effect]:
     return raft.handle(ev.MessageReceived(message), now)
 
 
@@ -41,9 +41,9 @@ def _elect(raft: Raft, now: float) -> float:
     now = max(now, raft.next_deadline() or 0.0)
     raft.handle(ev.DeadlinePassed(), now)
     term = raft.state.term + 1
-    effects = _heard(raft, ms.VoteReply("b", "a", 1, term, True, True), now)
+    effects = _receive(raft, ms.VoteReply("b", "a", 1, term, True, True), now)
     _sync(raft, effects, now)
-    _heard(raft, ms.VoteReply("b", "a", 1, term, True), now)
+    _receive(raft, ms.VoteReply("b", "a", 1, term, True), now)
     assert raft.state.role == "leader"
     return now
 
@@ -51,14 +51,14 @@ def _elect(raft: Raft, now: float) -> float:
 def test_forwarded_read_times_out_after_follower_becomes_leader() -> None:
     """Seed 9: the read's expired deadline was never handled, causing a busy loop."""
     raft = _raft()
-    _heard(raft, ms.Heartbeat("b", "a", 1, 1, 0, 1), 0.0)
+    _receive(raft, ms.Heartbeat("b", "a", 1, 1, 0, 1), 0.0)
     raft.handle(ev.ReadRequested(7), 0.01)
     _elect(raft, 0.02)
     refused = []
     for _ in range(200):
         now = raft.next_deadline()
         assert now is not None
-        _heard(raft, ms.HeartbeatReply("b", "a", 1, raft.state.term, raft.state.lead.round), now)
+        _receive(raft, ms.HeartbeatReply("b", "a", 1, raft.state.term, raft.state.lead.round), now)
         refused += [e for e in raft.handle(ev.DeadlinePassed(), now) if isinstance(e, fx.RefuseRead)]
     assert [e.requests for e in refused] == [(7,)]
     assert (raft.next_deadline() or 0.0) > raft.state.now
@@ -69,10 +69,10 @@ def test_timer_fires_exactly_at_reported_deadline() -> None:
     for step in range(2_000):
         raft = _raft()
         sent = 7.5 + step / 1_000_000
-        _heard(raft, ms.Heartbeat("b", "a", 1, 1, 0, 1), sent)
+        _receive(raft, ms.Heartbeat("b", "a", 1, 1, 0, 1), sent)
         raft.handle(ev.ReadRequested(1), sent)
         due = sent + raft.state.config.rpc_timeout_seconds
-        _heard(raft, ms.Heartbeat("b", "a", 1, 1, 0, 2), due - 0.001)
+        _receive(raft, ms.Heartbeat("b", "a", 1, 1, 0, 2), due - 0.001)
         assert raft.next_deadline() == due
         effects = raft.handle(ev.DeadlinePassed(), due)
         assert any(isinstance(e, fx.RefuseRead) for e in effects), sent
@@ -84,17 +84,17 @@ def test_transfer_gets_response_if_old_leader_is_reelected() -> None:
     now = _elect(raft, 0.0)
     effects = raft.handle(ev.TransferRequested(5, "b"), now)
     effects += _sync(raft, [fx.Persist(raft.state.ticket)], now)
-    effects += _heard(raft, ms.AppendReply("b", "a", 1, 1, True, 1), now)
+    effects += _receive(raft, ms.AppendReply("b", "a", 1, 1, True, 1), now)
     assert any(isinstance(e, fx.Send) and isinstance(e.message, ms.TimeoutNow) for e in effects)
-    _heard(raft, ms.StaleTerm("c", "a", 1, 2), now)
+    _receive(raft, ms.StaleTerm("c", "a", 1, 2), now)
     assert raft.state.role == "follower"
     effects = []
     raft.handle(ev.DeadlinePassed(), now := raft.state.election_deadline)
     assert raft.state.role == "pre_candidate"
     term = raft.state.term + 1
-    effects += _heard(raft, ms.VoteReply("b", "a", 1, term, True, True), now)
+    effects += _receive(raft, ms.VoteReply("b", "a", 1, term, True, True), now)
     effects += _sync(raft, effects, now)
-    effects += _heard(raft, ms.VoteReply("b", "a", 1, term, True), now)
+    effects += _receive(raft, ms.VoteReply("b", "a", 1, term, True), now)
     assert raft.state.role == "leader"
     answered = [e for e in effects if isinstance(e, fx.AnswerRequest)]
     assert [(e.request, e.reason) for e in answered] == [(5, "deposed")]
@@ -109,9 +109,9 @@ def test_a_late_chunk_of_an_old_snapshot_does_not_restart_the_new_one() -> None:
     raft = _raft()
     new = SnapshotMeta("b-2", 9, 1, THREE, 0, 4)
     old = SnapshotMeta("b-1", 0, 0, THREE, 0, 2)
-    effects = _heard(raft, _chunk(new, 0, b"ab"), 0.0) + _heard(raft, _chunk(new, 2, b"cd"), 0.0)
+    effects = _receive(raft, _chunk(new, 0, b"ab"), 0.0) + _receive(raft, _chunk(new, 2, b"cd"), 0.0)
     assert [e.offset for e in effects if isinstance(e, fx.WriteChunk)] == [0, 2]
-    effects = _heard(raft, _chunk(old, 0, b"xy"), 0.0) + _heard(raft, _chunk(new, 0, b"ab"), 0.0)
+    effects = _receive(raft, _chunk(old, 0, b"xy"), 0.0) + _receive(raft, _chunk(new, 0, b"ab"), 0.0)
     assert not [e for e in effects if isinstance(e, fx.WriteChunk)]
     effects = raft.handle(ev.ChunkWritten("b-2", 4), 0.0)
     assert [e.meta.id for e in effects if isinstance(e, fx.SwitchToSnapshot)] == ["b-2"]
@@ -122,7 +122,7 @@ def test_stale_chunk_acknowledgement_is_ignored() -> None:
     raft = _raft()
     new, other = SnapshotMeta("b-2", 9, 1, THREE, 0, 4), SnapshotMeta("b-3", 10, 1, THREE, 0, 4)
     for chunk in (_chunk(new, 0, b"ab"), _chunk(new, 2, b"cd"), _chunk(other, 0, b"zz"), _chunk(new, 0, b"ab")):
-        _heard(raft, chunk, 0.0)
+        _receive(raft, chunk, 0.0)
     effects = raft.handle(ev.ChunkWritten("b-2", 4), 0.0)
     assert not [e for e in effects if isinstance(e, fx.SwitchToSnapshot)]
 
@@ -130,30 +130,32 @@ def test_stale_chunk_acknowledgement_is_ignored() -> None:
 def test_a_removed_member_with_a_damaged_log_does_not_depose_the_leader() -> None:
     """Seed 206: its vote requests were ignored, but its repair requests carried the inflated term."""
     raft = _raft()
-    _heard(raft, ms.Heartbeat("b", "a", 1, 1, 0, 1), 1.0)
-    effects = _heard(raft, ms.RepairRequest("c", "a", 1, 77, 6, 2), 1.01)
+    _receive(raft, ms.Heartbeat("b", "a", 1, 1, 0, 1), 1.0)
+    effects = _receive(raft, ms.RepairRequest("c", "a", 1, 77, 6, 2), 1.01)
     assert (raft.state.term, raft.state.leader) == (1, "b")
     (reply,) = [e.message for e in effects if isinstance(e, fx.Send)]
     assert isinstance(reply, ms.RepairReply)
     assert (reply.term, reply.absent) == (1, True)
-    _heard(raft, ms.RepairRequest("c", "a", 1, 77, 6, 2), 1.0 + raft.state.config.election_timeout_seconds + 0.01)
+    _receive(raft, ms.RepairRequest("c", "a", 1, 77, 6, 2), 1.0 + raft.state.config.election_timeout_seconds + 0.01)
     assert raft.state.term == 77
 
 
-def _asks_for_a_copy() -> tuple[Raft, ev.MessageReceived]:
+def _request_repair() -> tuple[Raft, ev.MessageReceived]:
     """Return a member whose entry 2 of 4 is corrupt, and the reply to its repair request."""
     hard = HardState(1, None, ((0, 0), (1, 1)), ((0, THREE),))
     recovered = RecoveredState(hard, first=1, last=4, applied=4)
     raft = Raft(quick("a"), recovered, entropy=lambda: 1 << 62, now=0.0)
-    asked = raft.handle(ev.CorruptionFound(2), 0.0)
-    assert {e.message.index for e in asked if isinstance(e, fx.Send) and isinstance(e.message, ms.RepairRequest)} == {2}
+    effects = raft.handle(ev.CorruptionFound(2), 0.0)
+    assert {e.message.index for e in effects if isinstance(e, fx.Send) and isinstance(e.message, ms.RepairRequest)} == {
+        2
+    }
     entry = Entry(2, 1, EntryKind.COMMAND, b"x")
     return raft, ev.MessageReceived(ms.RepairReply("b", "a", 1, 1, 2, 1, entry))
 
 
 def test_repair_after_purge_is_not_written() -> None:
     """The write would precede the first index of the log."""
-    raft, copy = _asks_for_a_copy()
+    raft, copy = _request_repair()
     raft.handle(ev.CompactionRequested(3), 0.0)
     effects = raft.handle(copy, 0.0)
     assert not [e for e in effects if isinstance(e, fx.Persist)]
@@ -161,7 +163,7 @@ def test_repair_after_purge_is_not_written() -> None:
 
 
 def test_repair_is_not_written_if_purged_in_same_call() -> None:
-    raft, copy = _asks_for_a_copy()
+    raft, copy = _request_repair()
     effects = raft.handle_many([copy, ev.CompactionRequested(3)], 0.0)
     assert fx.PurgeLog(3) in effects
     assert not [e for e in effects if isinstance(e, fx.Persist)]
@@ -176,16 +178,16 @@ def test_a_leader_that_cannot_replicate_its_own_damaged_entry_steps_down() -> No
     _sync(raft, raft.handle(ev.Proposed(1, b"x"), now), now)
     raft.handle(ev.Persisted(raft.state.ticket), now)
     assert raft.state.log.window_first == 3, "entry 2 is in the store only"
-    asked = raft.handle(ev.CorruptionFound(2), now)
-    assert any(isinstance(e, fx.Send) and isinstance(e.message, ms.RepairRequest) for e in asked)
+    effects = raft.handle(ev.CorruptionFound(2), now)
+    assert any(isinstance(e, fx.Send) and isinstance(e.message, ms.RepairRequest) for e in effects)
     for id in "bc":
-        _heard(raft, ms.RepairReply(id, "a", 1, 1, 2, 1, absent=True), now)
+        _receive(raft, ms.RepairReply(id, "a", 1, 1, 2, 1, absent=True), now)
     end = now + 4 * config.rpc_timeout_seconds
     while raft.state.role == "leader" and now < end:
         now = max(now, raft.next_deadline() or now)
         raft.handle(ev.DeadlinePassed(), now)
         for id in "bc":
-            _heard(raft, ms.HeartbeatReply(id, "a", 1, 1, raft.state.lead.round), now)
+            _receive(raft, ms.HeartbeatReply(id, "a", 1, 1, raft.state.lead.round), now)
     assert raft.state.role == "follower"
 
 
@@ -193,7 +195,7 @@ def _answers_to_c(incarnation: int, retired: tuple[tuple[str, int], ...]) -> lis
     """Return the replies to a pre-vote from c, sent by a member that knows c as incarnation 1."""
     raft = _raft(Configuration(THREE.members, retired=retired))
     request = ms.RequestVote("c", "a", incarnation, 1, 7, 1, pre_vote=True)
-    sent = [e.message for e in _heard(raft, request, 0.0) if isinstance(e, fx.Send)]
+    sent = [e.message for e in _receive(raft, request, 0.0) if isinstance(e, fx.Send)]
     return [m.granted for m in sent if isinstance(m, ms.VoteReply)]
 
 
@@ -209,7 +211,7 @@ def test_write_before_snapshot_switch_keeps_all_entry_terms() -> None:
     recovered = RecoveredState(hard, first=1, last=6, applied=1, corrupt=(2,))
     raft = Raft(quick("a"), recovered, entropy=lambda: 1 << 62, now=0.0)
     meta = SnapshotMeta("s", 4, 2, THREE, 0, 0)
-    effects = _heard(raft, ms.InstallSnapshot("b", "a", 1, 3, meta, 0, b"", 0), 0.0)
+    effects = _receive(raft, ms.InstallSnapshot("b", "a", 1, 3, meta, 0, b"", 0), 0.0)
     (switch,) = [e for e in effects if isinstance(e, fx.SwitchToSnapshot)]
     assert switch.keep_log
     before = [e.hard_state for e in effects if isinstance(e, fx.Persist) and e.ticket < switch.ticket]
@@ -232,13 +234,13 @@ def test_log_is_retained_for_each_follower_independently() -> None:
     now = _elect(raft, 0.0)
     for request in range(8):
         _sync(raft, raft.handle(ev.Proposed(request, b"x"), now), now)
-    _heard(raft, ms.AppendReply("b", "a", 1, 1, True, 9), now)
+    _receive(raft, ms.AppendReply("b", "a", 1, 1, True, 9), now)
     for follower, match in (("b", 2), ("c", 4)):
         progress = raft.state.lead.progress[follower]
         progress.held_since, progress.match, progress.last_reply_at = raft.state.log.appended_bytes, match, now
     raft.handle(ev.EntriesApplied(9), now)
     cut = [e for e in raft.handle(ev.Persisted(0, 7), now) if isinstance(e, fx.PurgeLog)]
-    _heard(raft, ms.AppendReply("b", "a", 1, 1, True, 9), now)
+    _receive(raft, ms.AppendReply("b", "a", 1, 1, True, 9), now)
     cut += [e for e in raft.handle(ev.Persisted(0, 9), now) if isinstance(e, fx.PurgeLog)]
     assert cut == [fx.PurgeLog(2), fx.PurgeLog(4)]
 
@@ -255,8 +257,8 @@ def test_lease_is_extended_if_append_reply_arrives_first() -> None:
     now = raft.state.lead.heartbeat_due
     raft.handle(ev.DeadlinePassed(), now)
     round = raft.state.lead.round
-    _heard(raft, ms.AppendReply("b", "a", 1, 1, True, 1, round=round), now)
-    _heard(raft, ms.HeartbeatReply("b", "a", 1, 1, round, lease=True), now)
+    _receive(raft, ms.AppendReply("b", "a", 1, 1, True, 1, round=round), now)
+    _receive(raft, ms.HeartbeatReply("b", "a", 1, 1, round, lease=True), now)
     (answer,) = raft.handle(ev.ReadRequested(3, lease=True), now)
     assert isinstance(answer, fx.AnswerRead)
     assert answer.valid_until is not None
@@ -267,16 +269,16 @@ def test_snapshot_is_dropped_if_follower_catches_up_from_log() -> None:
     raft = Raft(quick("a"), _three(), entropy=lambda: 1 << 62, now=0.0)
     now = _elect(raft, 0.0)
     _sync(raft, [fx.Persist(raft.state.ticket)], now)
-    _heard(raft, ms.AppendReply("c", "a", 1, 1, True, 1), now)
+    _receive(raft, ms.AppendReply("c", "a", 1, 1, True, 1), now)
     raft.handle(ev.EntriesApplied(1), now)
     raft.handle(ev.Persisted(0, 1), now)
     raft.handle(ev.CompactionRequested(1), now)
-    effects = _heard(raft, ms.AppendReply("b", "a", 1, 1, False, 0, 0, 0, 0), now)
-    effects += _heard(raft, ms.HeartbeatReply("b", "a", 1, 1, 1), now)
+    effects = _receive(raft, ms.AppendReply("b", "a", 1, 1, False, 0, 0, 0, 0), now)
+    effects += _receive(raft, ms.HeartbeatReply("b", "a", 1, 1, 1), now)
     assert fx.TakeSnapshot(1) in effects
     raft.handle(ev.SnapshotTaken("s", 1, 10), now)
     assert raft.state.lead.progress["b"].state == "snapshot"
-    assert fx.DropSnapshot("s") in _heard(raft, ms.AppendReply("b", "a", 1, 1, True, 1), now)
+    assert fx.DropSnapshot("s") in _receive(raft, ms.AppendReply("b", "a", 1, 1, True, 1), now)
 
 
 def test_transfer_succeeds_on_first_heartbeat_from_target() -> None:
@@ -285,8 +287,8 @@ def test_transfer_succeeds_on_first_heartbeat_from_target() -> None:
     now = _elect(raft, 0.0)
     raft.handle(ev.TransferRequested(5, "b"), now)
     _sync(raft, [fx.Persist(raft.state.ticket)], now)
-    _heard(raft, ms.AppendReply("b", "a", 1, 1, True, 1), now)
-    effects = _heard(raft, ms.Heartbeat("b", "a", 1, 2, 0, 1), now)
+    _receive(raft, ms.AppendReply("b", "a", 1, 1, True, 1), now)
+    effects = _receive(raft, ms.Heartbeat("b", "a", 1, 2, 0, 1), now)
     assert fx.AnswerRequest(5, "", "b") in effects
 
 
@@ -295,7 +297,7 @@ def test_old_configurations_are_pruned_once_snapshot_is_taken() -> None:
     hard = HardState(1, None, ((0, 0), (1, 1)), ((0, THREE), (2, THREE)))
     raft = Raft(quick("a"), RecoveredState(hard, first=1, last=3, applied=1), entropy=lambda: 1 << 62, now=0.0)
     raft.state.taking_snapshot = 1
-    _heard(raft, ms.Heartbeat("b", "a", 1, 1, 3, 1), 0.0)
+    _receive(raft, ms.Heartbeat("b", "a", 1, 1, 3, 1), 0.0)
     raft.state.applying = 3
     raft.handle(ev.Persisted(0, 3), 0.0)
     assert len(raft.state.configurations) == 2

@@ -151,9 +151,9 @@ def histories(draw: st.DrawFn) -> list[Persist]:
 def written(disk: dict[int, Entry], write: Persist) -> dict[int, Entry]:
     """Like a store, require that truncated entries exist and appends leave no gap."""
     assert write.truncate_from is None or write.truncate_from <= len(disk) + 1
-    kept = {i: e for i, e in disk.items() if write.truncate_from is None or i < write.truncate_from}
-    assert [e.index for e in write.entries] == list(range(len(kept) + 1, len(kept) + 1 + len(write.entries)))
-    return kept | {e.index: e for e in write.entries}
+    retained = {i: e for i, e in disk.items() if write.truncate_from is None or i < write.truncate_from}
+    assert [e.index for e in write.entries] == list(range(len(retained) + 1, len(retained) + 1 + len(write.entries)))
+    return retained | {e.index: e for e in write.entries}
 
 
 @given(histories(), st.data())

@@ -19,8 +19,8 @@ DISK = ("disk_hard", "disk_log", "disk_first", "disk_applied", "disk_state", "di
 
 
 def copy_of(server: Server) -> dict[str, Any]:
-    found = {name: getattr(server, name) for name in DISK}
-    return {name: value.copy() if isinstance(value, dict | list) else value for name, value in found.items()}
+    values = {name: getattr(server, name) for name in DISK}
+    return {name: value.copy() if isinstance(value, dict | list) else value for name, value in values.items()}
 
 
 def put_back(c: Cluster, id: str, image: dict[str, Any]) -> None:
@@ -60,7 +60,7 @@ def test_rollback_is_reported_in_idle_cluster(rolled_back: Cluster) -> None:
     c = rolled_back
     c.advance(0.1)
     assert reports(c)[0] == fx.ReportForgotten("b", 1, 5, 3)
-    (b,) = [each for each in c["a"].raft.status().followers if each.id == "b"]
+    (b,) = [follower for follower in c["a"].raft.status().followers if follower.id == "b"]
     assert b.match == 0
 
 

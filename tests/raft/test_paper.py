@@ -102,12 +102,12 @@ def test_stale_vote_request_does_not_affect_current_election(pre_vote: bool) -> 
     c.drop()
     c.quiet()
     c.expire("a")
-    asked = c.drop(lambda m: isinstance(m, ms.RequestVote))
-    assert {m.term for m in asked} == {4}
+    requests = c.drop(lambda m: isinstance(m, ms.RequestVote))
+    assert {m.term for m in requests} == {4}
     for message in (*late, *late):
         c.pass_on(message)
     c.deliver()
-    for message in asked:
+    for message in requests:
         c.pass_on(message)
     c.deliver()
     assert c.leader("a")

@@ -267,7 +267,7 @@ def test_a_snapshot_that_is_older_than_the_state_is_not_installed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("configuration", "heard_seconds_ago", "corrupt", "reason"),
+    ("configuration", "last_contact_seconds", "corrupt", "reason"),
     [
         (ALONE, 1.0, (), ""),
         (founding("a", executors=("d",)), 1.0, (), ""),
@@ -279,10 +279,10 @@ def test_a_snapshot_that_is_older_than_the_state_is_not_installed() -> None:
     ],
 )
 def test_quorum_recovery_preconditions(
-    configuration: Configuration, heard_seconds_ago: float, corrupt: tuple[int, ...], reason: str
+    configuration: Configuration, last_contact_seconds: float, corrupt: tuple[int, ...], reason: str
 ) -> None:
     s = follower(5, corrupt=corrupt)
-    s.leader_contact = s.now - heard_seconds_ago
+    s.leader_contact = s.now - last_contact_seconds
     assert recovery.rejection_reason(s, configuration) == reason
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.raft.scenario import DIRECTORY, play, scenarios
+from tests.raft.scenario import DIRECTORY, run_scenario, scenarios
 
 CASES = [
     pytest.param(lines, id=f"{path.stem}: {title}")
@@ -19,7 +19,7 @@ CASES = [
 @pytest.mark.parametrize("lines", CASES)
 def test_scenario(lines: list[str]) -> None:
     expected = "\n".join(lines).rstrip()
-    assert "\n".join(play(lines)).rstrip() == expected
+    assert "\n".join(run_scenario(lines)).rstrip() == expected
 
 
 def test_scenarios_are_discovered() -> None:

@@ -224,14 +224,14 @@ def test_a_removed_server_does_not_disrupt() -> None:
     assert c.leader("a")
 
 
-def shuffle(c: Cluster, dice: Random, seconds: float) -> None:
+def shuffle(c: Cluster, rng: Random, seconds: float) -> None:
     """Deliver all messages, in order per link but interleaved arbitrarily."""
     end = c.now + seconds
     while c.now < end:
         c.now += 0.01
         c.wake()
-        while c.wire and dice.random() < 0.9:
-            way = dice.choice(sorted({(m.source, m.target) for m in c.wire}))
+        while c.wire and rng.random() < 0.9:
+            way = rng.choice(sorted({(m.source, m.target) for m in c.wire}))
             message = next(m for m in c.wire if (m.source, m.target) == way)
             c.wire.remove(message)
             c.pass_on(message)
@@ -310,11 +310,11 @@ def test_replaced_voter_stays_until_replacement_catches_up(before: str, how: str
         configurations = {
             e.index: e.configuration for id in c.servers for e in c[id].effects if isinstance(e, fx.ReportMembership)
         }
-        joint = [each for each in configurations.values() if each.joint]
+        joint = [configuration for configuration in configurations.values() if configuration.joint]
         assert len(joint) == 1, seed
         assert {m.id for m in joint[0].outgoing} == set(before)
         assert {m.id for m in joint[0].members if m.role == "voter"} == after
-        sizes = [sum(m.role == "voter" for m in each.members) for each in configurations.values()]
+        sizes = [sum(m.role == "voter" for m in configuration.members) for configuration in configurations.values()]
         assert min(sizes) == len(before), seed
         assert fx.AnswerRequest(1, "", "a") in answers(c, "a", fx.AnswerRequest), seed
         leader = next(id for id in c.servers if c.leader(id))

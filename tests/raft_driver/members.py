@@ -111,7 +111,7 @@ class KeyValues:
         self.values = dict(self._store.scan(TABLE))
 
 
-class Place:
+class MemberStorage:
     """A member's storage, in memory or on disk. `open` returns the store as a restarted process would see it."""
 
     def __init__(self, directory: Path | None) -> None:
@@ -135,8 +135,8 @@ class Place:
 class Member:
     """One member. `start` runs it in the cluster's nursery; `kill` cuts it off and cancels it."""
 
-    def __init__(self, cluster: Cluster, id: str, place: Place) -> None:
-        self.cluster, self.id, self.place = cluster, id, place
+    def __init__(self, cluster: Cluster, id: str, storage: MemberStorage) -> None:
+        self.cluster, self.id, self.place = cluster, id, storage
         self.clock = Clock()
         self.scope = trio.CancelScope()
         self.ended = trio.Event()
@@ -225,17 +225,17 @@ class Cluster:
         self._dice = Dice(seed)
         self._directory = directory
         self.founders = tuple(raft.RaftMember(id, n + 1, "voter") for n, id in enumerate(ids))
-        self.members = {each.id: self.add(each.id) for each in self.founders}
+        self.members = {founder.id: self.add(founder.id) for founder in self.founders}
         self.before_start: Callable[[Member, Store], None] = lambda member, store: None
 
     def seed(self) -> int:
         return self._dice.u64()
 
     def add(self, id: str) -> Member:
-        place = None if self._directory is None else self._directory / id
-        if place is not None:
-            place.mkdir()
-        return Member(self, id, Place(place))
+        directory = None if self._directory is None else self._directory / id
+        if directory is not None:
+            directory.mkdir()
+        return Member(self, id, MemberStorage(directory))
 
     def __getitem__(self, id: str) -> Member:
         return self.members[id]
@@ -248,7 +248,7 @@ class Cluster:
         """Wait for a leader that a majority of `among` follows."""
         ids = set(self.members if among is None else among)
 
-        def found() -> Member | None:
+        def current_leader() -> Member | None:
             statuses = [m.driver.status() for m in self.running if m.id in ids]
             term = max((status.term for status in statuses), default=0)
             for status in statuses:
@@ -257,7 +257,7 @@ class Cluster:
                     return self.members[status.id]
             return None
 
-        return await until(found)
+        return await until(current_leader)
 
     async def put(self, key: bytes, value: bytes, among: Iterable[str] | None = None) -> Member:
         """Retry a write on the current leader until it succeeds, and return that member."""

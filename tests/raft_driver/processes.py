@@ -77,7 +77,7 @@ class Child:
             PREPARATIONS[prepare.split()[0]](self._store, *prepare.split()[1:])
         self._machine = KeyValues(self._store)
         self._datagrams = Datagrams(id)
-        founders = tuple(raft.RaftMember(each, n + 1, "voter") for n, each in enumerate(ids))
+        founders = tuple(raft.RaftMember(member_id, n + 1, "voter") for n, member_id in enumerate(ids))
         self._driver = RaftDriver(
             self._store,
             self._machine,
@@ -116,7 +116,7 @@ class Child:
         def done(*problem: Any) -> None:
             nonlocal left
             left -= 1
-            error.extend(each for each in problem if isinstance(each, Exception))
+            error.extend(exception for exception in problem if isinstance(exception, Exception))
             if not left:
                 finished.set()
 
@@ -143,24 +143,24 @@ class Child:
         self._driver.campaign()
 
 
-def die_at(store: Store, kind: str, count: str, moment: str) -> None:
+def die_at(store: Store, kind: str, count: str, crash_point: str) -> None:
     """SIGKILL this process at the `count`-th write batch of a kind: before it, before its sync, or after it.
 
     `clearing` is a sweep of the old state after a snapshot switch.
     """
     original, left, has_switched = store.commit, int(count), False
 
-    def commit(turn: Any, staged: Callable[[], None] | None = None) -> None:
+    def commit(batch: Any, staged: Callable[[], None] | None = None) -> None:
         nonlocal left, has_switched
-        has_switched = has_switched or turn.switch is not None
-        is_one = has_switched and turn.sweep if kind == "clearing" else bool(getattr(turn, kind))
+        has_switched = has_switched or batch.switch is not None
+        is_one = has_switched and batch.sweep if kind == "clearing" else bool(getattr(batch, kind))
         left -= is_one
         now = is_one and left == 0
-        if now and moment == "before":
+        if now and crash_point == "before":
             os.kill(os.getpid(), signal.SIGKILL)
-        if now and moment == "within":
-            original(turn, lambda: os.kill(os.getpid(), signal.SIGKILL))
-        original(turn, staged)
+        if now and crash_point == "within":
+            original(batch, lambda: os.kill(os.getpid(), signal.SIGKILL))
+        original(batch, staged)
         if now:
             os.kill(os.getpid(), signal.SIGKILL)
 
@@ -263,9 +263,9 @@ class Processes:
         """Wait for the leader of the latest term."""
 
         async def leading() -> Process | None:
-            found = [(await self.members[id].ask("status"), id) for id in among or self._ids]
-            term = max(status["term"] for status, _ in found)
-            for status, id in found:
+            statuses = [(await self.members[id].ask("status"), id) for id in among or self._ids]
+            term = max(status["term"] for status, _ in statuses)
+            for status, id in statuses:
                 if status["role"] == "leader" and status["term"] == term:
                     return self.members[id]
             return None

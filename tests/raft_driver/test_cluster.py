@@ -108,9 +108,9 @@ async def test_shutdown_under_load_leaves_nothing_to_replay(directory: Path | No
         whole: list[bool] = []
         cluster.before_start = lambda member, store: whole.append(KeyValues(store).values == member.machine.values)
         member, answers = await cluster.leader(), list[Any]()
-        for turns in range(30):
-            for n in range(turns):
-                member.driver.propose((b"%d" % n, b"%d" % turns), answers.append, answers.append)
+        for batches in range(30):
+            for n in range(batches):
+                member.driver.propose((b"%d" % n, b"%d" % batches), answers.append, answers.append)
                 member.driver._replica.state_lane.collect()  # normally runs every 250 ms
                 await trio.lowlevel.checkpoint()
             await member.kill()
@@ -164,14 +164,14 @@ async def test_internal_proposals_survive_leader_change() -> None:
         assert len(refused) == 20
 
 
-async def lead(cluster: Cluster, wanted: Member) -> None:
+async def lead(cluster: Cluster, candidate: Member) -> None:
     """Transfer leadership to `wanted`, or wait briefly if it already leads."""
     leader = await cluster.leader()
     try:
-        if leader is wanted:
+        if leader is candidate:
             await pause(0.05)
         else:
-            await leader.driver.transfer_leadership(wanted.id)
+            await leader.driver.transfer_leadership(candidate.id)
     except Rejected:
         await pause(0.05)
 
@@ -201,12 +201,12 @@ async def test_a_paused_leader_never_serves_a_stale_read() -> None:
 
                 async with trio.open_nursery() as nursery:
                     if not lease:  # leases require a working clock
-                        nursery.start_soon(look, paused, lease, seen)
+                        nursery.start_soon(read_value, paused, lease, seen)
                         await pause(0.01)
                     paused.clock.go_on()
-                    nursery.start_soon(look, paused, lease, seen)
+                    nursery.start_soon(read_value, paused, lease, seen)
                     cluster.network.heal()
-                    nursery.start_soon(look, paused, lease, seen)
+                    nursery.start_soon(read_value, paused, lease, seen)
                 assert set(seen) <= {None, b"new %d" % n}
                 refusals += seen.count(None)
     assert refusals > 0
@@ -217,23 +217,23 @@ async def test_pause_between_lease_check_and_read_is_detected() -> None:
     async with open_cluster(config=evolve(QUIET, lease_reads=True)) as cluster:
         leader = await cluster.put(b"k", b"v")
         await until(lambda: leader.driver._core.state.lead.lease_until is not None)
-        looks = 0
+        polls = 0
 
-        def slow_look() -> int:
-            nonlocal looks
-            looks += 1
-            if looks == 1:
+        def slow_poll() -> int:
+            nonlocal polls
+            polls += 1
+            if polls == 1:
                 leader.clock.jump(60)
-            return looks
+            return polls
 
         answer = 2
         with suppress(Rejected):  # it may have stepped down after so long without replies
-            answer = await leader.driver.read(slow_look, lease=True)
+            answer = await leader.driver.read(slow_poll, lease=True)
         assert answer == 2
-        assert looks > 0
+        assert polls > 0
 
 
-async def look(member: Member, lease: bool, seen: list[bytes | None]) -> None:
+async def read_value(member: Member, lease: bool, seen: list[bytes | None]) -> None:
     try:
         seen.append(await member.driver.read(lambda: member.machine.values.get(b"k"), lease=lease))
     except Rejected:
@@ -288,10 +288,10 @@ class Failing:
         self._store = store
         self.broken = False
 
-    def commit(self, turn: Turn, staged: Any = None) -> None:
+    def commit(self, batch: Turn, staged: Any = None) -> None:
         if self.broken:
             raise SyncFailed("writing to the disk failed: Input/output error")
-        self._store.commit(turn, staged)
+        self._store.commit(batch, staged)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._store, name)
@@ -442,9 +442,9 @@ async def test_slow_links_only_add_latency() -> None:
                 if source != target:
                     cluster.network.delay(source, target, 0.01)
         await fill(cluster, 1, 10)
-        began = trio.current_time()
+        started = trio.current_time()
         await fill(cluster, 11, 11)
-        assert trio.current_time() - began > 0.02
+        assert trio.current_time() - started > 0.02
         await cluster.settled()
 
 

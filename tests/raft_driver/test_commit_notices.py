@@ -71,14 +71,14 @@ def test_notices_are_expedited_up_to_read_index() -> None:
 def test_notice_delay_never_exceeds_hold_time(moves: list[tuple[str, str, float]]) -> None:
     clock = SetClock()
     news, behind_since = CommitNotices(clock), dict[str, float]()
-    said, heard = dict.fromkeys(FOLLOWERS, 0), dict.fromkeys(FOLLOWERS, 0)
+    sent, received = dict.fromkeys(FOLLOWERS, 0), dict.fromkeys(FOLLOWERS, 0)
 
     def arrive(messages: list[Message]) -> None:
         for message in messages:
             if isinstance(message, (AppendEntries, Heartbeat)):
-                assert message.commit > heard[message.target], "nothing is overtaken, and nothing comes twice"
-                heard[message.target] = message.commit
-            if heard[message.target] == said[message.target]:
+                assert message.commit > received[message.target], "nothing is overtaken, and nothing comes twice"
+                received[message.target] = message.commit
+            if received[message.target] == sent[message.target]:
                 behind_since.pop(message.target, None)
 
     for commit, (move, target, seconds) in enumerate(moves, 1):
@@ -86,15 +86,15 @@ def test_notice_delay_never_exceeds_hold_time(moves: list[tuple[str, str, float]
         if news.due <= clock.now:
             arrive(news.release())
         if move == "hurry":
-            arrive(news.expedite(target, said[target]))
+            arrive(news.expedite(target, sent[target]))
         elif move == "other":
             other = StaleTerm("a", target, 1, 1)
             arrive(leaving := news.coalesce([other]))
             assert leaving[-1] is other
         else:
-            said[target] = commit
+            sent[target] = commit
             behind_since.setdefault(target, clock.now)
             made: dict[str, Message] = {"bare": bare(target, commit), "append": append(target, commit)}
             arrive(news.coalesce([made.get(move) or Heartbeat("a", target, 1, 1, commit, 7)]))
-        assert move == "bare" or heard[target] == said[target]
+        assert move == "bare" or received[target] == sent[target]
         assert all(news.due <= since + HOLD_SECONDS for since in behind_since.values())

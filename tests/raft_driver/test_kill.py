@@ -23,13 +23,13 @@ CRASHES = int(os.environ.get("GRAFT_CRASHES", "5"))
 @pytest.mark.slow
 def test_nothing_acknowledged_is_lost(tmp_path: Path) -> None:
     path = tmp_path / ".graft"
-    moment = random.Random(3)
+    rng = random.Random(3)
     acknowledged = 0
     for _ in range(CRASHES):
         process = child.start(path)
         assert process.stdout is not None
         acknowledged = max(acknowledged, int(process.stdout.readline()))
-        pause_sync(moment.uniform(0, 0.15))
+        pause_sync(rng.uniform(0, 0.15))
         process.kill()
         rest, _ = process.communicate()
         # The output may end mid-number, so only complete lines count.

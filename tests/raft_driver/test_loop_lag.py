@@ -103,11 +103,11 @@ async def test_starved_leader_keeps_leadership() -> None:
 
 async def starve(member: Member, seconds: float) -> list[float]:
     """Simulate a process pause, and return the lags that the member reports."""
-    told: list[float] = []
+    lags: list[float] = []
     reported = trio.Event()
 
     def report(late: float) -> None:
-        told.append(late)
+        lags.append(late)
         reported.set()
 
     member.driver.on_starved = report
@@ -115,7 +115,7 @@ async def starve(member: Member, seconds: float) -> list[float]:
     with trio.fail_after(60):
         await reported.wait()
     await trio.lowlevel.checkpoint()
-    return told
+    return lags
 
 
 async def test_starved_sole_voter_keeps_leadership() -> None:

@@ -27,7 +27,7 @@ PAUSES = int(os.environ.get("GRAFT_PAUSES", "3"))
 
 
 ROWS, PAD, MISSED = 3000, 200, 150
-MOMENTS = [
+CRASH_POINTS = [
     *("staging 1 before", "staging 1 within", "staging 6 within", "staging 10 behind"),
     *("sweep 1 within", "sweep 1 behind"),
     *("switch 1 before", "switch 1 within", "switch 1 behind"),
@@ -50,10 +50,10 @@ class Victim:
         entries = store.entries(bounds.first, bounds.last, 1 << 40)
         assert [entry.index for entry in entries] == list(range(bounds.first, bounds.last + 1))
         assert bounds.first - 1 <= bounds.applied <= bounds.last
-        found = {key: int(value.partition(b":")[0]) for key, value in store.scan("values")}
-        newest = max(found.values(), default=0)
+        counters = {key: int(value.partition(b":")[0]) for key, value in store.scan("values")}
+        newest = max(counters.values(), default=0)
         expected = {b"%06d" % (n % ROWS): n for n in range(1, newest + 1)}
-        assert found == expected, "a torn state"
+        assert counters == expected, "a torn state"
         hard_state = store.hard_state()
         assert hard_state is not None
         term = decode_hard_state(hard_state)[0].term
@@ -95,14 +95,14 @@ async def elect(member: Process, cluster: Processes) -> Process:
 async def test_kill_while_a_snapshot_is_installed(tmp_path: Path) -> None:
     """Kill before, during and after each kind of write, and at random times."""
     config = evolve(CONFIG, election_timeout_seconds=3600.0, hold_silence_seconds=0.0)  # each start needs a snapshot
-    dice = random.Random(20261123)
+    rng = random.Random(20261123)
     async with open_processes(tmp_path, config=config) as cluster:
         leader = await elect(cluster.members["a"], cluster)
         put = ROWS
         await leader.ask("put", 1, put, ROWS, PAD)
         await caught_up(cluster.members["c"], leader)
         victim = Victim(tmp_path / "c")
-        for prepare in [f"die_at {moment}" for moment in MOMENTS] + [""] * INSTALL_KILLS:
+        for prepare in [f"die_at {timestamp}" for timestamp in CRASH_POINTS] + [""] * INSTALL_KILLS:
             await cluster.members["c"].kill()
             await put_and_cut(leader, put + 1, put + MISSED)
             put += MISSED
@@ -111,7 +111,7 @@ async def test_kill_while_a_snapshot_is_installed(tmp_path: Path) -> None:
                 with trio.fail_after(PATIENCE_SECONDS):
                     await member.ended.wait()
             else:
-                await pause(dice.uniform(0.2, 0.9))
+                await pause(rng.uniform(0.2, 0.9))
                 await member.kill()
             victim.check(put)
         assert victim.generations >= 6  # after the switch, and at each clearing
@@ -133,7 +133,7 @@ async def test_stopped_leader_never_serves_stale_read(tmp_path: Path, lease: boo
     the stop.
     """
     config = evolve(CONFIG, lease_reads=True)
-    dice = random.Random(lease)
+    rng = random.Random(lease)
     answered = 0
     async with open_processes(tmp_path, config=config) as cluster:
         for n in range(1, PAUSES + 1):
@@ -143,7 +143,7 @@ async def test_stopped_leader_never_serves_stale_read(tmp_path: Path, lease: boo
             async with trio.open_nursery() as nursery:
                 for _ in range(4):
                     nursery.start_soon(read_for_ever, paused, lease)
-                await pause(dice.uniform(0.05, 0.1))
+                await pause(rng.uniform(0.05, 0.1))
                 await paused.ask("deaf", True)
                 paused.stop()
                 await cluster.put(2 * n, 2 * n, 1, among=rest)

@@ -71,9 +71,9 @@ class Pump:
         assert self.replica.is_leader
 
     def took(self, kind: type[Any]) -> list[Any]:
-        found = [message for message in self.sent if type(message) is kind]
+        messages = [message for message in self.sent if type(message) is kind]
         self.sent.clear()
-        return found
+        return messages
 
 
 def append(last: int, command: bytes = b"") -> ev.Event:
@@ -87,8 +87,8 @@ def test_append_reply_is_sent_after_sync() -> None:
     b = Pump("b")
     b.look(append(3))
     assert b.took(ms.AppendReply) == []
-    turn = b.write()
-    assert [entry.index for entry in turn.entries] == [1, 2, 3]
+    batch = b.write()
+    assert [entry.index for entry in batch.entries] == [1, 2, 3]
     assert [reply.match for reply in b.took(ms.AppendReply)] == [3]
 
 
@@ -128,8 +128,8 @@ def test_a_slice_of_slow_entries_ends_early(monkeypatch: pytest.MonkeyPatch) -> 
     b.look(append(5))
     b.write()
     b.look(ev.MessageReceived(ms.AppendEntries("a", "b", 1, 1, 5, 1, (), 5, 2)))
-    began = b.clock.monotonic()
-    monkeypatch.setattr(b.clock, "monotonic", lambda: began + len(b.machine.applied) * MAX_SLICE_SECONDS * 0.6)
+    started = b.clock.monotonic()
+    monkeypatch.setattr(b.clock, "monotonic", lambda: started + len(b.machine.applied) * MAX_SLICE_SECONDS * 0.6)
     for applied in (2, 4, 5):
         b.carry_out(b.replica.apply_some())
         assert b.replica.applied == applied
@@ -168,12 +168,12 @@ def test_read_is_retried_if_lease_expires() -> None:
     clock.stop()
     requests = Requests(asked.append, clock, applied=5)
 
-    def look() -> int:
+    def count_requests() -> int:
         if len(asked) == 1:
             clock._stopped_at = clock.monotonic() + 60
         return len(asked)
 
-    requests.read(StateRead(look, answers.append, lambda error: None, lease=True))
+    requests.read(StateRead(count_requests, answers.append, lambda error: None, lease=True))
     for number in (1, 2):
         assert [event.request for event in asked] == list(range(1, number + 1))
         assert answers == []

@@ -21,12 +21,12 @@ async def test_log_is_scrubbed_in_size_limited_chunks(
     store, data = MemoryStore(), bytes(size)
     store.commit(Turn(entries=[LogEntry(index, 1, data) for index in range(1, COUNT + 1)]))
     store.rot(COUNT)
-    pieces, entries = list[list[int]](), store.entries
+    chunks, entries = list[list[int]](), store.entries
 
     def read(first: int, last: int, max_bytes: int) -> list[LogEntry]:
-        found = entries(first, last, max_bytes)
-        pieces.append([entry.index for entry in found])
-        return found
+        loaded = entries(first, last, max_bytes)
+        chunks.append([entry.index for entry in loaded])
+        return loaded
 
     monkeypatch.setattr(store, "entries", read)
     reported: list[int] = []
@@ -38,6 +38,6 @@ async def test_log_is_scrubbed_in_size_limited_chunks(
 
         await Scrubber(store, report, lambda: False).run()
     assert reported == [COUNT]
-    assert max(map(len, pieces)) * size <= SCRUB_BYTES
-    indexes = [index for piece in pieces for index in piece]
+    assert max(map(len, chunks)) * size <= SCRUB_BYTES
+    indexes = [index for chunk in chunks for index in chunk]
     assert indexes == [*range(1, len(indexes) + 1)]

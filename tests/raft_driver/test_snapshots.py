@@ -156,11 +156,11 @@ async def test_transfer_resumes_after_crash(directory: Path | None) -> None:
         offsets: list[int] = []
 
         def watch(member: Member, store: Store) -> None:
-            write_piece = member.place.snapshots.write
+            write_chunk = member.place.snapshots.write
 
             def note(meta: raft.SnapshotMeta, offset: int, data: bytes) -> int:
                 offsets.append(offset)
-                return write_piece(meta, offset, data)
+                return write_chunk(meta, offset, data)
 
             member.place.snapshots.write = note  # type: ignore[method-assign]
 
@@ -223,14 +223,14 @@ class Death:
     def befall(self, member: Member, store: Store) -> None:
         original = store.commit
 
-        def commit(turn: Turn, staged: Any = None) -> None:
+        def commit(batch: Turn, staged: Any = None) -> None:
             with self._lock:
                 self._left -= 1
-                if self._is_written and turn.switch is not None:  # batching varies, so counting alone may skip it
+                if self._is_written and batch.switch is not None:  # batching varies, so counting alone may skip it
                     self._left = min(self._left, 0)
                 dies = self._left == 0
             if not dies or self._is_written:
-                original(turn, staged)
+                original(batch, staged)
             if dies:
                 raise SyncFailed("the process dies here")
 
@@ -323,10 +323,10 @@ async def test_a_switch_waits_for_rows_that_a_crash_left_unstaged(directory: Pat
         def refuse(member: Member, store: Store) -> None:
             original = store.commit
 
-            def commit(turn: Turn, staged: Any = None) -> None:
-                if refused and (turn.staging or (turn.sweep and isinstance(refused[0], StoreFull))):
+            def commit(batch: Turn, staged: Any = None) -> None:
+                if refused and (batch.staging or (batch.sweep and isinstance(refused[0], StoreFull))):
                     raise refused.pop()
-                original(turn, staged)
+                original(batch, staged)
 
             store.commit = commit  # type: ignore[method-assign]
 

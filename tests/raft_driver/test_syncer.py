@@ -40,7 +40,7 @@ class Disk:
         self.places: list[bool] = []
         self.is_broken = False
 
-    def commit(self, turn: Turn, staged: Callable[[], None] | None = None) -> None:
+    def commit(self, batch: Turn, staged: Callable[[], None] | None = None) -> None:
         self.places.append(threading.current_thread() is self._home)
         self._clock.now += self.staging
         if self.is_broken:
@@ -92,26 +92,26 @@ async def test_cpu_jitter_is_distinguished_from_slow_disk() -> None:
     assert not any(disk.places[MAX_SAMPLES // 2 :])
 
 
-@pytest.mark.parametrize(("seconds", "is_in_place"), [(FAST_SECONDS * 4, True), (SLOW_SECONDS * 2, False)])
+@pytest.mark.parametrize(("seconds", "is_inline"), [(FAST_SECONDS * 4, True), (SLOW_SECONDS * 2, False)])
 async def test_chain_syncs_inline_unless_disk_is_slow(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seconds: float, is_in_place: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seconds: float, is_inline: bool
 ) -> None:
-    home, sync, places = threading.current_thread(), Syncer.sync, list[bool]()
+    home, sync, synced_inline = threading.current_thread(), Syncer.sync, list[bool]()
 
-    def timed(self: Syncer, turn: Turn, staged: Callable[[], None]) -> None:
-        sync(self, turn, staged)
+    def timed(self: Syncer, batch: Turn, staged: Callable[[], None]) -> None:
+        sync(self, batch, staged)
         self._durations.extend([seconds] * MAX_SAMPLES)
-        entries = map(from_stored, turn.entries)
-        commands = [decode_command(each.data) for each in entries if each.kind == EntryKind.COMMAND]
-        if any(isinstance(each, AttemptSettled) for each in commands):
-            places.append(threading.current_thread() is home)
+        entries = map(from_stored, batch.entries)
+        commands = [decode_command(log_entry.data) for log_entry in entries if log_entry.kind == EntryKind.COMMAND]
+        if any(isinstance(command, AttemptSettled) for command in commands):
+            synced_inline.append(threading.current_thread() is home)
 
     monkeypatch.setattr(Syncer, "sync", timed)
     links = "".join(f"[nodes.n{i}]\nneeds = {[f'n{i - 1}'] if i else []}\nrun = 'true'\n" for i in range(3))
     async with open_embedded(tmp_path / "data") as engine:
         run_id = await engine.start_run(Start(compile_text(links).plan, {}, base=tmp_path))
         await engine.wait_end(run_id)
-    assert places == [is_in_place] * 3
+    assert synced_inline == [is_inline] * 3
 
 
 @pytest.mark.parametrize("before", [0, MAX_SAMPLES], ids=["thread", "in place"])
@@ -128,7 +128,7 @@ async def test_slow_disk_does_not_block_event_loop() -> None:
     entered, may_end = trio.Event(), threading.Event()
     token = trio.lowlevel.current_trio_token()
 
-    def slow(turn: Turn, staged: Callable[[], None]) -> None:
+    def slow(batch: Turn, staged: Callable[[], None]) -> None:
         staged()
         token.run_sync_soon(entered.set)
         may_end.wait(60)

@@ -34,11 +34,11 @@ def main() -> int:
     search, is_complete = partial(hunt_members, first=options.first, limit=options.limit), True
     with ExitStack() as stack:
         spread = map if options.jobs == 1 else stack.enter_context(_pool(options.jobs)).map
-        for hunt, found in zip(hunts, spread(search, hunts), strict=True):
-            is_complete &= bool(found.seeds)
+        for hunt, result in zip(hunts, spread(search, hunts), strict=True):
+            is_complete &= bool(result.seeds)
             breaks = ", ".join(hunt.faults) or "everything"
-            seeds = found.seeds or f"> {options.limit}"
-            print(f"| {hunt.bug.name} | {hunt.bug.title} | {breaks} | {seeds} | {found.seen} |", flush=True)
+            seeds = result.seeds or f"> {options.limit}"
+            print(f"| {hunt.bug.name} | {hunt.bug.title} | {breaks} | {seeds} | {result.seen} |", flush=True)
     return 0 if is_complete else 1
 
 

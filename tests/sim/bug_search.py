@@ -16,7 +16,7 @@ from graft_dsl import compile_text
 
 
 @frozen
-class Found:
+class SearchResult:
     """The number of seeds needed to find a bug (0 if not found), and its symptom."""
 
     seeds: int = 0
@@ -28,16 +28,16 @@ def simulator(text: str = FLOW, faults: tuple[str, ...] = ()) -> FlowSimulator:
     return FlowSimulator.of(compiled.plan, compiled.simulation.with_overrides(None, faults), TrioTier)
 
 
-def hunt_members(hunt: MemberHunt, first: int = 0, limit: int = 1_000) -> Found:
+def hunt_members(hunt: MemberHunt, first: int = 0, limit: int = 1_000) -> SearchResult:
     """Search seeds for a bug, starting with the fault-free baseline, which may already expose it."""
     with planted(hunt.bug):
         sim = simulator(hunt.flow, hunt.faults)
         if sim.baseline.findings:
-            return Found(1, _seen(sim.baseline.findings[0]))
+            return SearchResult(1, _seen(sim.baseline.findings[0]))
         for number in range(limit):
             if findings := sim.run_seed(first + number).findings:
-                return Found(number + 1, _seen(findings[0]))
-    return Found()
+                return SearchResult(number + 1, _seen(findings[0]))
+    return SearchResult()
 
 
 def _seen(finding: Finding) -> str:

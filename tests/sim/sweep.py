@@ -45,8 +45,8 @@ class Share:
         tested = TestedFlow.of(self.flow, self.members, (), self.tier)
         for result in run_seeds(tested.simulator, self.seeds, 1):
             if result.findings:
-                told = tested.simulator.reproduce(result.trial, result.findings[0])
-                return str(tested.failure(*told, explore=False))
+                reproduced = tested.simulator.reproduce(result.trial, result.findings[0])
+                return str(tested.failure(*reproduced, explore=False))
         return ""
 
 
@@ -76,15 +76,19 @@ def main() -> int:
     options = parser.parse_args()
     flows = options.flows or [*example_flows(), *map(str, sorted(GALLERY.glob("*.fixed.toml")))]
     first = int.from_bytes(os.urandom(5), "big") if options.fresh else 0
-    work, found, began = list(shares(flows, first, options.core, options.full)), 0, time.monotonic()
+    work, failed, started = list(shares(flows, first, options.core, options.full)), 0, time.monotonic()
     with ProcessPoolExecutor(options.jobs, get_context("spawn")) as pool:
         for share, problem in zip(work, pool.map(Share.play, work), strict=True):
-            found += bool(problem)
-            told = f"\n{problem}\n" if problem else " held"
-            print(f"{share.flow}, {share.members} members, {share.tier}: {len(share.seeds):,} seeds{told}", flush=True)
+            failed += bool(problem)
+            verdict = f"\n{problem}\n" if problem else " held"
+            print(
+                f"{share.flow}, {share.members} members, {share.tier}: {len(share.seeds):,} seeds{verdict}", flush=True
+            )
     seeds = sum(len(share.seeds) for share in work)
-    print(f"{seeds:,} seeds from {first} on, of {len(flows)} flows, in {time.monotonic() - began:.0f} s: {found} found")
-    return 1 if found else 0
+    print(
+        f"{seeds:,} seeds from {first} on, of {len(flows)} flows, in {time.monotonic() - started:.0f} s: {failed} found"
+    )
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":

@@ -64,10 +64,10 @@ def simulator(tier: str) -> FlowSimulator:
 def committed(tier: str, trial: FlowTrial) -> tuple[str, Any, dict[tuple[int, ...], bytes | None]]:
     """Return the run's status, its outputs and the accepted results by step."""
     world, results = FlowWorld(simulator(tier).scenario, trial), dict[tuple[int, ...], bytes | None]()
-    hear = world.cluster.applied
+    on_applied = world.cluster.applied
 
     def note(index: int, command: Command, applied: Applied) -> None:
-        hear(index, command, applied)
+        on_applied(index, command, applied)
         for taken in accepted_results(command, applied):
             if taken.status == "succeeded":
                 results[taken.run, taken.scope, taken.ordinal] = taken.value

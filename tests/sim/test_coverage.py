@@ -162,10 +162,10 @@ def findings_of(*arguments):
     ["--seeds 8", "--seeds 8 --tier full", "--explore", pytest.param("--seeds 8 --jobs 2", marks=pytest.mark.slow)],
 )
 def test_a_finding_behind_a_condition_replays(options):
-    (found,) = findings_of(str(RELEASES), "--faults", "lost_reply", *options.split())
-    (replayed,) = findings_of(*shlex.split(found["again"])[2:])
-    assert replayed["story"] == found["story"]
-    assert 'changed.out[0] = "VERSION"' in found["story"][0]["text"]
+    (finding,) = findings_of(str(RELEASES), "--faults", "lost_reply", *options.split())
+    (replayed,) = findings_of(*shlex.split(finding["again"])[2:])
+    assert replayed["story"] == finding["story"]
+    assert 'changed.out[0] = "VERSION"' in finding["story"][0]["text"]
 
 
 def test_a_shrunk_finding_names_its_variant():

@@ -41,12 +41,12 @@ def test_reference_model_handles_a_race_loser_that_never_started() -> None:
 def test_trial_is_deterministic(monkeypatch: pytest.MonkeyPatch) -> None:
     worlds: list[EngineWorld] = []
 
-    class Kept(EngineWorld):
+    class RecordingWorld(EngineWorld):
         def __init__(self, trial: Trial) -> None:
             super().__init__(trial)
             worlds.append(self)
 
-    monkeypatch.setattr(playing, "EngineWorld", Kept)
+    monkeypatch.setattr(playing, "EngineWorld", RecordingWorld)
     trial = next(trial for trial in map(draw, range(100)) if len(trial.faults) > 10)
     run_trial(trial)
     run_trial(loads(trial.dumps()))

@@ -25,17 +25,19 @@ def test_crashes_cover_every_point_including_recovery(tmp_path: Path) -> None:
     sim = written(tmp_path, "[nodes.a]\nrun = 'a'\n[sim]\nmembers = 2\nfaults = ['crash']")
     covered: dict[str, Coverage] = {}
     results = list(explore(sim, covered, 1))
-    ones = [each.struck for each in results if len(each.trial.faults) == 1]
-    acts = [f"{member}@{act}{n}" for (member, act), count in sim.profile.acts.items() for n in range(count)]
-    pairs = [each.struck for each in results if len(each.struck) == 2]
-    moments = [f"{member}@{moment}" for moment in range(4) for member in "ab"]  # start, begin, effect, end
-    assert ones == [(name,) for name in (*moments, *acts)]
-    assert {name.partition("@")[2].rstrip("0123456789") for name in acts} == set(OPERATIONS)
+    ones = [result.struck for result in results if len(result.trial.faults) == 1]
+    operations = [
+        f"{member}@{operation}{n}" for (member, operation), count in sim.profile.acts.items() for n in range(count)
+    ]
+    pairs = [result.struck for result in results if len(result.struck) == 2]
+    crash_points = [f"{member}@{point}" for point in range(4) for member in "ab"]  # start, begin, effect, end
+    assert ones == [(name,) for name in (*crash_points, *operations)]
+    assert {name.partition("@")[2].rstrip("0123456789") for name in operations} == set(OPERATIONS)
     assert covered == {"crash_points": Coverage(len(ones), len(ones)), "pairs": Coverage(len(pairs), len(pairs))}
     assert len(set(map(frozenset, pairs))) == len(pairs)
     # crashes before operations are not paired
     assert any(int(name.partition("@")[2]) > 3 for pair in pairs for name in pair)
-    assert {each.status for each in results} == {"succeeded"}
+    assert {result.status for result in results} == {"succeeded"}
 
 
 def test_rare_mock_failures_are_explored(tmp_path: Path) -> None:
@@ -50,9 +52,9 @@ def test_rare_mock_failures_are_explored(tmp_path: Path) -> None:
         [sim.mock.pay]
         fails = { "exit.7" = 0.000001 }
     """
-    struck = {each.struck for each in explore(written(tmp_path, text), {}, 1)}
-    assert ("pay:exit.7",) in struck
-    assert {frozenset(each) for each in struck} >= {frozenset({"pay:exit.7", "tell:step_error"})}
+    injected = {result.struck for result in explore(written(tmp_path, text), {}, 1)}
+    assert ("pay:exit.7",) in injected
+    assert {frozenset(faults) for faults in injected} >= {frozenset({"pay:exit.7", "tell:step_error"})}
 
 
 @pytest.mark.parametrize(("items", "pairs"), [(10, {"pairs": Coverage(45, 45)}), (11, {})])
@@ -67,7 +69,7 @@ def test_pairs_are_explored_only_for_small_flows(tmp_path: Path, items: int, pai
 def test_named_faults_replay_deterministically(tmp_path: Path) -> None:
     sim = written(tmp_path, "[nodes.a]\nrun = 'a'\nretry = {}\n[nodes.b]\nneeds = ['a']\nrun = 'b'")
     for names in (["b@2", "a@2"], ["b:step_error", "c@4"], ["a:lost_reply", "a:step_error"], ["a@write2", "b@apply1"]):
-        first, second = (sim.replay(named_trial(sim, each)) for each in (names, reversed(names)))
+        first, second = (sim.replay(named_trial(sim, order)) for order in (names, reversed(names)))
         assert (set(first.struck), first.trace_hash) == (set(names), second.trace_hash)
 
 

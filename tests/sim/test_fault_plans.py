@@ -24,11 +24,11 @@ def fails(plan: FaultPlan) -> bool:
 
 
 def test_fault_plan_shrinks_to_one_fault() -> None:
-    found = find(fault_plans(GALLERY / "double-charge.toml", members=1), fails, settings=QUICK)
-    assert len(found.faults) == 1
-    assert repr(found) == f"FaultPlan(faults={found.faults!r})"
+    result = find(fault_plans(GALLERY / "double-charge.toml", members=1), fails, settings=QUICK)
+    assert len(result.faults) == 1
+    assert repr(result) == f"FaultPlan(faults={result.faults!r})"
     with pytest.raises(AssertionError, match=r"graft sim \S+ --explore --only \S+ --members 1$"):
-        found.play()
+        result.play()
 
 
 def test_plan_is_empty_if_no_fault_applies(tmp_path: Path) -> None:

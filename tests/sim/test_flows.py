@@ -76,8 +76,8 @@ def test_the_gallery_is_complete() -> None:
 @pytest.mark.parametrize("name", release_unless(FAULTY, lambda name: name != "narrow-pool"))
 def test_gallery_bug_is_found_and_shrunk(name: str) -> None:
     sim = simulator(GALLERY / f"{name}.toml")
-    result = next(each for each in run_seeds(sim, range(SEEDS), 1) if each.findings)
-    assert [each.rule for each in result.findings] == [FAULTY[name]]
+    result = next(result for result in run_seeds(sim, range(SEEDS), 1) if result.findings)
+    assert [finding.rule for finding in result.findings] == [FAULTY[name]]
     small = sim.shrink(result, result.findings[0])
     assert len(small.struck) <= 2
     variant = [small.trial.variant.name] if small.trial.variant else []
@@ -88,8 +88,10 @@ def test_gallery_bug_is_found_and_shrunk(name: str) -> None:
 @pytest.mark.parametrize("name", FAULTY)
 @sizes("seeds", 3, 15)
 def test_fixed_flow_has_no_findings(name: str, seeds: int) -> None:
-    found = [each for each in run_seeds(simulator(GALLERY / f"{name}.fixed.toml"), range(seeds), 1) if each.findings]
-    assert [(each.trial.seed, each.findings) for each in found] == []
+    results = [
+        result for result in run_seeds(simulator(GALLERY / f"{name}.fixed.toml"), range(seeds), 1) if result.findings
+    ]
+    assert [(result.trial.seed, result.findings) for result in results] == []
 
 
 @pytest.mark.parametrize(
@@ -109,7 +111,7 @@ def test_fixed_flow_has_no_findings(name: str, seeds: int) -> None:
 )
 def test_common_bugs_are_found_without_declared_invariants(tmp_path: Path, text: str, rule: str) -> None:
     results = run_seeds(written(tmp_path, text), range(SEEDS), 1)
-    assert any(each.rule == rule for result in results for each in result.findings)
+    assert any(finding.rule == rule for result in results for finding in result.findings)
 
 
 @pytest.mark.parametrize(
@@ -121,7 +123,7 @@ def test_common_bugs_are_found_without_declared_invariants(tmp_path: Path, text:
 )
 @sizes("seeds", 10, 40)
 def test_declared_intent_suppresses_findings(tmp_path: Path, text: str, seeds: int) -> None:
-    assert [each.findings for each in run_seeds(written(tmp_path, text), range(seeds), 1) if each.findings] == []
+    assert [result.findings for result in run_seeds(written(tmp_path, text), range(seeds), 1) if result.findings] == []
 
 
 def test_long_sleep_takes_few_events(tmp_path: Path) -> None:
@@ -150,26 +152,26 @@ def test_members_converge_under_faults(tmp_path: Path) -> None:
         processes = world.cluster.processes.values()
         world.cluster.run_until(
             lambda processes=processes: (
-                all(each.alive and not each.is_paused for each in processes)  # type: ignore[misc]
-                and len({each.applied for each in processes}) == 1
+                all(member_process.alive and not member_process.is_paused for member_process in processes)  # type: ignore[misc]
+                and len({member_process.applied for member_process in processes}) == 1
             )
         )
-        assert len({each.orchestrator.engine.state_hash() for each in processes}) == 1
-        for each in processes:
-            invariants.check(each.orchestrator.engine.state)
+        assert len({member_process.orchestrator.engine.state_hash() for member_process in processes}) == 1
+        for process in processes:
+            invariants.check(process.orchestrator.engine.state)
 
 
 def test_simulated_operator_resolves_uncertain_steps(tmp_path: Path) -> None:
     sim = written(tmp_path, "[nodes.pay]\nrun = 'pay'\neffect = 'once'\n[sim]\nfaults = ['lost_reply', 'outage']")
     results = list(run_seeds(sim, range(30), 1))
-    assert {each.status for each in results} == {"succeeded"}
-    assert any(each.helped == ("pay",) for each in results)
-    assert [each.findings for each in results if each.findings] == []
+    assert {result.status for result in results} == {"succeeded"}
+    assert any(result.helped == ("pay",) for result in results)
+    assert [result.findings for result in results if result.findings] == []
 
 
 def test_mock_failures_can_be_disabled_individually(tmp_path: Path) -> None:
     sim = written(tmp_path, "[nodes.a]\nrun = 'a'\nretry = { attempts = 9 }\n[sim.mock.a]\nfails = { 'exit.7' = 0.6 }")
-    seed = next(each.trial.seed for each in run_seeds(sim, range(50), 1) if {"a#1", "a#2"} <= set(each.struck))
+    seed = next(result.trial.seed for result in run_seeds(sim, range(50), 1) if {"a#1", "a#2"} <= set(result.struck))
     assert set(sim.run_seed(seed, frozenset({"a#2"})).struck) <= {"a#2"}
     assert sim.run_seed(seed, frozenset()).struck == ()
 
@@ -191,8 +193,8 @@ def test_fault_and_invariant_tables_are_consistent() -> None:
     assert set(DURATIONS) | STEP_FAULTS | {"no_answer"} == set(FAULTS)
     assert sorted(name for names in FAULT_CLASSES.values() for name in names) == sorted(FAULTS)
     assert not set(RULES) & set(INVARIANT_KINDS)
-    assert {each.steps for each in MEASURES.values()} == {1, 2}
-    assert [name for name, each in MEASURES.items() if KEY in each.takes] == ["overlap"]
+    assert {measure.steps for measure in MEASURES.values()} == {1, 2}
+    assert [name for name, measure in MEASURES.items() if KEY in measure.takes] == ["overlap"]
 
 
 def test_fault_class_expands_to_the_faults_of_the_tier(tmp_path: Path) -> None:
@@ -209,7 +211,7 @@ def test_single_member_skips_multi_member_faults(tmp_path: Path) -> None:
     (tmp_path / "flow.toml").write_text("[nodes.a]\nrun = 'a'")
     for tier, faults in (("core", ["partition"]), ("full", ["rotten_entry", "torn_write"])):
         sim = TestedFlow.of(tmp_path / "flow.toml", 1, faults, tier).simulator
-        assert [each.findings for each in run_seeds(sim, range(15), 1) if each.findings] == []
+        assert [result.findings for result in run_seeds(sim, range(15), 1) if result.findings] == []
 
 
 def test_always_is_checked_when_a_step_starts(tmp_path: Path) -> None:
@@ -222,7 +224,7 @@ def test_always_is_checked_when_a_step_starts(tmp_path: Path) -> None:
         mock = { charge.latency = "10ms", ship.latency = "1h" }
         invariant = [{ always = "attempts('ship') == 0 or count('charge') == 1" }]
     """
-    assert [each.rule for each in written(tmp_path, text).baseline.findings] == ["always"]
+    assert [finding.rule for finding in written(tmp_path, text).baseline.findings] == ["always"]
 
 
 def test_a_simulated_test_cannot_pass_without_being_run() -> None:
@@ -320,9 +322,9 @@ at_end = "count('on.failure') == (1 if run.status == 'failed' else 0)"
 def test_state_updates_apply_once_and_hook_runs_under_faults(tmp_path: Path, seeds: int) -> None:
     sim = written(tmp_path, SHARED)
     results = [sim.run_seed(seed) for seed in range(seeds)]
-    assert [(each.trial.seed, each.findings) for each in results if each.findings] == []
-    assert {each.status for each in results} == {"succeeded", "failed"}
-    assert any(each.struck for each in results)
+    assert [(result.trial.seed, result.findings) for result in results if result.findings] == []
+    assert {result.status for result in results} == {"succeeded", "failed"}
+    assert any(result.struck for result in results)
 
 
 IN_A_BROWSER = """
@@ -343,6 +345,6 @@ print(*(each.trace_hash for each in run_seeds(simulator, range(5), 1)))
 def test_a_flow_can_be_simulated_in_a_browser(tmp_path: Path) -> None:
     """Browsers lack threads, Trio, LMDB and Unix-only modules."""
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
-    ended = subprocess.run([sys.executable, "-c", IN_A_BROWSER], env=environment, capture_output=True, text=True)
+    completed = subprocess.run([sys.executable, "-c", IN_A_BROWSER], env=environment, capture_output=True, text=True)
     sim = written(tmp_path, "graft = 1\nname = 'f'\n[nodes.a]\nrun = 'a'")
-    assert (ended.stderr, ended.stdout.split()) == ("", [sim.run_seed(seed).trace_hash for seed in range(5)])
+    assert (completed.stderr, completed.stdout.split()) == ("", [sim.run_seed(seed).trace_hash for seed in range(5)])

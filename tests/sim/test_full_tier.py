@@ -81,7 +81,7 @@ def test_seed_is_deterministic_across_processes(seeds: int) -> None:
     """Neither earlier runs nor set ordering may matter."""
     program = f"from tests.sim.test_full_tier import hashes; print(*hashes({seeds}))"
     root = Path(__file__).resolve().parents[2]
-    found = {
+    outputs = {
         subprocess.run(
             [sys.executable, "-c", program],
             env={**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": str(root)},
@@ -91,16 +91,16 @@ def test_seed_is_deterministic_across_processes(seeds: int) -> None:
         ).stdout
         for seed in "12"
     }
-    assert len(found) == 1
+    assert len(outputs) == 1
     last = simulator().run_seed(seeds - 1).trace_hash
-    assert found.pop().split()[-1] == last
+    assert outputs.pop().split()[-1] == last
 
 
 def test_flow_bug_is_found_and_shrunk() -> None:
     compiled = compile_file(GALLERY / "double-charge.toml")
     sim = FlowSimulator.of(compiled.plan, compiled.simulation, TrioTier)
     result = next(result for seed in range(40) if (result := sim.run_seed(seed)).findings)
-    assert [each.rule for each in result.findings] == ["repeated"]
+    assert [finding.rule for finding in result.findings] == ["repeated"]
     small = sim.shrink(result, result.findings[0])
     assert len(small.struck) <= 2
     again = sim.run_seed(result.trial.seed, small.trial.only)
@@ -116,12 +116,12 @@ def test_run_succeeds_under_cluster_faults(kinds: tuple[str, ...], seeds: int, m
         result = world.simulate()
         assert (result.findings, result.status) == ((), "succeeded"), seed
         fired.update(result.fired)
-        for each in world.cluster.processes.values():
-            invariants.check(each.orchestrator.engine.state)
+        for process in world.cluster.processes.values():
+            invariants.check(process.orchestrator.engine.state)
     assert len(set(kinds) - set(fired)) <= max_unfired
 
 
-def play_a_late_death(seed: int) -> FlowResult:
+def simulate_late_crash(seed: int) -> FlowResult:
     """Crash the only member with a slow write that fails after the fault period has ended."""
     flow = "graft = 1\nname = 'f'\n[nodes.a]\nrun = 'a'\n[nodes.b]\nrun = 'b'\nneeds = ['a']"
     compiled = compile_text(flow, filename="flow.toml")
@@ -132,7 +132,7 @@ def play_a_late_death(seed: int) -> FlowResult:
 
 
 def test_member_restarts_after_a_late_write_failure() -> None:
-    assert play_a_late_death(0).findings == ()
+    assert simulate_late_crash(0).findings == ()
 
 
 def test_crash_during_a_write_does_not_wait_for_the_disk() -> None:
@@ -171,7 +171,7 @@ def test_member_that_exits_while_paused_gets_no_stop_request() -> None:
 
 def test_simulation_terminates_if_no_member_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FlowCluster, "restart", lambda cluster, id: None)
-    assert "all members are down" in play_a_late_death(0).findings[0].text
+    assert "all members are down" in simulate_late_crash(0).findings[0].text
 
 
 def test_long_sleep_takes_few_events() -> None:
@@ -183,7 +183,7 @@ def test_long_sleep_takes_few_events() -> None:
     assert calm.events < 2_000
 
 
-def first_found(bug: Bug, seeds: int) -> FlowResult | None:
+def first_finding(bug: Bug, seeds: int) -> FlowResult | None:
     sim = simulator()
     with planted(bug):
         return next((result for seed in range(seeds) if (result := sim.run_seed(seed)).findings), None)
@@ -211,12 +211,12 @@ PAST_THE_ADAPTERS = [
 ]
 
 
-@pytest.mark.parametrize(("call", "said"), PAST_THE_ADAPTERS)
-def test_step_that_bypasses_the_adapters_is_reported(tmp_path: Path, call: str, said: str) -> None:
+@pytest.mark.parametrize(("call", "message"), PAST_THE_ADAPTERS)
+def test_step_that_bypasses_the_adapters_is_reported(tmp_path: Path, call: str, message: str) -> None:
     (tmp_path / "reaching.py").write_text(f"import random, threading, time\n\nasync def act() -> None:\n    {call}\n")
     text = "graft = 1\nname = 'f'\n[nodes.a]\npython = 'reaching:act'\n[sim.mock.a]\nreal = true"
     compiled = compile_text(text, filename="flow.toml", base=tmp_path)
-    with pytest.raises(UsageError, match=re.escape(f"`a` cannot be simulated: reaching, line 4, {said}")):
+    with pytest.raises(UsageError, match=re.escape(f"`a` cannot be simulated: reaching, line 4, {message}")):
         FlowSimulator.of(compiled.plan, compiled.simulation, TrioTier)
 
 
@@ -302,13 +302,13 @@ def test_core_tier_rejects_full_disk() -> None:
         FlowSimulator.of(compiled.plan, compiled.simulation)
 
 
-@pytest.mark.parametrize(("call", "said"), PAST_THE_ADAPTERS)
-def test_graft_code_that_bypasses_the_adapters_is_reported(call: str, said: str) -> None:
+@pytest.mark.parametrize(("call", "message"), PAST_THE_ADAPTERS)
+def test_graft_code_that_bypasses_the_adapters_is_reported(call: str, message: str) -> None:
     module, _, rest = call.partition(".")
     real = edit("cluster.leases:Lease.may_start", "self._clock.monotonic()", f"(__import__('{module}').{rest} or 0)")
-    result = first_found(synthetic("real", "a lease by what is real", real), 1)
+    result = first_finding(synthetic("real", "a lease by what is real", real), 1)
     assert result is not None
-    assert f"graft.member.cluster.leases, line 3, {said}" in result.findings[0].text
+    assert f"graft.member.cluster.leases, line 3, {message}" in result.findings[0].text
     before = time.monotonic()
     assert time.monotonic() >= before  # the fences are gone
 
@@ -317,13 +317,13 @@ def test_livelock_is_reported() -> None:
     spins = edit(
         "raft_driver.driver:RaftDriver._run_timer", "trio.move_on_after(self._timer_due - now)", "trio.move_on_after(0)"
     )
-    result = first_found(synthetic("spins", "a loop without a rest", spins), 1)
+    result = first_finding(synthetic("spins", "a loop without a rest", spins), 1)
     assert result is not None
     assert "livelock in these tasks: graft.raft.driver.driver.RaftDriver._run_timer" in result.findings[0].text
 
 
 def test_in_flight_write_may_or_may_not_survive_a_crash() -> None:
-    found = set()
+    findings = set()
     for seed in range(10):
         heap, store, written = Heap(), SimulatedStore(), list[Turn]()
         threads = SimulatedThreads(heap, SplitMix(seed))
@@ -332,7 +332,7 @@ def test_in_flight_write_may_or_may_not_survive_a_crash() -> None:
         threads.start_soon(lambda store=store: store.commit(Turn([LogEntry(1, 1, b"x")])), lambda answer: None)  # type: ignore[misc]
         assert store.bounds().last == 0, "the disk has not written it yet"
         disk.crash()
-        found.add(store.crash().bounds().last)
+        findings.add(store.crash().bounds().last)
         assert heap.step()
         assert written == [], "nobody is told after a crash"
-    assert found == {0, 1}
+    assert findings == {0, 1}

@@ -37,7 +37,7 @@ class Stage:
     def add(self, id: str) -> None:
         hard = HardState(2, "a", ((0, 0), (1, 1), (3, 2)), ((0, ABC),))
         image = self.images[id] = DiskImage()
-        log = [to_stored(each) for each in (entry(1, 1), entry(2, 1), entry(3, 2))]
+        log = [to_stored(log_entry) for log_entry in (entry(1, 1), entry(2, 1), entry(3, 2))]
         image.commit(Turn(entries=log, hard_state=encode_hard_state(hard, 1)))
         _, recovered = open_member(image, Founding(id), SplitMix(1), None)
         self.watches[id] = ShadowState.of(self.ledger, (id, 1), image, recovered)
@@ -50,7 +50,7 @@ class Stage:
 
 
 def write(image: DiskImage, persist: Persist) -> None:
-    image.commit(Turn(entries=[to_stored(each) for each in persist.entries]))
+    image.commit(Turn(entries=[to_stored(log_entry) for log_entry in persist.entries]))
 
 
 def append(index: int, term: int, ticket: int = 1, **more: object) -> Persist:
@@ -227,12 +227,12 @@ def a_lost_disk_comes_back(s: Stage) -> None:
 SNAPSHOT = SnapshotMeta("s", 5, 2, AB, 4, 0)
 
 
-def _switch(meta: SnapshotMeta = SNAPSHOT, kept: Configuration = AB, keep_log: bool = False) -> SwitchToSnapshot:
-    return SwitchToSnapshot(1, meta, HardState(2, "a", configurations=((4, kept),)), keep_log)
+def _switch(meta: SnapshotMeta = SNAPSHOT, retained: Configuration = AB, keep_log: bool = False) -> SwitchToSnapshot:
+    return SwitchToSnapshot(1, meta, HardState(2, "a", configurations=((4, retained),)), keep_log)
 
 
 def a_snapshot_without_its_membership(s: Stage) -> None:
-    s.watches["c"].switch(_switch(kept=ABC))
+    s.watches["c"].switch(_switch(retained=ABC))
 
 
 def a_snapshot_below_the_commit_index(s: Stage) -> None:
@@ -305,7 +305,7 @@ BROKEN: list[tuple[str, Callable[[Stage], None]]] = [
 ]
 
 
-@pytest.mark.parametrize(("rule", "break_it"), BROKEN, ids=[act.__name__ for _, act in BROKEN])
+@pytest.mark.parametrize(("rule", "break_it"), BROKEN, ids=[operation.__name__ for _, operation in BROKEN])
 def test_violation_is_detected(rule: str, break_it: Callable[[Stage], None]) -> None:
     stage = Stage()
     with pytest.raises(Violation) as caught:

@@ -146,7 +146,7 @@ def test_a_misspelt_step_is_an_error() -> None:
     """A count of 0 would let the user's test pass vacuously."""
     run = play(TRIP / "flow.toml")
     assert run.count("hotel.undo") == run.attempts("hotel.undo") == 0
-    for ask in (run.count, run.attempts, partial(run.in_order, "flight")):
+    for query in (run.count, run.attempts, partial(run.in_order, "flight")):
         with pytest.raises(UsageError, match="unknown step `hotle`") as caught:
-            ask("hotle")
+            query("hotle")
         assert caught.value.hint == "did you mean `hotel`?"

@@ -56,7 +56,10 @@ def test_charge_is_refunded_by_any_of_its_identifiers(refund: dict[str, Any]) ->
     outside.handle(effect())
     for _ in range(2):  # a refund's response can be lost too
         outside.handle(effect("run:pay.undo", **refund))
-        assert {name: len(each) for name, each in outside.facts()["payments"].items()} == {"charges": 0, "refunds": 1}
+        assert {name: len(payment) for name, payment in outside.facts()["payments"].items()} == {
+            "charges": 0,
+            "refunds": 1,
+        }
 
 
 def test_undo_without_a_charge_refunds_nothing() -> None:
@@ -117,8 +120,8 @@ def written(tmp_path: Path, text: str, tier: str = CORE) -> FlowSimulator:
 def test_double_payment_is_found_but_idempotent_retry_is_allowed(tmp_path: Path, tier: str, seeds: int) -> None:
     sim = written(tmp_path, SECOND_BANK, tier)
     assert (sim.baseline.outputs, len(sim.baseline.world["payments"]["charges"])) == ({"paid": "ch_1"}, 1)
-    found = {each.key for result in run_seeds(sim, range(seeds), 1) for each in result.findings}
-    assert found == {("at_end", "len(world.payments.charges) <= 1")}  # no finding for repeating `charge`
+    keys = {finding.key for result in run_seeds(sim, range(seeds), 1) for finding in result.findings}
+    assert keys == {("at_end", "len(world.payments.charges) <= 1")}  # no finding for repeating `charge`
 
 
 OWN = """
@@ -160,7 +163,7 @@ def test_custom_model_can_decline(tmp_path: Path, tier: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("code", "said"),
+    ("code", "message"),
     [
         ("class Acount: ...", "did you mean `Acount`?"),
         ("class Account: ...", "a model is a class with `def handle"),
@@ -175,19 +178,19 @@ def test_custom_model_can_decline(tmp_path: Path, tier: str) -> None:
         ),
     ],
 )
-def test_faulty_model_is_reported(tmp_path: Path, code: str, said: str) -> None:
-    assert said in complaint(tmp_path, code, CORE)
+def test_faulty_model_is_reported(tmp_path: Path, code: str, message: str) -> None:
+    assert message in complaint(tmp_path, code, CORE)
 
 
 @pytest.mark.parametrize(
-    ("code", "said"),
+    ("code", "message"),
     [
         ("class Account:\n    cents = 0\n    def handle(self, effect): return effect.cent", "failed: AttributeError: "),
         ("class Account:\n    def handle(self, effect): ...", "there is no field `cents`"),
     ],
 )
-def test_model_error_aborts_a_full_tier_run(tmp_path: Path, code: str, said: str) -> None:
-    assert said in complaint(tmp_path, code, FULL)
+def test_model_error_aborts_a_full_tier_run(tmp_path: Path, code: str, message: str) -> None:
+    assert message in complaint(tmp_path, code, FULL)
 
 
 def complaint(tmp_path: Path, code: str, tier: str) -> str:

@@ -9,7 +9,7 @@ from graft.sim.engine.affinity_trials import draw_with_placement
 from graft.sim.engine.command import main
 from graft.sim.engine.trial import loads
 from graft.sim.flow.sweep import run_seeds
-from tests.sim.test_capacity import SECOND, play
+from tests.sim.test_capacity import SECOND, simulate_runs
 from tests.sim.test_flows import written
 
 TASK = "run = 'true'\neffect = 'pure'\n"
@@ -23,7 +23,7 @@ def test_waiting_for_a_member_that_reconnects_is_not_a_deadlock(tmp_path, rule):
 
 def test_workload_does_not_count_unplaceable_runs_as_fast():
     text = f"[nodes.a]\n{TASK}[nodes.b]\n{TASK}[nodes.c]\n{TASK}affinity = {{ same_as = 'a', apart_from = ['b'] }}"
-    result = play(text, dict.fromkeys("abc", SECOND), runs=2, members=1)
+    result = simulate_runs(text, dict.fromkeys("abc", SECOND), runs=2, members=1)
     assert (result.unfinished, result.took) == (2, [])
 
 

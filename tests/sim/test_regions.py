@@ -130,8 +130,8 @@ def simulator(text, *faults, members=None, tier="core", unattended=False):
     return FlowSimulator.of(compiled.plan, simulation, make_tier(tier))
 
 
-def inject(text, kind, *, seconds=2, moment=0, **options):
-    result = simulator(text, kind, **options).replay(FlowTrial(0, (Fault(kind, 0, seconds * SECOND, 0, "1", moment),)))
+def inject(text, kind, *, seconds=2, start=0, **options):
+    result = simulator(text, kind, **options).replay(FlowTrial(0, (Fault(kind, 0, seconds * SECOND, 0, "1", start),)))
     assert result.fired[kind] == 1
     return result
 
@@ -155,17 +155,17 @@ def test_region_faults_combine_with_others():
 
 
 def test_a_run_finishes_while_a_region_is_down():
-    result = inject(ORDER, "region_loss", seconds=600, moment=1, members=5)
+    result = inject(ORDER, "region_loss", seconds=600, start=1, members=5)
     assert (result.status, rules(result)) == ("succeeded", [])
     assert result.story[-1].at_us < 60 * SECOND
 
 
 def test_a_planned_failover_lets_running_steps_finish():
     text = f"{ORDER}[sim.mock.pay]\nlatency = '5s'"
-    result = inject(text, "failover", moment=4, unattended=True)
+    result = inject(text, "failover", start=4, unattended=True)
     assert (result.status, rules(result), result.repeated) == ("succeeded", [], ())
     with bug("cluster.failover:_wait_until_idle", "if member.attempts", "if False"):
-        assert rules(inject(text, "failover", moment=4, unattended=True)) == ["no_end"]
+        assert rules(inject(text, "failover", start=4, unattended=True)) == ["no_end"]
 
 
 @pytest.mark.parametrize("members", [1, 3])

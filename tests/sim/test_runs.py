@@ -163,15 +163,15 @@ def test_leadership_may_transfer_while_a_lease_read_is_pending() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("plan", "why", "bug"), REGRESSIONS, ids=[why for _, why, _ in REGRESSIONS])
-def test_regression_plan_passes(plan: str, why: str, bug: str) -> None:
+@pytest.mark.parametrize(("plan", "reason", "bug"), REGRESSIONS, ids=[reason for _, reason, _ in REGRESSIONS])
+def test_regression_plan_passes(plan: str, reason: str, bug: str) -> None:
     result = run(loads(plan))
     assert result.ok, f"{result.rule}: {result.text}\n{replay_command(result.plan)}"
 
 
 @pytest.mark.release
-@pytest.mark.parametrize(("plan", "why", "bug"), REGRESSIONS, ids=[why for _, why, _ in REGRESSIONS])
-def test_regression_plan_fails_only_with_its_bug(plan: str, why: str, bug: str) -> None:
+@pytest.mark.parametrize(("plan", "reason", "bug"), REGRESSIONS, ids=[reason for _, reason, _ in REGRESSIONS])
+def test_regression_plan_fails_only_with_its_bug(plan: str, reason: str, bug: str) -> None:
     with planted(BY_NAME[bug]):
         assert not run(loads(plan)).ok
 
@@ -273,14 +273,14 @@ def test_faults_have_independent_rngs() -> None:
 @pytest.mark.parametrize(("runs", "max_faults"), [(8, 99), pytest.param(600, 3, marks=pytest.mark.release)])
 def test_failure_shrinks_and_replays(capsys: pytest.CaptureFixture[str], runs: int, max_faults: int) -> None:
     bug = BY_NAME["4"]
-    found = hunt(bug, 0, 100)
-    assert found is not None
+    result = hunt(bug, 0, 100)
+    assert result is not None
     with planted(bug):
-        small = shrink(found, runs=runs)
-    assert small.rule == found.rule
-    assert len(small.plan.faults) <= min(max_faults, len(found.plan.faults) - 1)
-    assert len(found.plan.faults) > 3
-    assert json.loads(small.plan.dumps())["seed"] == found.plan.seed
+        small = shrink(result, runs=runs)
+    assert small.rule == result.rule
+    assert len(small.plan.faults) <= min(max_faults, len(result.plan.faults) - 1)
+    assert len(result.plan.faults) > 3
+    assert json.loads(small.plan.dumps())["seed"] == result.plan.seed
     assert main(["--replay", small.plan.dumps(), "--bug", "4"]) == 1
     printed = capsys.readouterr().out
     assert f"{small.rule}: " in printed

@@ -37,16 +37,18 @@ def written(tmp_path: Path, text: str, tier: str = CORE) -> FlowSimulator:
 @pytest.mark.parametrize("tier", TIERS)
 def test_overlap_compares_steps_by_key(tmp_path: Path, tier: str) -> None:
     assert written(tmp_path, DEPLOY, tier).baseline.findings == ()
-    found = written(tmp_path, DEPLOY.replace('"test"', '"prod"'), tier).baseline.findings
-    assert [each.text for each in found] == ["invariant violated: not overlap('deploy', 'params.env')"]
+    findings = written(tmp_path, DEPLOY.replace('"test"', '"prod"'), tier).baseline.findings
+    assert [finding.text for finding in findings] == ["invariant violated: not overlap('deploy', 'params.env')"]
     assert written(tmp_path, DEPLOY.replace(", 'params.env'", "")).baseline.findings
 
 
-@pytest.mark.parametrize(("when_full", "told"), [("reject", "`run-2` is rejected"), ("cancel_running", "a later one")])
-def test_when_full_policy(tmp_path: Path, when_full: str, told: str) -> None:
+@pytest.mark.parametrize(
+    ("when_full", "expected"), [("reject", "`run-2` is rejected"), ("cancel_running", "a later one")]
+)
+def test_when_full_policy(tmp_path: Path, when_full: str, expected: str) -> None:
     sim = written(tmp_path, f"concurrency = {{ when_full = '{when_full}' }}\n{DEPLOY}")
     assert (sim.baseline.status, sim.baseline.findings) == ("succeeded", ())
-    assert any(told in line.text for line in sim.baseline.story)
+    assert any(expected in line.text for line in sim.baseline.story)
 
 
 @pytest.mark.parametrize(
@@ -60,14 +62,14 @@ def test_when_full_policy(tmp_path: Path, when_full: str, told: str) -> None:
 def test_concurrency_limit_holds_under_faults(tmp_path: Path, tier: str, seeds: int) -> None:
     sim = written(tmp_path, "concurrency = { limit = 1 }\n" + DEPLOY.replace(", 'params.env'", ""), tier)
     results = list(run_seeds(sim, range(seeds), 1))
-    assert [(each.trial.seed, each.findings) for each in results if each.findings] == []
-    assert any("run-2:deploy" in each.course.steps for each in results)
+    assert [(result.trial.seed, result.findings) for result in results if result.findings] == []
+    assert any("run-2:deploy" in result.course.steps for result in results)
 
 
 def test_fault_targets_the_step_of_one_run(tmp_path: Path) -> None:
     sim = written(tmp_path, f"{DEPLOY}\n[sim.mock.deploy.fails]\n'exit.7' = 0.5".replace("latency", "# latency"))
-    struck = {each.struck for each in run_seeds(sim, range(40), 1)}
-    assert {("run-2:deploy#1",), ("deploy#1",)} <= struck
+    injected = {result.struck for result in run_seeds(sim, range(40), 1)}
+    assert {("run-2:deploy#1",), ("deploy#1",)} <= injected
 
 
 CACHED = """
@@ -89,7 +91,7 @@ returns = "${ item }"
 def test_cached_result_is_reused_by_key(tmp_path: Path, key: str, reports: list[str], tier: str) -> None:
     calm = written(tmp_path, CACHED.replace("KEY", key), tier).baseline
     assert calm.outputs == {"reports": reports}
-    assert any("does not run: its result is taken from run/report[0]" in each.text for each in calm.story) == (
+    assert any("does not run: its result is taken from run/report[0]" in line.text for line in calm.story) == (
         reports[1] == "ada"
     )
 
@@ -98,7 +100,7 @@ def test_crash_during_a_cache_hit(tmp_path: Path) -> None:
     """Seeds 9 and 20 reach this case."""
     sim = written(tmp_path, CACHED.replace("KEY", "['code']").replace('"bob"', '"bob", "cid", "dan", "eve", "fay"'))
     sim = evolve(sim, kinds=("crash", "pause", "outage"))
-    assert [each.findings for each in run_seeds(sim, (9, 20, 29), 1)] == [(), (), ()]
+    assert [result.findings for result in run_seeds(sim, (9, 20, 29), 1)] == [(), (), ()]
 
 
 def test_step_reads_state_as_of_its_start(tmp_path: Path) -> None:

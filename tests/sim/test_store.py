@@ -17,10 +17,10 @@ def entries(first: int, last: int, term: int) -> list[LogEntry]:
     return [LogEntry(index, term, b"%d" % term) for index in range(first, last + 1)]
 
 
-def written(*turns: Turn) -> SimulatedStore:
+def written(*batches: Turn) -> SimulatedStore:
     store = SimulatedStore()
-    for turn in turns:
-        store.commit(turn)
+    for batch in batches:
+        store.commit(batch)
     return store
 
 
@@ -40,8 +40,8 @@ def test_batch_may_persist_despite_a_failed_sync(lands: bool) -> None:
     store.pending_fault, store.failed_write_persists = "fsync", lands
     with pytest.raises(SyncFailed):
         store.commit(Turn(entries=entries(3, 3, 1), hard_state=b"new", changes=[("runs", b"k", b"v")]))
-    found = store.copy()
-    assert (found.bounds().last, found.hard_state(), found.get("runs", b"k")) == (
+    copied = store.copy()
+    assert (copied.bounds().last, copied.hard_state(), copied.get("runs", b"k")) == (
         (3, b"new", b"v") if lands else (2, b"old", None)
     )
 
@@ -69,10 +69,10 @@ def test_copy_is_a_point_in_time_snapshot() -> None:
 
 def test_retry_after_a_failed_sync_falsely_succeeds() -> None:
     store = written(Turn(entries=entries(1, 2, 1)))
-    store.pending_fault, turn = "fsync", Turn(entries=entries(3, 3, 1))
+    store.pending_fault, batch = "fsync", Turn(entries=entries(3, 3, 1))
     with pytest.raises(SyncFailed):
-        store.commit(turn)
-    store.commit(turn)
+        store.commit(batch)
+    store.commit(batch)
     assert store.bounds().last == 2
 
 

@@ -33,8 +33,8 @@ def invite() -> list[str]:
 def test_every_example_gets_seeds_in_both_tiers_and_with_both_sizes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(ROOT)
     assert len(example_flows()) > 10
-    found = list(shares(["examples/hello", "examples/sim-gallery/no-answer.fixed.toml"], 1000, 200, 10))
-    assert [(each.tier, each.members, each.seeds) for each in found] == [
+    planned = list(shares(["examples/hello", "examples/sim-gallery/no-answer.fixed.toml"], 1000, 200, 10))
+    assert [(share.tier, share.members, share.seeds) for share in planned] == [
         (CORE, 3, range(1000, 1100)),
         (CORE, 5, range(1100, 1200)),
         (FULL, 3, range(1000, 1005)),
@@ -46,10 +46,10 @@ def test_every_example_gets_seeds_in_both_tiers_and_with_both_sizes(monkeypatch:
 
 
 def test_finding_includes_a_replay_command() -> None:
-    found = Share(str(ROOT / "examples/sim-gallery/double-charge.toml"), CORE, 5, range(20)).play()
-    assert found.startswith("`charge` took effect twice")
-    assert found.splitlines()[-1].startswith("graft sim ")
-    assert found.endswith(" --tier core --members 5")
+    share = Share(str(ROOT / "examples/sim-gallery/double-charge.toml"), CORE, 5, range(20)).play()
+    assert share.startswith("`charge` took effect twice")
+    assert share.splitlines()[-1].startswith("graft sim ")
+    assert share.endswith(" --tier core --members 5")
 
 
 @pytest.fixture
@@ -62,9 +62,9 @@ def players(monkeypatch: pytest.MonkeyPatch) -> list[Player]:
 def test_set_order_dependence_in_a_step_is_detected(players: list[Player], tmp_path: Path) -> None:
     (tmp_path / "party.py").write_text(GUESTS)
     (tmp_path / "flow.toml").write_text("[nodes.a]\npython = 'party:invite'\n[sim.mock.a]\nreal = true")
-    said = compare(players, [str(tmp_path / "flow.toml"), "--core", "2", "--full", "3"])
-    assert said.startswith(f"{tmp_path}/flow.toml, full, seed ")
-    one, _, other = said.partition(" != ")
+    report = compare(players, [str(tmp_path / "flow.toml"), "--core", "2", "--full", "3"])
+    assert report.startswith(f"{tmp_path}/flow.toml, full, seed ")
+    one, _, other = report.partition(" != ")
     assert '"ada"' in one
     assert '"ada"' in other
 
@@ -73,5 +73,5 @@ def test_set_order_dependence_in_a_step_is_detected(players: list[Player], tmp_p
 def test_set_order_dependence_in_graft_is_detected(players: list[Player]) -> None:
     words = (str(ROOT / "examples/hello"), "--core", "3", "--full", "0")
     assert compare(players, words) == ""
-    said = compare([Player((sys.executable, "-c", SETS), each.hash_seed) for each in players], words)
-    assert "starts `" in said
+    report = compare([Player((sys.executable, "-c", SETS), player.hash_seed) for player in players], words)
+    assert "starts `" in report

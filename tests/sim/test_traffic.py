@@ -33,14 +33,14 @@ def test_crashed_member_receives_nothing_and_loses_its_lease(tier: str) -> None:
     simulator = FlowSimulator.of(compiled.plan, compiled.simulation, make_tier(tier))
     trial = FlowTrial(1, (Fault("outage", name="1", moment=1, for_us=3_000_000, dice=1),))
     result = simulator.replay(trial)
-    died = next(each for each in result.story if each.opens == DOWN)
-    back = next(each for each in result.story if each.closes == DOWN)
+    died = next(line for line in result.story if line.opens == DOWN)
+    back = next(line for line in result.story if line.closes == DOWN)
 
     traffic = record_traffic(simulator.scenario, trial)
-    assert {each.kind for each in traffic.messages} == set(KINDS)
-    assert [each.at_us for each in traffic.messages] == sorted(each.at_us for each in traffic.messages)
-    sent = [each for each in traffic.messages if died.at_us < each.at_us < back.at_us - 100_000]
-    assert {each.target for each in sent if each.took_us is None} == {died.who}
-    assert not [each for each in sent if each.target == died.who and each.took_us is not None]
-    first, second = (each for each in traffic.leases if each.member == died.who)
+    assert {message.kind for message in traffic.messages} == set(KINDS)
+    assert [message.at_us for message in traffic.messages] == sorted(message.at_us for message in traffic.messages)
+    sent = [message for message in traffic.messages if died.at_us < message.at_us < back.at_us - 100_000]
+    assert {message.target for message in sent if message.took_us is None} == {died.who}
+    assert not [message for message in sent if message.target == died.who and message.took_us is not None]
+    first, second = (lease for lease in traffic.leases if lease.member == died.who)
     assert first.until_us <= died.at_us < back.at_us < second.from_us

@@ -48,22 +48,22 @@ class Player:
 
 def compare(players: Sequence[Player], words: Sequence[str]) -> str:
     """Describe the first divergence, or return an empty string. `words` are the arguments that select seeds."""
-    told = [_output(each) for each in [player.start("--hashes", *words) for player in players]]
-    for player, lines in zip(players[1:], told[1:], strict=True):
-        for one, other in zip(told[0], lines, strict=True):
+    outputs = [_output(process) for process in [player.start("--hashes", *words) for player in players]]
+    for player, lines in zip(players[1:], outputs[1:], strict=True):
+        for one, other in zip(outputs[0], lines, strict=True):
             if one != other:
                 flow, tier, seed, _ = one.split()
-                asked = [each.start("--records", flow, tier, seed) for each in (players[0], player)]
-                parted = first_divergence(*(list(map(json.loads, _output(each))) for each in asked))
+                processes = [candidate.start("--records", flow, tier, seed) for candidate in (players[0], player)]
+                parted = first_divergence(*(list(map(json.loads, _output(process))) for process in processes))
                 return f"{flow}, {tier}, seed {seed} is another run on {player} than on {players[0]}:\n  {parted}"
     return ""
 
 
 def _output(process: subprocess.Popen[str]) -> list[str]:
-    said, _ = process.communicate()
+    output, _ = process.communicate()
     if process.returncode:
         raise subprocess.CalledProcessError(process.returncode, process.args)
-    return said.splitlines()
+    return output.splitlines()
 
 
 # Subprocess side
@@ -87,10 +87,10 @@ def records(flow: str, tier: str, seed: int) -> list[Any]:
     """Return the full trace of a run, including step results."""
     sim = simulator(flow, tier)
     world, trace = FlowWorld(sim.scenario, sim.trial(seed)), Trace(keep=None)
-    world.cluster.trace, hear = trace, world.cluster.applied
+    world.cluster.trace, on_applied = trace, world.cluster.applied
 
     def note(index: int, command: Command, applied: Applied) -> None:
-        hear(index, command, applied)
+        on_applied(index, command, applied)
         if isinstance(command, AttemptSettled):
             trace.add((index, command.status, (command.value or b"").decode()))
 

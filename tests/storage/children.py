@@ -37,11 +37,11 @@ def run(name: str, *arguments: object, prefix: tuple[str, ...] = (), **options: 
     return child.returncode, output.splitlines()
 
 
-def say(*words: object) -> None:
+def report(*words: object) -> None:
     print(*words, flush=True)
 
 
-def turn_number(n: int, size: int = 200) -> Turn:
+def numbered_batch(n: int, size: int = 200) -> Turn:
     """Return batch n: entries 3n-2 to 3n, a counter update and a new value. `applied` lags by two batches."""
     entries = [LogEntry(i, n, b"%d:" % i + b"e" * size) for i in range(3 * n - 2, 3 * n + 1)]
     changes = [("runs", b"counter", b"%d" % n), ("values", n.to_bytes(8, "big"), b"%d:" % n + b"v" * size)]
@@ -51,8 +51,8 @@ def turn_number(n: int, size: int = 200) -> Turn:
 def hold(path: str) -> None:
     """Hold the directory until standard input closes."""
     store = open_store(path, command="graft run flow.toml")
-    store.commit(turn_number(1))
-    say("held", os.getpid())
+    store.commit(numbered_batch(1))
+    report("held", os.getpid())
     sys.stdin.read()
     store.close()
 
@@ -60,9 +60,9 @@ def hold(path: str) -> None:
 def read_on(path: str) -> None:
     """Open a reader, and print the counter at startup and for each input line."""
     reader = open_reader(path)
-    say(reader.get("runs", b"counter"))
+    report(reader.get("runs", b"counter"))
     for _ in sys.stdin:
-        say(reader.get("runs", b"counter"))
+        report(reader.get("runs", b"counter"))
 
 
 def commit_for_ever(path: str, purge: str) -> None:
@@ -70,12 +70,12 @@ def commit_for_ever(path: str, purge: str) -> None:
     store = open_store(path, quota_bytes=1 << 28, map_bytes=1 << 29)
     n = store.bounds().last // 3
     if n:  # a crash may have come before the state was written
-        again = turn_number(n)
+        again = numbered_batch(n)
         store.commit(Turn(changes=again.changes, applied=again.applied))
     while True:
         n += 1
-        store.commit(turn_number(n))
-        say(n)
+        store.commit(numbered_batch(n))
+        report(n)
         if purge == "purge" and n % 10 == 0:
             store.commit(Turn(purge_to=3 * (n - 5)))
 
@@ -90,19 +90,19 @@ def commit_until_refused(path: str, limit: str) -> None:
     n = 0
     try:
         while n < 2000:
-            store.commit(turn_number(n + 1, size=3000))
+            store.commit(numbered_batch(n + 1, size=3000))
             n += 1
     except StorageError as error:
-        say(type(error).__name__, "after", n, "|", str(error).replace("\n", " "))
+        report(type(error).__name__, "after", n, "|", str(error).replace("\n", " "))
     intact = [e.index for e in store.entries(1, 3 * n, 1 << 30)] == list(range(1, 3 * n + 1))
-    say("intact", intact and store.get("runs", b"counter") == b"%d" % n)
+    report("intact", intact and store.get("runs", b"counter") == b"%d" % n)
     try:
         store.commit(Turn(purge_to=3 * n, changes=[("values", i.to_bytes(8, "big"), None) for i in range(1, n)]))
         end = store.bounds().last + 1  # the log may have accepted a batch that the state rejected
         store.commit(Turn(entries=[LogEntry(end, 1, b"x" * 3000)]))
-        say("goes on", store.bounds().last == end)
+        report("goes on", store.bounds().last == end)
     except StorageError as error:
-        say("refuses", type(error).__name__)
+        report("refuses", type(error).__name__)
     store.close()
 
 
@@ -112,9 +112,9 @@ def open_as_nobody(path: str, way: str) -> None:
     os.setuid(65534)
     try:
         (open_store if way == "store" else open_reader)(path).close()
-        say("opened")
+        report("opened")
     except StorageError as error:
-        say(type(error).__name__, "|", str(error).replace("\n", " |"))
+        report(type(error).__name__, "|", str(error).replace("\n", " |"))
 
 
 def read_all(path: str) -> None:
@@ -123,15 +123,15 @@ def read_all(path: str) -> None:
     try:
         store = open_reader(path)
         bounds = store.bounds()
-        say("bounds", bounds, store.hard_state())
+        report("bounds", bounds, store.hard_state())
         for entry in store.entries(bounds.first, bounds.last, 1 << 30):
-            say("entry", entry.index, entry.term, entry.data.hex())
+            report("entry", entry.index, entry.term, entry.data.hex())
         for table in TABLES:
             for key, value in store.scan(table):
-                say(table, key.hex(), value.hex(), store.get(table, key) == value)
+                report(table, key.hex(), value.hex(), store.get(table, key) == value)
         store.close()
     except StorageError as error:
-        say(type(error).__name__, "|", str(error).replace("\n", " |"))
+        report(type(error).__name__, "|", str(error).replace("\n", " |"))
         sys.exit(3)
 
 
@@ -139,7 +139,7 @@ def hold_a_read(path: str) -> None:
     """Read once, then sleep in the middle of a read transaction until killed."""
     reader = open_reader(path)
     with reader._environment.begin() as transaction:
-        say("reading", transaction.id())
+        report("reading", transaction.id())
         signal.pause()
 
 
@@ -156,7 +156,7 @@ def flip_and_read(path: str) -> None:
         offset, mask = map(int, line.split())
         original = os.pread(descriptor, 1, offset)
         os.pwrite(descriptor, bytes([original[0] ^ mask]), offset)
-        say(offset, outcome_of_reading(path, expected))
+        report(offset, outcome_of_reading(path, expected))
         os.pwrite(descriptor, original, offset)
 
 
@@ -180,14 +180,14 @@ def digest(path: str) -> bytes:
     """Return a hash of the store's readable contents."""
     store = open_reader(path)
     bounds = store.bounds()
-    found: list[Any] = [bounds, store.hard_state(), store.entries(bounds.first, bounds.last, 1 << 40)]
+    contents: list[Any] = [bounds, store.hard_state(), store.entries(bounds.first, bounds.last, 1 << 40)]
     for table in TABLES:
         rows = store.scan(table)
-        found.append(rows)
+        contents.append(rows)
         if [store.get(table, key) for key, _value in rows] != [value for _key, value in rows]:
-            found.append("get differs")
+            contents.append("get differs")
     store.close()
-    return hashlib.sha256(repr(found).encode()).digest()
+    return hashlib.sha256(repr(contents).encode()).digest()
 
 
 CHILDREN: dict[str, Callable[..., None]] = {

@@ -25,8 +25,8 @@ class _Inode:
 class SimulatedFiles:
     """A directory that crashes after `calls_left` calls and has `room` free bytes. None means no limit."""
 
-    def __init__(self, dice: Random) -> None:
-        self.dice = dice
+    def __init__(self, rng: Random) -> None:
+        self.dice = rng
         self.calls_left: int | None = None
         self.room: int | None = None
         self._files: dict[str, _Inode] = {}
@@ -57,8 +57,8 @@ class SimulatedFiles:
         share = self.dice.choice((0, 0.5, 0.9, 1))
         for at in range(0, min(size, len(inode.content)), SECTOR):
             if self.dice.random() < share:
-                piece = inode.content[at : min(at + SECTOR, size)]
-                image[at : at + len(piece)] = piece
+                chunk = inode.content[at : min(at + SECTOR, size)]
+                image[at : at + len(chunk)] = chunk
         return image
 
     # `graft.storage.files.Files` interface
@@ -101,14 +101,14 @@ class SimulatedFile:
 
     def write_at(self, offset: int, data: bytes) -> None:
         self._disk.call()
-        content, room = self._inode.content, self._disk.room
+        content, free_space = self._inode.content, self._disk.room
         growth = max(0, offset + len(data) - len(content))
-        fits = growth if room is None else min(growth, room)
+        fits = growth if free_space is None else min(growth, free_space)
         written = data[: len(data) - growth + fits]
         content.extend(bytes(fits))
         content[offset : offset + len(written)] = written
-        if room is not None:
-            self._disk.room = room - fits
+        if free_space is not None:
+            self._disk.room = free_space - fits
         if fits < growth:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 

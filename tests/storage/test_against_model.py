@@ -36,27 +36,27 @@ def put(rows: dict[str, dict[bytes, bytes]], changes: Iterable[Change]) -> None:
             rows[table][key] = value
 
 
-def torn(before: bytes, after: bytes, dice: Random) -> bytes:
+def torn(before: bytes, after: bytes, rng: Random) -> bytes:
     """Return an LMDB file with only some sectors of `after` written, and none of its meta pages."""
     image = bytearray(before) + bytes(max(0, len(after) - len(before)))
     for at in range(METAS, len(after), SECTOR):
-        if dice.random() < 0.5:
+        if rng.random() < 0.5:
             image[at : at + SECTOR] = after[at : at + SECTOR]
     return bytes(image)
 
 
-def torn_segment(before: bytes, after: bytes, dice: Random) -> bytes:
+def torn_segment(before: bytes, after: bytes, rng: Random) -> bytes:
     """Return a log segment whose newest frame is only partly written."""
     old = before + bytes(max(0, len(after) - len(before)))
     changed = [at for at in range(0, len(after), SECTOR) if old[at : at + SECTOR] != after[at : at + SECTOR]]
     image = bytearray(old)
-    for at in dice.sample(changed, dice.randrange(len(changed))) if changed else ():
+    for at in rng.sample(changed, rng.randrange(len(changed))) if changed else ():
         image[at : at + SECTOR] = after[at : at + SECTOR]
     return bytes(image)
 
 
-def log_part(turn: Turn) -> Turn:
-    return Turn(turn.entries, turn.truncate_from, turn.hard_state, purge_to=turn.purge_to, repaired=turn.repaired)
+def log_part(batch: Turn) -> Turn:
+    return Turn(batch.entries, batch.truncate_from, batch.hard_state, purge_to=batch.purge_to, repaired=batch.repaired)
 
 
 class AgainstModel(RuleBasedStateMachine):
@@ -85,31 +85,31 @@ class AgainstModel(RuleBasedStateMachine):
         shutil.rmtree(self.directory)
         self.short_segments.stop()
 
-    def commit(self, turn: Turn) -> None:
-        self.disk.commit(turn)
-        self.memory.commit(turn)
-        self.learn(turn)
+    def commit(self, batch: Turn) -> None:
+        self.disk.commit(batch)
+        self.memory.commit(batch)
+        self.learn(batch)
 
-    def learn(self, turn: Turn) -> None:
-        self.last = self.last if turn.truncate_from is None else turn.truncate_from - 1
+    def learn(self, batch: Turn) -> None:
+        self.last = self.last if batch.truncate_from is None else batch.truncate_from - 1
         self.log = {i: e for i, e in self.log.items() if i <= self.last}
-        self.log |= {entry.index: entry for entry in (*turn.entries, *turn.repaired)}
-        self.last += len(turn.entries)
-        self.hard = self.hard if turn.hard_state is None else turn.hard_state
-        put(self.rows, turn.changes)
-        put(self.spare, turn.staging)
-        if turn.sweep:  # fewer than SWEEP_STEP rows
+        self.log |= {entry.index: entry for entry in (*batch.entries, *batch.repaired)}
+        self.last += len(batch.entries)
+        self.hard = self.hard if batch.hard_state is None else batch.hard_state
+        put(self.rows, batch.changes)
+        put(self.spare, batch.staging)
+        if batch.sweep:  # fewer than SWEEP_STEP rows
             self.spare = {table: {} for table in TABLES}
-        for index in range(self.first, min(turn.purge_to or 0, self.applied) + 1):
+        for index in range(self.first, min(batch.purge_to or 0, self.applied) + 1):
             self.purged_term = self.log.pop(index).term
             self.first = index + 1
-        self.applied = self.applied if turn.applied is None else turn.applied
-        if turn.switch is not None:
-            index, keep = turn.switch.index, turn.switch.keep_log
+        self.applied = self.applied if batch.applied is None else batch.applied
+        if batch.switch is not None:
+            index, keep = batch.switch.index, batch.switch.keep_log
             self.rows, self.spare = self.spare, self.rows
             self.log = {i: entry for i, entry in self.log.items() if keep and i > index}
             self.first, self.last, self.applied = index + 1, self.last if keep else index, index
-            self.purged_term = turn.switch.term
+            self.purged_term = batch.switch.term
 
     # Write batch generators
 
@@ -118,7 +118,7 @@ class AgainstModel(RuleBasedStateMachine):
         truncate = data.draw(st.none() | st.integers(lowest, self.last + 1), label="truncate_from")
         last = self.last if truncate is None else truncate - 1
         datas = data.draw(st.lists(st.binary(max_size=20) | st.just(b"big" * 2000), max_size=5))
-        entries = [LogEntry(last + 1 + i, data.draw(st.integers(1, 9)), each) for i, each in enumerate(datas)]
+        entries = [LogEntry(last + 1 + i, data.draw(st.integers(1, 9)), payload) for i, payload in enumerate(datas)]
         applied = data.draw(st.none() | st.integers(self.applied, last + len(entries)), label="applied")
         purge = data.draw(st.none() | st.integers(0, last + 3), label="purge_to")
         return Turn(entries, truncate, data.draw(HARD), data.draw(CHANGES), applied, purge)
@@ -155,39 +155,39 @@ class AgainstModel(RuleBasedStateMachine):
     def turn(self, data: st.DataObject) -> None:
         self.commit(self.any_turn(data))
 
-    @rule(data=st.data(), moment=st.sampled_from(("log", "state", "after")), dice=SEEDS.map(Random))
-    def crash_in_a_commit(self, data: st.DataObject, moment: str, dice: Random) -> None:
+    @rule(data=st.data(), crash_point=st.sampled_from(("log", "state", "after")), rng=SEEDS.map(Random))
+    def crash_in_a_commit(self, data: st.DataObject, crash_point: str, rng: Random) -> None:
         """Simulate a power failure that persists any subset of the batch's sectors.
 
         Before the log sync, nothing survives. Before the LMDB sync, only the log part does. Once LMDB writes its
         single-sector meta page, the whole batch does.
         """
-        turn = self.any_turn(data)
+        batch = self.any_turn(data)
         store = self.directory / ".graft" / "store"
         before = {file.name: file.read_bytes() for file in store.iterdir()}
         transaction = self.disk._environment.info()["last_txnid"]
-        self.disk.commit(turn)
+        self.disk.commit(batch)
         # The first snapshot creates tables in a separate transaction, which adds crash points.
-        is_switch = turn.switch is not None  # writes the state first; startup then aligns the log
+        is_switch = batch.switch is not None  # writes the state first; startup then aligns the log
         if is_switch or self.disk._environment.info()["last_txnid"] - transaction > 1:
-            moment = "after"
+            crash_point = "after"
         self.disk.close()
-        if moment != "after":
+        if crash_point != "after":
             state = store / "data.mdb"
-            state.write_bytes(torn(before["data.mdb"], state.read_bytes(), dice))
-        if moment == "log" or (is_switch and dice.random() < 0.5):
-            self.undo_the_log(store, before, dice)
+            state.write_bytes(torn(before["data.mdb"], state.read_bytes(), rng))
+        if crash_point == "log" or (is_switch and rng.random() < 0.5):
+            self.undo_the_log(store, before, rng)
         self.disk = self.open()
-        there = {"log": Turn(), "state": log_part(turn), "after": turn}[moment]
+        there = {"log": Turn(), "state": log_part(batch), "after": batch}[crash_point]
         self.memory.commit(there)
         self.learn(there)
         self.memory = self.memory.crash()
 
-    def undo_the_log(self, store: Path, before: dict[str, bytes], dice: Random) -> None:
+    def undo_the_log(self, store: Path, before: dict[str, bytes], rng: Random) -> None:
         for name in {file.name for file in store.glob("*.log")} | {name for name in before if name.endswith(".log")}:
             file = store / name
             after = file.read_bytes() if file.exists() else b""
-            file.write_bytes(torn_segment(before.get(name, b""), after, dice) if after else before[name])
+            file.write_bytes(torn_segment(before.get(name, b""), after, rng) if after else before[name])
 
     @rule()
     def restart(self) -> None:

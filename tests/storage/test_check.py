@@ -38,9 +38,9 @@ def path(tmp_path: Path) -> Path:
 
 
 def test_clean_shutdown_records_last_transaction(path: Path) -> None:
-    holder = read_holder(path / "lock")
-    assert holder is not None
-    assert holder.closed_at == 2  # creation, plus one batch
+    owner = read_holder(path / "lock")
+    assert owner is not None
+    assert owner.closed_at == 2  # creation, plus one batch
     flip(path, b"step 77;")
     open_store(path).close()  # not checked after a clean shutdown
 
@@ -68,9 +68,9 @@ def test_large_store_is_checked_in_background(path: Path) -> None:
     assert store.check.report.records == 200
     store.commit(Turn(changes=[("runs", b"k", b"on")]))
     store.close()
-    holder = read_holder(path / "lock")
-    assert holder is not None
-    assert holder.closed_at == 3
+    owner = read_holder(path / "lock")
+    assert owner is not None
+    assert owner.closed_at == 3
 
 
 def test_corruption_found_in_background_stops_store(path: Path) -> None:
@@ -101,9 +101,9 @@ def test_interrupted_check_runs_again_on_next_open(path: Path, tmp_path: Path, m
     started = time.monotonic()
     store.close()
     assert time.monotonic() - started < 300
-    holder = read_holder(path / "lock")
-    assert holder is not None
-    assert holder.closed_at is None
+    owner = read_holder(path / "lock")
+    assert owner is not None
+    assert owner.closed_at is None
     flip(path, b"step 77;")
     with pytest.raises(StoreCorrupt):
         open_store(path)
@@ -178,16 +178,16 @@ def test_check_finds_everything_lmdb_verify_finds(path: Path) -> None:
     data = path / "store" / "data.mdb"
     content = bytearray(data.read_bytes())
     assert theirs.verify(str(data), subdir=False) == []
-    found = 0
+    detected = 0
     for offset in range(8192, len(content), 37):
         content[offset] ^= 0x21
         data.write_bytes(content)
         ours = Walk(lambda start, size: bytes(content[start : start + size])).run()
         if theirs.verify(str(data), subdir=False):
             assert ours, offset
-            found += 1
+            detected += 1
         content[offset] ^= 0x21
-    assert found > 5
+    assert detected > 5
 
 
 # Readers
@@ -236,9 +236,9 @@ def test_dead_reader_does_not_pin_pages(tmp_path: Path) -> None:
     assert child.stdout is not None
     child.stdout.readline()
 
-    def grow(turns: int) -> int:
+    def grow(batches: int) -> int:
         before = (path / "store" / "data.mdb").stat().st_size
-        for n in range(turns):
+        for n in range(batches):
             store.commit(Turn(changes=[("runs", b"k", b"%d" % n + b"v" * 40_000)]))
         return (path / "store" / "data.mdb").stat().st_size - before
 

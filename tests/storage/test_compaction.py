@@ -25,7 +25,7 @@ def path(tmp_path: Path) -> Path:
     """Create a store and delete almost all of its rows."""
     path = tmp_path / ".graft"
     with closing(open_store(path)) as store:
-        store.commit(children.turn_number(1))
+        store.commit(children.numbered_batch(1))
         store.commit(Turn(changes=[("steps", b"%d" % n, b"s" * 10_000) for n in range(ROWS)]))
         store.commit(Turn(changes=[("steps", b"%d" % n, None) for n in range(ROWS - 1)]))
     return path
@@ -46,17 +46,17 @@ def test_compaction_reclaims_free_space(path: Path, more: int) -> None:
     assert last_alive(path / LOCK) == alive, "it runs nothing"
     assert done.bytes_now * 10 < ROWS * 10_000 < done.bytes_before
     assert (last_transaction(path), (path / "store" / "data.mdb").stat().st_mode) == (before, mode)
-    holder = read_holder(path / LOCK)
-    assert holder is not None
-    assert holder.closed_at == before, "the next start trusts it"
+    owner = read_holder(path / LOCK)
+    assert owner is not None
+    assert owner.closed_at == before, "the next start trusts it"
     assert verify(path).damages == ()
     with closing(open_store(path)) as store:
         assert store.scan("steps") == [(b"%d" % (ROWS - 1), b"s" * 10_000)]
         assert len(store.entries(1, 3)) == 3
-        store.commit(children.turn_number(2))
+        store.commit(children.numbered_batch(2))
     assert verify(path).damages == ()
     assert sorted(os.listdir(path / "store")) == sorted(
-        ["data.mdb", "lock.mdb", *(each.name for each in (path / "store").glob("*.log"))]
+        ["data.mdb", "lock.mdb", *(file_path.name for file_path in (path / "store").glob("*.log"))]
     )
 
 
@@ -68,7 +68,7 @@ def test_concurrent_reader_continues_and_does_not_affect_later_writer(path: Path
         compact(path)
         with closing(open_store(path)) as store:
             for number in (2, 3):
-                store.commit(children.turn_number(number))
+                store.commit(children.numbered_batch(number))
         reader.stdin.write("again\n")
         reader.stdin.flush()
         assert reader.stdout.readline() == "b'1'\n", "it sees what was there when it began"

@@ -41,17 +41,17 @@ def sound(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Create a store with trees of depth 1 to 3, overflow and free pages, and a purged and truncated log."""
     path = tmp_path_factory.mktemp("sound") / ".graft"
     store = open_store(path, quota_bytes=1 << 28, map_bytes=1 << 29)
-    for turn in range(1, 31):
+    for tick in range(1, 31):
         store.commit(
             Turn(
                 entries=[
-                    LogEntry(i, turn, b"entry %d;" % i + b"e" * 150) for i in range(20 * turn - 19, 20 * turn + 1)
+                    LogEntry(i, tick, b"entry %d;" % i + b"e" * 150) for i in range(20 * tick - 19, 20 * tick + 1)
                 ],
-                changes=[("steps", key(i), b"step %d;" % i + b"s" * 100) for i in range(100 * turn, 100 * turn + 20)]
-                + [("values", key(turn), b"v" * 300 * turn), ("runs", b"last", b"%d" % turn)],
-                hard_state=b"%d" % turn,
-                applied=20 * (turn - 1),
-                purge_to=10 * (turn - 1),
+                changes=[("steps", key(i), b"step %d;" % i + b"s" * 100) for i in range(100 * tick, 100 * tick + 20)]
+                + [("values", key(tick), b"v" * 300 * tick), ("runs", b"last", b"%d" % tick)],
+                hard_state=b"%d" % tick,
+                applied=20 * (tick - 1),
+                purge_to=10 * (tick - 1),
             )
         )
     store.commit(Turn(truncate_from=598, changes=[("values", key(n), None) for n in range(1, 30, 3)]))
@@ -67,20 +67,20 @@ def sound_odd(tmp_path_factory: pytest.TempPathFactory) -> Path:
     store = open_store(path, quota_bytes=1 << 28, map_bytes=1 << 29)
     old = [("steps", key(n), b"old step %d;" % n + b"o" * 100) for n in range(SWEEP_STEP + 300)]
     store.commit(Turn(entries=[LogEntry(i, 1, b"e" * 50) for i in range(1, 31)], changes=old, applied=20))
-    for turn in range(10):
-        rows = [("steps", key(100 * turn + n), b"step %d;" % n + b"s" * 100) for n in range(40)]
-        store.commit(Turn(staging=[*rows, ("values", key(turn), b"v" * 500 * turn)]))
+    for tick in range(10):
+        rows = [("steps", key(100 * tick + n), b"step %d;" % n + b"s" * 100) for n in range(40)]
+        store.commit(Turn(staging=[*rows, ("values", key(tick), b"v" * 500 * tick)]))
     store.commit(Turn(hard_state=b"switched", switch=Switch(500, 7)))
     store.commit(Turn(sweep=True))
-    for turn in range(20):
+    for tick in range(20):
         store.commit(
             Turn(
                 entries=[
-                    LogEntry(i, 8, b"entry %d;" % i + b"e" * 150) for i in range(501 + 10 * turn, 511 + 10 * turn)
+                    LogEntry(i, 8, b"entry %d;" % i + b"e" * 150) for i in range(501 + 10 * tick, 511 + 10 * tick)
                 ],
-                changes=[("steps", key(50 * turn), b"new step %d;" % turn), ("runs", b"last", b"%d" % turn)],
-                applied=500 + 10 * turn,
-                purge_to=490 + 10 * turn,
+                changes=[("steps", key(50 * tick), b"new step %d;" % tick), ("runs", b"last", b"%d" % tick)],
+                applied=500 + 10 * tick,
+                purge_to=490 + 10 * tick,
             )
         )
     assert store.spare_rows() == 300
@@ -100,8 +100,8 @@ def flip(path: Path, needle: bytes, shift: int = 0, mask: int = 0x10) -> None:
     """Flip bits of the byte `shift` after the start of `needle`, which is in the key or value of one record."""
     data = path / "store" / "data.mdb"
     content = bytearray(data.read_bytes())
-    [place] = [start + node.index(needle) for start, node in records(bytes(content)) if needle in node]
-    content[place + shift] ^= mask
+    [position] = [start + node.index(needle) for start, node in records(bytes(content)) if needle in node]
+    content[position + shift] ^= mask
     data.write_bytes(content)
 
 
@@ -120,11 +120,11 @@ def frames(path: Path) -> list[tuple[int, Frame]]:
     content = log.read_bytes()
     head = read_segment_header(content)
     assert head is not None
-    found, offset = [], SEGMENT_HEADER_BYTES
+    decoded_frames, offset = [], SEGMENT_HEADER_BYTES
     while (frame := read_frame(content, offset, head[1])) is not None:
-        found.append((offset, frame))
+        decoded_frames.append((offset, frame))
         offset = frame.end
-    return found
+    return decoded_frames
 
 
 def flip_byte(path: Path, offset: int) -> None:
@@ -267,15 +267,15 @@ def test_frames_before_a_torn_one_were_synced(tmp_path: Path) -> None:
         open_store(path)
 
 
-@pytest.mark.parametrize("place", range(0, SEGMENT_HEADER_BYTES, 5))
-def test_newest_segment_with_corrupt_header_is_rejected_not_removed(tmp_path: Path, place: int) -> None:
+@pytest.mark.parametrize("offset", range(0, SEGMENT_HEADER_BYTES, 5))
+def test_newest_segment_with_corrupt_header_is_rejected_not_removed(tmp_path: Path, offset: int) -> None:
     path = tmp_path / ".graft"
     with closing(open_store(path)) as store:
         store.commit(Turn(hard_state=b"vote"))
-    flip_byte(path, place)
+    flip_byte(path, offset)
     with pytest.raises(StoreCorrupt, match=r"\.log is not a segment of the log"):
         open_store(path)
-    flip_byte(path, place)
+    flip_byte(path, offset)
     with closing(open_store(path)) as store:
         assert store.hard_state() == b"vote"
 
@@ -363,11 +363,11 @@ def verify_damages(path: Path) -> bool:
 def positions(path: Path) -> list[tuple[int, int]]:
     """Return (offset, mask) pairs that cover the meta pages, every page header, and random positions."""
     size = (path / "store" / "data.mdb").stat().st_size
-    dice = random.Random(FLIPS)
+    rng = random.Random(FLIPS)
     metas = [offset for base in (0, PAGE) for offset in range(base, base + 168, 3)]
-    heads = [page + dice.randrange(24) for page in range(2 * PAGE, size, PAGE)]
-    anywhere = [dice.randrange(2 * PAGE, size) for _ in range(FLIPS)]
-    return [(offset, 1 << dice.randrange(8)) for offset in metas + heads + anywhere]
+    heads = [page + rng.randrange(24) for page in range(2 * PAGE, size, PAGE)]
+    anywhere = [rng.randrange(2 * PAGE, size) for _ in range(FLIPS)]
+    return [(offset, 1 << rng.randrange(8)) for offset in metas + heads + anywhere]
 
 
 @pytest.mark.slow
@@ -386,15 +386,15 @@ def test_a_flipped_bit_is_detected_or_changes_nothing(
     for (offset, mask), outcome in zip(flips, outcomes, strict=True):
         content[offset] ^= mask
         data.write_bytes(content)
-        found = Walk(lambda start, size: bytes(content[start : start + size])).run()
+        walk = Walk(lambda start, size: bytes(content[start : start + size])).run()
         theirs = lmdb_complains(data)
         content[offset] ^= mask
-        assert found or outcome == "same", (offset, mask, outcome)
-        assert found or not theirs, (offset, mask)
+        assert walk or outcome == "same", (offset, mask, outcome)
+        assert walk or not theirs, (offset, mask)
         assert outcome != "raised", (offset, mask)
-        structure = any("checksum" not in damage.what for damage in found)
-        kind = "structure" if structure else "record" if found else "nothing"
-        counts[f"{kind}, {'both' if theirs else 'ours only' if found else 'neither'}", outcome] += 1
+        structure = any("checksum" not in damage.what for damage in walk)
+        kind = "structure" if structure else "record" if walk else "nothing"
+        counts[f"{kind}, {'both' if theirs else 'ours only' if walk else 'neither'}", outcome] += 1
     assert sum(count for (_kind, outcome), count in counts.items() if outcome == "refused") > 50, counts
     assert counts["nothing, neither", "same"] > 20, counts
     assert counts["structure, both", "refused"] > 20, counts

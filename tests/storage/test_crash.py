@@ -21,13 +21,13 @@ CRASHES = int(os.environ.get("GRAFT_CRASHES", "8"))
 @pytest.mark.parametrize("purge", ["keep", "purge"])
 def test_nothing_acknowledged_is_lost(tmp_path: Path, purge: str) -> None:
     path = tmp_path / ".graft"
-    moment = random.Random(purge)
+    rng = random.Random(purge)
     acknowledged = 0
     for _ in range(CRASHES):
         child = children.start("commit_for_ever", path, purge)
         assert child.stdout is not None
         acknowledged = max(acknowledged, int(child.stdout.readline()))
-        pause_sync(moment.uniform(0, 0.1))
+        pause_sync(rng.uniform(0, 0.1))
         child.kill()
         rest, _ = child.communicate()
         # The output may end mid-number, so only complete lines count.
@@ -41,12 +41,12 @@ def check(path: Path, acknowledged: int, purge: str) -> None:
     assert verify(path).damages == ()
     store = open_store(path, inline_check_bytes=1 << 30)
     bounds = store.bounds()
-    turns, left = divmod(bounds.last, 3)
+    batches, left = divmod(bounds.last, 3)
     assert left == 0
-    assert turns >= acknowledged
-    assert store.hard_state() == b"%d" % turns
+    assert batches >= acknowledged
+    assert store.hard_state() == b"%d" % batches
     state = int(store.get("runs", b"counter") or b"0")
-    assert max(acknowledged, turns - 1) <= state <= turns
+    assert max(acknowledged, batches - 1) <= state <= batches
     assert bounds.applied == max(0, 3 * (state - 2))
     entries = store.entries(1, bounds.last, 1 << 40)
     assert [entry.index for entry in entries] == list(range(bounds.first, bounds.last + 1))

@@ -76,16 +76,16 @@ def test_reader_rejects_missing_store(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == []
 
 
-def let_all_look_into(path: Path) -> None:
+def make_world_readable(path: Path) -> None:
     """Make `path` and its pytest-created parents world-readable."""
-    for each in (path, *path.parents):
-        if "pytest-" in str(each):
-            each.chmod(0o755)
+    for file_path in (path, *path.parents):
+        if "pytest-" in str(file_path):
+            file_path.chmod(0o755)
 
 
 @as_root
 def test_directory_of_another_user_is_rejected(tmp_path: Path) -> None:
-    let_all_look_into(tmp_path)
+    make_world_readable(tmp_path)
     path = tmp_path / ".graft"
     assert children.run("open_as_nobody", path, "store")[1] == [
         f"StoreReadOnly | cannot use {path}: Permission denied"
@@ -102,7 +102,7 @@ def test_directory_of_another_user_is_rejected(tmp_path: Path) -> None:
 
 @as_root
 def test_unwritable_directory_is_rejected(tmp_path: Path) -> None:
-    let_all_look_into(tmp_path)
+    make_world_readable(tmp_path)
     path = tmp_path / ".graft"
     path.mkdir(mode=0o555)
     [line] = children.run("open_as_nobody", path, "store")[1]
@@ -254,9 +254,9 @@ def test_killed_owner_releases_lock(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     pid = int(child.stdout.readline().split()[1])
     child.kill()
     child.communicate()
-    holder = read_holder(path / "lock")
-    assert holder is not None
-    assert (holder.pid, holder.is_alive(), holder.closed_at) == (pid, False, None)
+    owner = read_holder(path / "lock")
+    assert owner is not None
+    assert (owner.pid, owner.is_alive(), owner.closed_at) == (pid, False, None)
     started = time.monotonic()
     store = open_store(path)
     assert time.monotonic() - started < 300
@@ -288,13 +288,13 @@ def test_invalid_lock_file_content_is_ignored(tmp_path: Path, content: bytes) ->
     open_store(path).close()
     (path / "lock").write_bytes(content)
     open_store(path).close()
-    holder = read_holder(path / "lock")
-    assert holder is not None
-    assert holder.pid == os.getpid()
+    owner = read_holder(path / "lock")
+    assert owner is not None
+    assert owner.pid == os.getpid()
 
 
 def test_owner_description_includes_host_and_date() -> None:
-    holder = evolve(Holder.of_this_process("graft run"), since=0.0, host="elsewhere", pid=7)
+    owner = evolve(Holder.of_this_process("graft run"), since=0.0, host="elsewhere", pid=7)
     assert re.fullmatch(
-        r"process 7 on host elsewhere \(graft run, since 19\d\d-\d\d-\d\d \d\d:\d\d\)", holder.describe()
+        r"process 7 on host elsewhere \(graft run, since 19\d\d-\d\d-\d\d \d\d:\d\d\)", owner.describe()
     )

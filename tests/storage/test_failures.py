@@ -18,12 +18,12 @@ from tests.storage import children
 STRACE = shutil.which("strace")
 
 
-def check_survivor(path: Path, turns: int) -> None:
+def check_survivor(path: Path, batches: int) -> None:
     """Check that the store is intact and that its counter equals `turns`."""
     report = verify(path)
     assert report.damages == ()
     store = open_store(path)
-    assert store.get("runs", b"counter") == b"%d" % turns
+    assert store.get("runs", b"counter") == b"%d" % batches
     store.close()
 
 
@@ -35,13 +35,13 @@ def test_file_size_limit_raises_store_full(tmp_path: Path) -> None:
     path = tmp_path / ".graft"
     code, lines = children.run("commit_until_refused", path, 1 << 20)
     assert code == 0
-    error, _, turns, *_ = lines[0].split()
+    error, _, batches, *_ = lines[0].split()
     assert error == "StoreFull"
-    assert int(turns) > 10
+    assert int(batches) > 10
     assert f"no space left for {path}" in lines[0]
     assert "no recorded data was lost" in lines[0]
     assert lines[1:] == ["intact True", "goes on True"]
-    check_survivor(path, int(turns))
+    check_survivor(path, int(batches))
 
 
 @pytest.fixture
@@ -58,10 +58,10 @@ def test_full_disk_is_reported_and_recoverable(small_disk: Path) -> None:
     path = small_disk / ".graft"
     code, lines = children.run("commit_until_refused", path, 0)
     assert code == 0
-    error, _, turns, *_ = lines[0].split()
+    error, _, batches, *_ = lines[0].split()
     assert error == "StoreFull"
     assert lines[1:] == ["intact True", "goes on True"]
-    check_survivor(path, int(turns))
+    check_survivor(path, int(batches))
 
 
 def test_store_creation_fails_on_full_disk(small_disk: Path) -> None:
@@ -112,10 +112,10 @@ def test_a_broken_disk_stops_the_store(tmp_path: Path, call: str) -> None:
     )
     code, lines = children.run("commit_until_refused", path, 0, prefix=inject)
     assert (code, lines[1:]) == (0, ["intact True", "refuses SyncFailed"])
-    error, _, turns, *_ = lines[0].split()
+    error, _, batches, *_ = lines[0].split()
     assert error == "SyncFailed"
     assert f"writing to {path} failed: " in lines[0]
     store = open_store(path)
-    assert int(turns) <= int(store.get("runs", b"counter") or b"0") <= int(turns) + 1
+    assert int(batches) <= int(store.get("runs", b"counter") or b"0") <= int(batches) + 1
     store.close()
     assert verify(path).damages == ()

@@ -21,7 +21,7 @@ from graft.storage.segment_log import SegmentLog, Watermark
 from tests.storage.simulated_disk import SimulatedFiles, Stopped
 from tests.support.matrices import sizes
 
-TURNS = 60
+BATCHES = 60
 
 
 @frozen
@@ -32,15 +32,21 @@ class Content:
     hard_state: bytes | None = None
     entries: tuple[LogEntry, ...] = ()
 
-    def after(self, turn: Turn) -> Content:
-        kept = [each for each in self.entries if turn.truncate_from is None or each.index < turn.truncate_from]
-        entries = [*kept, *turn.entries]
-        purged_to = purge_end(self.bounds, turn, step=1 << 62)
-        purged_term = next((each.term for each in entries if each.index == purged_to), self.bounds.purged_term)
+    def after(self, batch: Turn) -> Content:
+        retained = [
+            log_entry
+            for log_entry in self.entries
+            if batch.truncate_from is None or log_entry.index < batch.truncate_from
+        ]
+        entries = [*retained, *batch.entries]
+        purged_to = purge_end(self.bounds, batch, step=1 << 62)
+        purged_term = next(
+            (log_entry.term for log_entry in entries if log_entry.index == purged_to), self.bounds.purged_term
+        )
         return Content(
-            bounds_after(self.bounds, turn, purged_to, purged_term),
-            self.hard_state if turn.hard_state is None else turn.hard_state,
-            tuple(each for each in entries if each.index > purged_to),
+            bounds_after(self.bounds, batch, purged_to, purged_term),
+            self.hard_state if batch.hard_state is None else batch.hard_state,
+            tuple(log_entry for log_entry in entries if log_entry.index > purged_to),
         )
 
 
@@ -63,27 +69,27 @@ class Member:
         return SegmentLog(self.disk, Path("simulated"), self.proof)
 
     def turn(self) -> Turn:
-        bounds, dice = self.expected.bounds, self.dice
+        bounds, rng = self.expected.bounds, self.dice
         is_roomy = self.disk.room is None  # entries that a rejected batch would truncate must not be applied
-        truncate = dice.randint(bounds.applied + 1, bounds.last + 1) if is_roomy and dice.random() < 0.2 else None
+        truncate = rng.randint(bounds.applied + 1, bounds.last + 1) if is_roomy and rng.random() < 0.2 else None
         start = bounds.last + 1 if truncate is None else truncate
-        term = dice.randrange(1, 100)
+        term = rng.randrange(1, 100)
         entries = [
-            LogEntry(start + i, term, dice.randbytes(dice.choice((0, 10, 600, 3000))))
-            for i in range(dice.choice((0, 1, 1, 3)))
+            LogEntry(start + i, term, rng.randbytes(rng.choice((0, 10, 600, 3000))))
+            for i in range(rng.choice((0, 1, 1, 3)))
         ]
-        hard_state = dice.randbytes(8) if dice.random() < 0.3 or not entries else None
-        purge_to = bounds.applied if dice.random() < 0.2 else None
-        kept = [each for each in self.expected.entries if each.index < start]
-        repaired = dice.sample(kept, 1) if kept and dice.random() < 0.1 else []
+        hard_state = rng.randbytes(8) if rng.random() < 0.3 or not entries else None
+        purge_to = bounds.applied if rng.random() < 0.2 else None
+        retained = [log_entry for log_entry in self.expected.entries if log_entry.index < start]
+        repaired = rng.sample(retained, 1) if retained and rng.random() < 0.1 else []
         return Turn(entries, truncate, hard_state, purge_to=purge_to, repaired=repaired)
 
     def write(self) -> None:
-        turn = self.turn()
-        after = self.expected.after(turn)
+        batch = self.turn()
+        after = self.expected.after(batch)
         self.doubtful.append(after)
         with suppress(OSError):  # the disk is full
-            self.log.write(turn, after.bounds, 0, lambda: None)
+            self.log.write(batch, after.bounds, 0, lambda: None)
             self.expected = after
             self.doubtful.clear()
 
@@ -93,18 +99,19 @@ class Member:
         applied = self.dice.randint(bounds.applied, bounds.last)
         self.proof = Watermark(self.log.number, applied)
         self.expected, *self.doubtful = (
-            evolve(each, bounds=replace(each.bounds, applied=applied)) for each in (self.expected, *self.doubtful)
+            evolve(content, bounds=replace(content.bounds, applied=applied))
+            for content in (self.expected, *self.doubtful)
         )
 
     def live(self) -> None:
-        dice = self.dice
-        for _ in range(TURNS):
-            if dice.random() < 0.2:
-                self.disk.room = dice.choice((None, None, 0, 1000, 5000))
-            if dice.random() < 0.15:
-                self.disk.calls_left = dice.randrange(6)
+        rng = self.dice
+        for _ in range(BATCHES):
+            if rng.random() < 0.2:
+                self.disk.room = rng.choice((None, None, 0, 1000, 5000))
+            if rng.random() < 0.15:
+                self.disk.calls_left = rng.randrange(6)
             try:
-                (self.apply if dice.random() < 0.2 else self.write)()
+                (self.apply if rng.random() < 0.2 else self.write)()
             except Stopped:
                 self.start_again()
 
@@ -127,9 +134,9 @@ class Member:
         log, applied = self.log, self.proof.applied
         assert log.damaged(log.first, log.last) == []
         bounds = LogBounds(log.first, log.last, applied, log.purged_term)
-        found = Content(bounds, log.hard_state, tuple(log.entries(log.first, log.last, 1 << 30)))
-        assert found in (self.expected, *self.doubtful)
-        self.expected = found  # recovered content must now stay durable
+        content = Content(bounds, log.hard_state, tuple(log.entries(log.first, log.last, 1 << 30)))
+        assert content in (self.expected, *self.doubtful)
+        self.expected = content  # recovered content must now stay durable
         self.doubtful.clear()
 
 

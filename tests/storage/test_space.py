@@ -47,13 +47,13 @@ def test_undersized_file_system_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mebibytes: int, is_refused: bool
 ) -> None:
     sizes = SimpleNamespace(f_blocks=mebibytes * 256, f_frsize=4096)
-    monkeypatch.setattr(os, "statvfs", lambda place: sizes)
+    monkeypatch.setattr(os, "statvfs", lambda _: sizes)
     refused = pytest.raises(StorageError, match=f"is only {mebibytes}.0 MiB") if is_refused else nullcontext()
     with refused:
         check_disk(tmp_path / "not" / "made")
     monkeypatch.undo()
     open_store(tmp_path / "d").close()
-    monkeypatch.setattr(os, "statvfs", lambda place: sizes)
+    monkeypatch.setattr(os, "statvfs", lambda _: sizes)
     check_disk(tmp_path / "d")  # an existing store is always accepted
 
 

@@ -40,7 +40,7 @@ long_grace = pytest.mark.parametrize("grace_ms", [4 * 1000 * int(PATIENCE_SECOND
 def const(value: Any) -> Any:
     """Return the expression tree of a JSON literal."""
     if isinstance(value, dict):
-        return ("dict", *((("const", key), const(each)) for key, each in value.items()))
+        return ("dict", *((("const", key), const(child)) for key, child in value.items()))
     if isinstance(value, list):
         return ("list", *map(const, value))
     return ("const", value)

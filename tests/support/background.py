@@ -25,7 +25,7 @@ def background_server(
 ) -> Iterator[str]:
     """Serve an engine that stores its data in `directory`, and yield its loopback address."""
     ready = threading.Event()
-    found: list[Any] = []
+    results: list[Any] = []
 
     async def main() -> None:
         async with (
@@ -33,7 +33,7 @@ def background_server(
             open_services(engine, security=security, wrap=wrap, membership=membership) as address,
         ):
             with trio.CancelScope() as scope:
-                found.extend([address, trio.lowlevel.current_trio_token(), scope.cancel])
+                results.extend([address, trio.lowlevel.current_trio_token(), scope.cancel])
                 ready.set()
                 await trio.sleep_forever()
 
@@ -41,10 +41,10 @@ def background_server(
     thread.start()
     try:
         assert ready.wait(PATIENCE_SECONDS), "the server did not begin"
-        yield found[0]
+        yield results[0]
     finally:
-        if found:
-            token, cancel = found[1:3]
+        if results:
+            token, cancel = results[1:3]
             _soon(token, cancel)
         thread.join(PATIENCE_SECONDS)
         assert not thread.is_alive()

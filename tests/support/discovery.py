@@ -238,17 +238,17 @@ class MdnsWorld:
         self.announcing[member] = await self.nursery.start(self.run, member, address)
 
     async def remove(self, member: str) -> None:
-        scope, ended = self.announcing.pop(member)
+        scope, finished = self.announcing.pop(member)
         scope.cancel()
-        await ended.wait()
+        await finished.wait()
 
     async def run(self, member: str, address: str, task_status: Any) -> None:
-        ended = trio.Event()
+        finished = trio.Event()
         with trio.CancelScope() as scope:
             async with open_discovery(evolve(self.settings, node_id=member), address=address):
-                task_status.started((scope, ended))
+                task_status.started((scope, finished))
                 await trio.sleep_forever()
-        ended.set()
+        finished.set()
 
 
 def has_multicast() -> bool:

@@ -145,15 +145,15 @@ def flows(draw: st.DrawFn) -> str:
 
 @st.composite
 def _keys(draw: st.DrawFn, kind: str, others: list[str], odd: bool) -> list[str]:
-    found = {}
+    table = {}
     for key in draw(st.lists(st.sampled_from([key for key in keys_of(kind) if key in _GOOD]), max_size=3)):
-        found[key] = draw(st.sampled_from(_GOOD[key]))
+        table[key] = draw(st.sampled_from(_GOOD[key]))
     if len(others) > 0 and draw(st.booleans()):
-        found["needs"] = f'["{draw(st.sampled_from(others))}"]'
+        table["needs"] = f'["{draw(st.sampled_from(others))}"]'
     if len(others) > 0 and draw(st.booleans()) and kind in ("run", "exec"):
         source = draw(st.sampled_from(others))
         field = draw(st.sampled_from(["out", "status", "attempts"]))
-        found["env"] = f'{{ Y = "${{ json(default({source}.{field}, 1)) }}" }}'
+        table["env"] = f'{{ Y = "${{ json(default({source}.{field}, 1)) }}" }}'
     if odd:
-        found[draw(_ODD_KEYS)] = draw(_BAD)
-    return [f"{key} = {value}" for key, value in found.items() if key != kind]
+        table[draw(_ODD_KEYS)] = draw(_BAD)
+    return [f"{key} = {value}" for key, value in table.items() if key != kind]

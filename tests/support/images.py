@@ -16,13 +16,13 @@ def image(value: Any, seen: frozenset[int] = frozenset()) -> Any:
         return "…"
     inner = seen | {id(value)}
     if isinstance(value, dict):
-        return type(value).__name__, [(image(key, inner), image(each, inner)) for key, each in value.items()]
+        return type(value).__name__, [(image(key, inner), image(child, inner)) for key, child in value.items()]
     if isinstance(value, (list, tuple, deque)):
-        return type(value).__name__, [image(each, inner) for each in value]
+        return type(value).__name__, [image(element, inner) for element in value]
     if isinstance(value, (set, frozenset)):
         return type(value).__name__, sorted(map(repr, value))
     fields = list(_fields(value))
-    return (type(value).__name__, [(name, image(each, inner)) for name, each in fields]) if fields else repr(value)
+    return (type(value).__name__, [(name, image(field, inner)) for name, field in fields]) if fields else repr(value)
 
 
 def _fields(value: Any) -> Iterator[tuple[str, Any]]:

@@ -22,12 +22,14 @@ def _of(hint: Any) -> st.SearchStrategy[Any]:
     if typing.get_origin(hint) is typing.Literal:
         return st.sampled_from(typing.get_args(hint))
     if typing.get_origin(hint) is tuple:
-        inner = [_of(each) for each in typing.get_args(hint) if each is not Ellipsis]
+        inner = [_of(argument) for argument in typing.get_args(hint) if argument is not Ellipsis]
         if Ellipsis in typing.get_args(hint):
             return st.lists(inner[0], max_size=3).map(tuple)
         return st.tuples(*inner)
     if type(None) in typing.get_args(hint):
-        return st.one_of(*(st.none() if each is type(None) else _of(each) for each in typing.get_args(hint)))
+        return st.one_of(
+            *(st.none() if argument is type(None) else _of(argument) for argument in typing.get_args(hint))
+        )
     return {int: numbers, str: st.text(max_size=20), bytes: st.binary(max_size=50), bool: st.booleans()}[hint]
 
 

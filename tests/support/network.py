@@ -68,7 +68,7 @@ def make_node(
         security=ClientSecurity(files, "demo") if files else None,
         limits=limits,
         audit=lambda record: nodes[0].refused.append(record),
-        on_duplicate=lambda why: nodes[0].duplicates.append(why),
+        on_duplicate=lambda reason: nodes[0].duplicates.append(reason),
     )
     nodes.append(Node(id, hub, Hello(cluster, id, 1, "", 1, process)))
     return nodes[0]

@@ -57,7 +57,7 @@ small_trees = trees(depth=1)
 tables = st.lists(st.tuples(names.map(lambda name: ("const", name)), small_trees), max_size=2).map(
     lambda pairs: ("dict", *pairs)
 )
-labels = st.dictionaries(names, short_texts, max_size=2).map(lambda found: tuple(sorted(found.items())))
+labels = st.dictionaries(names, short_texts, max_size=2).map(lambda mapping: tuple(sorted(mapping.items())))
 
 _process: dict[str, Any] = {
     "env": tables,
@@ -177,7 +177,7 @@ def nodes(draw: st.DrawFn, name: str, before: list[str], action: Action | None =
         needs=tuple(sorted(edges[:cut])),
         after=tuple(sorted(edges[cut:])),
         join=draw(st.sampled_from(JOINS)),
-        catch=tuple(Catch((draw(patterns),), each) for each in edges[:1] if draw(st.booleans())),
+        catch=tuple(Catch((draw(patterns),), edge) for edge in edges[:1] if draw(st.booleans())),
         **{field: draw(OPTIONAL[field]) for field in fields},
     )
 
@@ -188,7 +188,7 @@ def blocks(draw: st.DrawFn, kind: str, inner: list[Action], max_nodes: int = 3) 
     named = draw(st.lists(names, unique=True, min_size=len(inner), max_size=len(inner) + max_nodes))
     made: list[Node] = []
     for index, name in enumerate(named):
-        made.append(draw(nodes(name, [each.name for each in made], inner[index] if index < len(inner) else None)))
+        made.append(draw(nodes(name, [item.name for item in made], inner[index] if index < len(inner) else None)))
     flow = kind == "flow"
     return Block(
         kind="flow" if flow else "group",

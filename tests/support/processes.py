@@ -17,7 +17,7 @@ LOOKS = 3  # consecutive empty scans; a single scan can miss a process during `e
 
 def marked(marker: str) -> dict[int, str]:
     """Return the command lines, by pid, of all non-zombie processes that carry `marker`."""
-    found = {}
+    processes = {}
     for name in filter(str.isdigit, os.listdir("/proc")):
         try:
             environment = Path(f"/proc/{name}/environ").read_bytes()
@@ -26,18 +26,18 @@ def marked(marker: str) -> dict[int, str]:
         except OSError:
             continue
         if marker.encode() in environment + command and state not in (b"Z", b"X") and int(name) != os.getpid():
-            found[int(name)] = command.replace(b"\0", b" ").decode("utf-8", "replace")
-    return found
+            processes[int(name)] = command.replace(b"\0", b" ").decode("utf-8", "replace")
+    return processes
 
 
 def kill_marked(marker: str) -> None:
     """Kill the processes that carry `marker`, and wait until they are gone."""
 
     def kill() -> dict[int, str]:
-        for pid in (found := marked(marker)):
+        for pid in (processes := marked(marker)):
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        return found
+        return processes
 
     until_sync(lambda: not kill())
 
@@ -52,12 +52,12 @@ async def gone(marker: str) -> dict[int, str]:
 
     For this to prove anything, the processes must otherwise outlive the timeout.
     """
-    looks: deque[dict[int, str]] = deque(maxlen=LOOKS)
+    scans: deque[dict[int, str]] = deque(maxlen=LOOKS)
 
     def is_gone() -> bool:
-        looks.append(marked(marker))
-        return len(looks) == LOOKS and not any(looks)
+        scans.append(marked(marker))
+        return len(scans) == LOOKS and not any(scans)
 
     with trio.move_on_after(PATIENCE_SECONDS):
         await until(is_gone, 2 * PATIENCE_SECONDS)
-    return max(looks, key=len)
+    return max(scans, key=len)

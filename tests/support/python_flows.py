@@ -27,24 +27,24 @@ def _build(target: PythonTarget) -> dict[str, WrittenDocument]:
 
 def compile_python(target: str) -> Compiled:
     """Compile `file.py` or `file.py:flow`, or raise InvalidFlow."""
-    found = python_target(target)
-    assert found is not None
-    return compile_documents(_build(found), found.base, python=signature, flows=build_named)
+    resolved = python_target(target)
+    assert resolved is not None
+    return compile_documents(_build(resolved), resolved.base, python=signature, flows=build_named)
 
 
 def build_named(name: str, base: Path) -> tuple[dict[str, WrittenDocument], Path]:
     """Build a Python sub-flow for `compile_file`."""
-    found = python_target(name, str(base))
-    assert found is not None
-    return _build(found), found.base
+    resolved = python_target(name, str(base))
+    assert resolved is not None
+    return _build(resolved), resolved.base
 
 
 def exported(target: str) -> dict[str, str]:
     """Return the flow files that `graft export` would write, by name."""
-    found = python_target(target)
-    assert found is not None
-    documents = _build(found)
-    assert [each.problems for each in documents.values()] == [()] * len(documents)
+    resolved = python_target(target)
+    assert resolved is not None
+    documents = _build(resolved)
+    assert [document.problems for document in documents.values()] == [()] * len(documents)
     return {name: to_toml(document.table) for name, document in documents.items()}
 
 

@@ -14,15 +14,15 @@ from graft.transport.server import Caller, Services
 
 
 def make_services() -> Services:
-    found: dict[str, dict[str, Any]] = {}
+    methods: dict[str, dict[str, Any]] = {}
     for service in ("Cluster", "Workflows"):
-        found[service] = {each.name: _stub(each) for each in METHODS.values() if each.service == service}
-    found["Workflows"]["Get"] = get
-    found["Workflows"]["Watch"] = watch
-    found["Workflows"]["StartMany"] = start_many
-    found["Workflows"]["SendBundle"] = send_bundle
-    found["Workflows"]["List"] = whoami
-    return found
+        methods[service] = {method.name: _stub(method) for method in METHODS.values() if method.service == service}
+    methods["Workflows"]["Get"] = get
+    methods["Workflows"]["Watch"] = watch
+    methods["Workflows"]["StartMany"] = start_many
+    methods["Workflows"]["SendBundle"] = send_bundle
+    methods["Workflows"]["List"] = whoami
+    return methods
 
 
 def _stub(about: Method) -> Any:

@@ -86,7 +86,7 @@ _PLAIN: dict[str, st.SearchStrategy[Any]] = {
     "float": floats | small_ints,
     "bool": st.booleans(),
     "date": st.dates().map(lambda day: day.isoformat()),
-    "datetime": st.datetimes().map(lambda moment: moment.isoformat()),
+    "datetime": st.datetimes().map(lambda timestamp: timestamp.isoformat()),
     "duration": st.floats(0, 1e6) | st.integers(0, 100),
     "bytes": st.integers(0, 1 << 40),
     "none": st.none(),
@@ -377,9 +377,9 @@ def _with_local_item(tree: Any, bound: bool = False) -> Any:
         for names, items, conditions in tree[-1]:
             items = _with_local_item(items, inner)
             inner = inner or "item" in names
-            made.append((names, items, tuple(_with_local_item(each, inner) for each in conditions)))
-        return (tree[0], *(_with_local_item(each, inner) for each in tree[1:-1]), tuple(made))
-    return tuple(_with_local_item(each, bound) for each in tree)
+            made.append((names, items, tuple(_with_local_item(condition, inner) for condition in conditions)))
+        return (tree[0], *(_with_local_item(node, inner) for node in tree[1:-1]), tuple(made))
+    return tuple(_with_local_item(node, bound) for node in tree)
 
 
 @st.composite

@@ -31,21 +31,21 @@ async def until(condition: Callable[..., Any], seconds: float = PATIENCE_SECONDS
     AssertionError with the calling line and the last result.
     """
     last, pause = "nothing", FIRST_PAUSE_SECONDS
-    asked = _calling_line(sys._getframe(1))
+    caller = _calling_line(sys._getframe(1))
     with trio.move_on_after(seconds):
         while True:
             try:
-                found = condition()
-                if inspect.isawaitable(found):
-                    found = await found
-                if found:
-                    return found
-                last = repr(found)
+                result = condition()
+                if inspect.isawaitable(result):
+                    result = await result
+                if result:
+                    return result
+                last = repr(result)
             except GraftError as error:
                 last = repr(error)
             await trio.sleep(pause)
             pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
-    raise AssertionError(f"waited {seconds:g} s for `{asked}`, which last gave {last}")
+    raise AssertionError(f"waited {seconds:g} s for `{caller}`, which last gave {last}")
 
 
 async def never(condition: Callable[[], object], seconds: float) -> None:
@@ -55,8 +55,8 @@ async def never(condition: Callable[[], object], seconds: float) -> None:
     """
     give_up_at = trio.current_time() + seconds
     while trio.current_time() < give_up_at:
-        found = condition()
-        assert not found, f"`{_calling_line(sys._getframe(1))}` gave {found!r}"
+        result = condition()
+        assert not result, f"`{_calling_line(sys._getframe(1))}` gave {result!r}"
         await trio.sleep(seconds / 20)
 
 
@@ -68,13 +68,13 @@ async def pause(seconds: float) -> None:
 def until_sync(condition: Callable[[], Any], seconds: float = PATIENCE_SECONDS) -> Any:
     """Poll like `until`, without Trio."""
     give_up_at, pause = time.monotonic() + seconds, FIRST_PAUSE_SECONDS
-    while not (found := condition()):
+    while not (result := condition()):
         if time.monotonic() > give_up_at:
-            asked = _calling_line(sys._getframe(1))
-            raise AssertionError(f"waited {seconds:g} s for `{asked}`, which last gave {found!r}")
+            caller = _calling_line(sys._getframe(1))
+            raise AssertionError(f"waited {seconds:g} s for `{caller}`, which last gave {result!r}")
         time.sleep(pause)
         pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
-    return found
+    return result
 
 
 def pause_sync(seconds: float) -> None:

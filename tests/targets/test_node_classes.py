@@ -100,12 +100,12 @@ def test_secret_requires_a_compatible_annotation() -> None:
     assert of(Loose).bind({"a": "s3cret"}, ("a",))["config"] == {"a": Secret("s3cret")}
 
 
-@pytest.mark.parametrize(("answer", "why"), [(False, "`can_start` returned False"), ("no quota", "no quota")])
-def test_can_start_reports_its_reason(answer: object, why: str) -> None:
+@pytest.mark.parametrize(("answer", "reason"), [(False, "`can_start` returned False"), ("no quota", "no quota")])
+def test_can_start_reports_its_reason(answer: object, reason: str) -> None:
     late = of(Late)
     with pytest.raises(CannotStart) as caught:
         late.call(late.bind({"text": "x"}, state={"answer": answer}))
-    assert str(caught.value) == why
+    assert str(caught.value) == reason
     assert late.call(late.bind({"text": "x"}, state={})) == "done"
 
 

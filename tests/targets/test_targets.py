@@ -58,8 +58,8 @@ def bare(a, ctx, *more, **rest): pass
 def test_optional_context_parameter(tmp_path: Path, name: str, future: str, hint: str) -> None:
     names = "from typing import Annotated, Any, Optional\nfrom graft.usercode import Context\n"
     (tmp_path / f"{name}.py").write_text(f"{future}{names}def scan(file: str, ctx: {hint} = None): pass\n")
-    found = signature(f"{name}:scan", str(tmp_path))
-    assert (found.context, [each[0] for each in found.params]) == ("ctx", ["file"])
+    described = signature(f"{name}:scan", str(tmp_path))
+    assert (described.context, [param[0] for param in described.params]) == ("ctx", ["file"])
 
 
 def test_type_checking_only_annotations(tmp_path: Path, name: str) -> None:
@@ -71,9 +71,9 @@ if TYPE_CHECKING:
     from pandas import DataFrame
 def step(c: Context, frame: DataFrame, n: int) -> DataFrame: ...
 """)
-    found = signature(f"{name}:step", str(tmp_path))
-    assert found.context == "c"
-    assert found.params == (("frame", None, True), ("n", None, True))
+    described = signature(f"{name}:step", str(tmp_path))
+    assert described.context == "c"
+    assert described.params == (("frame", None, True), ("n", None, True))
 
 
 @pytest.mark.parametrize(
@@ -115,8 +115,8 @@ def test_a_module_that_fails_when_imported(tmp_path: Path, name: str, source: st
     file.write_text(source)
     with pytest.raises(TargetProblem) as caught:
         signature(f"{name}:f", str(tmp_path))
-    wanted = f"importing module `{name}` (required by `{name}:f`) failed: {message.format(file=file, name=name)}"
-    assert caught.value.message == wanted
+    expected = f"importing module `{name}` (required by `{name}:f`) failed: {message.format(file=file, name=name)}"
+    assert caught.value.message == expected
 
 
 def test_two_flows_with_modules_of_the_same_name(tmp_path: Path, name: str) -> None:
@@ -137,7 +137,7 @@ def test_deleted_flow_directory_is_removed_from_sys_path(tmp_path: Path, name: s
         (tmp_path / which / f"{name}.py").write_text(f"def f():\n    return '{which}'\n")
         assert resolve(f"{name}:f", tmp_path / which).call({}) == which
         shutil.rmtree(tmp_path / which)
-    assert [each for each in sys.path if each.startswith(str(tmp_path))] == [str(tmp_path / "three")]
+    assert [entry for entry in sys.path if entry.startswith(str(tmp_path))] == [str(tmp_path / "three")]
 
 
 def test_imports_resolve_in_the_directory_of_their_flow(tmp_path: Path, name: str) -> None:
@@ -179,10 +179,10 @@ def test_a_builtin_function(tmp_path: Path) -> None:
 
 
 def test_context_repr_and_log() -> None:
-    said: list[str] = []
-    context = Context("r1", "pick[0]", 2, "key", said.append, item="a", index=0)
+    messages: list[str] = []
+    context = Context("r1", "pick[0]", 2, "key", messages.append, item="a", index=0)
     context.log("x", 3)
-    assert said == ["x 3"]
+    assert messages == ["x 3"]
     assert repr(context) == "<Context of r1 pick[0], attempt 2>"
 
 
@@ -212,8 +212,8 @@ def test_pycache_is_not_treated_as_a_module(tmp_path: Path, monkeypatch: pytest.
     """Regression test: `__pycache__` also exists in site-packages, so every start scanned all packages."""
     monkeypatch.setattr(importer, "dependencies", lambda: pytest.fail("there is nothing to compare"))
     flow, packages = tmp_path / "flow", tmp_path / "packages"
-    for each in (flow, packages):
-        (each / "__pycache__").mkdir(parents=True)
+    for file_path in (flow, packages):
+        (file_path / "__pycache__").mkdir(parents=True)
     monkeypatch.syspath_prepend(packages)
     (flow / "lonely.py").write_text("def f(): ...\n")
     assert callable(importer.import_target("lonely:f", flow))

@@ -21,7 +21,7 @@ from graft.transport.proto import graft_pb2
 from graft.transport.server import open_server
 from tests.support.network import QUICK
 from tests.support.services import make_services
-from tests.transport.test_security import Refused, ask, check_it_goes_on, guarded
+from tests.transport.test_security import Refused, check_it_goes_on, guarded, send_request
 
 
 def overwrite(certificates: DevCertificates, directory: Path) -> None:
@@ -48,7 +48,7 @@ async def test_renewed_certificates_are_loaded_without_closing_streams(tmp_path:
                 new = generate_dev_certificates(tmp_path / "new", "demo", ["a"])  # signed by a different CA
                 overwrite(new, tmp_path / "now")
                 # New connections require the new certificates.
-                await ask(address, new.clients["viewer"])
+                await send_request(address, new.clients["viewer"])
                 with pytest.raises(Denied):
                     async with open_channel(address, security=before) as late:
                         await late.call("Workflows", "Get", graft_pb2.GetRequest())
@@ -81,7 +81,7 @@ async def test_missing_file_is_reported(tmp_path: Path) -> None:
 
 
 @asynccontextmanager
-async def asked(certificates: DevCertificates, **more: Any) -> AsyncIterator[Channel]:
+async def open_verified_channel(certificates: DevCertificates, **more: Any) -> AsyncIterator[Channel]:
     """Open a channel that verifies the server's hostname."""
     security = ClientSecurity(certificates.clients["viewer"], "demo", verify_hostname=True)
     async with (
@@ -108,8 +108,8 @@ async def test_hostname_may_have_a_trailing_dot(certificates: DevCertificates, m
 
 
 async def test_client_can_verify_the_hostname(certificates: DevCertificates) -> None:
-    async with asked(certificates) as channel:
+    async with open_verified_channel(certificates) as channel:
         await channel.call("Workflows", "Get", graft_pb2.GetRequest())
-    async with asked(certificates, listen=["127.0.0.2:0"]) as channel:  # not in the certificate
+    async with open_verified_channel(certificates, listen=["127.0.0.2:0"]) as channel:  # not in the certificate
         with pytest.raises(Denied, match="IP address mismatch"):
             await channel.call("Workflows", "Get", graft_pb2.GetRequest())

@@ -128,11 +128,11 @@ async def test_unread_replies_apply_backpressure() -> None:
 
 
 async def test_immediate_replies_do_not_starve_other_tasks() -> None:
-    count, turn = 10 * MAX_CONCURRENT_REQUESTS, 0
+    count, tick = 10 * MAX_CONCURRENT_REQUESTS, 0
     taken = Counter[int]()  # requests per scheduler tick
 
     async def at_once(request: Any, caller: Any) -> Any:
-        taken[turn] += 1
+        taken[tick] += 1
         return pb.StartReply()
 
     async with serve(at_once) as (_, channel), channel.messages("Workflows", "StartMany") as stream:
@@ -141,7 +141,7 @@ async def test_immediate_replies_do_not_starve_other_tasks() -> None:
         await stream.send(frame(b"") * count)
         with trio.fail_after(60):
             while len(replies) < count:
-                turn += 1
+                tick += 1
                 await trio.lowlevel.checkpoint()
     assert max(taken.values()) <= 3 * MAX_CONCURRENT_REQUESTS  # Trio may reorder tasks within a tick
 

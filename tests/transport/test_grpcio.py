@@ -37,7 +37,7 @@ def call(channel: grpc.Channel, service: str, method: str, request: Any = None, 
     kind = ("stream" if about.client_streaming else "unary") + ("_stream" if about.server_streaming else "_unary")
     invoke = getattr(channel, kind)(
         f"/{PACKAGE}.{service}/{method}",
-        request_serializer=lambda each: each.SerializeToString(),
+        request_serializer=lambda request: request.SerializeToString(),
         response_deserializer=message(about.output_type.name).FromString,
     )
     request = message(about.input_type.name)() if request is None else request
@@ -74,7 +74,7 @@ async def test_every_public_method(client: Callable[..., Any]) -> None:
         about = graft_pb2.DESCRIPTOR.services_by_name[service].methods_by_name[method]
         reply = await client(call, service, method)
         kind = message(about.output_type.name)
-        assert all(isinstance(each, kind) for each in (reply if isinstance(reply, list) else [reply])), method
+        assert all(isinstance(response, kind) for response in (reply if isinstance(reply, list) else [reply])), method
 
 
 async def test_error_has_status_details_and_trailer(client: Callable[..., Any]) -> None:
@@ -140,7 +140,7 @@ async def test_health(client: Callable[..., Any]) -> None:
 
 @pytest.mark.parametrize("version", ["v1", "v1alpha"])
 async def test_reflection(client: Callable[..., Any], version: str) -> None:
-    def ask(channel: grpc.Channel, *requests: Any) -> Any:
+    def request(channel: grpc.Channel, *requests: Any) -> Any:
         invoke = channel.stream_stream(
             f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo",
             request_serializer=reflection_pb2.ServerReflectionRequest.SerializeToString,
@@ -149,16 +149,16 @@ async def test_reflection(client: Callable[..., Any], version: str) -> None:
         return list(invoke(iter(requests), timeout=60))
 
     names, file, *others = await client(
-        ask,
+        request,
         reflection_pb2.ServerReflectionRequest(list_services="*"),
         reflection_pb2.ServerReflectionRequest(file_containing_symbol=f"{PACKAGE}.Workflows"),
-        *(reflection_pb2.ServerReflectionRequest(file_by_filename=each.name) for each in IMPORTED),
+        *(reflection_pb2.ServerReflectionRequest(file_by_filename=package.name) for package in IMPORTED),
     )
-    assert {each.name for each in names.list_services_response.service} >= {
+    assert {service.name for service in names.list_services_response.service} >= {
         f"{PACKAGE}.Workflows",
         f"{PACKAGE}.Cluster",
         "grpc.health.v1.Health",
     }
     assert file.file_descriptor_response.file_descriptor_proto[0] == graft_pb2.DESCRIPTOR.serialized_pb
-    sent = [each.file_descriptor_response.file_descriptor_proto[0] for each in others]
-    assert sent == [each.serialized_pb for each in IMPORTED]
+    sent = [response.file_descriptor_response.file_descriptor_proto[0] for response in others]
+    assert sent == [package.serialized_pb for package in IMPORTED]

@@ -23,8 +23,8 @@ async def test_asyncio_run_works_in_other_threads() -> None:
         return type(asyncio.get_running_loop()).__module__
 
     async with open_loop():
-        found = await trio.to_thread.run_sync(lambda: asyncio.run(aio()))
-    assert not found.startswith("trio_asyncio")
+        response = await trio.to_thread.run_sync(lambda: asyncio.run(aio()))
+    assert not response.startswith("trio_asyncio")
 
 
 async def test_the_body_sees_no_loop() -> None:
@@ -65,7 +65,7 @@ async def test_loops_nest() -> None:
 async def test_running_loop_and_current_task_are_available() -> None:
     """Since Python 3.12 these lookups are implemented in C and use thread state, bypassing trio-asyncio."""
 
-    async def look() -> bool:
+    async def check_loop() -> bool:
         event = asyncio.Event()
         loop.call_soon(event.set)
         await event.wait()
@@ -74,7 +74,7 @@ async def test_running_loop_and_current_task_are_available() -> None:
         return asyncio.get_running_loop() is loop and asyncio.current_task() is task
 
     async with open_loop() as loop:
-        task = loop.create_task(look())
+        task = loop.create_task(check_loop())
         await until(task.done)
         assert task.result() is True
 

@@ -409,7 +409,7 @@ async def test_invalid_message_closes_the_connection(
             return b.received
 
         await until(again)
-        assert all(each == message(2) for each in b.received)
+        assert all(sent == message(2) for sent in b.received)
 
 
 async def test_oversized_message_closes_the_connection() -> None:
@@ -466,12 +466,12 @@ async def test_connection_closed_during_the_handshake(monkeypatch: pytest.Monkey
             streams.append(stream)
             await accept(lane, stream, caller)
 
-        def look_and_close(hello: Any, expected: str) -> None:
+        def inspect_and_close(hello: Any, expected: str) -> None:
             streams[-1]._protocol.go_away()
 
         with monkeypatch.context() as patch:
             patch.setattr(b.hub, "_accept_stream", close_first)
-            patch.setattr(b.hub, "_validate_hello", look_and_close)
+            patch.setattr(b.hub, "_validate_hello", inspect_and_close)
             a.hub.set_address("b", b.address)
             await until(lambda: len(streams) >= 2)
         await until(lambda: a.is_connected("b") and b.is_connected("a"))

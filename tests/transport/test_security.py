@@ -52,7 +52,9 @@ async def guarded(
         yield server, refused
 
 
-async def ask(address: str, files: TlsFiles | None, method: str = "Workflows/Get", cluster: str = "demo") -> Any:
+async def send_request(
+    address: str, files: TlsFiles | None, method: str = "Workflows/Get", cluster: str = "demo"
+) -> Any:
     security = None if files is None else ClientSecurity(files, cluster)
     async with open_channel(address, security=security, limits=QUICK) as channel:
         return await call(channel, method)
@@ -70,13 +72,13 @@ async def call(channel: Channel, method: str) -> Any:
 
 
 async def _nothing() -> AsyncIterator[Any]:
-    for each in list[Any]():
-        yield each
+    for item in list[Any]():
+        yield item
 
 
 async def check_it_goes_on(server: Server, certificates: DevCertificates) -> None:
     with trio.fail_after(60):
-        await ask(server.addresses[0], certificates.clients["viewer"])
+        await send_request(server.addresses[0], certificates.clients["viewer"])
 
 
 def lines(refused: Refused) -> list[str]:
@@ -109,9 +111,9 @@ async def test_client_with_an_untrusted_ca(certificates: DevCertificates, tmp_pa
     foreign = generate_dev_certificates(tmp_path, "demo", ["a"]).clients["operator"]
     mixed = attrs.evolve(foreign, authority=certificates.clients["operator"].authority)
     async with guarded(certificates) as (server, refused):
-        wanted = rf"the members do not trust your certificate {mixed.certificate}: unknown CA"
-        with pytest.raises(Denied, match=wanted):
-            await ask(server.addresses[0], mixed)
+        expected = rf"the members do not trust your certificate {mixed.certificate}: unknown CA"
+        with pytest.raises(Denied, match=expected):
+            await send_request(server.addresses[0], mixed)
         await until(lambda: refused)
         assert lines(refused) == ["foreign_authority"]
         await check_it_goes_on(server, certificates)
@@ -121,7 +123,7 @@ async def test_server_with_an_untrusted_ca(certificates: DevCertificates, tmp_pa
     foreign = generate_dev_certificates(tmp_path, "demo", ["a"]).clients["operator"]
     async with guarded(certificates) as (server, _):
         with pytest.raises(Denied, match="not trusted") as raised:
-            await ask(server.addresses[0], foreign)
+            await send_request(server.addresses[0], foreign)
         assert raised.value.reason == "foreign_authority"
 
 
@@ -133,7 +135,7 @@ async def test_a_certificate_that_has_expired(certificates: DevCertificates, tmp
     old = generate_dev_certificates(tmp_path, "demo", ["a"], days=5, now=then).clients["operator"]
     async with guarded(certificates) as (server, refused):
         with pytest.raises(Denied, match=rf"your certificate {old.certificate} has expired"):
-            await ask(server.addresses[0], old)
+            await send_request(server.addresses[0], old)
         await until(lambda: refused)
         assert lines(refused) == ["expired"]
         await check_it_goes_on(server, certificates)
@@ -164,7 +166,7 @@ async def test_certificate_without_a_graft_identity(certificates: DevCertificate
     security = ServerSecurity(attrs.evolve(certificates.members["a"], authority=trust), "demo")
     async with guarded(certificates, security=security) as (server, refused):
         with pytest.raises(Denied, match=r"the certificate has 0 names of the form graft://CLUSTER/ROLE/NAME"):
-            await ask(server.addresses[0], stranger)
+            await send_request(server.addresses[0], stranger)
         await until(lambda: refused)
         assert lines(refused) == ["no_identity"]
         await check_it_goes_on(server, certificates)
@@ -176,10 +178,10 @@ async def test_a_certificate_of_another_cluster(certificates: DevCertificates, t
         shutil.copy(directory / name, tmp_path)
     other = generate_dev_certificates(tmp_path, "other", ["a"]).clients["operator"]
     async with guarded(certificates) as (server, refused):
-        wanted = rf"rejected your certificate {other.certificate}: "
-        wanted += "the certificate of operator is for cluster other, not demo"
-        with pytest.raises(Denied, match=wanted) as raised:
-            await ask(server.addresses[0], other)
+        expected = rf"rejected your certificate {other.certificate}: "
+        expected += "the certificate of operator is for cluster other, not demo"
+        with pytest.raises(Denied, match=expected) as raised:
+            await send_request(server.addresses[0], other)
         assert raised.value.reason == "foreign_cluster"
         await until(lambda: refused)
         assert lines(refused) == ["foreign_cluster"]
@@ -200,13 +202,13 @@ async def test_rejected_certificate_is_not_retried(
                 await client.get("r")
         await until(lambda: refused)
         assert lines(refused) == ["foreign_authority"]
-        assert [each.message for each in caplog.records if each.levelname != "DEBUG"] == []
+        assert [record.message for record in caplog.records if record.levelname != "DEBUG"] == []
 
 
 async def test_tls_server_rejects_plaintext(certificates: DevCertificates) -> None:
     async with guarded(certificates) as (server, refused):
         with pytest.raises(Unreachable, match="may require TLS"):
-            await ask(server.addresses[0], None)
+            await send_request(server.addresses[0], None)
         assert lines(refused) == ["tls"]
         await check_it_goes_on(server, certificates)
 
@@ -290,7 +292,7 @@ async def test_client_cannot_open_the_peer_stream(certificates: DevCertificates)
 
 async def test_caller_identity_comes_from_the_certificate(certificates: DevCertificates) -> None:
     async with guarded(certificates) as (server, _):
-        reply = await ask(server.addresses[0], certificates.clients["author"], "Workflows/List")
+        reply = await send_request(server.addresses[0], certificates.clients["author"], "Workflows/List")
         assert (reply.runs[0].run_id, reply.runs[0].name) == ("author", "author")
 
 
@@ -643,16 +645,16 @@ async def test_authenticated_connection_limit(certificates: DevCertificates) -> 
         dialled(server, viewer) as first,
         dialled(server, viewer) as second,
     ):
-        await until(lambda: sum(each.is_ready for each in server.connections) == 2)
+        await until(lambda: sum(connection.is_ready for connection in server.connections) == 2)
         async with dialled(server, viewer) as third:
             await until(lambda: refused)
             assert lines(refused) == ["crowded"]
             for client in (second, third):
                 client.request("/graft.v1.Workflows/Watch")
                 await client.flush()
-            await until(lambda: not any(each.is_idle for each in server.connections))
+            await until(lambda: not any(connection.is_idle for connection in server.connections))
             with pytest.raises(GraftError):
-                await ask(server.addresses[0], viewer)
+                await send_request(server.addresses[0], viewer)
             assert lines(refused) == ["crowded", "crowded"]
         await first.ended()
 

@@ -23,8 +23,8 @@ MUCH = bytes(4 << 20)  # exceeds the socket buffer
 class Ends:
     """A socket wrapper that calls `told` after each read, to detect EOF."""
 
-    def __init__(self, real: socket.socket, told: Any) -> None:
-        self._real, self._told = real, told
+    def __init__(self, real: socket.socket, callback: Any) -> None:
+        self._real, self._told = real, callback
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._real, name)
@@ -83,10 +83,10 @@ async def test_write_racing_with_eof_is_discarded() -> None:
 
 
 @contextmanager
-def full(family: int, place: Any) -> Iterator[socket.socket]:
+def full(family: int, address: Any) -> Iterator[socket.socket]:
     """Yield a listener whose backlog is full."""
     with socket.socket(family) as listener, ExitStack() as stack:
-        listener.bind(place)
+        listener.bind(address)
         listener.listen(0)
         for _ in range(2):
             client = stack.enter_context(socket.socket(family))
@@ -98,15 +98,15 @@ def full(family: int, place: Any) -> Iterator[socket.socket]:
 async def test_unresponsive_address_falls_back_to_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression test: a down host used up the timeout before other addresses were tried."""
     with full(socket.AF_INET, ("127.0.0.1", 0)) as down, socket.create_server(("127.0.0.1", 0)) as up:
-        places = [
-            (socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", each.getsockname()) for each in (down, up)
+        addresses = [
+            (socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", node.getsockname()) for node in (down, up)
         ]
 
-        monkeypatch.setattr(socket, "getaddrinfo", lambda *_: places)
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_: addresses)
         with trio.fail_after(60):
-            found = await dial(parse_address("members:1"))
-        with found:
-            assert found.getpeername() == up.getsockname()
+            connection = await dial(parse_address("members:1"))
+        with connection:
+            assert connection.getpeername() == up.getsockname()
 
 
 async def test_hung_dns_does_not_exhaust_the_thread_pool(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -134,8 +134,8 @@ async def test_dial_waits_for_a_full_unix_socket_backlog(tmp_path: Path) -> None
     path = str(tmp_path / "s")
 
     async def connect() -> None:
-        with await dial(parse_address(f"unix:{path}")) as found:
-            assert found.getpeername() == path
+        with await dial(parse_address(f"unix:{path}")) as connection:
+            assert connection.getpeername() == path
 
     with full(socket.AF_UNIX, path) as listener, trio.fail_after(60):
         async with trio.open_nursery() as nursery:

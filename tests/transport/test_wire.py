@@ -35,9 +35,9 @@ def test_fields_missing_from_an_older_member_use_defaults(kind: type[RaftRecord]
     row = msgspec.msgpack.decode(peers.encode_message(example(kind)))
     fields = msgspec.structs.fields(kind)
     required = [field for field in fields if field.required]
-    found = peers.decode_message(msgspec.msgpack.encode(row[: 1 + len(required)]))
+    decoded = peers.decode_message(msgspec.msgpack.encode(row[: 1 + len(required)]))
     for field in fields[len(required) :]:
-        assert getattr(found, field.name) == field.default
+        assert getattr(decoded, field.name) == field.default
     with pytest.raises(ValueError, match="at least length"):
         peers.decode_message(msgspec.msgpack.encode(row[: len(required)]))
 
@@ -50,10 +50,10 @@ def test_corrupt_bytes_are_rejected_or_decode_to_a_message(message: Any, data: s
         peers.decode_message(good[:at])
     bad = good[:at] + bytes([data.draw(st.integers(0, 255))]) + good[at + 1 :]
     try:
-        found = peers.decode_message(bad)
+        decoded = peers.decode_message(bad)
     except ValueError:
         return
-    assert type(found) in KINDS
+    assert type(decoded) in KINDS
 
 
 @given(st.binary(max_size=100))

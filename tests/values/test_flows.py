@@ -199,5 +199,5 @@ def test_check_and_mocks(graft, tmp_path):
     assert "GR309" in graft("check", "tasks.py:unpassable", code=2)
     assert "GR303" not in graft("check", "tasks.py:main", "--json")
     mocks = {"pair": {"returns": (pd.DataFrame({"a": range(7)}), np.arange(3))}}
-    played = play(f"{tmp_path}/tasks.py:main", mock=mocks)
-    assert (played.status, played.outputs["facts"][3]) == ("succeeded", 7)
+    steps = play(f"{tmp_path}/tasks.py:main", mock=mocks)
+    assert (steps.status, steps.outputs["facts"][3]) == ("succeeded", 7)
