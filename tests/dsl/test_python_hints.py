@@ -6,7 +6,7 @@ import pytest
 
 from graft_dsl.codes import CODES
 from graft_dsl.python.hints import HINTS_BY_HINT, HINTS_BY_MESSAGE
-from tests.support.flow_bodies import diagnostics_of, play_without_warnings, write_flow
+from tests.support.flow_bodies import diagnostics_of, simulate_without_warnings, write_flow
 
 PARAMS = "n: int = 2, ns: list[int] = [1, 2], maybe: list[int] | None = None, text: str | None = None"
 HEAD = """
@@ -182,7 +182,7 @@ def test_following_the_hint_gives_the_intended_result(tmp_path, code, hint, body
     assert hint in diagnostic.suggestion
     keys = "resources={'db': 1}" if code == "GR504" else ""
     fixed = write_flow(tmp_path, EDIT.sub(r"\2", body), head=HEAD, params=PARAMS, keys=keys)
-    assert play_without_warnings(fixed).outputs == {"result": result}
+    assert simulate_without_warnings(fixed).outputs == {"result": result}
 
 
 def test_every_code_with_a_hint_for_python_is_followed():
@@ -192,7 +192,7 @@ def test_every_code_with_a_hint_for_python_is_followed():
 
 @pytest.mark.parametrize("gate", ["fail('no', when=n > 1)", "value(1 / (n - 2)).when(n > 1)"])
 def test_step_that_ignores_a_skip_does_not_run_after_a_failure(tmp_path, gate):
-    result = play_without_warnings(
+    result = simulate_without_warnings(
         write_flow(tmp_path, f"value('next', 1, join='all_done').after({gate})", params=PARAMS)
     )
     assert result.run.status == "failed"
@@ -220,7 +220,7 @@ def test_flow_with_an_evident_meaning_has_no_warning(tmp_path, body):
 @pytest.mark.parametrize("name", ["when", "after", "repeat", "undo", "catch", "on_failure", "column"])
 def test_field_with_the_name_of_a_method_is_read(tmp_path, name):
     body = f"row = value({{'{name}': 'today'}})\nreturn [row.{name} == 'today', row.{name} != 'today', row.{name}]"
-    assert play_without_warnings(write_flow(tmp_path, body)).outputs == {"result": [True, False, "today"]}
+    assert simulate_without_warnings(write_flow(tmp_path, body)).outputs == {"result": [True, False, "today"]}
 
 
 def test_absent_result_in_a_carried_value_is_reported_at_the_assignment(tmp_path):

@@ -3,7 +3,7 @@
 import pytest
 
 from graft.plan import plan_hash
-from tests.support.flow_bodies import diagnostics_of, play_without_warnings, write_flow
+from tests.support.flow_bodies import diagnostics_of, simulate_without_warnings, write_flow
 from tests.support.python_flows import compile_python
 
 HELPERS = """
@@ -79,7 +79,7 @@ def in_mapped_scope(body):
 def test_variable_keeps_its_scope_in_an_inner_map_or_loop(tmp_path, name):
     body, expected = IN_A_MAPPED_SCOPE[name]
     target = write_flow(tmp_path, in_mapped_scope(body), head=HELPERS)
-    result = play_without_warnings(target, allowed=("GR612",))  # about the records that `unwrap` opens
+    result = simulate_without_warnings(target, allowed=("GR612",))  # about the records that `unwrap` opens
     assert unwrap(result.outputs) == expected
 
 
@@ -94,11 +94,11 @@ def test_each_of_three_levels_is_readable(tmp_path):
         return a.column("rows")
     """
     expected = [[[1, 2, 3, 0, 0, 0], [1, 2, 4, 0, 0, 1]], [[2, 1, 5, 1, 0, 0]]]
-    assert play_without_warnings(write_flow(tmp_path, body)).outputs == {"result": expected}
+    assert simulate_without_warnings(write_flow(tmp_path, body)).outputs == {"result": expected}
 
 
 def test_helper_with_its_own_scopes_adds_nothing_to_their_results(tmp_path):
-    result = play_without_warnings(write_flow(tmp_path, "return grid()", head=HELPERS))
+    result = simulate_without_warnings(write_flow(tmp_path, "return grid()", head=HELPERS))
     assert [list(row) for row in result.outputs["result"]] == [["out"], ["out"]]
     assert [row["out"][0]["result"] for row in result.outputs["result"]] == ["x:a", "x:b"]
 
@@ -117,4 +117,4 @@ def test_item_is_not_available_in_a_later_scope(tmp_path):
 def test_flow_function_still_assigns_its_globals(tmp_path):
     body = "global N\nN = 5\nreturn value(item + current(), for_each=[1])"
     target = write_flow(tmp_path, body, head="N = 0\ndef current(): return N")
-    assert play_without_warnings(target).outputs == {"result": [6]}
+    assert simulate_without_warnings(target).outputs == {"result": [6]}

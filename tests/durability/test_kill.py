@@ -130,7 +130,7 @@ class Victim:
     def lines(self) -> Counter[str]:
         return Counter(self.log.read_text().splitlines() if self.log.exists() else ())
 
-    def look(self) -> str | None:
+    def read_status(self) -> str | None:
         """Read the store after a kill and return the run's status, or None if it was not recorded."""
         try:
             with open_history(self.data) as history:
@@ -166,7 +166,7 @@ def torment(tmp_path: Path, flow: str, expected: object, longest: float) -> None
                 process.communicate()
                 kills += 1
             victim.check()
-            status = victim.look()
+            status = victim.read_status()
             if status is None or status == "running":
                 process = victim.begin() if status is None else victim.resume()
         assert status == "succeeded"
@@ -209,7 +209,7 @@ def test_once_only_steps_take_effect_exactly_once(tmp_path: Path) -> None:
         victim.check()
         process = victim.resume()
     process.communicate()
-    assert victim.look() == "succeeded"
+    assert victim.read_status() == "succeeded"
     assert outputs(victim) == ["paid"] * count
     assert set(victim.lines().values()) == {1}
     with open_history(victim.data) as history:

@@ -265,10 +265,10 @@ class Random(RuleBasedStateMachine):
         elif node.kind == "flow" and node.layer(effect.level) is None:
             self.driven.decide(effect, "params", data=b"{}")
         else:
-            self.driven.decide(effect, **self._said(effect, node))
+            self.driven.decide(effect, **self._decision_arguments(effect, node))
 
     @staticmethod
-    def _said(effect: Decide, node: Node | None) -> dict[str, Any]:
+    def _decision_arguments(effect: Decide, node: Node | None) -> dict[str, Any]:
         """Return the decision arguments that let a step proceed, with a prompt for wait steps."""
         is_question = node is not None and node.kind == "wait" and node.layer(effect.level) is None
         return {"what": "wait", "data": b'"well?"', "reason": "well?"} if is_question else {}
@@ -386,7 +386,7 @@ class Random(RuleBasedStateMachine):
         self.driven.pause()
 
     @rule(reason=st.sampled_from(["by ann", "by bob: lunch"]))
-    def person_pauses(self, reason: str) -> None:
+    def operator_pauses(self, reason: str) -> None:
         """Pause the run as an operator, so that nothing starts until it is resumed."""
         driven = self.driven
         if driven.apply(PauseRun(self.run, "person", 0, reason, **driven.stamp())).refused is None:
@@ -489,7 +489,7 @@ class Random(RuleBasedStateMachine):
         elif step is not None and step.reason == NO_ANSWER:
             driven.decide(effect, "value", data=b"0")
         else:
-            driven.decide(effect, **self._said(effect, node))
+            driven.decide(effect, **self._decision_arguments(effect, node))
 
 
 def check_replay(driven: EngineHarness) -> None:

@@ -103,9 +103,9 @@ class Leaders:
 
     def go_on(self, milliseconds: int) -> None:
         self.passed += milliseconds
-        self.look()
+        self.poll_half()
 
-    def look(self) -> None:
+    def poll_half(self) -> None:
         self.carry_out(self.half.poll())
         while self.half.has_more:
             self.carry_out(self.half.poll())
@@ -116,7 +116,7 @@ class Leaders:
         self.passed += milliseconds
         self.halves.rotate()
         self.half.begin_term()
-        self.look()
+        self.poll_half()
 
     def past(self) -> tuple[ScheduleFiring, ...]:
         (schedule,) = self.half.engine.state.schedules.values()
@@ -214,7 +214,7 @@ def test_disabled_scheduler_starts_no_runs() -> None:
     leader.go_on(HOUR)
     assert leader.started == []
     leader.half.scheduler.enable()
-    leader.look()
+    leader.poll_half()
     assert leader.started == [START_MS + HOUR]
 
 

@@ -34,7 +34,7 @@ class Result:
     specified: set[Report]
 
     @property
-    def is_found(self) -> bool:
+    def is_detected(self) -> bool:
         return has_alarm(self.shipped | self.specified)
 
 
@@ -86,7 +86,10 @@ def print_totals(results: Sequence[Result]) -> None:
     print("\nremoved  harmful  found as shipped  with requirements")
     for operator in ("undo", "key", "needs", "limit", "all"):
         group = [result for result in results if operator in (result.operator, "all")]
-        shipped, detected = sum(has_alarm(result.shipped) for result in group), sum(result.is_found for result in group)
+        shipped, detected = (
+            sum(has_alarm(result.shipped) for result in group),
+            sum(result.is_detected for result in group),
+        )
         print(f"{operator:7}  {len(group):7}  {shipped:16}  {detected:17}")
 
 
@@ -103,7 +106,7 @@ def main() -> int:
         for batch in pool.map(partial(measure, seeds=options.seeds, problems=problems), chosen):
             results += batch
             for result in batch:
-                verdict = "found" if result.is_found else "missed"
+                verdict = "found" if result.is_detected else "missed"
                 added = f" | with requirements: {describe(result.specified)}" if result.specified else ""
                 print(f"{verdict:6}  {result.name}: {describe(result.shipped)}{added}", flush=True)
                 if (verdict == "missed") != (result.name in LABELS["undetected"]):

@@ -17,5 +17,5 @@ def test_every_mutant_of_a_toml_example_has_one_label():
 def test_mutants_are_found_as_shipped_or_with_requirements():
     problems, flows = [], [example for example in examples() if example.name in ("late-reminder", "no-answer")]
     results = [result for example in flows for result in measure(example, 3, problems)]
-    assert [(has_alarm(result.shipped), result.is_found) for result in results] == [(False, True), (True, True)]
+    assert [(has_alarm(result.shipped), result.is_detected) for result in results] == [(False, True), (True, True)]
     assert not problems

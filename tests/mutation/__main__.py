@@ -41,7 +41,7 @@ class Hunt:
         self.survivors: list[Mutant] = []
         self.seconds: dict[str, float] = {}  # CPU time by test
         self.entered: dict[str, set[str]] = {}  # by test: "file function"
-        self.found: Counter[str] = Counter()  # kills by test
+        self.kills: Counter[str] = Counter()  # kills by test
 
     def pytest_sessionstart(self) -> None:
         from hypothesis import Phase, settings  # imported late so that pytest can rewrite its assertions
@@ -74,7 +74,7 @@ class Hunt:
             self.survivors.append(mutant)
             print(f"SURVIVED {mutant.path.name}:{mutant.line} {mutant.name}", flush=True)
         elif killer:
-            self.found[killer] += 1
+            self.kills[killer] += 1
 
     @staticmethod
     def _fork(work: Any) -> tuple[int, int]:
@@ -133,7 +133,7 @@ class Hunt:
             return SURVIVED
         resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
         mutant.apply()
-        for item in sorted(items, key=lambda item: self.seconds[item.nodeid] / (1 + self.found[item.nodeid])):
+        for item in sorted(items, key=lambda item: self.seconds[item.nodeid] / (1 + self.kills[item.nodeid])):
             # The signal kills a mutant that loops forever.
             signal.setitimer(signal.ITIMER_PROF, 2 + 3 * self.seconds[item.nodeid])
             if not _passes(session, item):

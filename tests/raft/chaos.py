@@ -11,7 +11,7 @@ from collections.abc import Callable
 from graft.raft import EntryKind
 from graft.raft import effects as fx
 from graft.raft import events as ev
-from tests.raft.cluster import Cluster, dice
+from tests.raft.cluster import Cluster, make_rng
 from tests.raft.timing import quick
 
 IDS = ("a", "b", "c", "d", "e")
@@ -19,7 +19,7 @@ IDS = ("a", "b", "c", "d", "e")
 
 class Walk:
     def __init__(self, seed: int) -> None:
-        self.next = dice(seed)
+        self.next = make_rng(seed)
         count = self.below(3) + 3
         founders = IDS[:count] if self.below(3) else IDS[: max(3, count - 1)]
         retain = self.below(12)
@@ -136,25 +136,25 @@ class Walk:
         else:
             change = ev.MembershipChange("promote" if member.role == "learner" else "remove", id)
         self.cluster.requests += 1
-        self.cluster.tell(leader, ev.MembershipChangeRequested(self.cluster.requests, (change,)))
+        self.cluster.deliver_event(leader, ev.MembershipChangeRequested(self.cluster.requests, (change,)))
 
     def transfer(self) -> None:
         leader = self.any_leader()
         if leader is not None:
             self.cluster.requests += 1
-            self.cluster.tell(leader, ev.TransferRequested(self.cluster.requests))
+            self.cluster.deliver_event(leader, ev.TransferRequested(self.cluster.requests))
 
     def read(self) -> None:
         id = self.pick()
         if self.cluster[id].alive:
             self.cluster.requests += 1
             self.reads[self.cluster.requests] = self.acknowledged
-            self.cluster.tell(
+            self.cluster.deliver_event(
                 id, ev.ReadRequested(self.cluster.requests, lease=self.below(2) == 0, deferrable=self.below(4) == 0)
             )
 
     def campaign(self) -> None:
-        self.cluster.tell(self.pick(), ev.CampaignRequested())
+        self.cluster.deliver_event(self.pick(), ev.CampaignRequested())
 
     def any_leader(self) -> str | None:
         return next((id for id in IDS if self.cluster.leader(id) and self.cluster[id].alive), None)

@@ -30,7 +30,7 @@ from graft.raft.messages import Message
 from tests.raft.timing import quick
 
 
-def dice(seed: int) -> Callable[[], int]:
+def make_rng(seed: int) -> Callable[[], int]:
     """Return a SplitMix64 generator."""
     state = seed
 
@@ -100,7 +100,7 @@ class Server:
         self.raft = Raft(
             self.config,
             recovered,
-            dice(sum(self.config.id.encode()) * 1000 + self.started),
+            make_rng(sum(self.config.id.encode()) * 1000 + self.started),
             now,
             lambda what, details: self.trace.append(f"{what}: {details}"),
         )
@@ -111,7 +111,7 @@ class Server:
 
     # ---- events ----
 
-    def tell(self, event: ev.Event, now: float) -> list[fx.Effect]:
+    def deliver_event(self, event: ev.Event, now: float) -> list[fx.Effect]:
         effects = self.raft.handle(event, now)
         self.carry_out(effects, now)
         return effects
@@ -152,7 +152,7 @@ class Server:
             self.files.pop(effect.id, None)
         elif isinstance(effect, fx.ReadChunk):
             data = self.files[effect.id][effect.offset : effect.offset + effect.max_bytes]
-            self.tell(ev.ChunkRead(effect.id, effect.target, effect.offset, data), now)
+            self.deliver_event(ev.ChunkRead(effect.id, effect.target, effect.offset, data), now)
         elif isinstance(effect, fx.WriteChunk):
             self.write_chunk(effect, now)
         elif not isinstance(effect, fx.ReportRole | fx.ReportMembership):
@@ -172,7 +172,7 @@ class Server:
         ready = [send for send in self.held if send.after <= ticket]
         self.held = [send for send in self.held if send.after > ticket]
         self.outgoing += [send.message for send in ready]
-        self.tell(ev.Persisted(ticket, self.disk_applied), now)
+        self.deliver_event(ev.Persisted(ticket, self.disk_applied), now)
         if self.auto_apply and self.unapplied:
             self.apply(now)
 
@@ -213,14 +213,14 @@ class Server:
         size = 0
         for index in range(effect.first, effect.last + 1):
             if index in self.damaged:
-                self.tell(ev.EntriesRead(effect.read, tuple(entries), index), now)
+                self.deliver_event(ev.EntriesRead(effect.read, tuple(entries), index), now)
                 return
             entry = self.disk_log[index]
             size += len(entry.data)
             if entries and size > effect.max_bytes:
                 break
             entries.append(entry)
-        self.tell(ev.EntriesRead(effect.read, tuple(entries)), now)
+        self.deliver_event(ev.EntriesRead(effect.read, tuple(entries)), now)
 
     # ---- the state machine: a list of words ----
 
@@ -235,7 +235,7 @@ class Server:
             if entry.kind == EntryKind.COMMAND:
                 self.state.append(entry.data.decode())
         if entries:
-            self.tell(ev.EntriesApplied(self.applied), now)
+            self.deliver_event(ev.EntriesApplied(self.applied), now)
             if self.auto_disk:
                 self.sync_state(now)
 
@@ -243,14 +243,14 @@ class Server:
         if self.applied > self.disk_applied and not self.queue:
             self.disk_applied = self.applied
             self.disk_state = list(self.state)
-            self.tell(ev.Persisted(0, self.applied), now)
+            self.deliver_event(ev.Persisted(0, self.applied), now)
 
     def take_snapshot(self, now: float) -> None:
         self.exports += 1
         id = f"{self.config.id}-{self.exports}"
         data = " ".join(self.state).encode()
         self.files[id] = data
-        self.tell(ev.SnapshotTaken(id, self.applied, len(data), str(zlib.crc32(data))), now)
+        self.deliver_event(ev.SnapshotTaken(id, self.applied, len(data), str(zlib.crc32(data))), now)
 
     def write_chunk(self, effect: fx.WriteChunk, now: float) -> None:
         before = b""
@@ -261,9 +261,9 @@ class Server:
         self.disk_staged = (effect.meta, data)
         if len(data) == effect.meta.size and str(zlib.crc32(data)) != effect.meta.checksum:
             self.disk_staged = None
-            self.tell(ev.SnapshotFailed(effect.meta.id, "checksum"), now)
+            self.deliver_event(ev.SnapshotFailed(effect.meta.id, "checksum"), now)
         else:
-            self.tell(ev.ChunkWritten(effect.meta.id, len(data)), now)
+            self.deliver_event(ev.ChunkWritten(effect.meta.id, len(data)), now)
 
 
 class Cluster:
@@ -305,8 +305,8 @@ class Cluster:
 
     # ---- events ----
 
-    def tell(self, id: str, event: ev.Event) -> list[fx.Effect]:
-        effects = self.servers[id].tell(event, self.now) if self.servers[id].alive else []
+    def deliver_event(self, id: str, event: ev.Event) -> list[fx.Effect]:
+        effects = self.servers[id].deliver_event(event, self.now) if self.servers[id].alive else []
         self.collect()
         return effects
 
@@ -330,7 +330,7 @@ class Cluster:
     def pass_on(self, message: Message) -> None:
         server = self.servers.get(message.target)
         if (message.source, message.target) not in self.cut and server is not None:
-            self.tell(message.target, ev.MessageReceived(message))
+            self.deliver_event(message.target, ev.MessageReceived(message))
 
     def drop(self, match: Callable[[Message], bool] = lambda m: True) -> list[Message]:
         """Drop and return matching in-flight messages."""
@@ -351,13 +351,13 @@ class Cluster:
         for id, server in self.servers.items():
             deadline = server.raft.next_deadline() if server.alive else None
             if deadline is not None and deadline <= self.now:
-                self.tell(id, ev.DeadlinePassed())
+                self.deliver_event(id, ev.DeadlinePassed())
 
     def expire(self, id: str) -> None:
         """Trigger an election timeout on `id` only."""
         server = self.servers[id]
         self.now = max(self.now, server.raft.state.election_deadline)
-        self.tell(id, ev.DeadlinePassed())
+        self.deliver_event(id, ev.DeadlinePassed())
 
     # ---- shorthands ----
 
@@ -383,11 +383,11 @@ class Cluster:
 
     def propose(self, id: str, text: str) -> fx.AcceptProposal | fx.RefuseProposal:
         self.requests += 1
-        effects = self.tell(id, ev.Proposed(self.requests, text.encode()))
+        effects = self.deliver_event(id, ev.Proposed(self.requests, text.encode()))
         return next(e for e in effects if isinstance(e, fx.AcceptProposal | fx.RefuseProposal))
 
     def request(self, id: str, event: ev.Event) -> None:
-        self.tell(id, event)
+        self.deliver_event(id, event)
 
     def commits(self) -> dict[str, int]:
         return {id: server.raft.state.commit for id, server in self.servers.items()}
@@ -399,7 +399,7 @@ class Cluster:
     def restart(self, id: str) -> None:
         self.servers[id].crash()
         self.servers[id].boot(self.now)
-        self.tell(id, ev.DeadlinePassed())
+        self.deliver_event(id, ev.DeadlinePassed())
 
     def partition(self, *groups: Iterable[str]) -> None:
         """Block all messages between different groups."""

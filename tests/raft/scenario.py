@@ -58,7 +58,7 @@ class Script:
         self.out: list[str] = []
         self.shown: tuple[type, ...] = ALWAYS
         self.quietly = False
-        self.kept: list[Message] = []
+        self.held: list[Message] = []
 
     def run(self, command: str) -> list[str]:
         self.out = []
@@ -74,8 +74,8 @@ class Script:
         assert self.cluster is not None, "the script must begin with `cluster`"
         return self.cluster
 
-    def tell(self, id: str, event: ev.Event) -> None:
-        self.c.tell(id, event)
+    def deliver_event(self, id: str, event: ev.Event) -> None:
+        self.c.deliver_event(id, event)
 
     def next_request(self) -> int:
         self.c.requests += 1
@@ -151,11 +151,11 @@ class Script:
 
     def keep(self, *words: str) -> None:
         """Take messages off the wire, so that `again` can deliver them any number of times."""
-        self.kept += self.c.drop(_filter(words))
-        self.out += [f"{format_record(m)}   kept" for m in self.kept]
+        self.held += self.c.drop(_filter(words))
+        self.out += [f"{format_record(m)}   kept" for m in self.held]
 
     def again(self, *words: str) -> None:
-        for message in [m for m in self.kept if _filter(words)(m)]:
+        for message in [m for m in self.held if _filter(words)(m)]:
             self.out.append(f"{format_record(message)}   again")
             self.c.pass_on(message)
 
@@ -202,11 +202,11 @@ class Script:
     def starve(self, id: str, seconds: str) -> None:
         """Stall a member's event loop, then resume it: `starve a 2`."""
         self.c.now += float(seconds)
-        self.tell(id, ev.Starved(float(seconds)))
-        self.tell(id, ev.DeadlinePassed())
+        self.deliver_event(id, ev.Starved(float(seconds)))
+        self.deliver_event(id, ev.DeadlinePassed())
 
     def wake(self, id: str) -> None:
-        self.tell(id, ev.DeadlinePassed())
+        self.deliver_event(id, ev.DeadlinePassed())
 
     # ---- clients and operators ----
 
@@ -221,7 +221,7 @@ class Script:
         server.carry_out(server.raft.handle_many(events, self.c.now), self.c.now)
 
     def read(self, id: str, *words: str) -> None:
-        self.tell(id, ev.ReadRequested(self.next_request(), lease="lease" in words))
+        self.deliver_event(id, ev.ReadRequested(self.next_request(), lease="lease" in words))
 
     def change(self, id: str, *words: str) -> None:
         """Change the membership: `change a add d, remove b`, `add d as executor` or `add d incarnation 2`."""
@@ -231,23 +231,23 @@ class Script:
             options = dict(zip(more[::2], more[1::2], strict=True))
             incarnation = int(options.get("incarnation", "1" if op == "add" else "0"))
             changes.append(ev.MembershipChange(op, member, incarnation, options.get("as", "voter")))
-        self.tell(id, ev.MembershipChangeRequested(self.next_request(), tuple(changes)))
+        self.deliver_event(id, ev.MembershipChangeRequested(self.next_request(), tuple(changes)))
 
     def transfer(self, id: str, target: str | None = None) -> None:
-        self.tell(id, ev.TransferRequested(self.next_request(), target))
+        self.deliver_event(id, ev.TransferRequested(self.next_request(), target))
 
     def campaign(self, id: str) -> None:
-        self.tell(id, ev.CampaignRequested())
+        self.deliver_event(id, ev.CampaignRequested())
 
     def compact(self, id: str, index: str) -> None:
-        self.tell(id, ev.CompactionRequested(int(index)))
+        self.deliver_event(id, ev.CompactionRequested(int(index)))
 
     def version(self, id: str, number: str) -> None:
-        self.tell(id, ev.VersionRequested(self.next_request(), int(number)))
+        self.deliver_event(id, ev.VersionRequested(self.next_request(), int(number)))
 
     def recover(self, id: str, *ids: str) -> None:
         members = tuple(RaftMember(i, 1, "voter") for i in ids)
-        self.tell(id, ev.QuorumRecoveryRequested(self.next_request(), Configuration(members)))
+        self.deliver_event(id, ev.QuorumRecoveryRequested(self.next_request(), Configuration(members)))
 
     # ---- processes and disks ----
 
@@ -278,7 +278,7 @@ class Script:
         """Control a disk: `disk a slow` holds writes, `disk a sync [n]` syncs n of them; also `fast` and `fail`."""
         server = self.c[id]
         if what == "fail":
-            self.tell(id, ev.PersistFailed("Input/output error"))
+            self.deliver_event(id, ev.PersistFailed("Input/output error"))
             return
         server.auto_disk = what == "fast" or (what == "sync" and server.auto_disk)
         if what != "slow":
@@ -299,7 +299,7 @@ class Script:
         """Corrupt entries and report them as the scrubber would."""
         self.damage(id, *indices)
         for index in indices:
-            self.tell(id, ev.CorruptionFound(int(index)))
+            self.deliver_event(id, ev.CorruptionFound(int(index)))
 
     # ---- inspection ----
 

@@ -18,7 +18,7 @@ from graft.raft.membership import changes, configurations
 from graft.raft.replication.progress import TRANSITIONS, Progress
 from graft.raft.roles import TRANSITIONS as ROLES
 from graft.raft.trace import FORMATTERS
-from tests.raft.cluster import Cluster, dice, founding
+from tests.raft.cluster import Cluster, founding, make_rng
 from tests.raft.timing import quick
 from tests.support.matrices import sampled
 
@@ -209,7 +209,7 @@ def test_restart_restores_hard_state() -> None:
     c = Cluster("a", "b", "c", joining=("d",))
     c.elect("a")
     c.propose("a", "x")
-    c.tell("a", ev.MembershipChangeRequested(1, (MembershipChange("add", "d", 1, "executor"),)))
+    c.deliver_event("a", ev.MembershipChangeRequested(1, (MembershipChange("add", "d", 1, "executor"),)))
     c.deliver()
     before = c["b"].raft.state
     c.restart("b")
@@ -222,7 +222,7 @@ def test_restart_restores_hard_state() -> None:
 
 
 def test_member_without_configuration_does_not_campaign() -> None:
-    raft = Raft(quick("a"), RecoveredState(HardState(), restarted=False), dice(1), 0.0)
+    raft = Raft(quick("a"), RecoveredState(HardState(), restarted=False), make_rng(1), 0.0)
     for _ in range(5):
         deadline = raft.next_deadline()
         assert deadline is not None

@@ -13,7 +13,7 @@ from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft import messages as ms
 from graft.raft.pending import Transfer
-from tests.raft.cluster import Cluster, Server, dice, founding
+from tests.raft.cluster import Cluster, Server, founding, make_rng
 from tests.raft.timing import quick
 
 SMALL = quick("", retain_entries=0, purge_step_entries=1, snapshot_chunk_bytes=4)
@@ -46,7 +46,7 @@ def test_failed_export_is_retried() -> None:
         failures.append(now)
         if len(failures) == 2:
             c["a"].take_snapshot = take  # type: ignore[method-assign]
-        c["a"].tell(ev.SnapshotFailed("", "no space left on device"), now)
+        c["a"].deliver_event(ev.SnapshotFailed("", "no space left on device"), now)
 
     take = replace(c["a"], "take_snapshot", fail)
     c.advance(3)
@@ -60,7 +60,7 @@ def test_unreadable_export_is_replaced() -> None:
 
     def rotten(effect: fx.Effect, now: float) -> None:
         if isinstance(effect, fx.ReadChunk) and effect.id == "a-1" and effect.offset:
-            c["a"].tell(ev.ChunkRead(effect.id, effect.target, effect.offset, None), now)
+            c["a"].deliver_event(ev.ChunkRead(effect.id, effect.target, effect.offset, None), now)
         elif not (isinstance(effect, fx.ReadChunk) and effect.id not in c["a"].files):
             do(effect, now)
 
@@ -115,7 +115,7 @@ def test_stale_snapshot_reply_does_not_abort_current_transfer() -> None:
     term = c["a"].raft.state.term
     for match in (0, 1):
         late = ms.SnapshotReply("c", "a", 1, term, "a-0", 0, installed=True, match=match)
-        again = [e.message for e in c.tell("a", ev.MessageReceived(late)) if isinstance(e, fx.Send)]
+        again = [e.message for e in c.deliver_event("a", ev.MessageReceived(late)) if isinstance(e, fx.Send)]
         assert not any(isinstance(m, ms.InstallSnapshot) for m in again), "it begins anew"
         assert followed.state == "snapshot"
     c.advance(3)
@@ -136,8 +136,8 @@ def test_export_finishing_after_step_down_is_dropped() -> None:
     replace(c["a"], "take_snapshot", lambda now: None)
     c.advance(0.2)
     assert c["a"].raft.state.taking_snapshot is not None
-    c.tell("a", ev.MessageReceived(ms.StaleTerm("b", "a", 1, 9)))
-    effects = c.tell("a", ev.SnapshotTaken("late", c["a"].applied, 3, ""))
+    c.deliver_event("a", ev.MessageReceived(ms.StaleTerm("b", "a", 1, 9)))
+    effects = c.deliver_event("a", ev.SnapshotTaken("late", c["a"].applied, 3, ""))
     assert fx.DropSnapshot("late") in effects
 
 
@@ -185,9 +185,9 @@ def test_a_leader_that_cannot_apply_hands_over_to_one_that_can() -> None:
 def test_transfer_with_unknown_outcome_times_out() -> None:
     c = Cluster("a", "b", "c")
     c.elect("a")
-    c.tell("a", ev.TransferRequested(1, "b"))
+    c.deliver_event("a", ev.TransferRequested(1, "b"))
     c.drop()
-    c.tell("a", ev.MessageReceived(ms.StaleTerm("b", "a", 1, 5)))
+    c.deliver_event("a", ev.MessageReceived(ms.StaleTerm("b", "a", 1, 5)))
     c.partition("a", "bc")
     c.advance(1)
     assert [e for e in c["a"].answers if isinstance(e, fx.AnswerRequest)] == [fx.AnswerRequest(1, "timed_out", None)]
@@ -197,7 +197,7 @@ def test_transfer_to_removed_member_is_aborted() -> None:
     """Regression: looking up the removed member's progress raised KeyError."""
     c = Cluster("a", "b", "c", "d")
     c.elect("a")
-    c.tell("a", ev.MembershipChangeRequested(1, (ev.MembershipChange("remove", "c"),)))
+    c.deliver_event("a", ev.MembershipChangeRequested(1, (ev.MembershipChange("remove", "c"),)))
     state = c["a"].raft.state
     state.lead.transfer = Transfer(2, "c", c.now + 9)
     c.cut = {("a", "c")}
@@ -233,7 +233,7 @@ def test_truncated_version_change_is_reverted() -> None:
     c.elect("a")
     c.advance(0.1)
     c.partition("a", "bc")
-    c.tell("a", ev.VersionRequested(1, 2))
+    c.deliver_event("a", ev.VersionRequested(1, 2))
     assert c["a"].raft.state.versions[-1][1] == 2
     c.quiet()
     c.expire("b")
@@ -254,14 +254,14 @@ def test_stale_reply_does_not_override_member_version() -> None:
     c["c"].config = evolve(c["c"].config, max_version=1)
     c.restart("c")
     c.advance(0.2)
-    c.tell("a", ev.MessageReceived(late))
-    c.tell("a", ev.VersionRequested(1, 2))
+    c.deliver_event("a", ev.MessageReceived(late))
+    c.deliver_event("a", ev.VersionRequested(1, 2))
     assert fx.AnswerRequest(1, "unsupported", "a") in c["a"].answers
 
 
 def test_member_stops_if_cluster_version_is_unsupported() -> None:
     recovered = RecoveredState(HardState(configurations=((0, founding("a")),)), restarted=True)
-    raft = Raft(quick("a", min_version=2, max_version=3), recovered, dice(1), 5.0)
+    raft = Raft(quick("a", min_version=2, max_version=3), recovered, make_rng(1), 5.0)
     assert raft.next_deadline() == 5.0
     (stop,) = raft.handle(ev.DeadlinePassed(), 5.0)
     assert stop == fx.Stop("the cluster runs at version 1, this program understands 2 to 3")
@@ -271,17 +271,17 @@ def test_pending_reads_are_bounded() -> None:
     c = Cluster("a", "b", "c", config=quick("", max_pending_reads=2))
     c.elect("a")
     for request in range(4):
-        c.tell("b", ev.ReadRequested(request))
+        c.deliver_event("b", ev.ReadRequested(request))
     refused = [e for e in c["b"].answers if isinstance(e, fx.RefuseRead)]
     assert [e.reason for e in refused] == ["overloaded", "overloaded"]
     for request in range(10, 14):
-        c.tell("a", ev.ReadRequested(request))
+        c.deliver_event("a", ev.ReadRequested(request))
     assert [e.reason for e in c["a"].answers if isinstance(e, fx.RefuseRead)] == ["overloaded"]
 
 
 def test_follower_without_leader_rejects_reads() -> None:
     c = Cluster("a", "b", "c")
-    c.tell("b", ev.ReadRequested(1))
+    c.deliver_event("b", ev.ReadRequested(1))
     assert c["b"].answers == [fx.RefuseRead((1,), "not_leader", None)]
 
 
@@ -289,24 +289,24 @@ def test_follower_without_leader_rejects_reads() -> None:
 def test_deposed_leader_ignores_replies(kind: type) -> None:
     c = Cluster("a", "b", "c")
     c.elect("a")
-    c.tell("a", ev.MessageReceived(ms.StaleTerm("b", "a", 1, 2)))
+    c.deliver_event("a", ev.MessageReceived(ms.StaleTerm("b", "a", 1, 2)))
     replies: dict[type, Any] = {
         ms.AppendReply: ms.AppendReply("b", "a", 1, 2, True, 1),
         ms.SnapshotReply: ms.SnapshotReply("b", "a", 1, 2, "s", 0),
         ms.HeartbeatReply: ms.HeartbeatReply("b", "a", 1, 2, 1),
     }
-    assert c.tell("a", ev.MessageReceived(replies[kind])) == []
+    assert c.deliver_event("a", ev.MessageReceived(replies[kind])) == []
 
 
 def test_misaddressed_message_is_ignored() -> None:
     c = Cluster("a", "b", "c")
-    assert c.tell("a", ev.MessageReceived(ms.Heartbeat("b", "c", 1, 9, 0, 1))) == []
+    assert c.deliver_event("a", ev.MessageReceived(ms.Heartbeat("b", "c", 1, 9, 0, 1))) == []
 
 
 def test_acknowledgement_of_unsent_entries_commits_nothing() -> None:
     c = Cluster("a", "b", "c")
     c.elect("a")
-    c.tell("a", ev.MessageReceived(ms.AppendReply("b", "a", 1, 1, True, 99)))
+    c.deliver_event("a", ev.MessageReceived(ms.AppendReply("b", "a", 1, 1, True, 99)))
     assert c["a"].raft.state.commit == 1
 
 
@@ -314,9 +314,9 @@ def test_repair_ignores_unsolicited_reply_and_reports_absent_entry() -> None:
     c = Cluster("a", "b", "c")
     c.elect("a")
     entry = Entry(1, 1, EntryKind.COMMAND, b"forged")
-    assert c.tell("b", ev.MessageReceived(ms.RepairReply("a", "b", 1, 1, 1, 1, entry))) == []
+    assert c.deliver_event("b", ev.MessageReceived(ms.RepairReply("a", "b", 1, 1, 1, 1, entry))) == []
     c["b"].damaged = {1}
-    effects = c.tell("a", ev.MessageReceived(ms.RepairRequest("b", "a", 1, 1, 7, 1)))
+    effects = c.deliver_event("a", ev.MessageReceived(ms.RepairRequest("b", "a", 1, 1, 7, 1)))
     (send,) = effects
     assert isinstance(send, fx.Send)
     assert isinstance(send.message, ms.RepairReply)

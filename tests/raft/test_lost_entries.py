@@ -79,7 +79,7 @@ def test_rolled_back_follower_is_excluded_from_all_quorums(rolled_back: Cluster)
     c.partition("ab", "c")
     before = c["a"].raft.state.commit
     c.propose("a", "five")
-    c.tell("a", ev.ReadRequested(77))
+    c.deliver_event("a", ev.ReadRequested(77))
     c.deliver()
     assert c["a"].raft.state.commit == before
     assert not [e for e in c["a"].answers if isinstance(e, fx.AnswerRead)]
@@ -126,7 +126,7 @@ def test_rollback_on_older_version_is_detected_by_rejected_append(rolled_back: C
 def test_transfer_avoids_rolled_back_follower(rolled_back: Cluster) -> None:
     c = rolled_back
     c.advance(0.1)
-    c.tell("a", ev.TransferRequested(9, None))
+    c.deliver_event("a", ev.TransferRequested(9, None))
     c.deliver()
     assert c.leader("c")
 
@@ -134,11 +134,11 @@ def test_transfer_avoids_rolled_back_follower(rolled_back: Cluster) -> None:
 def test_rolled_back_follower_rejoins_as_new_incarnation(rolled_back: Cluster) -> None:
     c = rolled_back
     c.advance(0.1)
-    c.tell("a", ev.MembershipChangeRequested(1, (ev.MembershipChange("remove", "b"),)))
+    c.deliver_event("a", ev.MembershipChangeRequested(1, (ev.MembershipChange("remove", "b"),)))
     c.advance(0.2)
     fresh = Cluster("x", joining="b")["b"]
     c.servers["b"] = Server(evolve(c["a"].config, id="b", incarnation=2), fresh.disk_hard, now=c.now)
-    c.tell("a", ev.MembershipChangeRequested(2, (ev.MembershipChange("add", "b", 2, "voter"),)))
+    c.deliver_event("a", ev.MembershipChangeRequested(2, (ev.MembershipChange("add", "b", 2, "voter"),)))
     known = len(reports(c))
     c.advance(1.0)
     with_words(c, "five")
@@ -205,7 +205,7 @@ def test_reply_predating_acknowledgement_is_ignored() -> None:
         ms.HeartbeatReply("b", "a", 1, s.term, p.match_round, log_end=1),
         ms.AppendReply("b", "a", 1, s.term, False, 0, p.match, 1, 0, p.match_round),
     ):
-        c.tell("a", ev.MessageReceived(reply))
+        c.deliver_event("a", ev.MessageReceived(reply))
         assert reports(c) == []
-    c.tell("a", ev.MessageReceived(ms.HeartbeatReply("b", "a", 1, s.term, p.match_round + 1, log_end=2)))
+    c.deliver_event("a", ev.MessageReceived(ms.HeartbeatReply("b", "a", 1, s.term, p.match_round + 1, log_end=2)))
     assert reports(c) == [fx.ReportForgotten("b", 1, 2, 1)]

@@ -32,13 +32,13 @@ def sent(c: Cluster, kind: type, source: str | None = None) -> list[ms.Message]:
 def append(c: Cluster, target: str, term_: int, prev: tuple[int, int], *terms: int, commit: int = 0) -> None:
     """Build an AppendEntries from the fictitious leader `z`."""
     entries = tuple(Entry(prev[0] + i, t, EntryKind.COMMAND, b"") for i, t in enumerate(terms, 1))
-    c.tell(target, ev.MessageReceived(ms.AppendEntries("z", target, 1, term_, *prev, entries, commit)))
+    c.deliver_event(target, ev.MessageReceived(ms.AppendEntries("z", target, 1, term_, *prev, entries, commit)))
 
 
 def vote(c: Cluster, target: str, term_: int, last: tuple[int, int] = (0, 0), source: str = "z") -> ms.VoteReply | None:
     """Return the reply to a RequestVote from `source`."""
     c.drop()
-    c.tell(target, ev.MessageReceived(ms.RequestVote(source, target, 1, term_, *last)))
+    c.deliver_event(target, ev.MessageReceived(ms.RequestVote(source, target, 1, term_, *last)))
     replies = [m for m in c.wire if isinstance(m, ms.VoteReply)]
     return replies[0] if replies else None
 
@@ -118,7 +118,7 @@ def test_granted_vote_overrides_earlier_denial() -> None:
     c = Cluster("a", "b", "c", "d", config=NO_PRE_VOTE)
     c.expire("a")
     for voter, granted in (("b", False), ("b", True), ("c", True), ("c", False)):
-        c.tell("a", ev.MessageReceived(ms.VoteReply(voter, "a", 1, term(c, "a"), granted)))
+        c.deliver_event("a", ev.MessageReceived(ms.VoteReply(voter, "a", 1, term(c, "a"), granted)))
     assert c.leader("a")
 
 
@@ -136,7 +136,7 @@ def test_a_follower_that_hears_a_leader_remains_follower() -> None:
     for _ in range(20):
         append(c, "a", 1, (0, 0))
         c.now += 0.2
-        c.tell("a", ev.DeadlinePassed())
+        c.deliver_event("a", ev.DeadlinePassed())
         assert role(c, "a") == "follower"
 
 
@@ -173,7 +173,7 @@ def test_a_majority_of_the_full_cluster_wins(size: int, votes: int, wins: bool) 
     c = Cluster(*ids, config=NO_PRE_VOTE)
     c.expire("a")
     for id in ids[1 : 1 + votes]:
-        c.tell("a", ev.MessageReceived(ms.VoteReply(id, "a", 1, 1, True)))
+        c.deliver_event("a", ev.MessageReceived(ms.VoteReply(id, "a", 1, 1, True)))
     assert c.leader("a") == wins
 
 
@@ -386,9 +386,9 @@ def test_older_terms_are_not_committed_by_counting() -> None:
     c.expire("a")
     c.deliver(lambda m: isinstance(m, ms.RequestVote | ms.VoteReply))
     for id in "bc":
-        c.tell("a", ev.MessageReceived(ms.AppendReply(id, "a", 1, term(c, "a"), True, 2)))
+        c.deliver_event("a", ev.MessageReceived(ms.AppendReply(id, "a", 1, term(c, "a"), True, 2)))
     assert c["a"].raft.state.commit == 0
-    c.tell("a", ev.MessageReceived(ms.AppendReply("b", "a", 1, term(c, "a"), True, 3)))
+    c.deliver_event("a", ev.MessageReceived(ms.AppendReply("b", "a", 1, term(c, "a"), True, 3)))
     assert c["a"].raft.state.commit == 3
 
 
@@ -411,7 +411,7 @@ def test_state_is_persisted_before_reply(what: str) -> None:
     c.quiet()
     c["a"].auto_disk = False
     if what == "vote":
-        c.tell("a", ev.MessageReceived(ms.RequestVote("b", "a", 1, 1, 0, 0)))
+        c.deliver_event("a", ev.MessageReceived(ms.RequestVote("b", "a", 1, 1, 0, 0)))
     else:
         append(c, "a", 1, (0, 0), 1)
     assert not c.wire
@@ -426,7 +426,7 @@ def test_state_is_persisted_before_reply(what: str) -> None:
 
 def joint(c: Cluster, *changes: ev.MembershipChange) -> None:
     """Start a change on leader `a` without delivering any messages."""
-    c.tell("a", ev.MembershipChangeRequested(99, changes))
+    c.deliver_event("a", ev.MembershipChangeRequested(99, changes))
     assert c["a"].raft.state.view.configuration.joint
 
 
@@ -476,7 +476,7 @@ def test_agreement_needs_separate_majorities(answers: str, committed: bool) -> N
     )
     index = c["a"].raft.state.log.last
     for id in answers:
-        c.tell("a", ev.MessageReceived(ms.AppendReply(id, "a", 1, term(c, "a"), True, index)))
+        c.deliver_event("a", ev.MessageReceived(ms.AppendReply(id, "a", 1, term(c, "a"), True, index)))
     assert (c["a"].raft.state.commit >= index) == committed
 
 
@@ -494,7 +494,7 @@ def test_new_servers_join_without_a_vote() -> None:
     """6: new members receive the log as learners, outside any quorum."""
     c = Cluster("a", "b", "c", joining=("d",))
     c.elect("a")
-    c.tell("a", ev.MembershipChangeRequested(1, (ev.MembershipChange("add", "d", 1),)))
+    c.deliver_event("a", ev.MembershipChangeRequested(1, (ev.MembershipChange("add", "d", 1),)))
     view = c["a"].raft.state.view
     assert view.learners == {"d"}
     assert view.voters == (("a", "b", "c"), ())
@@ -569,7 +569,7 @@ def install(c: Cluster, target: str, index: int, term_: int, leader_term: int) -
 
     meta = SnapshotMeta("s", index, term_, c.configuration, 0, 0, "0")
     c[target].disk_staged = None
-    c.tell(target, ev.MessageReceived(ms.InstallSnapshot("z", target, 1, leader_term, meta, 0, b"", 0)))
+    c.deliver_event(target, ev.MessageReceived(ms.InstallSnapshot("z", target, 1, leader_term, meta, 0, b"", 0)))
 
 
 def test_conflicting_snapshot_replaces_whole_log() -> None:
@@ -611,7 +611,7 @@ def test_read_requires_quorum_confirmation() -> None:
     """8: the leader confirms its leadership with a quorum before serving a read."""
     c = Cluster("a", "b", "c")
     c.elect("a")
-    c.tell("a", ev.ReadRequested(1))
+    c.deliver_event("a", ev.ReadRequested(1))
     assert not [e for e in c["a"].answers if isinstance(e, fx.AnswerRead)]
     c.deliver(lambda m: m.target == "b" or m.source == "b")
     assert [e for e in c["a"].answers if isinstance(e, fx.AnswerRead)] == [fx.AnswerRead((1,), 1)]

@@ -35,7 +35,7 @@ def leading(*ids: str, config: Config | None = None, **more: tuple[str, ...]) ->
 
 
 def change(c: Cluster, *changes: ev.MembershipChange) -> None:
-    c.tell("a", ev.MembershipChangeRequested(1, changes))
+    c.deliver_event("a", ev.MembershipChangeRequested(1, changes))
 
 
 # ---- 3.10 leadership transfer --------------------------------------------------------------------------------------
@@ -44,7 +44,7 @@ def change(c: Cluster, *changes: ev.MembershipChange) -> None:
 def test_a_transfer_stops_new_requests_first() -> None:
     """3.10, step 1: proposals are rejected during a transfer."""
     c = leading("a", "b", "c")
-    c.tell("a", ev.TransferRequested(1, "b"))
+    c.deliver_event("a", ev.TransferRequested(1, "b"))
     assert c.propose("a", "x") == fx.RefuseProposal(1, "transferring", "a")
 
 
@@ -52,7 +52,7 @@ def test_transfer_catches_up_target_before_timeout_now() -> None:
     """3.10, step 2: the target is brought up to date first."""
     c = leading("a", "b", "c")
     c.propose("a", "x")
-    c.tell("a", ev.TransferRequested(1, "b"))
+    c.deliver_event("a", ev.TransferRequested(1, "b"))
     assert not sent(c, ms.TimeoutNow)
     c.deliver(lambda m: isinstance(m, ms.AppendEntries | ms.AppendReply))
     assert [m.target for m in sent(c, ms.TimeoutNow)] == ["b"]
@@ -62,7 +62,7 @@ def test_transfer_target_campaigns_immediately() -> None:
     """3.10, step 3: TimeoutNow starts an election immediately, overriding the promises of 4.2.3."""
     c = leading("a", "b", "c")
     before = c.now
-    c.tell("a", ev.TransferRequested(1, "b"))
+    c.deliver_event("a", ev.TransferRequested(1, "b"))
     c.deliver()
     assert c.leader("b")
     assert c.now == before
@@ -72,7 +72,7 @@ def test_transfer_is_aborted_after_election_timeout() -> None:
     """3.10: a stalled transfer is aborted after an election timeout, and proposals resume."""
     c = leading("a", "b", "c")
     c.cut = {("a", "b")}
-    c.tell("a", ev.TransferRequested(1, "b"))
+    c.deliver_event("a", ev.TransferRequested(1, "b"))
     c.advance(c["a"].config.election_timeout_seconds + 2 * c["a"].config.heartbeat_seconds)
     assert answers(c, "a", fx.AnswerRequest) == [fx.AnswerRequest(1, "timed_out", "a")]
     assert isinstance(c.propose("a", "x"), fx.AcceptProposal)
@@ -131,7 +131,7 @@ def test_servers_vote_for_a_candidate_that_is_not_in_their_configuration() -> No
     """4.1: a candidate outside the voter's configuration can get its vote."""
     c = Cluster("a", "b", "c")
     c.quiet()
-    c.tell("a", ev.MessageReceived(ms.RequestVote("z", "a", 1, 1, 0, 0)))
+    c.deliver_event("a", ev.MessageReceived(ms.RequestVote("z", "a", 1, 1, 0, 0)))
     (reply,) = sent(c, ms.VoteReply)
     assert reply.granted
 
@@ -278,7 +278,7 @@ def test_removed_outdated_member_does_not_block_upgrade() -> None:
     c.cut = {("a", "c")}
     change(c, ev.MembershipChange("remove", "c"))
     c.deliver()
-    c.tell("a", ev.VersionRequested(2, 2))
+    c.deliver_event("a", ev.VersionRequested(2, 2))
     c.advance(0.2)
     assert fx.AnswerRequest(2, "", "a") in answers(c, "a", fx.AnswerRequest)
 
@@ -354,7 +354,7 @@ def test_reads_wait_for_a_commit_of_the_term() -> None:
     c.quiet()
     c.expire("a")
     c.deliver(lambda m: isinstance(m, ms.RequestVote | ms.VoteReply))
-    c.tell("a", ev.ReadRequested(1))
+    c.deliver_event("a", ev.ReadRequested(1))
     c.deliver(lambda m: isinstance(m, ms.Heartbeat | ms.HeartbeatReply))
     assert not answers(c, "a", fx.AnswerRead)
     c.deliver()
@@ -364,7 +364,7 @@ def test_reads_wait_for_a_commit_of_the_term() -> None:
 def test_the_read_index_is_the_commit_index_when_the_round_begins() -> None:
     """6.4, step 2: the read index is the commit index when the read starts."""
     c = leading("a", "b", "c")
-    c.tell("a", ev.ReadRequested(1))
+    c.deliver_event("a", ev.ReadRequested(1))
     round_one = c.drop(lambda m: isinstance(m, ms.Heartbeat))
     c.propose("a", "later")
     c.deliver()
@@ -379,7 +379,7 @@ def test_the_read_index_is_the_commit_index_when_the_round_begins() -> None:
 def test_a_round_must_be_answered_by_a_majority(answering: str) -> None:
     """6.4, step 3: a quorum must acknowledge a fresh heartbeat round."""
     c = leading("a", "b", "c", "d", "e")
-    c.tell("a", ev.ReadRequested(1))
+    c.deliver_event("a", ev.ReadRequested(1))
     c.deliver(lambda m: answering in (m.source, m.target))
     assert not answers(c, "a", fx.AnswerRead)
     c.deliver()
@@ -400,7 +400,7 @@ def test_queued_reads_share_one_round() -> None:
 def test_follower_requests_read_index() -> None:
     """6.4: a follower serves reads with a read index obtained from the leader."""
     c = leading("a", "b", "c")
-    c.tell("b", ev.ReadRequested(1))
+    c.deliver_event("b", ev.ReadRequested(1))
     assert [m.target for m in sent(c, ms.ReadIndex)] == ["a"]
     c.deliver()
     assert answers(c, "b", fx.AnswerRead) == [fx.AnswerRead((1,), 1)]
@@ -409,13 +409,13 @@ def test_follower_requests_read_index() -> None:
 def test_read_index_reply_from_before_restart_is_ignored() -> None:
     """Implied by 6.4: the read index must be requested after the read starts."""
     c = leading("a", "b", "c")
-    c.tell("b", ev.ReadRequested(1))
+    c.deliver_event("b", ev.ReadRequested(1))
     c.deliver(lambda m: not isinstance(m, ms.ReadIndexReply))
     old = c.drop(lambda m: isinstance(m, ms.ReadIndexReply))
     assert len(old) == 1
     c.restart("b")
     c.advance(0.1)
-    c.tell("b", ev.ReadRequested(1))
+    c.deliver_event("b", ev.ReadRequested(1))
     for message in old:
         c.pass_on(message)
     assert not answers(c, "b", fx.AnswerRead)
@@ -428,7 +428,7 @@ LEASES = quick("", lease_reads=True, max_clock_drift=0.25)
 
 def lease_read(c: Cluster) -> list[fx.Effect]:
     c["a"].answers = []
-    c.tell("a", ev.ReadRequested(7, lease=True))
+    c.deliver_event("a", ev.ReadRequested(7, lease=True))
     return answers(c, "a", fx.AnswerRead)
 
 
@@ -458,7 +458,7 @@ def test_a_transfer_ends_the_lease() -> None:
     c = leading("a", "b", "c", config=LEASES)
     c.advance(0.1)
     c.cut = {("a", "b")}
-    c.tell("a", ev.TransferRequested(1, "b"))
+    c.deliver_event("a", ev.TransferRequested(1, "b"))
     assert not lease_read(c)
     c.advance(1)  # aborted, but the TimeoutNow may still arrive
     assert not lease_read(c)
@@ -472,10 +472,10 @@ def test_a_restarted_voter_waits_before_it_votes() -> None:
     restarted = c.now
     request = ms.RequestVote("c", "b", 1, 9, 9, 9)
     c.now = restarted + 2 * LEASES.election_timeout_seconds - 0.01
-    c.tell("b", ev.MessageReceived(request))
+    c.deliver_event("b", ev.MessageReceived(request))
     assert c["b"].raft.state.term == 1
     c.now += 0.02
-    c.tell("b", ev.MessageReceived(request))
+    c.deliver_event("b", ev.MessageReceived(request))
     assert [m.granted for m in sent(c, ms.VoteReply)] == [True]
 
 
@@ -483,9 +483,9 @@ def test_the_promise_outlives_the_term() -> None:
     """A term change does not shorten a follower's promise."""
     c = leading("a", "b", "c", config=LEASES)
     c.advance(0.1)
-    c.tell("b", ev.MessageReceived(ms.StaleTerm("c", "b", 1, 5)))
+    c.deliver_event("b", ev.MessageReceived(ms.StaleTerm("c", "b", 1, 5)))
     assert c["b"].raft.state.term == 5
-    c.tell("b", ev.MessageReceived(ms.RequestVote("c", "b", 1, 5, 9, 9)))
+    c.deliver_event("b", ev.MessageReceived(ms.RequestVote("c", "b", 1, 5, 9, 9)))
     assert not sent(c, ms.VoteReply)
 
 
@@ -507,11 +507,11 @@ def test_a_candidate_increments_its_term_only_when_a_majority_would_vote_for_it(
 def test_a_pre_vote_is_granted_only_by_members_without_a_leader() -> None:
     """9.6: a pre-vote requires an up-to-date log and no recent contact with a leader."""
     c = leading("a", "b", "c")
-    c.tell("b", ev.MessageReceived(ms.RequestVote("c", "b", 1, 2, 1, 1, pre_vote=True)))
+    c.deliver_event("b", ev.MessageReceived(ms.RequestVote("c", "b", 1, 2, 1, 1, pre_vote=True)))
     assert not c.wire
     c.quiet()
-    c.tell("b", ev.MessageReceived(ms.RequestVote("c", "b", 1, 2, 0, 0, pre_vote=True)))
-    c.tell("b", ev.MessageReceived(ms.RequestVote("c", "b", 1, 2, 1, 1, pre_vote=True)))
+    c.deliver_event("b", ev.MessageReceived(ms.RequestVote("c", "b", 1, 2, 0, 0, pre_vote=True)))
+    c.deliver_event("b", ev.MessageReceived(ms.RequestVote("c", "b", 1, 2, 1, 1, pre_vote=True)))
     assert [m.granted for m in sent(c, ms.VoteReply)] == [False, True]
     assert c["b"].raft.state.term == 1
     assert c["b"].raft.state.vote == "a"

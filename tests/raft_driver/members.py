@@ -136,14 +136,14 @@ class Member:
     """One member. `start` runs it in the cluster's nursery; `kill` cuts it off and cancels it."""
 
     def __init__(self, cluster: Cluster, id: str, storage: MemberStorage) -> None:
-        self.cluster, self.id, self.place = cluster, id, storage
+        self.cluster, self.id, self.storage = cluster, id, storage
         self.clock = Clock()
         self.scope = trio.CancelScope()
-        self.ended = trio.Event()
+        self.stopped = trio.Event()
         self.error: BaseException | None = None
 
     async def start(self, founders: Sequence[raft.RaftMember] | None = ()) -> None:
-        store = self.place.open()
+        store = self.storage.open()
         self.cluster.before_start(self, store)
         self.machine = KeyValues(store)
         self.driver = RaftDriver(
@@ -154,11 +154,11 @@ class Member:
             Dice(self.cluster.seed()),
             config=self.cluster.config,
             transport=self.cluster.network.transport(self.id),
-            snapshots=self.place.snapshots,
+            snapshots=self.storage.snapshots,
         )
         self.driver.replay()
         self.cluster.network.join(self.id, cast(Any, self.driver.receive))
-        self.scope, self.ended, self.error = trio.CancelScope(), trio.Event(), None
+        self.scope, self.stopped, self.error = trio.CancelScope(), trio.Event(), None
         await self.cluster.nursery.start(self.run, store)
 
     async def run(self, store: Store, *, task_status: trio.TaskStatus[None]) -> None:
@@ -170,18 +170,18 @@ class Member:
         finally:
             self.cluster.network.leave(self.id)
             store.close()
-            self.ended.set()
+            self.stopped.set()
 
     async def kill(self) -> None:
         """Disconnect the member and cancel it."""
         self.cluster.network.leave(self.id)
         self.cluster.network.isolate(self.id)
         self.scope.cancel()
-        await self.ended.wait()
+        await self.stopped.wait()
 
     @property
     def is_running(self) -> bool:
-        return hasattr(self, "driver") and not self.ended.is_set()
+        return hasattr(self, "driver") and not self.stopped.is_set()
 
     async def put(self, key: bytes, value: bytes) -> int:
         """Set a key and return the applied index, or raise Rejected."""
@@ -222,14 +222,14 @@ class Cluster:
     ) -> None:
         self.nursery, self.config = nursery, config
         self.network = MemoryNetwork()
-        self._dice = Dice(seed)
+        self._rng = Dice(seed)
         self._directory = directory
         self.founders = tuple(raft.RaftMember(id, n + 1, "voter") for n, id in enumerate(ids))
         self.members = {founder.id: self.add(founder.id) for founder in self.founders}
         self.before_start: Callable[[Member, Store], None] = lambda member, store: None
 
     def seed(self) -> int:
-        return self._dice.u64()
+        return self._rng.u64()
 
     def add(self, id: str) -> Member:
         directory = None if self._directory is None else self._directory / id

@@ -186,7 +186,7 @@ class Process:
         self._sending = trio.Lock()
         self._answers: dict[int, Any] = {}
         self._slots: dict[int, trio.Event] = {}
-        self.ended = trio.Event()
+        self.stopped = trio.Event()
 
     async def read(self) -> None:
         buffer = b""
@@ -197,7 +197,7 @@ class Process:
                 self._answers[number] = answer
                 self._slots[number].set()
         await self._process.wait()
-        self.ended.set()
+        self.stopped.set()
         for slot in self._slots.values():
             slot.set()
 
@@ -230,14 +230,14 @@ class Process:
 
     async def kill(self) -> None:
         self._process.kill()
-        await self.ended.wait()
+        await self.stopped.wait()
 
     async def shut_down(self) -> None:
         """Stop gracefully, so that the driver flushes applied state that is still only in memory."""
         assert self._process.stdin is not None
         await self._process.stdin.aclose()
         with trio.fail_after(PATIENCE_SECONDS):
-            await self.ended.wait()
+            await self.stopped.wait()
 
 
 class Processes:

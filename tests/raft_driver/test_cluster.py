@@ -309,7 +309,7 @@ async def test_failed_sync_stops_only_affected_member() -> None:
                 await leader.put(b"lost", b"?")
         assert refusal.value.reason == "stopping"
         with trio.fail_after(PATIENCE_SECONDS):
-            await leader.ended.wait()
+            await leader.stopped.wait()
         assert isinstance(leader.error, SyncFailed)
         assert "Input/output error" in str(leader.error)
         with pytest.raises(Rejected):
@@ -348,7 +348,7 @@ async def test_corrupt_entries_are_fetched_from_peers(ids: str) -> None:
         assert victim.machine.values == values(1, 45)
         assert len(rotten) == 3
         await until(lambda: not victim.driver.status().damaged)
-        assert victim.place.store.damaged(1, 1 << 40) == []
+        assert victim.storage.store.damaged(1, 1 << 40) == []
 
 
 async def test_corruption_reported_by_scrubber_is_repaired(directory: Path | None) -> None:
@@ -357,12 +357,12 @@ async def test_corruption_reported_by_scrubber_is_repaired(directory: Path | Non
         await cluster.settled()
         victim = next(member for member in cluster.running if not member.driver.leads)
         last = victim.driver.applied
-        before = [entry.data for entry in victim.place.store.entries(last, last)]
+        before = [entry.data for entry in victim.storage.store.entries(last, last)]
         if directory is None:
-            victim.place.store.rot(last)  # type: ignore[attr-defined]
+            victim.storage.store.rot(last)  # type: ignore[attr-defined]
         victim.driver.report_damage(last)
-        await until(lambda: not (victim.place.store.damaged(1, 1 << 40) or victim.driver.status().damaged))
-        assert [entry.data for entry in victim.place.store.entries(last, last)] == before
+        await until(lambda: not (victim.storage.store.damaged(1, 1 << 40) or victim.driver.status().damaged))
+        assert [entry.data for entry in victim.storage.store.entries(last, last)] == before
 
 
 def rot(data: Path, needle: bytes) -> None:
@@ -388,14 +388,14 @@ async def test_latent_corruption_is_found_and_repaired(tmp_path: Path, is_restar
             await victim.kill()
             cluster.network.heal()
             await victim.start()
-        await until(lambda: stored(victim.place.store) == values(1, 200))
-        index = next(entry.index for entry in victim.place.store.entries(1, 999) if b"value 123" in entry.data)
-        before = victim.place.store.entries(index, index)
+        await until(lambda: stored(victim.storage.store) == values(1, 200))
+        index = next(entry.index for entry in victim.storage.store.entries(1, 999) if b"value 123" in entry.data)
+        before = victim.storage.store.entries(index, index)
         [log] = (tmp_path / victim.id / "store" / "store").glob("*.log")
         rot(log, victim.machine.encode((b"123", b"value 123")))
-        assert victim.place.store.damaged(1, 999) == [index]
-        await until(lambda: victim.place.store.damaged(1, 999) == [])
-        assert victim.place.store.entries(index, index) == before
+        assert victim.storage.store.damaged(1, 999) == [index]
+        await until(lambda: victim.storage.store.damaged(1, 999) == [])
+        assert victim.storage.store.entries(index, index) == before
         assert victim.error is None
 
 
@@ -424,14 +424,14 @@ async def test_the_log_is_purged_on_all_members(directory: Path | None) -> None:
                     nursery.start_soon(leader.put, b"%d" % n, b"value %d" % n)
 
         def purged(member: Member) -> bool:
-            bounds = member.place.store.bounds()
+            bounds = member.storage.store.bounds()
             return bounds.first > 250 and bounds.last - bounds.first < 150
 
         with trio.fail_after(PATIENCE_SECONDS):
             while not all(map(purged, cluster.running)):
                 await fill(cluster, 1, 1)  # purges piggyback on write batches
         for member in cluster.running:
-            bounds = member.place.store.bounds()
+            bounds = member.storage.store.bounds()
             assert bounds.last - bounds.first >= 49
 
 
@@ -452,4 +452,4 @@ async def test_state_reaches_the_store_of_every_member(directory: Path | None) -
     async with open_cluster("abc", directory) as cluster:
         await fill(cluster, 1, 20)
         await cluster.settled()
-        await until(lambda: all(stored(member.place.store) == values(1, 20) for member in cluster.running))
+        await until(lambda: all(stored(member.storage.store) == values(1, 20) for member in cluster.running))

@@ -109,7 +109,7 @@ async def test_kill_while_a_snapshot_is_installed(tmp_path: Path) -> None:
             member = await cluster.start("c", prepare)
             if prepare:
                 with trio.fail_after(PATIENCE_SECONDS):
-                    await member.ended.wait()
+                    await member.stopped.wait()
             else:
                 await pause(rng.uniform(0.2, 0.9))
                 await member.kill()

@@ -48,7 +48,7 @@ class Pump:
             elif isinstance(order, BlockingCall):
                 order.done(order.run())
 
-    def look(self, *events: ev.Event) -> None:
+    def poll_with(self, *events: ev.Event) -> None:
         for event in events:
             self.replica.post(event)
         self.carry_out(self.replica.poll())
@@ -64,10 +64,10 @@ class Pump:
     def lead(self) -> None:
         """Win an election with b's vote."""
         term = self.replica.core.state.term + 1
-        self.look(ev.CampaignRequested())
-        self.look(ev.MessageReceived(ms.VoteReply("b", "a", 1, term, True, pre_vote=True)))
+        self.poll_with(ev.CampaignRequested())
+        self.poll_with(ev.MessageReceived(ms.VoteReply("b", "a", 1, term, True, pre_vote=True)))
         self.write()  # its own vote
-        self.look(ev.MessageReceived(ms.VoteReply("b", "a", 1, term, True)))
+        self.poll_with(ev.MessageReceived(ms.VoteReply("b", "a", 1, term, True)))
         assert self.replica.is_leader
 
     def took(self, kind: type[Any]) -> list[Any]:
@@ -85,7 +85,7 @@ def append(last: int, command: bytes = b"") -> ev.Event:
 
 def test_append_reply_is_sent_after_sync() -> None:
     b = Pump("b")
-    b.look(append(3))
+    b.poll_with(append(3))
     assert b.took(ms.AppendReply) == []
     batch = b.write()
     assert [entry.index for entry in batch.entries] == [1, 2, 3]
@@ -98,9 +98,9 @@ def test_leader_replicates_before_its_own_sync() -> None:
     a.took(ms.AppendEntries)
     a.write()
     reply = ms.AppendReply("b", "a", 1, a.replica.core.state.term, True, 1)
-    a.look(ev.MessageReceived(reply))
+    a.poll_with(ev.MessageReceived(reply))
     a.replica.propose((b"k", b"v"), None, None)
-    a.look()
+    a.poll_with()
     sent = [entry.index for message in a.took(ms.AppendEntries) for entry in message.entries]
     assert sent == [2]
     assert a.store.bounds().last == 1
@@ -108,11 +108,11 @@ def test_leader_replicates_before_its_own_sync() -> None:
 
 def test_writes_coalesce_while_a_batch_is_in_flight() -> None:
     b = Pump("b")
-    b.look(append(1))
+    b.poll_with(append(1))
     under_way = b.replica.log_lane.begin()
     assert under_way is not None
-    b.look(append(2))
-    b.look(append(4))
+    b.poll_with(append(2))
+    b.poll_with(append(4))
     with pytest.raises(AssertionError, match="already in flight"):
         b.replica.log_lane.begin()
     b.store.commit(under_way.batch)
@@ -125,9 +125,9 @@ def test_writes_coalesce_while_a_batch_is_in_flight() -> None:
 def test_a_slice_of_slow_entries_ends_early(monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression: a member catching up on 256 entries that each opened a map was unresponsive for seconds."""
     b = Pump("b")
-    b.look(append(5))
+    b.poll_with(append(5))
     b.write()
-    b.look(ev.MessageReceived(ms.AppendEntries("a", "b", 1, 1, 5, 1, (), 5, 2)))
+    b.poll_with(ev.MessageReceived(ms.AppendEntries("a", "b", 1, 1, 5, 1, (), 5, 2)))
     started = b.clock.monotonic()
     monkeypatch.setattr(b.clock, "monotonic", lambda: started + len(b.machine.applied) * MAX_SLICE_SECONDS * 0.6)
     for applied in (2, 4, 5):
@@ -137,7 +137,7 @@ def test_a_slice_of_slow_entries_ends_early(monkeypatch: pytest.MonkeyPatch) -> 
 
 def test_full_disk_retries_batch_without_replying() -> None:
     b = Pump("b")
-    b.look(append(2))
+    b.poll_with(append(2))
     refused = b.replica.log_lane.begin()
     b.replica.log_lane.fail(StoreFull("full"))
     assert not b.replica.log_lane.is_free
@@ -147,7 +147,7 @@ def test_full_disk_retries_batch_without_replying() -> None:
 
 def test_failed_sync_stops_member() -> None:
     b = Pump("b")
-    b.look(append(2))
+    b.poll_with(append(2))
     b.replica.log_lane.begin()
     with pytest.raises(SyncFailed):
         b.replica.log_lane.fail(SyncFailed("gone"))
@@ -157,25 +157,25 @@ def test_failed_sync_stops_member() -> None:
 
 def test_held_replies_are_dropped_on_term_change() -> None:
     b = Pump("b")
-    b.look(append(2))
-    b.look(ev.MessageReceived(ms.Heartbeat("a", "b", 1, 2, 0, 1)))
+    b.poll_with(append(2))
+    b.poll_with(ev.MessageReceived(ms.Heartbeat("a", "b", 1, 2, 0, 1)))
     b.write()
     assert b.took(ms.AppendReply) == []
 
 
 def test_read_is_retried_if_lease_expires() -> None:
-    clock, asked, answers = Clock(), list[Any](), list[int]()
+    clock, submitted, answers = Clock(), list[Any](), list[int]()
     clock.stop()
-    requests = Requests(asked.append, clock, applied=5)
+    requests = Requests(submitted.append, clock, applied=5)
 
     def count_requests() -> int:
-        if len(asked) == 1:
+        if len(submitted) == 1:
             clock._stopped_at = clock.monotonic() + 60
-        return len(asked)
+        return len(submitted)
 
     requests.read(StateRead(count_requests, answers.append, lambda error: None, lease=True))
     for number in (1, 2):
-        assert [event.request for event in asked] == list(range(1, number + 1))
+        assert [event.request for event in submitted] == list(range(1, number + 1))
         assert answers == []
         requests.resolve(number, fx.AnswerRead((number,), 5, clock.monotonic() + 1))
     assert answers == [2]
@@ -208,10 +208,10 @@ def test_response_after_stop_is_dropped() -> None:
     a, refused = Pump("a", (raft.RaftMember("a", 1),)), list[Exception]()
     while a.replica.log_lane.is_due:
         a.write()
-        a.look()
+        a.poll_with()
     add = (ev.MembershipChange("add", "b", 2, "executor"),)
     a.replica.request(lambda number: ev.MembershipChangeRequested(number, add), lambda _: None, refused.append)
-    a.look()
+    a.poll_with()
     a.replica.stop()
     a.write()
     assert [error.reason for error in refused if isinstance(error, Rejected)] == ["stopping"]

@@ -40,7 +40,7 @@ async def write(leader: Member, first: int, last: int, in_flight: int = 256) -> 
 async def purged(leader: Member, index: int) -> None:
     """Write until `index` is purged, so that a follower that lacks it needs a snapshot."""
     with trio.fail_after(PATIENCE_SECONDS):
-        while leader.place.store.bounds().first <= index:
+        while leader.storage.store.bounds().first <= index:
             await write(leader, 1, 1)  # purges piggyback on write batches
 
 
@@ -86,9 +86,9 @@ async def test_lagging_member_catches_up_by_snapshot(directory: Path | None) -> 
         assert gone.machine.resets == 1 or gone.driver.status().term > term
         assert gone.machine.values == values(ENTRIES + 200)
         assert all(index > ENTRIES // 2 for index in gone.machine.applied)  # the snapshot covers the rest
-        await until(lambda: gone.place.store.spare_rows() == 0)
-        assert gone.place.snapshots.staged() is None
-        await until(lambda: stored(gone.place.store) == values(ENTRIES + 200))
+        await until(lambda: gone.storage.store.spare_rows() == 0)
+        assert gone.storage.snapshots.staged() is None
+        await until(lambda: stored(gone.storage.store) == values(ENTRIES + 200))
         await gone.kill()
         cluster.network.heal()
         await gone.start()
@@ -147,22 +147,22 @@ async def test_transfer_resumes_after_crash(directory: Path | None) -> None:
         for other in rest:
             cluster.network.delay(other, gone.id, 0.05)
         await gone.start()
-        await until(lambda: (staged := gone.place.snapshots.staged()) is not None and staged.offset > 0)
+        await until(lambda: (staged := gone.storage.snapshots.staged()) is not None and staged.offset > 0)
         await gone.kill()
-        before = gone.place.snapshots.staged()
+        before = gone.storage.snapshots.staged()
         assert before is not None
         assert before.offset < before.meta.size
         cluster.network.heal()
         offsets: list[int] = []
 
         def watch(member: Member, store: Store) -> None:
-            write_chunk = member.place.snapshots.write
+            write_chunk = member.storage.snapshots.write
 
             def note(meta: raft.SnapshotMeta, offset: int, data: bytes) -> int:
                 offsets.append(offset)
                 return write_chunk(meta, offset, data)
 
-            member.place.snapshots.write = note  # type: ignore[method-assign]
+            member.storage.snapshots.write = note  # type: ignore[method-assign]
 
         cluster.before_start = watch
         await gone.start()
@@ -181,7 +181,7 @@ async def test_a_crash_at_any_write_leaves_the_old_state_or_the_new(directory: P
         leader = await cluster.leader(rest)
         await write(leader, 51, 1500)
         await purged(leader, 61)
-        await until(lambda: len(stored(leader.place.store)) >= 1500)  # snapshots have only the flushed state
+        await until(lambda: len(stored(leader.storage.store)) >= 1500)  # snapshots have only the flushed state
         old = {n.to_bytes(4, "big"): b"value %d" % n for n in range(1, 51)}
         cluster.network.heal()
         switched = 0
@@ -189,13 +189,13 @@ async def test_a_crash_at_any_write_leaves_the_old_state_or_the_new(directory: P
             death = Death(k, is_written)
             cluster.before_start = death.befall
             await gone.start()
-            await until(lambda: gone.ended.is_set() or has_come_through(gone))
+            await until(lambda: gone.stopped.is_set() or has_come_through(gone))
             if death.called_off():
                 break
-            await gone.ended.wait()
+            await gone.stopped.wait()
             assert isinstance(gone.error, SyncFailed)
             cluster.network.heal()
-            store = gone.place.open()
+            store = gone.storage.open()
             state = stored(store)
             bounds = store.bounds()
             if state.keys() == old.keys() or len(state) < 1000:
@@ -246,7 +246,7 @@ class Death:
 
 def has_come_through(member: Member) -> bool:
     """Return whether the member has stored all values and swept the old rows."""
-    store = member.place.store
+    store = member.storage.store
     return store.bounds().applied >= 1500 and store.spare_rows() == 0
 
 
@@ -267,13 +267,13 @@ async def test_cluster_keeps_working_while_snapshot_export_fails() -> None:
             raise StorageError("no space left")
 
         for id in rest:
-            cluster[id].place.snapshots.export = fail  # type: ignore[assignment, method-assign]
+            cluster[id].storage.snapshots.export = fail  # type: ignore[assignment, method-assign]
         cluster.network.heal()
         await gone.start()
         await until(lambda: failures > 2)
         await write(leader, 1001, 1100)
         for id in rest:
-            del cluster[id].place.snapshots.export
+            del cluster[id].storage.snapshots.export
         await cluster.settled()
         assert gone.machine.values == values(1100)
 
@@ -284,7 +284,7 @@ async def test_corrupt_export_is_recreated(tmp_path: Path) -> None:
         await write(leader, 1, 50)
         gone, rest = await away(cluster)
         leader = await cluster.leader(rest)
-        snapshots = leader.place.snapshots
+        snapshots = leader.storage.snapshots
         export, ids = snapshots.export, []
 
         def export_and_damage(id: str, dump: Any, poll: Any) -> tuple[int, str]:
@@ -332,15 +332,15 @@ async def test_a_switch_waits_for_rows_that_a_crash_left_unstaged(directory: Pat
 
         cluster.before_start = refuse
         await gone.start()
-        await gone.ended.wait()
-        staged = gone.place.snapshots.staged()
+        await gone.stopped.wait()
+        staged = gone.storage.snapshots.staged()
         assert staged is not None
         assert staged.offset == staged.meta.size
         cluster.network.heal()
         refused += [StoreFull("no room")] * 2  # it waits for disk space
         await gone.start()
         await cluster.settled()
-        await until(lambda: gone.place.store.spare_rows() == 0)
+        await until(lambda: gone.storage.store.spare_rows() == 0)
         assert not refused
         assert gone.machine.resets == 1
         assert gone.machine.values == values(1500)

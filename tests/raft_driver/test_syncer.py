@@ -31,17 +31,17 @@ class Clock:
 
 
 class Disk:
-    """A fake store that only models sync latency. `places` records whether each write ran inline."""
+    """A fake store that only models sync latency. `synced_inline` records whether each write ran inline."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock, self._home = clock, threading.current_thread()
         self.seconds = FAST_SECONDS / 2
         self.staging = 10.0  # staging time must not count as disk latency
-        self.places: list[bool] = []
+        self.synced_inline: list[bool] = []
         self.is_broken = False
 
     def commit(self, batch: Turn, staged: Callable[[], None] | None = None) -> None:
-        self.places.append(threading.current_thread() is self._home)
+        self.synced_inline.append(threading.current_thread() is self._home)
         self._clock.now += self.staging
         if self.is_broken:
             raise SyncFailed("the disk is gone")
@@ -64,7 +64,7 @@ async def commits(syncer: Syncer, count: int) -> None:
 async def test_consistently_fast_disk_syncs_inline() -> None:
     disk, syncer = make()
     await commits(syncer, MIN_SAMPLES + 3)
-    assert disk.places == [False] * MIN_SAMPLES + [True] * 3
+    assert disk.synced_inline == [False] * MIN_SAMPLES + [True] * 3
 
 
 async def test_one_slow_sync_switches_to_thread() -> None:
@@ -73,23 +73,23 @@ async def test_one_slow_sync_switches_to_thread() -> None:
     disk.seconds = SLOW_SECONDS * 2
     await commits(syncer, 1)
     disk.seconds = FAST_SECONDS / 2
-    disk.places.clear()
+    disk.synced_inline.clear()
     await commits(syncer, MAX_SAMPLES + 2)
-    assert disk.places == [False] * MAX_SAMPLES + [True] * 2
+    assert disk.synced_inline == [False] * MAX_SAMPLES + [True] * 2
 
 
 async def test_cpu_jitter_is_distinguished_from_slow_disk() -> None:
     disk, syncer = make()
     await commits(syncer, MAX_SAMPLES)
-    disk.places.clear()
+    disk.synced_inline.clear()
     for disk.seconds in [FAST_SECONDS / 2, FAST_SECONDS * 3, FAST_SECONDS * 3] * 10:
         await commits(syncer, 1)
-    assert disk.places == [True] * 30
-    disk.places.clear()
+    assert disk.synced_inline == [True] * 30
+    disk.synced_inline.clear()
     disk.seconds = FAST_SECONDS * 2
     await commits(syncer, 2 * MAX_SAMPLES)
-    assert disk.places.index(False) <= MAX_SAMPLES // 2
-    assert not any(disk.places[MAX_SAMPLES // 2 :])
+    assert disk.synced_inline.index(False) <= MAX_SAMPLES // 2
+    assert not any(disk.synced_inline[MAX_SAMPLES // 2 :])
 
 
 @pytest.mark.parametrize(("seconds", "is_inline"), [(FAST_SECONDS * 4, True), (SLOW_SECONDS * 2, False)])

@@ -26,7 +26,7 @@ class SimulatedFiles:
     """A directory that crashes after `calls_left` calls and has `room` free bytes. None means no limit."""
 
     def __init__(self, rng: Random) -> None:
-        self.dice = rng
+        self.rng = rng
         self.calls_left: int | None = None
         self.room: int | None = None
         self._files: dict[str, _Inode] = {}
@@ -42,7 +42,7 @@ class SimulatedFiles:
         """Keep a random subset of the unsynced directory changes and sectors."""
         files = dict(self._synced)
         for name in sorted(self._files.keys() ^ self._synced.keys()):
-            if self.dice.random() < 0.5:
+            if self.rng.random() < 0.5:
                 files.pop(name, None)
                 if name in self._files:
                     files[name] = self._files[name]
@@ -52,11 +52,11 @@ class SimulatedFiles:
         self._files, self._synced = files, dict(files)
 
     def _torn(self, inode: _Inode) -> bytearray:
-        size = self.dice.choice((len(inode.synced), len(inode.content)))
+        size = self.rng.choice((len(inode.synced), len(inode.content)))
         image = bytearray(inode.synced[:size].ljust(size, b"\0"))
-        share = self.dice.choice((0, 0.5, 0.9, 1))
+        share = self.rng.choice((0, 0.5, 0.9, 1))
         for at in range(0, min(size, len(inode.content)), SECTOR):
-            if self.dice.random() < share:
+            if self.rng.random() < share:
                 chunk = inode.content[at : min(at + SECTOR, size)]
                 image[at : at + len(chunk)] = chunk
         return image
@@ -71,7 +71,7 @@ class SimulatedFiles:
         if new:
             if name in self._files:
                 raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), name)
-            if self.room is not None and self.dice.random() < 0.3:  # the directory needs another block
+            if self.room is not None and self.rng.random() < 0.3:  # the directory needs another block
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             self._files[name] = _Inode()
         return SimulatedFile(self, self._files[name])

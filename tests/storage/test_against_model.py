@@ -113,7 +113,7 @@ class AgainstModel(RuleBasedStateMachine):
 
     # Write batch generators
 
-    def a_turn(self, data: st.DataObject) -> Turn:
+    def draw_write_batch(self, data: st.DataObject) -> Turn:
         lowest = max(self.first, self.applied + 1)
         truncate = data.draw(st.none() | st.integers(lowest, self.last + 1), label="truncate_from")
         last = self.last if truncate is None else truncate - 1
@@ -134,7 +134,7 @@ class AgainstModel(RuleBasedStateMachine):
         old = self.log[data.draw(st.sampled_from(sorted(self.log)))]
         return Turn(repaired=[LogEntry(old.index, old.term, data.draw(st.binary(max_size=20)))])
 
-    def any_turn(self, data: st.DataObject) -> Turn:
+    def draw_batch(self, data: st.DataObject) -> Turn:
         match data.draw(st.sampled_from(("turn", "turn", "stage", "sweep", "switch", "repair")), label="what"):
             case "stage":
                 return Turn(staging=data.draw(CHANGES))
@@ -145,15 +145,15 @@ class AgainstModel(RuleBasedStateMachine):
             case "repair":
                 return self.a_repair(data)
             case _:
-                return self.a_turn(data)
+                return self.draw_write_batch(data)
 
     @initialize(first=st.integers(0, 5))
     def some_log(self, first: int) -> None:
         self.commit(Turn(entries=[LogEntry(i, 1, b"first") for i in range(1, first + 1)]))
 
     @rule(data=st.data())
-    def turn(self, data: st.DataObject) -> None:
-        self.commit(self.any_turn(data))
+    def commit_batch(self, data: st.DataObject) -> None:
+        self.commit(self.draw_batch(data))
 
     @rule(data=st.data(), crash_point=st.sampled_from(("log", "state", "after")), rng=SEEDS.map(Random))
     def crash_in_a_commit(self, data: st.DataObject, crash_point: str, rng: Random) -> None:
@@ -162,7 +162,7 @@ class AgainstModel(RuleBasedStateMachine):
         Before the log sync, nothing survives. Before the LMDB sync, only the log part does. Once LMDB writes its
         single-sector meta page, the whole batch does.
         """
-        batch = self.any_turn(data)
+        batch = self.draw_batch(data)
         store = self.directory / ".graft" / "store"
         before = {file.name: file.read_bytes() for file in store.iterdir()}
         transaction = self.disk._environment.info()["last_txnid"]

@@ -57,8 +57,8 @@ class Member:
     """
 
     def __init__(self, seed: int) -> None:
-        self.dice = Random(seed)
-        self.disk = SimulatedFiles(self.dice)
+        self.rng = Random(seed)
+        self.disk = SimulatedFiles(self.rng)
         self.expected = Content()
         self.doubtful: list[Content] = []
         self.proof = Watermark()
@@ -68,10 +68,10 @@ class Member:
     def open(self) -> SegmentLog:
         return SegmentLog(self.disk, Path("simulated"), self.proof)
 
-    def turn(self) -> Turn:
-        bounds, rng = self.expected.bounds, self.dice
-        is_roomy = self.disk.room is None  # entries that a rejected batch would truncate must not be applied
-        truncate = rng.randint(bounds.applied + 1, bounds.last + 1) if is_roomy and rng.random() < 0.2 else None
+    def next_batch(self) -> Turn:
+        bounds, rng = self.expected.bounds, self.rng
+        has_space = self.disk.room is None  # entries that a rejected batch would truncate must not be applied
+        truncate = rng.randint(bounds.applied + 1, bounds.last + 1) if has_space and rng.random() < 0.2 else None
         start = bounds.last + 1 if truncate is None else truncate
         term = rng.randrange(1, 100)
         entries = [
@@ -85,7 +85,7 @@ class Member:
         return Turn(entries, truncate, hard_state, purge_to=purge_to, repaired=repaired)
 
     def write(self) -> None:
-        batch = self.turn()
+        batch = self.next_batch()
         after = self.expected.after(batch)
         self.doubtful.append(after)
         with suppress(OSError):  # the disk is full
@@ -96,7 +96,7 @@ class Member:
     def apply(self) -> None:
         """Simulate a state sync, which records the log watermark."""
         bounds = self.expected.bounds
-        applied = self.dice.randint(bounds.applied, bounds.last)
+        applied = self.rng.randint(bounds.applied, bounds.last)
         self.proof = Watermark(self.log.number, applied)
         self.expected, *self.doubtful = (
             evolve(content, bounds=replace(content.bounds, applied=applied))
@@ -104,7 +104,7 @@ class Member:
         )
 
     def live(self) -> None:
-        rng = self.dice
+        rng = self.rng
         for _ in range(BATCHES):
             if rng.random() < 0.2:
                 self.disk.room = rng.choice((None, None, 0, 1000, 5000))
@@ -118,8 +118,8 @@ class Member:
     def start_again(self) -> None:
         """Restart, possibly crashing again during recovery."""
         while True:
-            self.disk.calls_left = self.dice.choice((0, 1, 2, 3, None, None))
-            if self.dice.random() < 0.6:
+            self.disk.calls_left = self.rng.choice((0, 1, 2, 3, None, None))
+            if self.rng.random() < 0.6:
                 self.disk.cut_power()
                 self.cuts += 1
             try:

@@ -70,7 +70,7 @@ class FakeResolver:
         self.silent: set[str] = set()
         self.asked = 0
 
-    async def _ask(self, name: str) -> None:
+    async def _query(self, name: str) -> None:
         self.asked += 1
         await trio.lowlevel.checkpoint()
         if name in self.silent:
@@ -79,11 +79,11 @@ class FakeResolver:
             raise DiscoveryError(f"{name} cannot be looked up: server failure")
 
     async def addresses(self, name: str) -> list[str]:
-        await self._ask(name)
+        await self._query(name)
         return self.hosts.get(name, [])
 
     async def services(self, name: str) -> list[tuple[str, int]]:
-        await self._ask(name)
+        await self._query(name)
         return self.srv.get(name, [])
 
 

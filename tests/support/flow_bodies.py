@@ -39,7 +39,7 @@ def diagnostics_of(target: str) -> tuple[Diagnostic, ...]:
         return error.diagnostics
 
 
-def play_without_warnings(target: str, allowed: tuple[str, ...] = ()):
+def simulate_without_warnings(target: str, allowed: tuple[str, ...] = ()):
     """Run a flow on the simulated engine. Tasks and commands are mocked, but expressions are real."""
     compiled = compile_python(target)
     assert [warning for warning in compiled.warnings if warning.code not in allowed] == []

@@ -12,7 +12,7 @@ import trio
 
 from tests.support.waiting import PATIENCE_SECONDS, until, until_sync
 
-LOOKS = 3  # consecutive empty scans; a single scan can miss a process during `exec`, when it has no environment
+EMPTY_SCANS = 3  # consecutive empty scans; a single scan can miss a process during `exec`, when it has no environment
 
 
 def marked(marker: str) -> dict[int, str]:
@@ -52,11 +52,11 @@ async def gone(marker: str) -> dict[int, str]:
 
     For this to prove anything, the processes must otherwise outlive the timeout.
     """
-    scans: deque[dict[int, str]] = deque(maxlen=LOOKS)
+    scans: deque[dict[int, str]] = deque(maxlen=EMPTY_SCANS)
 
     def is_gone() -> bool:
         scans.append(marked(marker))
-        return len(scans) == LOOKS and not any(scans)
+        return len(scans) == EMPTY_SCANS and not any(scans)
 
     with trio.move_on_after(PATIENCE_SECONDS):
         await until(is_gone, 2 * PATIENCE_SECONDS)

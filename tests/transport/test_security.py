@@ -340,7 +340,7 @@ class Client:
                         return headers
                 await self.receive()
 
-    async def ended(self) -> None:
+    async def wait_closed(self) -> None:
         """Wait until the server closes the connection."""
         with trio.fail_after(60):
             try:
@@ -513,7 +513,7 @@ async def test_control_frame_flood_is_rejected(certificates: DevCertificates, ki
                         else:
                             client.h2.send_data(data_stream, b"")
                         await client.flush()
-                    await client.ended()
+                    await client.wait_closed()
                 except (trio.BrokenResourceError, h2.exceptions.ProtocolError):
                     pass
             await until(lambda: refused)
@@ -656,7 +656,7 @@ async def test_authenticated_connection_limit(certificates: DevCertificates) -> 
             with pytest.raises(GraftError):
                 await send_request(server.addresses[0], viewer)
             assert lines(refused) == ["crowded", "crowded"]
-        await first.ended()
+        await first.wait_closed()
 
 
 async def test_too_many_calls_on_a_server(certificates: DevCertificates) -> None:

@@ -24,14 +24,14 @@ class Ends:
     """A socket wrapper that calls `told` after each read, to detect EOF."""
 
     def __init__(self, real: socket.socket, callback: Any) -> None:
-        self._real, self._told = real, callback
+        self._real, self._callback = real, callback
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._real, name)
 
     def recv(self, size: int) -> bytes:
         data = self._real.recv(size)
-        self._told()
+        self._callback()
         return data
 
 
