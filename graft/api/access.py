@@ -1,4 +1,4 @@
-"""API tokens and browser sessions.
+"""Records of API tokens, browser sessions, audit chains and idempotent requests (`graft.web.idempotency`).
 
 A secret has 256 random bits, so a fast, unsalted hash protects it. The hash is also its id. The caller generates the
 secret and sends only the id, which keeps the secret out of the log and makes a repeated request harmless.
@@ -17,6 +17,10 @@ USER_PREFIX: Final = "token:"  # no certificate can have such a name, so a token
 ID_LENGTH: Final = 32
 DEFAULT_LIFETIME_SECONDS: Final = 30 * 86_400
 MAX_LIFETIME_SECONDS: Final = 366 * 86_400
+
+PAGE_ENTRIES: Final = 500
+
+MAX_RESPONSE_BYTES: Final = 16 << 10
 
 
 @frozen
@@ -57,11 +61,6 @@ def token_id(secret: str) -> str:
     return sha256(secret.encode(errors="replace")).hexdigest()[:ID_LENGTH]
 
 
-# A page of an audit chain.
-
-PAGE_ENTRIES: Final = 500
-
-
 @frozen
 class AuditPage:
     """Consecutive entries of an audit chain, and the state of that chain.
@@ -77,11 +76,6 @@ class AuditPage:
     last: int
     last_hash: str
     entries: tuple[bytes, ...]
-
-
-# The record that makes a request idempotent. See `graft.web.idempotency`.
-
-MAX_RESPONSE_BYTES: Final = 16 << 10
 
 
 @frozen

@@ -1,6 +1,13 @@
 """Collection of the files for a bundle from the directories of a flow and its sub-flows.
 
 Every file is hashed, so that only those missing from the cluster need to be uploaded.
+
+Ignore rules are built-in defaults, followed by `.graftignore` in `.gitignore` syntax. The defaults silently skip tool
+clutter, and skip and report likely secrets. `!NAME` overrides both.
+
+As in git, the last pattern that matches a path itself decides, and callers do not enter an excluded directory. In
+pathspec a pattern also matches everything below a directory, with priorities that differ from git's and between its
+versions. So a marker is appended to patterns and paths as their last component, which leaves only exact matches.
 """
 
 from __future__ import annotations
@@ -35,14 +42,6 @@ from graft.usercode.import_path import IMPORT_PATH_FILE
 from graft.usercode.importer import source_of
 from graft.usercode.source_tracking import is_project_code
 
-# The rules that exclude files from a bundle: built-in defaults, followed by `.graftignore` in `.gitignore` syntax.
-#
-# The defaults silently skip tool clutter, and skip and report likely secrets. `!NAME` overrides both.
-#
-# As in git, the last pattern that matches a path itself decides, and callers do not enter an excluded directory. In
-# pathspec a pattern also matches everything below a directory, with priorities that differ from git's and between its
-# versions. So a marker is appended to patterns and paths as their last component, which leaves only exact matches.
-
 IGNORE_FILE: Final = ".graftignore"
 
 CLUTTER: Final = (
@@ -75,6 +74,13 @@ _CHARACTER_CLASSES: Final = {  # which pathspec lacks
     "space": " \t\n\r",
     "xdigit": "0-9A-Fa-f",
 }
+
+CHUNK_BYTES: Final = 256 << 10
+MAX_LISTED: Final = 5  # files to list when the bundle is too large
+PARENT_PATH: Final = re.compile(r"(?<![\w./])(?:\.\./)+[\w./-]*\w")
+PRIVATE_KEY: Final = b"PRIVATE KEY-----"
+EMPTY_HASH: Final = sha256().hexdigest()
+NO_BUNDLE_HINT: Final = "or pass --no-bundle to use the files on the members"
 
 
 class _Rule(NamedTuple):
@@ -171,16 +177,6 @@ def ignores_itself(directory: Path) -> bool:
     except OSError:
         return False
     return [line for line in lines if line.strip() and not line.startswith("#")] == ["*"]
-
-
-# Collection of the files for a bundle from the directories of a flow and its sub-flows.
-
-CHUNK_BYTES: Final = 256 << 10
-MAX_LISTED: Final = 5  # files to list when the bundle is too large
-PARENT_PATH: Final = re.compile(r"(?<![\w./])(?:\.\./)+[\w./-]*\w")
-PRIVATE_KEY: Final = b"PRIVATE KEY-----"
-EMPTY_HASH: Final = sha256().hexdigest()
-NO_BUNDLE_HINT: Final = "or pass --no-bundle to use the files on the members"
 
 
 @define

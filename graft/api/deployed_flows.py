@@ -1,4 +1,4 @@
-"""Packaging a compiled flow as a deployed version.
+"""Packaging a compiled flow as a deployed version, and starting one by name.
 
 Its files are bundled even for a local data directory, so that editing them does not change a deployed version.
 """
@@ -71,15 +71,12 @@ def with_bundle(request: Deploy, sent: SentBundle) -> Deploy:
     return evolve(request, base=sent.base, source=bundle_base(bundle[0], source[1]) if source else "")
 
 
-# Starting a flow by name.
-#
-# The name is resolved to an ordinary `Start`, so the rules for run ids, secrets and environments apply unchanged.
-
-
 async def deployed_start(reader: RunReader, name: str, params: Mapping[str, Any], run_id: str | None = None) -> Start:
     """Return the request that starts the current version of a flow. Raises UnknownFlow.
 
     If `run_id` is a run of that flow, its version is used instead, so that a start can be repeated after a deploy.
+
+    The name is resolved to an ordinary `Start`, so the rules for run ids, secrets and environments apply unchanged.
     """
     content = (await reader.deployment(name)).content
     with suppress(UnknownRun):

@@ -1,4 +1,4 @@
-"""Request and response records for deployments. Timestamps are Unix time in milliseconds."""
+"""Records for deployments, with their schedules and triggers. Timestamps are Unix time in milliseconds."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from graft.errors import RunConflict
 from graft.plan import Plan
 from graft.plan.deployment import KEEP_ALL, DeclaredSchedule, DeclaredTrigger, RunRetention
 
-# The response records for triggers.
+MAX_VERSION_NUMBER: Final = 2**31 - 1
+
+MAX_BACKFILL_BATCH = 1000  # scheduled times per request
 
 
 @frozen
@@ -53,11 +55,6 @@ class TriggerView:
     problem: str
     pending: int
     firings: tuple[FiringView, ...]
-
-
-# Request and response records for deployments.
-
-MAX_VERSION_NUMBER: Final = 2**31 - 1
 
 
 @frozen
@@ -142,11 +139,6 @@ class DeploymentView:
             message = f"version {self.number} of {name} has no stored predecessor to roll back to"
             raise RunConflict(message, hint=f"`graft flows show {name}` lists the versions")
         return self.predecessor
-
-
-# Response records for schedules.
-
-MAX_BACKFILL_BATCH = 1000  # scheduled times per request
 
 
 @frozen

@@ -10,13 +10,18 @@ from attrs import field, frozen
 from graft.api.logs import LogLine
 from graft.api.runs import ArtifactView, EventView, RunView, StepView
 
-# The comparison of a run with earlier runs of its flow. See `graft.api.inspection.AssessmentQuery`.
-
 SLOW_STEP: Final = "slow_step"
 RESULT_SIZE: Final = "result_size"
 ITEM_COUNT: Final = "item_count"
 FAILURE_RATE: Final = "failure_rate"
 KINDS: Final = (SLOW_STEP, RESULT_SIZE, ITEM_COUNT, FAILURE_RATE)
+
+R = TypeVar("R")
+
+MAX_STEPS: Final = 2000  # an outline opens no further scopes beyond this
+MAX_PAGE: Final = 1000  # items, events or lines
+MAX_LOG_FILES: Final = 200  # merged into one page; its cursor has an offset for each
+MAX_LOG_CHARACTERS: Final = 512 << 10  # a page ends with the line that reaches this
 
 
 @frozen
@@ -55,16 +60,6 @@ class RunAssessment:
     remaining_ms: int | None = None
     baseline_runs: int = 0
     is_partial: bool = False
-
-
-# Queries for a bounded part of a run, and their results.
-
-R = TypeVar("R")
-
-MAX_STEPS: Final = 2000  # an outline opens no further scopes beyond this
-MAX_PAGE: Final = 1000  # items, events or lines
-MAX_LOG_FILES: Final = 200  # merged into one page; its cursor has an offset for each
-MAX_LOG_CHARACTERS: Final = 512 << 10  # a page ends with the line that reaches this
 
 
 class Inspection(Generic[R]):

@@ -1,4 +1,7 @@
-"""The record for a line of step output."""
+"""Lines of step output, and removal of repeated ones.
+
+A member that takes over a remote job copies its log from the beginning.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,8 @@ from attrs import field, frozen
 
 TRACEBACK_NOTE = "the step raised an exception:"
 """The line in the `graft` stream that introduces the traceback at the end of a failed attempt."""
+
+MAX_LINES: Final = 50_000  # remembered; copies are adjacent unless the logs are being followed
 
 
 @frozen(order=True)
@@ -32,11 +37,6 @@ class LogLine:
     text: str = field(order=False)
     continues: bool = field(order=False, default=False)
     member: str = field(order=False, default="")
-
-
-# Removal of repeated log lines. A member that takes over a remote job copies its log from the beginning.
-
-MAX_LINES: Final = 50_000  # remembered; copies are adjacent unless the logs are being followed
 
 
 class ReplayFilter:

@@ -7,8 +7,6 @@ from typing import Protocol
 
 from attrs import Factory, frozen
 
-# The records that report which region losses a cluster would survive.
-
 
 @frozen
 class RegionLoss:
@@ -36,9 +34,6 @@ class RegionReport:
 
     leader_region: str = ""
     losses: tuple[RegionLoss, ...] = ()
-
-
-# The protocol and records for cluster administration.
 
 
 @frozen

@@ -1,4 +1,4 @@
-"""The response record for pools, concurrency keys and machine resources."""
+"""Response records for pools, concurrency keys, machine resources, quotas and cached results."""
 
 from __future__ import annotations
 
@@ -28,9 +28,6 @@ class ResourceView:
     holders: tuple[str, ...] = ()
 
 
-# The usage and quotas of a namespace.
-
-
 @frozen
 class QuotaView:
     """The usage of a namespace, with its quotas. A quota of None means no limit."""
@@ -40,9 +37,6 @@ class QuotaView:
     max_active_runs: int | None
     stored_bytes: int
     max_stored_bytes: int | None
-
-
-# The response record for cached results.
 
 
 @frozen

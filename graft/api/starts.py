@@ -1,4 +1,4 @@
-"""The request record for starting a run."""
+"""The request record for starting a run, and run id generation."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from attrs import Factory, frozen
 
 from graft.plan import Plan
 from graft.plan.deployment import RunRetention
+
+_ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # Crockford's base 32, which avoids look-alike characters
 
 
 @frozen
@@ -39,11 +41,6 @@ class Start:
     moment: int = 0
     no_cache: bool = False
     retention: RunRetention | None = None
-
-
-# Run id generation.
-
-_ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # Crockford's base 32, which avoids look-alike characters
 
 
 def new_run_id(name: str, wall_ms: int, entropy: int) -> str:

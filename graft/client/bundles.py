@@ -1,4 +1,7 @@
-"""Bundle uploads, which skip the files that the cluster already has."""
+"""Bundle uploads, which skip the files that the cluster already has.
+
+Large params and given results travel like a bundle whose files are named by their hashes.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +13,7 @@ from pathlib import Path
 import trio
 from attrs import evolve
 
-from graft.api.bundle_contents import BundleContents, collect_files, read_chunks
-from graft.api.bundle_contents import SentBundle as SentBundle
+from graft.api.bundle_contents import BundleContents, SentBundle, collect_files, read_chunks
 from graft.api.bundles import MIN_CLUSTER_VERSION, BundledFile, encode_manifest
 from graft.api.membership import ClusterStatus
 from graft.api.spilled_values import spill_start
@@ -92,9 +94,6 @@ def _read_chunks(paths: Mapping[str, Path | bytes], missing: Sequence[str]) -> I
         for data in read_chunks(paths[sha256]):
             yield pb.BundlePiece(data=data)
         yield pb.BundlePiece(ends=True)
-
-
-# Uploads of large params and given results, which travel like a bundle whose files are named by their hashes.
 
 
 async def upload_values(calls: ClientCalls, directory: Path) -> None:

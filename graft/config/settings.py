@@ -4,6 +4,8 @@ See `graft.config.fields` for the declaration helpers and units, and `graft.conf
 settings.
 """
 
+# ruff: noqa: RUF009 - `setting` and `section` make attrs fields, so their result is not shared by the records
+
 from __future__ import annotations
 
 import ipaddress
@@ -37,26 +39,6 @@ from graft.plan.actions import SLOTS
 from graft.plan.pools import parse_rate
 from graft.plan.quantities import MAX_CPUS
 
-# The settings for exporting OpenTelemetry traces.
-
-
-@frozen
-class TracingSettings:
-    """Settings for OpenTelemetry tracing. They should be the same on all members."""
-
-    endpoint: str = setting(
-        "",
-        "The OTLP/HTTP URL for traces, such as `http://collector:4318/v1/traces`. Tracing is disabled if empty.",
-        check=matches(r"(https?://[^\s/?#@]+/[^\s#]+)?", "a URL with a path, such as http://collector:4318/v1/traces"),
-    )
-    sample_ratio: float = setting(1.0, "The fraction of runs to trace.", check=between(0, 1))
-
-
-# Member settings: one frozen record per section, in the order of the reference page.
-
-# ruff: noqa: RUF009 - `setting` and `section` make attrs fields, so their result is not shared by the records
-
-
 MIN_KEY_CHARS = 32
 MIB = 2**20
 GIB = 2**30
@@ -85,6 +67,18 @@ MAX_RANGE_SIZE = 99
 TLS_VERSIONS = ("1.2", "1.3")
 ROLES = ("voter", "executor", "standby")
 LEVELS = ("debug", "info", "warning", "error")
+
+
+@frozen
+class TracingSettings:
+    """Settings for OpenTelemetry tracing. They should be the same on all members."""
+
+    endpoint: str = setting(
+        "",
+        "The OTLP/HTTP URL for traces, such as `http://collector:4318/v1/traces`. Tracing is disabled if empty.",
+        check=matches(r"(https?://[^\s/?#@]+/[^\s#]+)?", "a URL with a path, such as http://collector:4318/v1/traces"),
+    )
+    sample_ratio: float = setting(1.0, "The fraction of runs to trace.", check=between(0, 1))
 
 
 def is_long_key(key: SecretText) -> str | None:

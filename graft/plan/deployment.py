@@ -1,4 +1,7 @@
-"""A flow's `[[schedules]]`, which are not part of the plan or its hash. `graft.calendars` computes their times."""
+"""A flow's `[[schedules]]`, `[[triggers]]` and `retention` policy for finished runs.
+
+They belong to its deployment, and are not part of the plan or its hash. `graft.calendars` computes schedule times.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +25,10 @@ CatchUp = Literal["none", "last", "all"]
 LOCAL_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,49}")
 """The pattern of a schedule's name within its flow. It is short because run ids include it."""
 
+TriggerKind = Literal["webhook", "file", "flow"]
+
+MAX_TRIGGERS: Final = 32  # per flow
+
 
 @frozen
 class DeclaredSchedule:
@@ -42,7 +49,7 @@ class DeclaredSchedule:
 
 
 _encode = msgspec.json.Encoder(order="sorted").encode
-_decode = msgspec.json.Decoder(DeclaredSchedule).decode
+_decode_schedule = msgspec.json.Decoder(DeclaredSchedule).decode
 
 
 def encode_schedule(schedule: DeclaredSchedule) -> bytes:
@@ -53,7 +60,7 @@ def encode_schedule(schedule: DeclaredSchedule) -> bytes:
 def decode_schedule(data: bytes) -> DeclaredSchedule:
     """Decode a schedule, or raise PlanError."""
     try:
-        schedule = _decode(data)
+        schedule = _decode_schedule(data)
         return evolve(schedule, params=without_lists(schedule.params))
     except (ValueError, RecursionError) as error:
         raise PlanError(f"not a schedule: {error}") from None
@@ -71,13 +78,6 @@ def check_names(schedules: Iterable[DeclaredSchedule], flow: str) -> None:
 def scheduled_run_id(schedule: str, scheduled_time: int) -> str:
     """Return the run id for a scheduled time (Unix ms)."""
     return f"{schedule}@{datetime.fromtimestamp(scheduled_time // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
-
-
-# A flow's `[[triggers]]`. They belong to its deployment, and are not part of the plan or its hash.
-
-TriggerKind = Literal["webhook", "file", "flow"]
-
-MAX_TRIGGERS: Final = 32  # per flow
 
 
 @frozen
@@ -143,9 +143,6 @@ def check_triggers(triggers: Iterable[DeclaredTrigger], flow: str) -> None:
     for name in names:
         if not LOCAL_NAME.fullmatch(name) or names.count(name) > 1:
             raise PlanError(f"the flow {flow} cannot have the trigger {name[:80]}")
-
-
-# A flow's `retention` policy for finished runs. It is not part of the plan or its hash.
 
 
 @frozen

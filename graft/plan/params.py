@@ -1,4 +1,4 @@
-"""Declarations of flow params and approval form fields."""
+"""Declarations of flow params and approval form fields, and their constraints: `values`, `pattern`, `min`, `max`."""
 
 from __future__ import annotations
 
@@ -26,9 +26,6 @@ class Param:
     max: float | int | None = None
     values: tuple[Any, ...] = ()
     secret: bool = False
-
-
-# Param constraints: `values`, `pattern`, `min` and `max`.
 
 
 def limit_problems(param: Param, value: Any) -> list[str]:

@@ -1,8 +1,11 @@
-"""The choice of where a node's attempts run.
+"""The choice of where a node's attempts run: executors and affinity rules.
 
 `thread` and `process` are local, and stored in a Python action. Any other name is stored in the node, outside the
 action and thus outside cache keys. `--executor` rewrites the plan, so the choice is as durable as the run,
 but leaves the actions alone.
+
+Affinity rules place a step relative to other steps of its run. `same_as` and `apart_from` name an *anchor*: a task in
+the same or an enclosing block that finishes first.
 """
 
 from __future__ import annotations
@@ -16,9 +19,8 @@ from attrs import evolve
 from graft.errors import PlanError
 from graft.plan.records import Node, Plan
 
-# Affinity rules, which place a step relative to other steps of its run.
-#
-# `same_as` and `apart_from` name an *anchor*: a task in the same or an enclosing block that finishes first.
+LOCAL_EXECUTORS: Final = ("thread", "process")
+EXECUTOR_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,62}")
 
 
 def anchor_names(plan: Plan) -> frozenset[str] | None:
@@ -42,12 +44,6 @@ def constrained_nodes(plan: Plan) -> Iterator[Node]:
         nodes = (*block.nodes, *block.finals)
         anchors = {name for node in nodes for name in required_anchors(plan, node)}
         yield from (node for node in nodes if node.name in anchors or any(rule.is_required for rule in node.affinity))
-
-
-# The choice of where a node's attempts run.
-
-LOCAL_EXECUTORS: Final = ("thread", "process")
-EXECUTOR_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,62}")
 
 
 def misspelled_local(name: str) -> str | None:

@@ -56,6 +56,18 @@ ITERATED: Final = "\0iterated"
 MAX_POSITIONS: Final = 16
 """The longest literal list whose items are typed by position."""
 
+_SCALARS: Final = {
+    **{f"builtins.{name}": name for name in ("bool", "int", "float", "str", "bytes")},
+    **{f"datetime.{name}": name for name in ("date", "datetime", "time", "timedelta")},
+    "builtins.NoneType": "None",
+    "builtins.bytearray": "bytes",
+    "decimal.Decimal": "Decimal",
+    "pathlib.PurePath": "Path",
+    "uuid.UUID": "UUID",
+}
+"""Classes by name, because the pure cores do not import `pathlib` and `uuid`."""
+_WRAPPERS: Final = (typing.Annotated, typing.Required, typing.NotRequired, typing.Final)
+
 
 @frozen(cache_hash=True)
 class PythonType:
@@ -242,19 +254,7 @@ def _parse(node: ast.expr) -> PythonType:
     raise ValueError(node)
 
 
-# Derive a `PythonType` from an annotation or from a value.
-
-_SCALARS: Final = {
-    **{f"builtins.{name}": name for name in ("bool", "int", "float", "str", "bytes")},
-    **{f"datetime.{name}": name for name in ("date", "datetime", "time", "timedelta")},
-    "builtins.NoneType": "None",
-    "builtins.bytearray": "bytes",
-    "decimal.Decimal": "Decimal",
-    "pathlib.PurePath": "Path",
-    "uuid.UUID": "UUID",
-}
-"""Classes by name, because the pure cores do not import `pathlib` and `uuid`."""
-_WRAPPERS: Final = (typing.Annotated, typing.Required, typing.NotRequired, typing.Final)
+# Derivation from annotations and values
 
 
 def unwrap_annotation(annotation: Any) -> Any:

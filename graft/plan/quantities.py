@@ -1,7 +1,9 @@
-"""Parsing, formatting and limits of numbers, durations and sizes.
+"""Parsing, formatting and limits of numbers, durations, sizes and amounts of machine resources.
 
 Integers in flow files have 64 bits, as in TOML; computed values may be as large as a float. Durations are limited to a
 century, which easily fits the timers' 64-bit milliseconds.
+
+Amounts are integers: thousandths of a CPU for `cpu`, bytes for `memory`, and plain counts for custom resources.
 """
 
 from __future__ import annotations
@@ -35,6 +37,18 @@ MAX_DURATION_MS = 100 * 366 * DURATION_UNITS["d"]
 DURATION_TEXT = r"([0-9]{1,15}(?:\.[0-9]{1,9})?)\s*(ms|s|m|h|d|w)"
 _PART = re.compile(rf"\s*{DURATION_TEXT}")
 _SIZE = re.compile(r"\s*([0-9]{1,15}(?:\.[0-9]{1,9})?)\s*([A-Za-z]*)\s*")
+
+CPU: Final = "cpu"
+MEMORY: Final = "memory"
+
+Amounts = tuple[tuple[str, int], ...]
+"""`(name, amount)` pairs, sorted by name."""
+
+ONE_CPU: Final = 1000
+"""The `cpu` amount of one whole CPU."""
+
+MAX_CPUS: Final = 1_000_000
+_SIZES: Final = (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10))
 
 
 class TooLong(ValueError):
@@ -107,23 +121,6 @@ def number_problem(type_: str, value: Any) -> str | None:
     if type_ == "bytes" and abs(value) > MAX_INT64:
         return "expected bytes, got more than 8 EiB"
     return None
-
-
-# Machine resource quantities, for step requirements and member capacity.
-#
-# Amounts are integers: thousandths of a CPU for `cpu`, bytes for `memory`, and plain counts for custom resources.
-
-CPU: Final = "cpu"
-MEMORY: Final = "memory"
-
-Amounts = tuple[tuple[str, int], ...]
-"""`(name, amount)` pairs, sorted by name."""
-
-ONE_CPU: Final = 1000
-"""The `cpu` amount of one whole CPU."""
-
-MAX_CPUS: Final = 1_000_000
-_SIZES: Final = (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10))
 
 
 def parse_amount(name: str, value: Any) -> int:

@@ -2,6 +2,9 @@
 
 Steps are named by their path without item indexes, so `ship/label` covers `ship[3]/label`. A step's undo is
 `charge.undo` and its check is `charge/check`.
+
+Mocks can use the service models that are declared here and implemented in `graft.sim.flow.models`. Invariants read
+their fields, as in `world.payments.charges`.
 """
 
 from __future__ import annotations
@@ -17,35 +20,6 @@ from graft.plan.python_types import PythonType
 from graft.plan.trees import Tree, Type
 from graft.statuses import STATUSES
 
-# The `[sim]` settings that describe the surroundings of real tasks (`real = true`).
-
-
-class HttpRoute(msgspec.Struct, frozen=True):
-    """The stand-in for the URLs below `prefix`. Exactly one of the other fields is set."""
-
-    prefix: str
-    model: str = ""
-    recording: str = ""
-    app: str = ""
-
-
-class TaskEnvironment(msgspec.Struct, frozen=True):
-    """The services and state of real tasks.
-
-    Attributes:
-        setup: The function that prepares each run, as `module:name`.
-        snapshot: The function that returns additional state to compare.
-        ignore: Glob patterns for the state that a retry may change.
-    """
-
-    routes: tuple[HttpRoute, ...] = ()
-    setup: str = ""
-    snapshot: str = ""
-    ignore: tuple[str, ...] = ()
-
-
-# A flow's `[sim]` settings, which are not part of the plan or its hash.
-
 InvariantKind = Literal["always", "at_end", "eventually", "sometimes"]
 
 INVARIANT_KINDS: Final[dict[InvariantKind, str]] = {
@@ -54,7 +28,6 @@ INVARIANT_KINDS: Final[dict[InvariantKind, str]] = {
     "eventually": "holds at some point in every run",
     "sometimes": "holds at some point in at least one run of the sweep",
 }
-
 
 FULL_TIER_FAULTS: Final[dict[str, str]] = {
     "paused_run": "a user pauses the run temporarily",
@@ -111,6 +84,30 @@ FAULT_CLASSES: Final[dict[str, tuple[str, ...]]] = {
 """Named groups of faults."""
 
 
+class HttpRoute(msgspec.Struct, frozen=True):
+    """The stand-in for the URLs below `prefix`. Exactly one of the other fields is set."""
+
+    prefix: str
+    model: str = ""
+    recording: str = ""
+    app: str = ""
+
+
+class TaskEnvironment(msgspec.Struct, frozen=True):
+    """The services and state of real tasks.
+
+    Attributes:
+        setup: The function that prepares each run, as `module:name`.
+        snapshot: The function that returns additional state to compare.
+        ignore: Glob patterns for the state that a retry may change.
+    """
+
+    routes: tuple[HttpRoute, ...] = ()
+    setup: str = ""
+    snapshot: str = ""
+    ignore: tuple[str, ...] = ()
+
+
 def fault_kinds(name: str) -> tuple[str, ...]:
     """Expand the name of a fault or a fault class. An unknown name expands to nothing."""
     return FAULT_CLASSES.get(name, (name,) if name in FAULTS else ())
@@ -144,7 +141,7 @@ class Mock(msgspec.Struct, frozen=True):
         recorded: Its results in a recorded run, by path. `recorded_state` and `recorded_ms` hold the state updates
             and durations. Explicit settings take precedence.
         may_stay: Allow its effect to remain after the run fails.
-        model: The service it acts on: a name from `graft.plan.sim_settings`, or `package.module:Class`.
+        model: The service it acts on: a name from `MODELS`, or `package.module:Class`.
         real: Call the real function in the full tier.
     """
 
@@ -275,11 +272,6 @@ class Expectation:
     error: str = ""
     outputs: Mapping[str, Any] = field(factory=dict, hash=False)
     steps: Mapping[str, str] = field(factory=dict, hash=False)
-
-
-# Declarations of the external service models that mocks can use, implemented in `graft.sim.flow.models`.
-#
-# Invariants read their fields, as in `world.payments.charges`.
 
 
 @frozen

@@ -1,4 +1,28 @@
-"""The public interface to type trees, type syntax and value conversion."""
+"""Types of values: type trees, their syntax, and conversion of user input.
+
+Types are trees::
+
+    "string" "int" "float" "bool" "date" "datetime" "duration" "bytes" "record" "any" "none"
+    ("list", T)   ("table", T)   ("optional", T)   ("enum", (value, …))   ("record", ((name, T), …))
+    ("union", T, T, …)
+
+Values are JSON. A `date` or `datetime` is an ISO 8601 string, a `duration` is in seconds, and `bytes` is an int.
+`float` accepts ints, and only `bool` accepts bools. Records are open, since API responses often have extra fields.
+Optional and `any` fields may be missing. A bare `"record"` has unknown fields; a table has one type for all values.
+
+Typing is gradual: `any` is compatible with every type, `"record"` with every record, and a union with anything that one
+of its members is compatible with. `problems` checks the rest at run time.
+
+Types are written as in `type = "list[string]"` and `returns = { total = "int" }`::
+
+    type   = member | member "|" type
+    member = name | list[type] | table[type] | optional[type] | member "?" | enum[json, …] | record[name: type, …]
+
+In TOML, a table denotes a record and a one-element array a list: `{ lines = [{ sku = "string" }] }`.
+
+User input, from flags or TOML, is converted to typed JSON values. Strings are parsed as the target type, TOML dates
+become ISO strings, and `"15m"` becomes seconds. Invalid input raises a ValueError that states what was expected.
+"""
 
 from __future__ import annotations
 
@@ -14,21 +38,6 @@ from typing import Any, NoReturn
 
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.quantities import TooLong, duration_ms, number_problem, size_bytes
-
-# Type trees: inference, subtyping and validation.
-#
-# ::
-#
-#     "string" "int" "float" "bool" "date" "datetime" "duration" "bytes" "record" "any" "none"
-#     ("list", T)   ("table", T)   ("optional", T)   ("enum", (value, …))   ("record", ((name, T), …))
-#     ("union", T, T, …)
-#
-# Values are JSON. A `date` or `datetime` is an ISO 8601 string, a `duration` is in seconds, and `bytes` is an int.
-# `float` accepts ints, and only `bool` accepts bools. Records are open, since API responses often have extra fields.
-# Optional and `any` fields may be missing. A bare `"record"` has unknown fields; a table has one type for all values.
-#
-# Typing is gradual: `any` is compatible with every type, `"record"` with every record, and a union with anything that
-# one of its members is compatible with. `problems` checks the rest at run time.
 
 Type = Any
 
@@ -53,6 +62,40 @@ MAX_PROBLEMS = 20
 _TEXTS = frozenset({"string", "date", "datetime"})
 _INTEGERS = frozenset({"int", "bytes"})
 _NUMBERS = frozenset({"int", "bytes", "float", "duration"})
+
+_TOKEN = re.compile(
+    r"""\s*(?: (?P<name>[A-Za-z_][\w-]*) | (?P<string>"(?:[^"\\\n]|\\.)*"|'[^'\n]*')
+        | (?P<number>-?\d[\d.eE+-]*) | (?P<mark>[][:,?|]) | (?P<end>\Z) )""",
+    re.VERBOSE,
+)
+_ALIASES = {
+    "str": "string",
+    "text": "string",
+    "integer": "int",
+    "number": "float",
+    "double": "float",
+    "boolean": "bool",
+    "time": "datetime",
+    "timestamp": "datetime",
+    "timedelta": "duration",
+    "size": "bytes",
+    "dict": "record",
+    "object": "record",
+    "map": "table",
+    "array": "list",
+    "tuple": "list",
+    "null": "none",
+    "None": "none",
+}
+_GENERIC = ("list", "table", "optional")
+
+MAX_TEXT_DIGITS = 300
+
+_INT = re.compile(r"[+-]?[0-9]+")
+_BOOLS = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
+
+
+# Inference, subtyping and validation
 
 
 def head(type_: Type) -> str:
@@ -372,40 +415,7 @@ def parse_timestamp(type_: str, text: str) -> date | None:
         return None
 
 
-# Parsing and formatting of types, as in `type = "list[string]"` and `returns = { total = "int" }`.
-#
-# ::
-#
-#     type   = member | member "|" type
-#     member = name | list[type] | table[type] | optional[type] | member "?" | enum[json, …] | record[name: type, …]
-#
-# In TOML, a table denotes a record and a one-element array a list: `{ lines = [{ sku = "string" }] }`.
-
-_TOKEN = re.compile(
-    r"""\s*(?: (?P<name>[A-Za-z_][\w-]*) | (?P<string>"(?:[^"\\\n]|\\.)*"|'[^'\n]*')
-        | (?P<number>-?\d[\d.eE+-]*) | (?P<mark>[][:,?|]) | (?P<end>\Z) )""",
-    re.VERBOSE,
-)
-_ALIASES = {
-    "str": "string",
-    "text": "string",
-    "integer": "int",
-    "number": "float",
-    "double": "float",
-    "boolean": "bool",
-    "time": "datetime",
-    "timestamp": "datetime",
-    "timedelta": "duration",
-    "size": "bytes",
-    "dict": "record",
-    "object": "record",
-    "map": "table",
-    "array": "list",
-    "tuple": "list",
-    "null": "none",
-    "None": "none",
-}
-_GENERIC = ("list", "table", "optional")
+# Parsing and formatting
 
 
 def parse_type(value: Any) -> Type:
@@ -599,15 +609,7 @@ def _field_name(name: str) -> str:
     return name if _NAME.fullmatch(name) else json.dumps(name, ensure_ascii=False)
 
 
-# Conversion of user input, from flags or TOML, to typed JSON values.
-#
-# Strings are parsed as the target type, TOML dates become ISO strings, and `"15m"` becomes seconds. Invalid input
-# raises a ValueError that states what was expected.
-
-MAX_TEXT_DIGITS = 300
-
-_INT = re.compile(r"[+-]?[0-9]+")
-_BOOLS = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
+# Conversion of user input
 
 
 class _TooDeep(ValueError):
@@ -832,36 +834,3 @@ _READERS: dict[str, Callable[[str], Any]] = {
 
 def _quote_input(text: str) -> str:
     return repr(text if len(text) <= 60 else text[:59] + "…")
-
-
-# The public interface to type trees, type syntax and value conversion.
-
-__all__ = [
-    "PLAIN",
-    "SCALARS",
-    "Type",
-    "assignable",
-    "convert",
-    "element_type",
-    "field_type",
-    "head",
-    "infer",
-    "is_integer",
-    "is_number",
-    "is_string",
-    "is_union",
-    "join",
-    "kind",
-    "members_of",
-    "one_of",
-    "optional",
-    "parse_duration",
-    "parse_size",
-    "parse_timestamp",
-    "parse_type",
-    "problems",
-    "read_json",
-    "render_type",
-    "required",
-    "union",
-]

@@ -1,4 +1,4 @@
-"""The status report that all `Membership` implementations share."""
+"""The status report that all `Membership` implementations share, and warnings about a stalled event loop."""
 
 from __future__ import annotations
 
@@ -14,8 +14,6 @@ from graft.raft.driver import RaftDriver
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.service.metrics import collect_metrics
 from graft.version import __version__
-
-# Warnings about a stalled event loop, which can make a member look dead to its peers.
 
 log = logging.getLogger("graft.cluster")
 
@@ -56,9 +54,6 @@ class StarvationLog:
             seconds,
             times,
         )
-
-
-# The status report that all `Membership` implementations share.
 
 
 async def cluster_status(host: Host, space: SpaceMonitor, *, cluster: str, has_quorum: bool) -> ClusterStatus:

@@ -1,4 +1,11 @@
-"""Planning of a run's migration to a new version of its flow."""
+"""Planning of a run's migration to a new version of its flow, and the checks on approvals and reused results.
+
+An upgrade must not bypass an approval whose `by` excludes the caller. The approval is a gate in its block, and so is
+each group or sub-flow around it. Every gate has to stay, open under the same conditions, and hold back the same nodes.
+The check compares plans and ignores how far the run is, because a retry can bring it back to any gate.
+
+This protects one run. It is not a sandbox: an author can still start another flow, or change what a step's code does.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +38,8 @@ from graft.plan.spilled import is_spilled, with_json_forms
 from graft.service.queries.history import RunReader
 from graft.statuses import FINAL, REUSED
 from graft.usercode.environments.flow_base import is_same_base
+
+_CONTROL_KEYS: Final = ("for_each", "repeat", "join", "on_failure", "catch")
 
 
 def plan_upgrade(
@@ -78,17 +87,6 @@ def _migrate_params(values: Values, run: Run, old: Plan, new: Plan) -> dict[str,
         if is_spilled(retained.get(param.name)) and not param.secret and migrated[param.name] == forms[param.name]:
             migrated[param.name] = retained[param.name]
     return values.encrypt_params(run.id, new.root, migrated)
-
-
-# A check that stops an upgrade from bypassing an approval whose `by` excludes the caller.
-#
-# The approval is a gate in its block, and so is each group or sub-flow around it. Every gate has to stay, open under
-# the same conditions, and hold back the same nodes. The check compares plans and ignores how far the run is, because a
-# retry can bring it back to any gate.
-#
-# This protects one run. It is not a sandbox: an author can still start another flow, or change what a step's code does.
-
-_CONTROL_KEYS: Final = ("for_each", "repeat", "join", "on_failure", "catch")
 
 
 class _Bypass(Exception):
@@ -255,9 +253,6 @@ def _check_dependents(old: _Graph, new: _Graph, gate: str) -> None:
         when = old.nodes[name].when
         if gate in _names_in(when) and when != new.nodes[name].when:
             raise _Bypass(f"change `when` of {name}, which reads the answer")
-
-
-# A check that stops a retry or an upgrade from keeping a result that was copied from another run and then undone.
 
 
 async def check_reused_results(runs: RunReader, run_id: str, root: BlockGraph, rerun: Iterable[str]) -> None:

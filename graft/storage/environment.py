@@ -1,4 +1,4 @@
-"""Creation and opening of the LMDB environment.
+"""Creation and opening of the LMDB environment, with a memory map that fits the address space limit.
 
 Every open runs a cheap consistency check of the raw meta pages, the tables and the head record, which must name the
 same transaction as the meta page. `check.py` has the full check.
@@ -31,10 +31,16 @@ from graft.storage.reads import TableReader
 from graft.storage.records import ALL_TABLES, HEAD, HEAD_KEY, ODD_TABLES, Head, add_checksum
 from graft.storage.walk import Walk
 
-# Sizes of the store's memory map under an address space limit (`ulimit -v`).
-
 HEADROOM_BYTES: Final = 1 << 30  # for the rest of the process
 MAX_READER_BYTES: Final = 1 << 40
+
+MAX_READERS = 254
+LOCK_FILE = "lock.mdb"
+LOCK_BYTES = 20 * 1024  # a header plus one cache line per reader; LMDB adopts the file's size
+META_READ_ATTEMPTS = 3
+SPARE_READS = 1  # py-lmdb keeps at most one finished read transaction to reuse
+PROBE_SECONDS = (1.0, 2.0, 4.0, 8.0)  # for each attempt to take the write lock after a crash
+_PROBE = "import lmdb, sys; lmdb.open(sys.argv[1], create=False, lib_version=0).begin(write=True).abort()"
 
 
 def fit_to_limit(quota: Quota, map_bytes: int) -> tuple[Quota, int]:
@@ -56,17 +62,6 @@ def _limit() -> int | None:
     """Return the soft limit in bytes, rounded down so that its half is a multiple of any page size."""
     soft, _ = resource.getrlimit(resource.RLIMIT_AS)
     return None if soft == resource.RLIM_INFINITY else soft >> 20 << 20
-
-
-# Creation and opening of the LMDB environment.
-
-MAX_READERS = 254
-LOCK_FILE = "lock.mdb"
-LOCK_BYTES = 20 * 1024  # a header plus one cache line per reader; LMDB adopts the file's size
-META_READ_ATTEMPTS = 3
-SPARE_READS = 1  # py-lmdb keeps at most one finished read transaction to reuse
-PROBE_SECONDS = (1.0, 2.0, 4.0, 8.0)  # for each attempt to take the write lock after a crash
-_PROBE = "import lmdb, sys; lmdb.open(sys.argv[1], create=False, lib_version=0).begin(write=True).abort()"
 
 
 def create_store(layout: Layout, map_bytes: int, version: int = FORMAT) -> bool:

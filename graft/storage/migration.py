@@ -48,15 +48,6 @@ from graft.storage.records import (
 from graft.storage.segment_log import SUFFIX, SegmentLog, Watermark
 from graft.storage.walk import Walk
 
-# The migration from storage format 1, which stored the Raft log and hard state in LMDB.
-#
-# The state tables are identical in both formats, so only the log moves:
-#
-# 1. Copy the log to segment files and sync them. Format 1 ignores these files, and a repeated migration replaces them.
-# 2. In one LMDB transaction, drop the log table and rewrite the head record. This is the commit point.
-#
-# A migration that finds no log table was interrupted after step 2, and has nothing left to do.
-
 LOG = "log"  # index (u64) -> checksum, term (u64), data
 HARD_STATE_KEY = b"hard"
 FRAME_BYTES = 4 << 20
@@ -68,7 +59,16 @@ _LOG_SEED = crc32(LOG.encode() + b"\0")
 
 
 def move_log_to_segments(layout: Layout) -> None:
-    """Convert a locked directory to format 2. Raises StorageError, OSError and lmdb.Error."""
+    """Convert a locked directory to format 2. Raises StorageError, OSError and lmdb.Error.
+
+    Format 1 stored the Raft log and hard state in LMDB. The state tables are identical in both formats,
+    so only the log moves:
+
+    1. Copy the log to segment files and sync them. Format 1 ignores these files, and another attempt replaces them.
+    2. In one LMDB transaction, drop the log table and rewrite the head record. This is the commit point.
+
+    A migration that finds no log table was interrupted after step 2, and has nothing left to do.
+    """
     with open(layout.data, "rb") as file:
 
         def read(offset: int, size: int) -> bytes:
@@ -167,8 +167,6 @@ class _Format1Walk(Walk):
     def _check_head(self, payload: bytes | None, transaction: int) -> None:
         super()._check_head(payload and _unpack_head(payload)[1].pack(), transaction)
 
-
-# Automatic migration of data directories that an older release wrote.
 
 MIGRATIONS: Mapping[int, Callable[[Layout], None]] = {1: move_log_to_segments}
 """The step from each format to the next. A crash may precede the new format number, so steps must be idempotent."""

@@ -3,7 +3,7 @@
 Each read transaction lasts for one call, because a long one would pin pages and grow the file. A lookup miss may be
 caused by a corrupt key or separator, so the neighbouring records are checked for checksum and order.
 
-Reads see one generation of the state (`generations.py`). `set_generation` runs between a snapshot switch and the next
+Reads see one generation of the state (`store.py`). `set_generation` runs between a snapshot switch and the next
 commit, so a transaction that starts while `_tables` is unchanged sees that generation intact.
 """
 

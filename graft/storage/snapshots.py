@@ -6,7 +6,7 @@
       arriving.meta      their SnapshotMeta, prefixed with a checksum
 
 Exports are not reused after a restart; only the newest `retain` are left, for operators. An incoming transfer resumes
-after a restart. In an encrypted data directory, neither survives one (`snapshot_cipher.py`).
+after a restart. In an encrypted data directory, neither survives one (`SnapshotCipher`).
 """
 
 from __future__ import annotations
@@ -30,17 +30,20 @@ from graft.security.keys import KEYRING_FILE
 from graft.storage.failures import translate
 from graft.storage.snapshot_format import decode, encode, invalid_snapshot_error
 
-# Per-block checksums of an exported snapshot.
-#
-# Without these, on-disk corruption would be detected only by the receiver after a full transfer, and the same file
-# would be resent forever.
-
 CHECKSUM_BLOCK_BYTES: Final = 64 << 10
 """The unit of verification. Reads are widened to block boundaries."""
 
+_BLOCK_BYTES = 16
+
+RETAIN = 1
+
 
 class BlockChecksums:
-    """The CRC-32 of each block of a file. The last block may be short."""
+    """The CRC-32 of each block of a file. The last block may be short.
+
+    Without these, on-disk corruption would be detected only by the receiver after a full transfer, and the same file
+    would be resent forever.
+    """
 
     def __init__(self) -> None:
         self._sums = array("L")
@@ -75,17 +78,13 @@ class BlockChecksums:
         return data[offset - start : offset - start + max_bytes]
 
 
-# Encryption of snapshot files, which members exchange as plaintext over TLS.
-#
-# Transfers read and resume at arbitrary offsets, so this uses AES-CTR, which preserves them. Integrity comes from the
-# plaintext's SHA-256, which the receiver checks. Each file has a random key that only this process knows, so a restart
-# makes the file unreadable, and an incoming transfer starts over.
-
-_BLOCK_BYTES = 16
-
-
 class SnapshotCipher:
-    """The keystream of one file. If not `enabled`, data passes through unchanged."""
+    """The keystream of one file. If not `enabled`, data passes through unchanged.
+
+    Transfers read and resume at arbitrary offsets, so this uses AES-CTR, which preserves them. Integrity comes from the
+    plaintext's SHA-256, which the receiver checks. Each file has a random key that only this process knows, so a
+    restart makes the file unreadable, and an incoming transfer starts over.
+    """
 
     def __init__(self, enabled: bool) -> None:
         self._key = os.urandom(32) if enabled else None
@@ -100,11 +99,6 @@ class SnapshotCipher:
         stream = Cipher(algorithms.AES(self._key), modes.CTR(block.to_bytes(_BLOCK_BYTES))).encryptor()
         stream.update(bytes(skip))
         return stream.update(data)
-
-
-# On-disk storage of exported and incoming snapshots::.
-
-RETAIN = 1
 
 
 class SnapshotDirectory:

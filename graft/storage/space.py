@@ -57,9 +57,6 @@ def describe(usage: Usage) -> str:
     return f"{mebibytes(usage.used_bytes)} of its quota of {mebibytes(usage.quota_bytes)} are used"
 
 
-# The minimum file system size for a new store.
-
-
 def check_disk(directory: Path) -> None:
     """Raise StorageError if the file system is so small that a new data directory would reject every run."""
     try:

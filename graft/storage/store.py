@@ -6,6 +6,11 @@ switching its meta page, so each state batch is atomic. See `docs/internals/stor
 
 LMDB's writable map is not used: a full disk would raise SIGBUS, a stray pointer could corrupt the file, and it measured
 no faster. Nor are its no-sync modes, which can leave an inconsistent state after a power loss.
+
+The state tables are double-buffered, so that installing a snapshot is atomic. A snapshot is staged in the spare tables
+over many transactions. One small transaction then increments the generation in the head record, so a crash leaves
+either the old state or the new one. The old rows are swept incrementally. Spare rows found at start-up are harmless,
+because staging always sweeps first.
 """
 
 from __future__ import annotations
@@ -70,12 +75,6 @@ from graft.storage.records import (
 )
 from graft.storage.segment_log import SegmentLog, Watermark
 
-# Double-buffered state tables, for atomic snapshot installation.
-#
-# A snapshot is staged in the spare tables over many transactions. One small transaction then increments the generation
-# in the head record, so a crash leaves either the old state or the new one. The old rows are swept incrementally. Spare
-# rows found at start-up are harmless, because staging always sweeps first.
-
 if TYPE_CHECKING:
     from graft.storage.reads import TableReader, Transaction
 
@@ -131,8 +130,6 @@ def database_names(reads: TableReader, generation: int) -> list[str]:
     """Return the names of a generation's existing databases."""
     return [name for name in (database_name(table, generation) for table in TABLES) if reads.has(name)]
 
-
-# A member's disk store: a segmented log (`segment_log.py`) and the state in LMDB.
 
 if TYPE_CHECKING:
     from graft.config.encryption import EncryptionSettings

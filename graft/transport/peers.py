@@ -9,6 +9,9 @@ means that one of them runs on a copy of the directory, so the newcomer is rejec
 replaces it. A restarted member is never rejected, because its predecessor has already released the directory.
 
 Delivery is best effort. Messages for an unreachable peer are dropped, since they would be stale when it returns.
+
+Messages are msgpack arrays, `[tag, field, ...]`. The records in `graft.raft.messages` define the layout, and
+tests/transport/test_wire.py pins their bytes.
 """
 
 from __future__ import annotations
@@ -46,12 +49,16 @@ from graft.transport.proto import graft_pb2
 from graft.transport.rpc_endpoint import RpcMessage
 from graft.transport.sockets import SocketTransport, Tls, dial, parse_address
 
-# Serialization of peer messages as msgpack arrays, `[tag, field, ...]`.
-#
-# The records in `graft.raft.messages` define the layout, and tests/transport/test_wire.py pins their bytes.
-
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER: msgspec.msgpack.Decoder[Message | RpcMessage] = msgspec.msgpack.Decoder(Message | RpcMessage)
+
+log = logging.getLogger(__name__)
+
+NOT_YET = "not_yet"  # expected during bootstrap, as founders start at different times
+DUPLICATE = "duplicate"
+PING_TIMEOUT_SECONDS = 1.5  # ping timeout when a second process claims to be the same member
+LANES = ("Exchange", "Snapshots")
+SNAPSHOT_MESSAGES = (InstallSnapshot, SnapshotReply)
 
 
 def encode_message(message: Message | RpcMessage) -> bytes:
@@ -64,17 +71,6 @@ def decode_message(data: bytes | memoryview) -> Message | RpcMessage:
         return _DECODER.decode(data)
     except (ValueError, RecursionError, OverflowError) as error:
         raise ValueError(f"invalid peer message: {error}") from None
-
-
-# Peer messaging over one connection per pair of members.
-
-log = logging.getLogger(__name__)
-
-NOT_YET = "not_yet"  # expected during bootstrap, as founders start at different times
-DUPLICATE = "duplicate"
-PING_TIMEOUT_SECONDS = 1.5  # ping timeout when a second process claims to be the same member
-LANES = ("Exchange", "Snapshots")
-SNAPSHOT_MESSAGES = (InstallSnapshot, SnapshotReply)
 
 
 class Receive(Protocol):

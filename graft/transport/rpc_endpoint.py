@@ -1,6 +1,10 @@
 """Sans-IO request/reply matching between members. `graft.transport.rpc` adds an awaitable call.
 
 Replies can be lost, so the caller is responsible for timeouts.
+
+Requests and replies share the peer stream with Raft messages. They can be lost, duplicated or delayed, and callers
+retry, so every request must be idempotent. `incarnation` is a random id of the calling process, used to discard replies
+meant for its predecessor.
 """
 
 from __future__ import annotations
@@ -12,11 +16,6 @@ from attrs import define
 
 from graft.raft.messages import Message
 from graft.raft.records import Number, RaftRecord
-
-# RPC messages, which share the peer stream with Raft messages.
-#
-# They can be lost, duplicated or delayed, and callers retry, so every request must be idempotent. `incarnation` is a
-# random id of the calling process, used to discard replies meant for its predecessor.
 
 
 class RpcRequest(RaftRecord, tag=64):
@@ -45,8 +44,6 @@ class RpcReply(RaftRecord, tag=65):
 
 RpcMessage = RpcRequest | RpcReply
 
-
-# Sans-IO request/reply matching between members.
 
 Handler = Callable[[RpcRequest], None]
 

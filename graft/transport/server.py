@@ -66,12 +66,17 @@ from graft.transport.sockets import (
     set_no_delay,
 )
 
-# The private asyncio loop of a server.
-#
-# The loop runs in a dedicated task so that it never leaks into the caller's context. It is shielded and closed last,
-# which lets a cancelled server shut down its connections cleanly.
-
 log = logging.getLogger(__name__)
+
+BACKLOG = 512
+SWEEP_SECONDS = 1.0
+CAPACITY_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
+CONNECTION_ERRNOS = {  # errors that only affect the pending connection; see accept(2)
+    *(errno.EPERM, errno.EPROTO, errno.ENOPROTOOPT, errno.EOPNOTSUPP),
+    *(errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ECONNABORTED, errno.ETIMEDOUT),
+}
+NO_ADDRESS_ERRNOS = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}  # this machine has no such address
+PEER_PATHS = {f"/{PACKAGE}.Raft/{lane}": lane for lane in LANES}
 
 
 def _log_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -81,7 +86,11 @@ def _log_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> 
 
 @asynccontextmanager
 async def open_loop() -> AsyncIterator[asyncio.AbstractEventLoop]:
-    """Run an asyncio loop for the duration of the block."""
+    """Run an asyncio loop for the duration of the block.
+
+    The loop runs in a dedicated task so that it never leaks into the caller's context. It is shielded and closed last,
+    which lets a cancelled server shut down its connections cleanly.
+    """
     from graft.platform.asyncio_bridge import trio_asyncio  # it patches asyncio, so only a running server imports it
 
     ready, stop = trio.Event(), trio.Event()
@@ -109,19 +118,6 @@ def set_current_loop(loop: asyncio.AbstractEventLoop) -> None:
     from graft.platform.asyncio_bridge import trio_asyncio
 
     trio_asyncio._loop.current_loop.set(loop)
-
-
-# The gRPC server: listeners, TLS, connection limits and graceful shutdown.
-
-BACKLOG = 512
-SWEEP_SECONDS = 1.0
-CAPACITY_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
-CONNECTION_ERRNOS = {  # errors that only affect the pending connection; see accept(2)
-    *(errno.EPERM, errno.EPROTO, errno.ENOPROTOOPT, errno.EOPNOTSUPP),
-    *(errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ECONNABORTED, errno.ETIMEDOUT),
-}
-NO_ADDRESS_ERRNOS = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}  # this machine has no such address
-PEER_PATHS = {f"/{PACKAGE}.Raft/{lane}": lane for lane in LANES}
 
 
 @asynccontextmanager
@@ -513,7 +509,7 @@ def _reject_stream(stream: Any, status: Status, text: str, release_stream: Calla
     stream.connection.flush()
 
 
-# ---- listening sockets ---------------------------------------------------------------------------------------------
+# Listening sockets
 
 
 @frozen

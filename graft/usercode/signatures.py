@@ -1,4 +1,4 @@
-"""Signatures of Python targets, for compile-time checks in `graft_dsl`."""
+"""Signatures of Python targets and how they use their arguments, for compile-time checks in `graft_dsl`."""
 
 from __future__ import annotations
 
@@ -36,14 +36,17 @@ from graft.usercode.structuring import UNIONS
 from graft.values.classes import subclasses
 from graft.values.registry import builtin_codecs, registered
 
-# Detection of annotations that no stored value can satisfy. Abstract types get the benefit of the doubt.
-
 _NEVER: Final = (abc.Callable, abc.Iterator, abc.Generator, abc.AsyncIterator, abc.AsyncGenerator, type)
 _ALWAYS: Final = (Any, object, inspect.Parameter.empty, Secret, NodeResult)
 
+_ORDERINGS: Final = (ast.Lt, ast.LtE, ast.Gt, ast.GtE)
+
 
 def unpassable_class(annotation: Any, seen: tuple[Any, ...] = ()) -> str:
-    """Return the name of a class without a codec that the annotation requires, or "" if there is none."""
+    """Return the name of a class without a codec that the annotation requires, or "" if there is none.
+
+    Abstract types get the benefit of the doubt.
+    """
     annotation = unwrap_annotation(annotation)
     cls, parts = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
     if cls in UNIONS:
@@ -76,18 +79,14 @@ def _may_have_codec(cls: type) -> bool:
     )
 
 
-# Find the parts of its untyped arguments that a function computes with.
-#
-# An argument without a precise annotation arrives as JSON, so a `Decimal` in it is a string. Formatting it, converting
-# it or passing it on works, but `a > b` and `a * 2` give a wrong result without an exception. Only the function's own
-# source is read, and a variable is followed only while it certainly holds a part of an argument.
-
-_ORDERINGS: Final = (ast.Lt, ast.LtE, ast.Gt, ast.GtE)
-
-
 @lru_cache(maxsize=4096)
 def untyped_operands(function: PythonFunction) -> tuple[TaskOperand, ...]:
-    """Return the operands for which the function would receive a `Decimal` as a string."""
+    """Return the operands for which the function would receive a `Decimal` as a string.
+
+    An argument without a precise annotation arrives as JSON, so a `Decimal` in it is a string. Formatting it,
+    converting it or passing it on works, but `a > b` and `a * 2` give a wrong result without an exception. Only the
+    function's own source is read, and a variable is followed only while it certainly holds a part of an argument.
+    """
     types = {name: annotated_type(param.annotation) for name, param in function.params.items()}
     if function.config is not None or not any(word in str(t) for t in types.values() for word in ("Any", "Decimal")):
         return ()
@@ -213,9 +212,6 @@ class _OperandFinder(ast.NodeVisitor):
             case ast.Lambda(ast.arguments(args=[argument]), body) if item:
                 return _OperandFinder({argument.arg: item})._path(body)
         return None
-
-
-# Signatures of Python targets, for compile-time checks in `graft_dsl`.
 
 
 def signature(target: str, base: str) -> Signature:

@@ -23,14 +23,17 @@ from graft.values.classes import class_name, class_reference, sent_with
 from graft.values.payloads import PayloadStore, PayloadWriter
 from graft.values.registry import NO_CODEC_HINT, CodecError, builtin_codecs, registered
 
-# Maps over arrays, series and indexes.
-#
-# The engine cannot read a payload, so the producer lists the items in the tag. To keep other tags small, it does that
-# only for the parts of a value that the plan maps over (`graft.expressions.dataflow`).
+JSON_SCALARS: Final = frozenset({str, int, bool, type(None)})
+MAX_SUMMARY_CHARS: Final = 120
+_NON_FINITE: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")  # in MessagePack
 
 
 def tags_at(stored: Any, path: ValuePath) -> Iterator[Body]:
-    """Yield the bodies of the tags that `path` selects in a stored value."""
+    """Yield the bodies of the tags that `path` selects in a stored value.
+
+    The engine cannot read a payload, so the producer lists the items in the tag. To keep other tags small, it does that
+    only for the parts of a value that the plan maps over (`graft.expressions.dataflow`).
+    """
     body = tag_body(stored)
     if not path:
         yield from [body] if body else ()
@@ -44,13 +47,6 @@ def tags_at(stored: Any, path: ValuePath) -> Iterator[Body]:
         return
     for part in parts:
         yield from tags_at(part, path[1:])
-
-
-# Conversion of Python values to their stored form.
-
-JSON_SCALARS: Final = frozenset({str, int, bool, type(None)})
-MAX_SUMMARY_CHARS: Final = 120
-_NON_FINITE: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")  # in MessagePack
 
 
 def path_as_string(value: Any) -> str:

@@ -29,7 +29,10 @@ from graft.web.problems import HttpError, not_found, problem_response
 from graft.web.responses import json_response
 from graft.web.routing import PREFIX, PUBLIC, Call, Route, WebhookLimit, all_routes
 
-# Auditing of HTTP requests, by the gRPC method whose roles apply to their route.
+log = logging.getLogger("graft.web")
+
+Authenticate = Callable[[Request], Awaitable[Caller | None]]
+"""A function that identifies the caller. It returns None, or raises a 401 HttpError, without valid credentials."""
 
 
 def is_audited(route: Route) -> bool:
@@ -55,14 +58,6 @@ async def call_handler(route: Route, call: Call, arguments: Mapping[str, Any]) -
 
 def _fields(record: Any) -> Mapping[str, Any]:
     return attrs.asdict(record, recurse=False) if attrs.has(type(record)) else {}
-
-
-# The ASGI application: it authenticates, authorizes, decodes and dispatches each request of the route table.
-
-log = logging.getLogger("graft.web")
-
-Authenticate = Callable[[Request], Awaitable[Caller | None]]
-"""A function that identifies the caller. It returns None, or raises a 401 HttpError, without valid credentials."""
 
 
 def create_app(

@@ -24,12 +24,19 @@ from graft.web.problems import HttpError
 from graft.web.responses import Stream
 from graft.web.routing import Call
 
-# Coalescing of identical reads. Every watcher of a run refreshes its open panels after the same update.
-
 T = TypeVar("T")
 
 REST_FACTOR: Final = 10
 MAX_REST_SECONDS: Final = 3.0
+
+EVENT_STREAM: Final = "text/event-stream"
+MAX_STREAMS: Final = 500
+TICK_SECONDS: Final = 0.25  # with few streams
+STREAMS_PER_TICK: Final = 7  # the tick grows by `TICK_SECONDS` for every this many streams
+KEEPALIVE_SECONDS: Final = 15.0
+RETRY: Final = b"retry: 1000\n\n"
+KEEPALIVE: Final = b": keepalive\n\n"
+END: Final = b"event: end\ndata: {}\n\n"
 
 
 def rest_until(started_at: float) -> float:
@@ -51,7 +58,10 @@ class _Queue:
 
 
 class Coalescer:
-    """Requests that arrive during a read share the next one, so no result is older than its request."""
+    """Requests that arrive during a read share the next one, so no result is older than its request.
+
+    Identical reads are common: every watcher of a run refreshes its open panels after the same update.
+    """
 
     def __init__(self) -> None:
         self._queues: dict[Hashable, _Queue] = {}
@@ -73,18 +83,6 @@ class Coalescer:
             queue.requests -= 1
             if not queue.requests:
                 del self._queues[key]
-
-
-# Server-sent events whose reads are shared between watchers.
-
-EVENT_STREAM: Final = "text/event-stream"
-MAX_STREAMS: Final = 500
-TICK_SECONDS: Final = 0.25  # with few streams
-STREAMS_PER_TICK: Final = 7  # the tick grows by `TICK_SECONDS` for every this many streams
-KEEPALIVE_SECONDS: Final = 15.0
-RETRY: Final = b"retry: 1000\n\n"
-KEEPALIVE: Final = b": keepalive\n\n"
-END: Final = b"event: end\ndata: {}\n\n"
 
 
 @frozen

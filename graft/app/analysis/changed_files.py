@@ -44,8 +44,6 @@ from graft.worker.cache.values import has_computed_inputs
 from graft.worker.files.access import AbandonFlag
 from graft.worker.inputs import partial_value
 
-# Decide whether an edit to a module affects the function that a finished step ran.
-
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
     from graft.api.runs import StepView
@@ -79,8 +77,6 @@ class FunctionChanges:
         start = step.started_at - CLOCK_SKEW_MS if step.map_total is None and step.rounds is None else 0
         return self._history(file).sources(run_id, step.path, start, step.ended_at + CLOCK_SKEW_MS)
 
-
-# Detect files that changed after the steps that depend on them ran, for `--from`, `--only` and `graft upgrade`.
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

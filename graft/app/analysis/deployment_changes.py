@@ -1,4 +1,4 @@
-"""Comparison of two versions of a deployed flow."""
+"""The files of a deployed flow's versions, and comparison of two versions."""
 
 from __future__ import annotations
 
@@ -17,9 +17,11 @@ from graft.plan.deployment import DeclaredSchedule
 from graft.usercode.environments.declarations import BUNDLED
 from graft.usercode.environments.flow_base import base_directory
 
-# Reading the files of a deployed version.
-
 MAX_SOURCE_BYTES: Final = 1 << 20
+
+Subject = Literal["flow", "node", "schedule", "trigger", "retention", "file"]
+
+HIDDEN: Final = "***"
 
 
 @frozen
@@ -67,13 +69,6 @@ def _decode_text(data: bytes) -> str | None:
         return None if b"\0" in data else data.decode()
     except UnicodeDecodeError:
         return None
-
-
-# Comparison of two versions of a deployed flow.
-
-Subject = Literal["flow", "node", "schedule", "trigger", "retention", "file"]
-
-HIDDEN: Final = "***"
 
 
 @frozen

@@ -1,4 +1,4 @@
-"""Detection of failing flows, and of runs and schedules that are late."""
+"""The flows that are deployed, scheduled or recently run, and detection of failing flows and late runs."""
 
 from __future__ import annotations
 
@@ -22,6 +22,9 @@ from graft.statuses import BAD
 GRACE_MS: Final = 60_000  # a shorter delay is never late
 SLOW_FACTOR: Final = 2
 MIN_SAMPLES: Final = 3
+
+SCANNED_RUNS: Final = 1000  # the newest runs, in which flows without a deployment or a schedule are found
+RECENT_RUNS: Final = 12  # per flow
 
 
 @frozen
@@ -80,12 +83,6 @@ def late_schedules(schedules: Iterable[ScheduleView], now: int) -> Iterator[Late
             yield LateItem("overdue", schedule.flow, schedule.due_at, detail, schedule=schedule.name)
         elif schedule.past and not (latest := schedule.past[-1]).run_id:
             yield LateItem("missed", schedule.flow, latest.at, plain_reason(latest.why), schedule=schedule.name)
-
-
-# The flows that a location knows: those that are deployed, have schedules, or have run recently.
-
-SCANNED_RUNS: Final = 1000  # the newest runs, in which flows without a deployment or a schedule are found
-RECENT_RUNS: Final = 12  # per flow
 
 
 @define

@@ -39,6 +39,8 @@ _STEPS = re.compile(r"[/\[]")  # separators before a nested step
 EFFECT_FREE_KINDS: Final = ACTIONS.keys() - TASK_KINDS - SCOPE_KINDS  # kinds without external effects
 MAX_SUGGESTIONS = 4  # `--from` suggestions to show
 
+MAX_PATHS: Final = 200
+
 
 class ReopenedScope(msgspec.Struct, frozen=True):
     """A scope that a retry reopens.
@@ -289,11 +291,6 @@ def _describe_rerun(step: StepView, path: str | None, root: ReopenedScope, undon
         was_undone = any(other.startswith(within) for other in undone)
         return f"{step.node} (its {'failed or undone' if was_undone else 'unsuccessful'} steps)"
     return f"{step.node} (unless it is skipped again)" if root.may_skip_again(step) else step.node
-
-
-# The preview of a retry as a record. `retry_preview` has the rules, and the text form.
-
-MAX_PATHS: Final = 200
 
 
 @frozen

@@ -1,4 +1,4 @@
-"""An index of a run's steps by scope, node and dependency."""
+"""An index of a run's steps by scope, node and dependency, and the drawing of a plan with a run's state."""
 
 from __future__ import annotations
 
@@ -116,8 +116,6 @@ def _matches_reason(step: StepView, reason: str) -> bool:
         return _ITEMS_FAILED.fullmatch(reason) is not None
     return bool(step.reason) and step.reason[:REASON_PREFIX_LENGTH] in reason
 
-
-# Draw a plan with the state of a run.
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView

@@ -139,7 +139,7 @@ def check_anchors(selection: Selection) -> None:
     block, found = selection.plan.root, set[str]()
     others = {node.name: node for node in block.nodes if node.name in selection.given}
     waiting = [node for node in block.nodes if node.name in selection.run] + list(block.finals)
-    for node in waiting:  # an anchor may have an anchor of its own
+    for node in waiting:  # an anchor may itself have an anchor
         names = others.keys() & set(required_anchors(selection.plan, node))
         found |= names
         waiting += map(others.pop, names)

@@ -1,4 +1,7 @@
-"""The details of one step: inputs, attempts, result and log tail."""
+"""The details of one step: inputs, attempts, result and log tail.
+
+This module does not import Trio, which read-only commands avoid.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,6 @@ from graft.api.json_records import walk_steps
 from graft.api.logs import TRACEBACK_NOTE
 from graft.api.timestamps import iso
 from graft.errors import GraftError, UnknownRun
-
-# Reading the end of a step's log. This does not import Trio, which read-only commands avoid.
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine
@@ -55,8 +56,6 @@ async def failed_attempt_tail(source: RunReader, view: RunView, error: ErrorReco
                 last.append(line.text)
     return list(last)
 
-
-# The details of one step: inputs, attempts, result and log tail.
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine

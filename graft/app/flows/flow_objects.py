@@ -35,8 +35,6 @@ from graft.usercode.source_tracking import is_project_code
 from graft_dsl import Compiled, compile_documents, render_graph
 from graft_dsl.python.builder import build_object
 
-# A warning about module globals that the caller has reassigned, since a worker imports the module afresh.
-
 
 def warn_of_reassigned_globals(tasks: Iterable[Any]) -> None:
     """Warn if a task reads a global whose value here is not the constant that its module assigns."""
@@ -96,8 +94,6 @@ def _constants(source: bytes) -> dict[str, Any]:
                     constants[name] = value
     return constants
 
-
-# Compiling a flow object in the process that defined it: a script, a notebook, a test or a service.
 
 if TYPE_CHECKING:
     from graft.plan.signature import Signature

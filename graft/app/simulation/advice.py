@@ -1,4 +1,8 @@
-"""Source locations and syntax for the advice and findings of a simulation."""
+"""Source locations and syntax for the advice and findings of a simulation.
+
+Hints about Python flows are rewritten in Python syntax. The simulator sees only the plan, so it writes every setting as
+TOML. Hints contain placeholders such as `…`, which rules out a TOML parser.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +20,6 @@ from graft.sim.flow.coverage import CoverageReport
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep
 from graft.sim.flow.world import FlowResult, Scenario
-
-# Python syntax for the settings that a simulation's hints suggest.
-#
-# The simulator sees only the plan, so it writes every setting as TOML. Hints contain placeholders such as `…`, which
-# rules out a TOML parser.
 
 _SIM_SETTING: Final = re.compile(
     r'\[(?P<array>\[)?sim(?P<tables>(?:\.(?:\w+|"[^"]*"))*)\]\]? '
@@ -57,8 +56,6 @@ def _sim_argument(setting: re.Match[str]) -> str:
         value = f'{{"{bare or quoted}": {value}}}'
     return f"@flow(sim={value})"
 
-
-# Source locations and syntax for the advice and findings of a simulation.
 
 if TYPE_CHECKING:
     from graft_dsl.declarations import FlowDecl as FlowDecl  # for `graft.testing`

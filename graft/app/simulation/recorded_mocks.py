@@ -155,9 +155,6 @@ def _by_name(simulation: Simulation, recorded: RecordedMocks) -> dict[str, dict[
     return steps
 
 
-# Extraction of simulation mocks from a recorded run, with secrets removed.
-
-
 def extract_mocks(recording: RunRecording) -> RecordedMocks:
     """Return the params, results and durations of a run. Its failures are omitted: the simulator injects its own."""
     view, redact = recording.view, _redactor(recording.view)

@@ -1,4 +1,4 @@
-"""Tables of runs, members, resources and the inbox, shared by their commands and `graft top`."""
+"""Tables of runs, members, regions, resources and the inbox, shared by their commands and `graft top`."""
 
 from __future__ import annotations
 
@@ -46,6 +46,9 @@ INBOX_KINDS = {
     "schedule": "schedule paused",
     "trigger": "trigger paused",
 }
+
+COLUMNS: Final = ("REGION", "MEMBERS", "QUORUM IF LOST", "BLOBS IF LOST")
+STYLES: Final = {"survives": "green", "survive": "green", "lost": "red", "at_risk": "red"}
 
 
 @frozen
@@ -163,12 +166,6 @@ def run_row(summary: RunSummary, now: int, *, waiting: bool, unicode: bool, reas
         (formatting.duration(summary.took_ms(now)), "dim"),
         *([(display_reason(waits_for), "yellow")] if waiting else []),
     ]
-
-
-# The region table of `graft status`.
-
-COLUMNS: Final = ("REGION", "MEMBERS", "QUORUM IF LOST", "BLOBS IF LOST")
-STYLES: Final = {"survives": "green", "survive": "green", "lost": "red", "at_risk": "red"}
 
 
 def print_regions(report: RegionReport) -> None:

@@ -25,8 +25,6 @@ from graft.sim.flow.invariants import Finding
 from graft.sim.flow.traffic import Traffic
 from graft.sim.flow.world import FlowResult
 
-# The style sheet of the simulation report.
-
 TOKENS: Final = """
 :root {
   color-scheme: light dark;
@@ -147,8 +145,6 @@ path.lost { stroke: var(--danger) }
 
 STYLE: Final = TOKENS + _PAGE + _DIAGRAM
 
-
-# The HTML report of a simulation: findings and their fixes, then advice and coverage.
 
 _TONES: Final = {"red": "danger", "yellow": "warning", "green": "success"}
 

@@ -1,4 +1,4 @@
-"""Text and JSON output for deployed flows."""
+"""Text and JSON output for deployed flows and their triggers."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ from graft.cli.render.plans import change_lines
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
 
-# Text and JSON output for triggers.
-
 MAX_LISTED_FIRINGS: Final = 5
+
+MAX_LISTED_FILES: Final = 20
+HEAD: Final = ("NAME", "VERSION", "SCHEDULES", "TRIGGERS", "SINCE", "NOTE")
 
 
 def trigger_record(trigger: TriggerView) -> dict[str, Any]:
@@ -46,12 +47,6 @@ def _status_lines(trigger: TriggerView) -> Iterator[str]:
         yield f"  pending events: {trigger.pending}"
     for firing in trigger.firings[:MAX_LISTED_FIRINGS]:
         yield f"  {formatting.timestamp(firing.at)}  {firing.event}  {firing.outcome}: {firing.run_id or firing.reason}"
-
-
-# Text and JSON output for deployed flows.
-
-MAX_LISTED_FILES: Final = 20
-HEAD: Final = ("NAME", "VERSION", "SCHEDULES", "TRIGGERS", "SINCE", "NOTE")
 
 
 def flow_row(flow: DeploymentSummary) -> list[Span]:

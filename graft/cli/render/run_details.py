@@ -1,4 +1,7 @@
-"""Rendering of a run for `graft show`."""
+"""Rendering of a run for `graft show`.
+
+Loops and large maps list only their active and failed children.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +24,6 @@ from graft.engine.driver.state.reasons import display_reason
 from graft.plan.migration import short_hash
 from graft.plan.tags import displayed
 from graft.statuses import ACTIVE, BAD, FINAL, INTERRUPTED, NOT_UNDONE, PERSON, STORE_FULL
-
-# The step tree of `graft show`. Loops and large maps list only their active and failed children.
 
 SMALL_MAP = 12
 MAX_ITEMS = 50
@@ -72,8 +73,6 @@ def _counted_as(line: Line) -> str:
     """Return the status to count. The steps of an interrupted run are still stored as `running`."""
     return INTERRUPTED if line.status in ACTIVE and line.reason == INTERRUPTED else line.status
 
-
-# Rendering of a run for `graft show`.
 
 if TYPE_CHECKING:
     from graft.api.inspection import RunAssessment

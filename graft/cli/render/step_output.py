@@ -26,17 +26,16 @@ from graft.errors import GraftError
 from graft.statuses import FINAL
 from graft.worker.debugging.terminal import is_debugging
 
-# Non-blocking output for a process that also executes steps.
-#
-# A slow reader or a suspended terminal would block a write and stall the run. Lines are therefore queued, and written
-# several times per second while the stream is writable.
-
 PIPE_BUFFER_BYTES: Final = 4096
 """The number of bytes that a writable pipe accepts without blocking."""
 
 
 class OutputQueue:
-    """A queue of lines for `stream`. `write` receives batches of lines without their terminators."""
+    """A queue of lines for `stream`. `write` receives batches of lines without their terminators.
+
+    A slow reader or a suspended terminal would block a write and stall the run. Lines are therefore queued, and written
+    several times per second while the stream is writable.
+    """
 
     def __init__(self, stream: IO[Any] | None, write: Callable[[Sequence[str]], None]) -> None:
         self._stream, self._write = stream, write
@@ -69,8 +68,6 @@ def is_writable(stream: IO[Any] | None) -> bool:
     except (OSError, ValueError):  # closed or not a real file; the write reports any error
         return True
 
-
-# Streaming of step output while a run is in progress.
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

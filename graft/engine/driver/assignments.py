@@ -38,13 +38,12 @@ from graft.plan.placement import with_executor
 from graft.usercode.environments.flow_base import base_directory
 from graft.worker.assignment import Assignment, Outcome
 
-# Compilation of dynamically added nodes into a plan.
-#
-# Node names resolve like names in expressions: through the enclosing blocks, up to the step's flow.
-
 
 def added_plan(values: Values, scope: Scope, adds: bytes) -> bytes:
-    """Return the encoded plan of the nodes that a step of `scope` adds, or raise InvalidAddition."""
+    """Return the encoded plan of the nodes that a step of `scope` adds, or raise InvalidAddition.
+
+    Node names resolve like names in expressions: through the enclosing blocks, up to the step's flow.
+    """
     added, enclosing = read_added(adds), list(_enclosing_blocks(values, scope))
     flow = enclosing[-1][1]
     plan = (
@@ -93,9 +92,6 @@ def _resolve_requests(
             hint = f"did you mean `{matches[0]}`?" if matches else f"nodes in scope: {', '.join([*known][:12])}"
             raise InvalidAddition(f"unknown next node `{request.name}`\n{hint}")
         yield *known[request.name], request
-
-
-# Construction of assignments.
 
 
 @lru_cache(maxsize=256)

@@ -43,7 +43,19 @@ from graft.interfaces import Counter
 from graft.statuses import PARTLY_UNDONE
 from graft.worker.assignment import Assignment, JobHandle, Outcome
 
-# The attempts of this incarnation that run as external jobs (see `graft.engine.jobs`).
+SETTLED: Final = Counter("graft_attempts_settled_total", "Attempts finished on this member, by status.", ("status",))
+MAX_SUBMITTED_BYTES: Final = 8 << 20
+"""The limit on result bytes in flight through the log, which makes several copies of each result."""
+MAX_UNBATCHED: Final = 8
+"""The number of outcomes in flight at which later ones wait and are batched, as in Nagle's algorithm (RFC 896)."""
+MAX_BATCH_SIZE: Final = 128  # attempts per log entry
+MAX_BATCH_BYTES: Final = 64 << 10  # result bytes per log entry
+REPLACED_ITEM: Final = "for an item that a retry or an upgrade replaced; the current item is not undone yet either"
+
+STOPPED_TYPES: Final = frozenset(
+    {"signal.SIGTERM", "signal.SIGINT", "signal.SIGHUP", "exit.143", "exit.130", "exit.129"}
+)
+"""The error types of a command terminated by a signal. Shells report 128 plus the signal number."""
 
 
 @define
@@ -68,23 +80,6 @@ class JobRunner(Protocol):
 
     def detach(self, key: StepKey, token: int) -> None:
         """Stop tracking the job, without touching it or settling the attempt."""
-
-
-# Tracking of the attempts assigned to this incarnation of the member.
-
-SETTLED: Final = Counter("graft_attempts_settled_total", "Attempts finished on this member, by status.", ("status",))
-MAX_SUBMITTED_BYTES: Final = 8 << 20
-"""The limit on result bytes in flight through the log, which makes several copies of each result."""
-MAX_UNBATCHED: Final = 8
-"""The number of outcomes in flight at which later ones wait and are batched, as in Nagle's algorithm (RFC 896)."""
-MAX_BATCH_SIZE: Final = 128  # attempts per log entry
-MAX_BATCH_BYTES: Final = 64 << 10  # result bytes per log entry
-REPLACED_ITEM: Final = "for an item that a retry or an upgrade replaced; the current item is not undone yet either"
-
-STOPPED_TYPES: Final = frozenset(
-    {"signal.SIGTERM", "signal.SIGINT", "signal.SIGHUP", "exit.143", "exit.130", "exit.129"}
-)
-"""The error types of a command terminated by a signal. Shells report 128 plus the signal number."""
 
 
 class _PendingOutcome(NamedTuple):

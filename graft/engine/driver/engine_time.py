@@ -1,7 +1,6 @@
-"""Timestamps for commands, and firing of the engine's timers.
+"""The leader's clocks: timestamps for commands, wall time, and firing of the engine's timers.
 
-Engine time advances only while there is a leader, so runs do not time out during an outage. For wall time, see
-`wall_time`.
+Engine time advances only while there is a leader, so runs do not time out during an outage. See also `WallTime`.
 """
 
 from __future__ import annotations
@@ -16,21 +15,28 @@ from graft.engine.commands import SetClockOffset, TimersDue
 from graft.engine.driver.orders import Order, ProposeCommand, SubmitCommand
 from graft.interfaces import Clock
 
-# A wall clock that advances steadily even if the system clock jumps.
-#
-# Sleeps use this clock, so setting the system clock does not change their length. Each term starts from the stored wall
-# time, plus the leaderless interval as measured by the system clock. Users see this time plus an offset that tracks the
-# system clock (`SetClockOffset`).
-#
-# It is based on CLOCK_BOOTTIME, which unlike CLOCK_MONOTONIC includes system suspension.
-
 log = logging.getLogger("graft.cluster")
 
 STEP_MS: Final = 1000
 """The smallest difference that counts as a jump. CLOCK_BOOTTIME already follows NTP slewing."""
 
+CLOCK_CHECK_SECONDS: Final = 10.0  # between clock checks
+RETRY_SECONDS: Final = 0.05  # after the log rejects `TimersDue`
+
+Timers = tuple[int | None, int | None]
+"""The next due times in engine time and wall time (ms), or None if there is no timer."""
+
 
 class WallTime:
+    """A wall clock that advances steadily even if the system clock jumps.
+
+    Sleeps use this clock, so setting the system clock does not change their length. Each term starts from the stored
+    wall time, plus the leaderless interval as measured by the system clock. Users see this time plus an offset that
+    tracks the system clock (`SetClockOffset`).
+
+    It is based on CLOCK_BOOTTIME, which unlike CLOCK_MONOTONIC includes system suspension.
+    """
+
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.begin(0, 0)
@@ -58,16 +64,6 @@ class WallTime:
             "behind" if step < 0 else "ahead of",
         )
         return offset
-
-
-# Timestamps for commands, and firing of the engine's timers.
-
-CLOCK_CHECK_SECONDS: Final = 10.0  # between clock checks
-RETRY_SECONDS: Final = 0.05  # after the log rejects `TimersDue`
-
-
-Timers = tuple[int | None, int | None]
-"""The next due times in engine time and wall time (ms), or None if there is no timer."""
 
 
 class EngineTime:

@@ -58,7 +58,12 @@ from graft.worker.heartbeat import ProgressNote
 from graft.worker.processes.orphans import stop_leftovers
 from graft.worker.spill_file import SpilledValue, SpillFile
 
-# Wake-ups for tasks that watch a run.
+POLL_SECONDS: Final = 0.05
+
+MAX_WAITING_BYTES: Final = 64 << 20
+"""The default memory budget for unwritten results. Near it, slots are throttled; beyond it, results spill to disk."""
+UNLIMITED_SLOTS: Final = 1024  # treated as unlimited
+FENCE_SECONDS: Final = 10.0  # how long a standalone start waits for the processes that a crash left behind
 
 
 class Watchers:
@@ -93,14 +98,12 @@ def _set(waiting: dict[int, trio.Event], run: int) -> None:
         event.set()
 
 
-# Spilling of large results to an anonymous file until they can be recorded.
-#
-# `Host` stops starting attempts when results exceed its memory budget. Attempts that are already running can still
-# finish all at once, such as a thousand async functions waiting for one server.
-
-
 class Overflow:
-    """A queue of outcomes whose values are spilled to `directory`. It accepts nothing without a directory."""
+    """A queue of outcomes whose values are spilled to `directory`. It accepts nothing without a directory.
+
+    `Host` stops starting attempts when results exceed its memory budget. Attempts that are already running can still
+    finish all at once, such as a thousand async functions waiting for one server.
+    """
 
     def __init__(self, directory: Path | None) -> None:
         self._directory = directory
@@ -130,30 +133,19 @@ class Overflow:
             raise translate(error, self._directory) from error
 
 
-# Confirming that the attempts of a member's earlier incarnations have stopped (see `graft.engine.uncertainty`).
-#
-# Only the owner of the same data directory can do that: its lock proves that the earlier member process is gone, and
-# that process's tag finds what it started. A replacement with an empty disk shares only the name, and confirms nothing.
-
-POLL_SECONDS: Final = 0.05
-
-
 async def fence(orchestrator: Orchestrator, incarnation: int, origin: str) -> ConfirmStopped:
-    """Wait until nothing of an earlier incarnation runs, and return the command that reports it."""
+    """Wait until nothing of an earlier incarnation runs, and return the command that reports it.
+
+    Only the owner of the same data directory can do that: its lock proves that the earlier member process is gone, and
+    that process's tag finds what it started. A replacement with an empty disk shares only the name, and confirms
+    nothing.
+    """
     if origin == orchestrator.origin:
         while orchestrator.attempts.has_lost:  # noqa: ASYNC110 - only after a lost lease
             await trio.sleep(POLL_SECONDS)
     else:
         await stop_leftovers(origin.partition(":")[2])
     return ConfirmStopped(incarnation, **orchestrator.time.stamp())
-
-
-# The Trio host that carries out the orchestrator's orders.
-
-MAX_WAITING_BYTES: Final = 64 << 20
-"""The default memory budget for unwritten results. Near it, slots are throttled; beyond it, results spill to disk."""
-UNLIMITED_SLOTS: Final = 1024  # treated as unlimited
-FENCE_SECONDS: Final = 10.0  # how long a standalone start waits for the processes that a crash left behind
 
 
 class AttemptRunner(Protocol):

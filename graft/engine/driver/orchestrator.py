@@ -62,8 +62,6 @@ from graft.engine.effects import PlansReleased
 from graft.raft.driver.overlay import Overlay
 from graft.statuses import INTERRUPTED
 
-# Announcement of the leader to the engine, which cannot see Raft's state.
-
 
 class LeaderAnnouncement:
     """A leader's `AnnounceLeader`. A registered region implies a cluster version that supports it."""
@@ -92,9 +90,6 @@ class LeaderAnnouncement:
 
     def _on_rejected(self, error: Exception) -> None:
         self._is_rejected = True
-
-
-# The sans-IO half of the engine driver.
 
 
 class Orchestrator:

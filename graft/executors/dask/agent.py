@@ -29,11 +29,16 @@ from graft.plan.error_types import JOB_FAILED, JOB_REJECTED, OUT_OF_MEMORY, PREE
 from graft.platform.limits import kernel_kills
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorLost, open_supervisor
 
-# Memory checks for jobs. Dask measures only the worker's own process, not its subprocesses.
+CHECK_SECONDS: Final = 0.5
+MAX_SOCKET_DIRECTORY: Final = 70  # a socket's whole path is limited to about 100 bytes
+_START_LOCK = threading.Lock()
 
 
 def exceeds(pid: int, limit_bytes: int) -> bool:
-    """Return whether a process and its descendants use more memory than the limit."""
+    """Return whether a process and its descendants use more memory than the limit.
+
+    Dask measures only the worker's own process, not its subprocesses.
+    """
     with suppress(psutil.Error):  # one has just exited; the next check will do
         root = psutil.Process(pid)
         tree = [process for process in (root, *root.children(recursive=True)) if process.status() != "zombie"]
@@ -42,13 +47,6 @@ def exceeds(pid: int, limit_bytes: int) -> bool:
             usages = [process.memory_full_info() for process in tree]
             return bool(sum(getattr(usage, "pss", usage.uss) for usage in usages) > limit_bytes)
     return False
-
-
-# The agent, which runs jobs on a Dask worker.
-
-CHECK_SECONDS: Final = 0.5
-MAX_SOCKET_DIRECTORY: Final = 70  # a socket's whole path is limited to about 100 bytes
-_START_LOCK = threading.Lock()
 
 
 def run_task(key: str, protocol: str, epoch: str) -> None:

@@ -25,8 +25,6 @@ from graft.executors.slurm import submission
 from graft.executors.slurm.settings import ONE_CLUSTER, Settings
 from graft.plan.error_types import JOB_FAILED, OUT_OF_MEMORY, PREEMPTED, TIME_LIMIT, UNSCHEDULABLE
 
-# Translation of `squeue` output. Its `--json` ignores filters, and `sacct` needs accounting, so neither is used.
-
 FORMAT: Final = "Name:|,JobID:|,State:|,exit_code:|,Reason:"
 
 _ROW: Final = re.compile(r"(.*)\|(\d[^|]*)\|([A-Z_]+)\|(\d+:\d+|-?\d+|)\|(.*)")
@@ -48,12 +46,30 @@ _IMPOSSIBLE: Final = re.compile(
 )
 _PRECEDENCE: Final = ("running", "pending", "unknown", "finished")
 
+T = TypeVar("T")
+
+MAX_SUBMISSIONS: Final = 4  # concurrent `sbatch` commands
+VARIABLES: Final = ("HOME", "LANG", "LD_LIBRARY_PATH", "LOGNAME", "PATH", "SLURM_CONF", "SLURM_CONF_SERVER", "USER")
+"""The variables that commands and jobs inherit. Others could leak, or hide jobs as SQUEUE_PARTITION does."""
+
+_UNCONFIGURED: Final = "Could not establish a configuration source"
+_TRANSIENT: Final = re.compile(
+    r"timed out|unable to contact|temporar|try again|connection|zero bytes|message (send|receive)|standby"
+    r"|Submit\w*Limit",
+    re.IGNORECASE,
+)
+_JOB_ID: Final = re.compile(r"^(Submitted batch job )?\d+\b", re.MULTILINE)  # a site's wrapper may drop `--parsable`
+
+log = logging.getLogger("graft.executors")
+
 
 def parse_queue(output: str, owner: str) -> dict[str, list[JobStatus]]:
     """Return the jobs by name. Of those that share a name, the one that decides their common status is first.
 
     Raises ValueError if a line about a job of `owner` is unreadable, or if all lines are. Others are skipped, because
     the names of the user's own jobs may contain line breaks.
+
+    The `--json` option of `squeue` ignores filters, and `sacct` needs accounting, so neither is used.
     """
     jobs: dict[str, list[JobStatus]] = {}
     unreadable = []
@@ -92,25 +108,6 @@ def _status(job_id: str, state: str, exit_code: int, reason: str) -> JobStatus:
         error_type = UNSCHEDULABLE if _IMPOSSIBLE.match(reason) else ""
         return JobStatus("pending", job_id, "queued" if reason == "None" else reason, error_type)
     return JobStatus("running", job_id, "" if state == "RUNNING" else state)  # a COMPLETING job may have processes
-
-
-# Submission, polling and cancellation through Slurm's commands.
-
-T = TypeVar("T")
-
-MAX_SUBMISSIONS: Final = 4  # concurrent `sbatch` commands
-VARIABLES: Final = ("HOME", "LANG", "LD_LIBRARY_PATH", "LOGNAME", "PATH", "SLURM_CONF", "SLURM_CONF_SERVER", "USER")
-"""The variables that commands and jobs inherit. Others could leak, or hide jobs as SQUEUE_PARTITION does."""
-
-_UNCONFIGURED: Final = "Could not establish a configuration source"
-_TRANSIENT: Final = re.compile(
-    r"timed out|unable to contact|temporar|try again|connection|zero bytes|message (send|receive)|standby"
-    r"|Submit\w*Limit",
-    re.IGNORECASE,
-)
-_JOB_ID: Final = re.compile(r"^(Submitted batch job )?\d+\b", re.MULTILINE)  # a site's wrapper may drop `--parsable`
-
-log = logging.getLogger("graft.executors")
 
 
 class _Refused(Unavailable):

@@ -50,12 +50,15 @@ from graft.executors.tracking.records import (
 from graft.formatting import duration
 from graft.plan.error_types import JOB_FAILED, PREEMPTED, UNSCHEDULABLE
 
-# What the tracker knows about one job, and what follows from it.
-
 _NEW: Final = JobStatus("pending")
 NEVER: Final = math.inf
 ABSENCE_SECONDS: Final = 30.0
 """How long the engine may omit an unclaimed job before it is submitted again."""
+
+TICK_SECONDS: Final = 0.25
+MAX_POLL_SECONDS: Final = 10.0
+MAX_SUBMISSIONS: Final = 16  # in flight at once
+EXIT_SECONDS: Final = 5.0  # for a runner to exit by itself after storing its outcome
 
 
 @define(eq=False)
@@ -155,14 +158,6 @@ class TrackedJob:
         if now >= self.blocked_since + config.pending_seconds:
             return Verdict("failed", error_type=status.error_type, reason=status.reason or "the job cannot start")
         return self.rejection
-
-
-# The sans-IO state machine that follows the jobs of one owner on one executor.
-
-TICK_SECONDS: Final = 0.25
-MAX_POLL_SECONDS: Final = 10.0
-MAX_SUBMISSIONS: Final = 16  # in flight at once
-EXIT_SECONDS: Final = 5.0  # for a runner to exit by itself after storing its outcome
 
 
 @define

@@ -18,14 +18,16 @@ from graft.executors.tracking.core import MAX_POLL_SECONDS, TICK_SECONDS, Tracke
 from graft.executors.tracking.records import Inspect, Inspected, Remove, TrackerConfig, Verdict
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED
 
-# The tracker's operations on a job store.
-#
-# Graft stores a verdict under the name that it wins, so workers that overlap during a failover reach the same one.
-
 T = TypeVar("T")
 
 VERDICT_PREFIX: Final = b"graft-verdict:"
 MAX_LISTINGS: Final = 8  # a larger batch lists the owner's whole directory instead
+
+POLL_SECONDS: Final = 0.25
+"""The shortest poll interval of an executor that has no `poll_seconds` attribute."""
+REQUEST_SECONDS: Final = (10.0, 120.0)
+"""The range of the request timeout, which otherwise equals `confirm_seconds`."""
+STORE_THREADS: Final = 8
 
 
 class BlockingCall(Protocol):
@@ -36,7 +38,10 @@ class BlockingCall(Protocol):
 
 @frozen
 class Ledger:
-    """The requests, claims and outcomes of one owner. Every method may raise `Unavailable`."""
+    """The requests, claims and outcomes of one owner. Every method may raise `Unavailable`.
+
+    Graft stores a verdict under the name that it wins, so workers that overlap during a failover reach the same one.
+    """
 
     store: JobStore
     owner: str
@@ -105,15 +110,6 @@ def _encode(verdict: Verdict) -> bytes:
 def _decode(content: bytes, *, started: bool) -> Verdict:
     kind, error_type, reason = json.loads(content.removeprefix(VERDICT_PREFIX))
     return Verdict(kind, error_type=error_type, reason=reason, started=started)
-
-
-# The Trio driver of the tracker core.
-
-POLL_SECONDS: Final = 0.25
-"""The shortest poll interval of an executor that has no `poll_seconds` attribute."""
-REQUEST_SECONDS: Final = (10.0, 120.0)
-"""The range of the request timeout, which otherwise equals `confirm_seconds`."""
-STORE_THREADS: Final = 8
 
 
 @asynccontextmanager

@@ -22,7 +22,7 @@ from graft.service.status import cluster_status
 from graft.transport.limits import Limits
 from graft.transport.server import open_server
 
-# Cluster administration for the embedded engine.
+SHUTDOWN_SECONDS: Final = 1.0  # grace period for calls in progress
 
 
 class SingleMember:
@@ -80,11 +80,6 @@ class SingleMember:
 
     add_member = remove_member = set_role = transfer = drain = raise_version = take_snapshot = _reject
     advance_failover = _reject
-
-
-# The gRPC server behind the data directory's socket.
-
-SHUTDOWN_SECONDS: Final = 1.0  # grace period for calls in progress
 
 
 async def serve(engine: Embedded, sock: socket.socket, calls: SocketCalls) -> None:

@@ -16,14 +16,17 @@ from graft.member.server.identity import check_not_fenced
 from graft.member.server.prober import EMPTY_HINT, Peers, Prober
 from graft.transport.peers import PeerHub
 
-# Logging of cluster changes, by diffing periodic samples of the state.
-#
-# Polling coalesces the many intermediate states of a member that is catching up or a cluster that is flapping. Messages
-# about leader changes also back off exponentially.
-
 BACKOFF_RESET_SECONDS: Final = 60.0  # the backoff resets after this long with a stable leader
 INITIAL_BACKOFF: Final = 1.0  # seconds between leader messages; doubles each time
 MAX_BACKOFF: Final = 32.0
+
+POLL_SECONDS: Final = 0.5
+WAIT_SECONDS: Final = 10.0  # between log messages while waiting to join
+ANNOUNCE_SECONDS: Final = 2.0
+REMOVAL_GRACE_SECONDS: Final = 1.0  # lets a removed member respond to the request that removed it
+
+LogSink = Callable[[int, str], None]
+"""A sink for operator messages with the signature of `Logger.log`."""
 
 
 @frozen
@@ -123,7 +126,11 @@ def _registration_lines(name: str, old: Registration | None, new: Registration) 
 
 @mutable
 class ChangeLog:
-    """A source of log lines that compares each sample with the previous one."""
+    """A source of log lines that compares each sample with the previous one.
+
+    Polling coalesces the many intermediate states of a member that is catching up or a cluster that is flapping.
+    Messages about leader changes also back off exponentially.
+    """
 
     _previous: ClusterSample
     _leader: ClusterSample = field(init=False)  # the last sample whose leader was logged
@@ -151,17 +158,6 @@ class ChangeLog:
         )
         self._leader, self._logged_at = after, now
         yield line
-
-
-# A member's background tasks: tracking peer addresses, announcing itself and logging cluster changes.
-
-POLL_SECONDS: Final = 0.5
-WAIT_SECONDS: Final = 10.0  # between log messages while waiting to join
-ANNOUNCE_SECONDS: Final = 2.0
-REMOVAL_GRACE_SECONDS: Final = 1.0  # lets a removed member respond to the request that removed it
-
-LogSink = Callable[[int, str], None]
-"""A sink for operator messages with the signature of `Logger.log`."""
 
 
 def known_addresses(member: ClusterMember) -> dict[str, str]:

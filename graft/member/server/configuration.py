@@ -33,7 +33,11 @@ from graft.transport.rate_limits import RatePolicy
 from graft.worker import HostSettings
 from graft.worker.settings import NamespacePolicy, WorkerSettings
 
-# The rate limit policies that a member's settings describe.
+SOCKET: Final = "socket"
+MAX_LEASE_GRACE: Final = 0.5  # seconds for steps to exit before the process supervisor kills them
+
+VERSION: Final = CLUSTER_VERSION
+"""The newest cluster version that this release supports."""
 
 
 def request_rates(settings: Settings) -> RatePolicy | None:
@@ -45,15 +49,6 @@ def request_rates(settings: Settings) -> RatePolicy | None:
 
 def sign_in_rates(settings: Settings) -> RatePolicy:
     return RatePolicy(parse_limit(settings.rate_limits.sign_ins))
-
-
-# Translation of a member's settings into the configuration records of its components.
-
-SOCKET: Final = "socket"
-MAX_LEASE_GRACE: Final = 0.5  # seconds for steps to exit before the process supervisor kills them
-
-VERSION: Final = CLUSTER_VERSION
-"""The newest cluster version that this release supports."""
 
 
 def tls_files(settings: Settings) -> TlsFiles | None:

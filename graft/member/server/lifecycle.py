@@ -41,7 +41,11 @@ from graft.transport.peers import Hello
 from graft.transport.rpc_endpoint import RpcMessage
 from graft.transport.server import Server
 
-# Late-bound service handlers, so that the server can explain why it is unavailable during start-up and shutdown.
+HAND_OVER_SECONDS: Final = 5.0
+RELEASE_SECONDS: Final = 10.0
+ARCHIVE_SECONDS: Final = 3.0
+DEREGISTER_SECONDS: Final = 3.0
+HOUR_SECONDS, DAY_SECONDS = 3600.0, 86400.0
 
 
 class ServiceRouter:
@@ -90,15 +94,6 @@ class ServiceRouter:
         async with aclosing(self._handler(service, method)(request, caller)) as replies:
             async for reply in replies:
                 yield reply  # noqa: ASYNC119 - the transport closes it
-
-
-# The runtime state of a serving member: readiness, warnings, fatal conditions and graceful shutdown.
-
-HAND_OVER_SECONDS: Final = 5.0
-RELEASE_SECONDS: Final = 10.0
-ARCHIVE_SECONDS: Final = 3.0
-DEREGISTER_SECONDS: Final = 3.0
-HOUR_SECONDS, DAY_SECONDS = 3600.0, 86400.0
 
 
 class MemberProcess:

@@ -1,7 +1,19 @@
-"""The probes through which members identify each other during bootstrap and joining.
+"""Cluster bootstrap: how an empty member founds a cluster, joins one or waits, without split brain.
 
-Requests and replies both describe their sender, which is how a member that is waiting for `graft member add` learns
-about the cluster. `bootstrap` makes the decisions.
+Members identify each other through probes. Requests and replies both describe their sender, which is how a member that
+is waiting for `graft member add` learns about the cluster.
+
+Founding requires unanimity among a named set of members. Each generates a random incarnation for its empty data
+directory and probes the others. Once they all report the same list of (name, incarnation), they start with that
+configuration at index 0 and Raft elects a leader.
+
+A member that discovers a running cluster never founds a new one. It starts as a founder if the cluster's list has its
+name and incarnation, and otherwise joins. Neither a lost disk (a new incarnation) nor a partition can therefore produce
+a second cluster.
+
+Settings can differ between members or change during bootstrap. A member persists the names that it proposes
+(`DirectoryIdentity.agreed`) before announcing them, because others may act on the proposal. From then on it can join a
+cluster, but cannot found one with different names.
 """
 
 from __future__ import annotations
@@ -24,19 +36,29 @@ from graft.transport.channel import open_channel
 from graft.transport.compatibility import INCOMPATIBLE, member_conflict
 from graft.transport.proto import graft_pb2 as pb
 
-# Cluster bootstrap: deciding whether an empty member founds a cluster, joins one or waits, without split brain.
-#
-# Founding requires unanimity among a named set of members. Each generates a random incarnation for its empty data
-# directory and probes the others. Once they all report the same list of (name, incarnation), they start with that
-# configuration at index 0 and Raft elects a leader.
-#
-# A member that discovers a running cluster never founds a new one. It starts as a founder if the cluster's list has its
-# name and incarnation, and otherwise joins. Neither a lost disk (a new incarnation) nor a partition can therefore
-# produce a second cluster.
-#
-# Settings can differ between members or change during bootstrap. A member persists the names that it proposes
-# (`DirectoryIdentity.agreed`) before announcing them, because others may act on the proposal. From then on it can join
-# a cluster, but cannot found one with different names.
+PROBE_TIMEOUT_SECONDS: Final = 2.0
+JOIN_SECONDS: Final = 35.0
+INITIAL_BACKOFF_SECONDS: Final = 0.2
+MAX_BACKOFF_SECONDS: Final = 5.0
+BACKOFF_FACTOR: Final = 1.3  # keeps the delay under a third of the time waited so far
+MAX_INCARNATION: Final = (1 << 63) - 1
+INCARNATION: Final = re.compile(r"[0-9]{1,19}")
+MEMBER: Final = re.compile(settings.NAME)
+ADDRESS: Final = re.compile(settings.ADDRESS)
+MAX_ADDRESS: Final = 300  # characters
+LOG_INTERVAL_SECONDS: Final = 5.0  # before repeating the same log message
+
+DUPLICATE: Final = "duplicate"
+REPLACED: Final = "replaced"
+EMPTY_HINT: Final = "empty the data directory to rejoin"
+COPY_HINT: Final = (
+    "stop whichever process runs on the copy; it can join with an empty data directory and a different node_id"
+)
+
+Peers = Callable[[], Iterable[str]]
+
+
+# Decisions
 
 
 @frozen
@@ -155,35 +177,14 @@ def _describe_wait(me: DirectoryIdentity, founders: Sequence[str], expect: int, 
     return "no cluster found, and discovery.founders is not set"
 
 
-# The probes through which members identify each other during bootstrap and joining.
-
-PROBE_TIMEOUT_SECONDS: Final = 2.0
-JOIN_SECONDS: Final = 35.0
-INITIAL_BACKOFF_SECONDS: Final = 0.2
-MAX_BACKOFF_SECONDS: Final = 5.0
-BACKOFF_FACTOR: Final = 1.3  # keeps the delay under a third of the time waited so far
-MAX_INCARNATION: Final = (1 << 63) - 1
-INCARNATION: Final = re.compile(r"[0-9]{1,19}")
-MEMBER: Final = re.compile(settings.NAME)
-ADDRESS: Final = re.compile(settings.ADDRESS)
-MAX_ADDRESS: Final = 300  # characters
-LOG_INTERVAL_SECONDS: Final = 5.0  # before repeating the same log message
-
-DUPLICATE: Final = "duplicate"
-REPLACED: Final = "replaced"
-EMPTY_HINT: Final = "empty the data directory to rejoin"
-COPY_HINT: Final = (
-    "stop whichever process runs on the copy; it can join with an empty data directory and a different node_id"
-)
-
-Peers = Callable[[], Iterable[str]]
+# Probes
 
 
 @frozen
 class Profile:
     """The settings that a member advertises in probes.
 
-    See `graft.member.server.prober` for `founders` and `expect`. `process` is a random process id, or 0 if absent.
+    See the module docstring for `founders` and `expect`. `process` is a random process id, or 0 if absent.
     """
 
     cluster_name: str

@@ -39,18 +39,36 @@ from graft.raft.driver.state_machine import StateMachine
 from graft.raft.driver.syncer import Syncer, Writer
 from graft.raft.messages import AppendEntries, Heartbeat, Message, ReadIndexReply
 
-# Coalescing of messages that only announce a commit index, in the hope that an append will carry it instead.
-#
-# Such a message costs nearly as much as an entry, and would be half of all traffic for sequential commands (decision
-# 27). Raft tolerates arbitrary message delays, so safety does not depend on this module.
-
 HOLD_SECONDS: Final = 0.01
+
+SCRUB_ENTRIES: Final = 512
+SCRUB_BYTES: Final = 4 << 20
+SCRUB_SECONDS: Final = 2.0
+
+MAX_ENTRY_BYTES: Final = 16 << 20  # fits a plan with ten thousand nodes
+FLUSH_SECONDS: Final = 0.25  # state flush interval, which bounds the replay after a crash
+FLUSH_BYTES: Final = 8 << 20  # flush early at this size
+CLOSE_SECONDS: Final = 30.0
+
+COMMIT_SECONDS = Histogram(
+    "graft_commit_seconds",
+    "Time from a proposal on this member until it is applied here.",
+    (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10),
+)
+BATCH_ENTRIES = Histogram("graft_turn_entries", "Entries per log write batch.", (0, 1, 4, 16, 64, 256, 1024, 4096))
+
+T = TypeVar("T")
 
 
 class CommitNotices:
-    """A filter for all outgoing messages. Call `release` at monotonic time `due`.
+    """A filter that holds messages that only announce a commit index, in case an append can carry it instead.
+
+    All outgoing messages pass through it. Call `release` at monotonic time `due`.
 
     Invariant: a notice is held for at most HOLD_SECONDS, and no other message to its follower overtakes it.
+
+    A notice costs nearly as much as an entry, and would be half of all traffic for sequential commands (decision
+    27). Raft tolerates arbitrary message delays, so safety does not depend on this filter.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -94,20 +112,13 @@ class CommitNotices:
         return list(held.values())
 
 
-# A background scan of the stored log, which finds corruption while peers still have good copies.
-#
-# Unread entries can rot unnoticed for months. One batch is read in a thread every SCRUB_SECONDS, so a pass over 10,000
-# retained entries takes 40 s at about 0.01% of a CPU, or longer if they are large. See `graft.raft.repair`.
-
-SCRUB_ENTRIES: Final = 512
-SCRUB_BYTES: Final = 4 << 20
-SCRUB_SECONDS: Final = 2.0
-
-
 class Scrubber:
     """A log scrubber that calls `report` on the Trio thread with each corrupt index, once per pass.
 
     It pauses while `is_idle()` is true, meaning that no peer could supply a good copy.
+
+    Unread entries can rot unnoticed for months. One batch is read in a thread every SCRUB_SECONDS, so a pass over
+    10,000 retained entries takes 40 s at about 0.01% of a CPU, or longer if they are large. See `graft.raft.repair`.
     """
 
     def __init__(self, store: Store, report: Callable[[int], None], is_idle: Callable[[], bool]) -> None:
@@ -139,23 +150,6 @@ class Scrubber:
         except StoreCorrupt:
             return last, self._store.damaged(first, last)
         return entries[-1].index if entries else last, []
-
-
-# The Trio driver for Raft, which performs the I/O for a `Replica`: propose, persist, apply.
-
-MAX_ENTRY_BYTES: Final = 16 << 20  # fits a plan with ten thousand nodes
-FLUSH_SECONDS: Final = 0.25  # state flush interval, which bounds the replay after a crash
-FLUSH_BYTES: Final = 8 << 20  # flush early at this size
-CLOSE_SECONDS: Final = 30.0
-
-COMMIT_SECONDS = Histogram(
-    "graft_commit_seconds",
-    "Time from a proposal on this member until it is applied here.",
-    (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10),
-)
-BATCH_ENTRIES = Histogram("graft_turn_entries", "Entries per log write batch.", (0, 1, 4, 16, 64, 256, 1024, 4096))
-
-T = TypeVar("T")
 
 
 class _Future(Generic[T]):
@@ -347,7 +341,7 @@ class RaftDriver:
         self._poll_inline()
 
     def tell_commit(self, member: str) -> None:
-        """Send the commit index without delay to a follower that is waiting for it (see `commit_notices`)."""
+        """Send the commit index without delay to a follower that is waiting for it (see `CommitNotices`)."""
         if self.leads and member != self._core.state.id:
             self._transmit(self._notices.expedite(member, self._replica.applied))
 

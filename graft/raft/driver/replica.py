@@ -48,7 +48,8 @@ from graft.raft.driver.state_machine import StateMachine
 from graft.raft.driver.writes import WriteQueue
 from graft.raft.messages import Message
 
-# Blocking reads of stored entries for the Raft core.
+MAX_INBOX: Final = 4096  # further messages are dropped, which Raft tolerates
+MAX_EVENTS: Final = 256  # per call to the core
 
 
 def read_entries(store: Store, effect: fx.ReadEntries) -> ev.EntriesRead:
@@ -75,12 +76,6 @@ def _read_until_corrupt(store: Store, effect: fx.ReadEntries) -> ev.EntriesRead:
         if size > effect.max_bytes:
             break
     return ev.EntriesRead(effect.read, tuple(entries))
-
-
-# The sans-IO half of the Raft driver, which sequences one member's writes, messages and applies.
-
-MAX_INBOX: Final = 4096  # further messages are dropped, which Raft tolerates
-MAX_EVENTS: Final = 256  # per call to the core
 
 
 class Replica:

@@ -1,4 +1,4 @@
-"""The choice between committing inline and on the storage thread.
+"""The tasks that write each lane's batches, and their choice between committing inline and on the storage thread.
 
 A round trip to the storage thread costs the Trio thread about 0.2 ms, as much as a sync on a good disk, so commits run
 inline while the disk is fast. A sudden slow sync then blocks the member once, as every write does in etcd. Subsequent
@@ -24,6 +24,8 @@ FAST_SECONDS: Final = 0.001  # a faster sync is not worth two thread switches
 SLOW_SECONDS: Final = 0.02  # a slower sync indicates a slow disk rather than a busy CPU
 MAX_SAMPLES: Final = 16
 MIN_SAMPLES: Final = 4  # low, because a short run has few writes
+
+DISK_FULL_RETRY_SECONDS: Final = 1.0  # retry interval while the disk is full
 
 
 class Syncer:
@@ -118,11 +120,6 @@ class _Commit:
         self._result = result
         if self._is_waiting:
             trio.lowlevel.reschedule(self._task)
-
-
-# The task that writes one lane's batches.
-
-DISK_FULL_RETRY_SECONDS: Final = 1.0  # retry interval while the disk is full
 
 
 class Writer:

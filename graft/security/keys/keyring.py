@@ -22,13 +22,14 @@ from graft.security.keys.cipher import ID_BYTES, Cipher, decryption_error, deriv
 from graft.security.keys.master import read_settings, unwrap, wrap
 from graft.security.keys.names import KEYRING_FILE
 
-# Records that the master key alone can decrypt, for backups and objects that leave their data directory::
-#
-# length (u16), wrapped data key, record (`cipher.py`)
-
 
 class Envelopes:
-    """A cipher whose records carry their wrapped data key. Decrypting may block, once for each unknown data key."""
+    """A cipher whose records carry their wrapped data key. Decrypting may block, once for each unknown data key.
+
+    The master key alone can decrypt them, which suits backups and objects that leave their data directory::
+
+        length (u16), wrapped data key, record (`cipher.py`)
+    """
 
     def __init__(self, settings: EncryptionSettings | None) -> None:
         self._settings = settings
@@ -66,9 +67,6 @@ class Envelopes:
                 raise decryption_error("its header is invalid")
             cipher = self.add(*unwrap(self._settings, [wrapped]))
         return cipher.decrypt(record[end:], context)
-
-
-# A data directory's keyring: its data keys, stored in `keys.json` wrapped by the master key.
 
 
 class StoredKey(msgspec.Struct, frozen=True):

@@ -17,12 +17,18 @@ from graft.engine.records import CHAINS, CHANGES, DENIALS
 from graft.errors import GraftError, NoQuorum, Rejected
 from graft.observability.audit import FAILED, REQUESTED, SUCCEEDED, Audit, AuditRecord, json_fields
 
-# The rate limit on audit records of denied requests.
-
 WINDOW_SECONDS: Final = 60.0
 MAX_PER_SOURCE: Final = 20  # per window
 MAX_HOSTS: Final = 32  # sources per window, after which further anonymous ones count as one
 MAX_SOURCES: Final = 256  # the same for identities, so that anonymous traffic cannot hide them
+
+MAX_QUEUED: Final = 10_000  # per chain; further records are only counted
+MAX_BATCH: Final = 256
+MAX_FIELD_BYTES: Final = 500
+MAX_DENIALS: Final = 10_000  # retained entries
+COMMIT_SECONDS: Final = 5.0  # shorter than the client's timeout, so that it gets the reason and fails over
+FLUSH_SECONDS: Final = 1.0
+RETRY_SECONDS: Final = 0.5
 
 
 class DenialLimiter:
@@ -47,17 +53,6 @@ class DenialLimiter:
             for source, count in counts.items()
             if count > MAX_PER_SOURCE
         ]
-
-
-# A member's queue of records for the audit chains.
-
-MAX_QUEUED: Final = 10_000  # per chain; further records are only counted
-MAX_BATCH: Final = 256
-MAX_FIELD_BYTES: Final = 500
-MAX_DENIALS: Final = 10_000  # retained entries
-COMMIT_SECONDS: Final = 5.0  # shorter than the client's timeout, so that it gets the reason and fails over
-FLUSH_SECONDS: Final = 1.0
-RETRY_SECONDS: Final = 0.5
 
 
 class AuditTrail:

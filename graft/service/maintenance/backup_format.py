@@ -8,6 +8,9 @@
     trailer                 32 zero bytes, counts of included and missing artifacts (u64 each), GRAFTEND
 
 Artifacts come last so that older releases can restore the rest. Their hashes reveal corruption and truncation.
+
+An encrypted backup is one stream (`graft.security.keys.streams`), which the master key alone can decrypt. A plaintext
+copy of the trailer follows, so that a client without the key can report the number of artifacts.
 """
 
 from __future__ import annotations
@@ -34,6 +37,8 @@ _LENGTH = Struct(">I")
 _TRAILER = Struct(">32xQQ8s")
 TRAILER_BYTES: Final = _TRAILER.size
 _TRAILER_MAGIC: Final = b"GRAFTEND"
+
+_READ_BYTES = 1 << 20
 
 
 @frozen
@@ -104,14 +109,6 @@ def read_file_counts(file: Path) -> FileCounts | None:
         backup.seek(-_TRAILER.size, os.SEEK_END)
         files, missing, magic = _TRAILER.unpack(backup.read())
     return FileCounts(files, missing) if magic == _TRAILER_MAGIC else None
-
-
-# Encrypted backups: a whole backup as one stream (`graft.security.keys.streams`), which the master key alone can
-# decrypt.
-#
-# A plaintext copy of the trailer follows, so that a client without the key can report the number of artifacts.
-
-_READ_BYTES = 1 << 20
 
 
 class BackupEncoder:

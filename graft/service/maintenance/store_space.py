@@ -38,8 +38,6 @@ from graft.statuses import FINAL, STORE_FULL
 from graft.storage.blobs import BlobDirectory
 from graft.storage.space import Level, describe, level_of
 
-# The disk space of large values, which counts toward a member's quota although they are blobs. Artifacts do not.
-
 INTERVAL_SECONDS: Final = 1.0
 MIN_BLOB_BYTES: Final = 1 << 20  # less than this in total is not worth a scan
 
@@ -72,8 +70,6 @@ class ValueUsage:
                     self._bytes = sum(sizes.get(sha256, 0) for sha256 in values)
             await trio.sleep(max(INTERVAL_SECONDS, IDLE_FACTOR * (trio.current_time() - started_at)))
 
-
-# Disk space monitoring and admission control.
 
 if TYPE_CHECKING:
     from graft.transport.rpc import PeerRpc

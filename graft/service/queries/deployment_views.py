@@ -1,4 +1,4 @@
-"""Conversion of stored deployments to response records."""
+"""Conversion of stored deployments, schedules and triggers to response records."""
 
 from __future__ import annotations
 
@@ -24,8 +24,6 @@ from graft.errors import UnknownFlow
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan import Plan
 from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
-
-# Construction of trigger views.
 
 
 def trigger_views(view: StateView, flow: str, rules: Iterable[bytes]) -> tuple[TriggerView, ...]:
@@ -55,9 +53,6 @@ def _describe(trigger: Trigger, pending: int) -> TriggerView:
         pending=pending,
         firings=tuple(FiringView(*firing) for firing in reversed(trigger.past)),
     )
-
-
-# Conversion of stored deployments to response records.
 
 
 def deployment_summary(view: StateView, deployment: Deployment) -> DeploymentSummary:
@@ -118,9 +113,6 @@ def _plan(view: StateView, version: DeployedVersion) -> Plan:
     if graph is None:
         raise missing_error(f"the plan of deployed version {version.number}")
     return graph.plan
-
-
-# Construction of schedule views.
 
 
 def schedule_view(schedule: Schedule, now: int) -> ScheduleView:

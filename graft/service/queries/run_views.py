@@ -33,13 +33,16 @@ from graft.plan.tags import may_hold_tags, without_hints
 from graft.statuses import FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
 from graft.usercode.environments.flow_base import base_directory
 
-# Descriptions of recorded placement decisions.
-
 _TIE_BREAKS: Final = {
     "load": "it had the lowest load",
     "near": "it ran the run's previous step",
     "zone": "it was in the zone of the run's previous step",
 }
+
+MAX_HOOKS: Final = 20  # most recent hook runs shown with their parent
+MAX_NAME: Final = 40  # characters
+MAX_NAMED: Final = 1000  # items of larger maps are not named
+MAX_ITERATIONS: Final = 1000  # only the latest iterations of a loop are read
 
 
 def describe_placement(step: Step) -> str:
@@ -72,14 +75,6 @@ def _describe_choice(choice: Choice) -> str:
         reasons.append(_TIE_BREAKS[choice.tie_break])
     candidates = f"{choice.free} of {choice.eligible} eligible members had free capacity"
     return f"{prefix}: {'; of those, '.join([candidates, *reasons])}"
-
-
-# Construction of the run and step views that the CLI and API return.
-
-MAX_HOOKS: Final = 20  # most recent hook runs shown with their parent
-MAX_NAME: Final = 40  # characters
-MAX_NAMED: Final = 1000  # items of larger maps are not named
-MAX_ITERATIONS: Final = 1000  # only the latest iterations of a loop are read
 
 
 def item_name(value: Any) -> str:

@@ -1,4 +1,4 @@
-"""Evaluation of an event against a trigger, and its submission to the engine."""
+"""Evaluation of an event against a trigger, its submission to the engine, and expiry of its receipt."""
 
 from __future__ import annotations
 
@@ -39,6 +39,11 @@ from graft.plan.tags import exported
 from graft.service.audit.context import START_RECORDER
 
 MAX_PARAMS_BYTES: Final = 4 << 20
+
+DAY_MS: Final = 86_400_000
+LIFETIME_MS: Final = 31 * DAY_MS  # the documented 30 days, plus the day between renewals
+EXPIRY_INTERVAL_SECONDS: Final = 3600.0
+BATCH_SIZE: Final = 500
 
 
 @frozen
@@ -202,14 +207,6 @@ def evaluate(tree: Tree, data: dict[str, Any], key: str, blobs: DecisionBlobs | 
 def _check_size(params: bytes) -> None:
     if len(params) > MAX_PARAMS_BYTES:
         raise InvalidParams(f"the params exceed {render_size(MAX_PARAMS_BYTES)}; pass a path or the run id instead")
-
-
-# Expiry of event receipts, which bounds the space that deduplication uses.
-
-DAY_MS: Final = 86_400_000
-LIFETIME_MS: Final = 31 * DAY_MS  # the documented 30 days, plus the day between renewals
-EXPIRY_INTERVAL_SECONDS: Final = 3600.0
-BATCH_SIZE: Final = 500
 
 
 async def expire_receipts(

@@ -20,7 +20,11 @@ from graft.plan.tags import escape_input
 from graft.service.triggers.files import FileSource
 from graft.service.triggers.firing import ActiveTrigger, Event, Firing
 
-# The completions of an upstream flow, which the engine queues.
+log = logging.getLogger("graft.server")
+
+POLL_SECONDS: Final = 1.0
+MAX_IDLE_SECONDS: Final = 30.0
+IDLE_FACTOR: Final = 5  # ratio of sleep time to the time of a poll that started nothing
 
 
 class CompletionSource:
@@ -56,15 +60,6 @@ class CompletionSource:
         return Event(completion.name, unqualified(run.id), data, may_repeat=is_suspect(self._host.engine.state, run))
 
 
-# Polling of one file or flow trigger.
-
-log = logging.getLogger("graft.server")
-
-POLL_SECONDS: Final = 1.0
-MAX_IDLE_SECONDS: Final = 30.0
-IDLE_FACTOR: Final = 5  # ratio of sleep time to the time of a poll that started nothing
-
-
 async def watch(trigger: ActiveTrigger, scope: trio.CancelScope) -> None:
     source = FileSource(trigger) if trigger.declared.kind == "file" else CompletionSource(trigger)
     with scope:
@@ -76,7 +71,7 @@ async def watch(trigger: ActiveTrigger, scope: trio.CancelScope) -> None:
 
 
 async def poll(trigger: ActiveTrigger, source: FileSource | CompletionSource) -> int:
-    """Fire a trigger's current events, report what stands in their way, and return how many were handled."""
+    """Fire a trigger's current events, report what blocks them, and return how many were handled."""
     handled, problem, limit = 0, "", trigger.plan.root.concurrency
     try:
         async with aclosing(source.events()) as events:

@@ -1,4 +1,4 @@
-"""Authentication and identification of webhook deliveries, on the member that receives them."""
+"""Authentication, decoding and identification of webhook deliveries, on the member that receives them."""
 
 from __future__ import annotations
 
@@ -29,12 +29,19 @@ from graft.worker.failures import StepFailure
 from graft.worker.kinds.decompression import ENCODINGS, Decoder, UnknownEncoding
 from graft.worker.secrets import SecretResolver
 
-# Decoding of the body of a webhook delivery.
-
 MAX_FORM_FIELDS: Final = 1000
 FORM: Final = "application/x-www-form-urlencoded"
 GITHUB_HEADERS: Final = ("x-github-event", "x-github-delivery", "x-hub-signature-256")
 DEFAULT_CHARSETS: Final = ("ascii", "iso8859-1", "utf-8")  # HTTP libraries declare these for UTF-8 content too
+
+MIN_SECRET_LENGTH: Final = 16
+MAX_ID_LENGTH: Final = 256
+DEFAULT_HEADERS: Final = {"token": "authorization", "hmac": "x-hub-signature-256"}
+ID_HEADERS: Final = ("idempotency-key", "x-github-delivery", "x-gitlab-event-uuid", "webhook-id")
+CREDENTIAL_HEADERS: Final = frozenset({"authorization", "proxy-authorization", "cookie"})
+
+
+# Decoding
 
 
 def decode_body(body: bytes, headers: Mapping[str, str], max_bytes: int) -> Any:
@@ -100,13 +107,7 @@ def _with_payload(form: Any) -> Any:
     return form
 
 
-# Authentication and identification of webhook deliveries, on the member that receives them.
-
-MIN_SECRET_LENGTH: Final = 16
-MAX_ID_LENGTH: Final = 256
-DEFAULT_HEADERS: Final = {"token": "authorization", "hmac": "x-hub-signature-256"}
-ID_HEADERS: Final = ("idempotency-key", "x-github-delivery", "x-gitlab-event-uuid", "webhook-id")
-CREDENTIAL_HEADERS: Final = frozenset({"authorization", "proxy-authorization", "cookie"})
+# Delivery
 
 
 @frozen

@@ -1,4 +1,4 @@
-"""Advice: a change to a flow that its simulation suggests, although no invariant requires it."""
+"""Advice (a change that a simulation suggests but no invariant requires), and the symptoms on which it is based."""
 
 from __future__ import annotations
 
@@ -11,6 +11,9 @@ from graft.plan import ErrorRecord
 from graft.plan.error_types import matches
 from graft.sim.flow.steps import ERRORS, LOST, SideEffect, step_name
 from graft.statuses import NO_ANSWER
+
+TRANSIENT: Final = frozenset({*ERRORS.values(), *LOST.values(), "http.5xx", "http.429", "http.connect"})
+"""The error types that a retry can plausibly fix."""
 
 
 @frozen
@@ -53,12 +56,6 @@ class Advice:
     def record(self) -> dict[str, Any]:
         """Return the JSON form."""
         return asdict(self)
-
-
-# The observations of one simulated run on which advice is based.
-
-TRANSIENT: Final = frozenset({*ERRORS.values(), *LOST.values(), "http.5xx", "http.429", "http.connect"})
-"""The error types that a retry can plausibly fix."""
 
 
 class Symptom(NamedTuple):

@@ -31,11 +31,14 @@ from graft.sim.flow.world import FlowResult, FlowTrial, FlowWorld, Scenario, qui
 from graft.sim.shrinking import Shrinker
 from graft.statuses import FINAL
 
-# Advice on deadlines that the work cannot meet.
-#
-# A run that times out does not show how long it needed, so it is simulated again without its deadlines.
-
 MIN_ROUNDS = 3  # a shorter queue is not worth a suggestion
+
+MAX_SUGGESTIONS: Final = 2  # per rule; warnings are not limited
+
+RerunCommand = Callable[[FlowResult], str]
+
+
+# Deadlines that the work cannot meet
 
 
 @frozen
@@ -76,7 +79,10 @@ class _TimedWorld(FlowWorld):
 
 
 def missed_deadline(scenario: Scenario, trial: FlowTrial) -> Advice | None:
-    """Explain the first deadline that a trial's work exceeds, if any."""
+    """Explain the first deadline that a trial's work exceeds, if any.
+
+    A run that times out does not show how long it needed, so it is simulated again without its deadlines.
+    """
     if not any(_deadline_ms(scenario, name) for name in ("", *scenario.planned)):
         return None
     cluster = bootstrap_cluster(_without_deadlines(scenario.cluster.graph.plan), scenario.cluster.setup)
@@ -189,7 +195,7 @@ def _label(scope: str) -> str:
     return f"`{scope}`" if scope else "the run"
 
 
-# Advice on approvals and timers that hold nothing back, which usually means that a `needs` edge is missing.
+# Approvals and timers that hold nothing back, usually because a `needs` edge is missing
 
 
 def ignored_waits(planned: Mapping[str, PlannedStep]) -> Iterator[Advice]:
@@ -249,11 +255,7 @@ def _concurrent_writers(planned: Mapping[str, PlannedStep], name: str) -> list[s
     ]
 
 
-# The rules that turn a sweep's symptoms into ranked advice.
-
-MAX_SUGGESTIONS: Final = 2  # per rule; warnings are not limited
-
-RerunCommand = Callable[[FlowResult], str]
+# Ranking, and the remaining rules
 
 
 def rank_advice(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand) -> list[Advice]:

@@ -1,4 +1,4 @@
-"""Abbreviation and plain-text formatting of counterexample traces."""
+"""Counterexample traces: the events that explain a finding, suggested fixes, and plain-text formatting."""
 
 from __future__ import annotations
 
@@ -14,8 +14,6 @@ from graft.sim.flow.steps import step_name
 from graft.sim.flow.world import FlowResult, TraceLine
 from graft.statuses import ANSWERS
 
-# The events of a trace that explain a finding, and fixes for findings that come without one.
-
 MAX_CAUSES: Final = 10
 
 _FIXES: Final = {
@@ -29,6 +27,10 @@ _FIXES: Final = {
 _LOST_REPLY_FIX: Final = (
     "a step that fails may still have taken effect: check that its `retry`, `catch` and `undo` allow for that"
 )
+
+MAX_LINES: Final = 18  # in an abbreviated trace
+LAST_LINES: Final = 8  # always shown
+_QUOTED: Final = re.compile(r"""[`'"]([^`'"\s]+)[`'"]""")
 
 
 def is_operator_action(line: TraceLine) -> bool:
@@ -57,13 +59,6 @@ def suggest_fix(finding: Finding, trace: Sequence[TraceLine]) -> str:
             return fix
     has_lost_reply = any(line.fault and "reply will be lost" in line.text for line in trace[: finding.line])
     return _LOST_REPLY_FIX if has_lost_reply else ""
-
-
-# Abbreviation and plain-text formatting of counterexample traces.
-
-MAX_LINES: Final = 18  # in an abbreviated trace
-LAST_LINES: Final = 8  # always shown
-_QUOTED: Final = re.compile(r"""[`'"]([^`'"\s]+)[`'"]""")
 
 
 def relevant_lines(trace: Sequence[TraceLine], topic: str) -> list[int]:

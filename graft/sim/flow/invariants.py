@@ -32,16 +32,37 @@ from graft.sim.flow.steps import EffectLedger, SideEffect, known_name
 from graft.sim.flow.vacuity import CALLED, CONTENDED, explain_no_effects, witnesses
 from graft.statuses import ANSWERS, STATUSES
 
-# The values of the step functions that invariants call, such as `count('charge')`.
-#
-# An accepted approval or signal is an effect here, but stays out of the `EffectLedger`: it cannot repeat or be undone.
-
 _PRECEDENCE: Final = sorted(STATUSES, key=lambda status: status == "succeeded")
 """The status of a step with several instances is the first of these that any of them has."""
 
+RULES: Final[dict[str, str]] = {
+    "repeated": "a step took effect twice but is not declared idempotent",
+    "once": 'a step with `effect = "once"` took effect twice',
+    "not_idempotent": "a retry of a task with `real = true` changed its files, databases or services, or raised",
+    "left_behind": "a failed run was compensated, except for a step without an `undo`",
+    "wrong_undo": "an undo does not identify the effect that it compensates to a built-in model",
+    "cut_short": "a deadline expired during a retry, and is shorter than the step's total backoff",
+    "no_end": "a run does not finish after all faults have healed",
+    "calm": "a run does not succeed even without faults",
+    "internal": "an internal error in Graft: please report it",
+}
+"""The invariants that apply to every flow."""
+
+_VIOLATIONS: Final[dict[InvariantKind, str]] = {
+    "always": "invariant violated",
+    "at_end": "invariant violated at the end of the run",
+    "eventually": "condition never became true",
+}
+CREATING: Final = ("POST", "PATCH")
+MANY: Final = 1000  # more attempts than this count as unlimited
+
 
 class StepMeasures:
-    """The answers and step statuses of a simulation, combined with its effects."""
+    """The answers and step statuses of a simulation, combined with its effects.
+
+    An accepted approval or signal is an effect here, but stays out of the `EffectLedger`: it cannot repeat or be
+    undone.
+    """
 
     def __init__(self, simulation: Simulation, ledger: EffectLedger) -> None:
         self._names, self._ledger = simulation.results, ledger
@@ -115,30 +136,6 @@ class StepMeasures:
 def _combined_status(statuses: Mapping[str, str], step: str) -> str:
     """Return the status of a step, or of its instances if it is inside a map or a loop."""
     return statuses.get(step) or min(statuses.values(), key=_PRECEDENCE.index, default="pending")
-
-
-# Built-in and user-defined invariants of a simulated run.
-
-RULES: Final[dict[str, str]] = {
-    "repeated": "a step took effect twice but is not declared idempotent",
-    "once": 'a step with `effect = "once"` took effect twice',
-    "not_idempotent": "a retry of a task with `real = true` changed its files, databases or services, or raised",
-    "left_behind": "a failed run was compensated, except for a step without an `undo`",
-    "wrong_undo": "an undo does not identify the effect that it compensates to a built-in model",
-    "cut_short": "a deadline expired during a retry, and is shorter than the step's total backoff",
-    "no_end": "a run does not finish after all faults have healed",
-    "calm": "a run does not succeed even without faults",
-    "internal": "an internal error in Graft: please report it",
-}
-"""The invariants that apply to every flow."""
-
-_VIOLATIONS: Final[dict[InvariantKind, str]] = {
-    "always": "invariant violated",
-    "at_end": "invariant violated at the end of the run",
-    "eventually": "condition never became true",
-}
-CREATING: Final = ("POST", "PATCH")
-MANY: Final = 1000  # more attempts than this count as unlimited
 
 
 @frozen

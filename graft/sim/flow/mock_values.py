@@ -2,6 +2,9 @@
 
 For example, `when = "check.out.risk > 0.8"` yields a risk of 1.8, and `for_each = "fetch.out.items"` yields a list. The
 flow therefore takes its main path by default.
+
+One value can have several names: a map item is also the node's variable, a sub-flow argument is also a param, and a
+sub-flow's result consists of its steps' results. Such aliases are unified with a union-find structure.
 """
 
 from __future__ import annotations
@@ -22,17 +25,28 @@ from graft.plan.actions import FlowAction, ValueAction
 from graft.plan.python_types import MAX_POSITIONS, PythonType, parse_python_type, part_type
 from graft.plan.types import Type, field_type, head, is_number, problems
 
-# Inference of how a flow's expressions use values, so that mocked results can satisfy them.
-#
-# One value can have several names: a map item is also the node's variable, a sub-flow argument is also a param, and a
-# sub-flow's result consists of its steps' results. Such aliases are unified with a union-find structure.
-
 PARAMS: Final = "params"
 NUMBERS: Final = frozenset({"-", "/", "//", "**"})
 """The operators whose operands must be numbers."""
 DATES: Final = {"date": "2027-01-15", "datetime": "2027-01-15T08:00:00+00:00"}
 STRING_FORMS: Final = {"Decimal": "{}", "UUID": "00000000-0000-4000-8000-{:012}", "time": "{:02}:00:00"}
 """The types that are stored as strings of a certain form, with a template for numbered examples."""
+
+SCALARS: Final[dict[str, Any]] = {
+    "string": "text",
+    "int": 1,
+    "float": 1.0,
+    "bool": True,
+    **DATES,
+    "duration": 1.0,
+    "bytes": 1,
+    "record": {},
+    "none": None,
+    "any": "text",
+}
+
+MAX_LEVELS: Final = 12
+"""The nesting limit, needed because a value's usage can be cyclic."""
 
 
 @define(eq=False)
@@ -272,26 +286,6 @@ def expressions_in(record: Any) -> Iterator[Tree]:
     elif isinstance(record, tuple):
         for item in record:
             yield from expressions_in(item)
-
-
-# Default results for mocked steps, derived from their declared types and from the expressions that read them.
-
-SCALARS: Final[dict[str, Any]] = {
-    "string": "text",
-    "int": 1,
-    "float": 1.0,
-    "bool": True,
-    **DATES,
-    "duration": 1.0,
-    "bytes": 1,
-    "record": {},
-    "none": None,
-    "any": "text",
-}
-
-
-MAX_LEVELS: Final = 12
-"""The nesting limit, needed because a value's usage can be cyclic."""
 
 
 def example_value(type_: Type, read: ValueUsage | None = None, *, number: int = 1, level: int = 0) -> Any:

@@ -3,6 +3,11 @@
 A model receives every effect, even if the reply is then lost, and is recreated for each simulation. Besides the
 built-in models of `graft.plan.sim_settings`, users can supply classes. These must be deterministic: no clock, no
 randomness and no class-level state.
+
+An undo is matched with its effect by what it sends. A real service does not know which step an undo belongs to. It sees
+only the request, which must contain an identifier (the idempotency key or a returned id) or a reference (a value from
+the original request, such as an order number). The built-in models know no service's schema, so they accept either in
+any field.
 """
 
 from __future__ import annotations
@@ -20,12 +25,6 @@ from attrs import Factory, define, evolve, frozen
 from graft.errors import UsageError
 from graft.plan.sim_settings import MODELS, Simulation, world_name
 
-# Identification of the effect that an undo refers to, from what it sends.
-#
-# A real service does not know which step an undo belongs to. It sees only the request, which must contain an identifier
-# (the idempotency key or a returned id) or a reference (a value from the original request, such as an order number).
-# The built-in models know no service's schema, so they accept either in any field.
-
 _ID_FIELD: Final = re.compile(r"(?i:(?:^|[_-])(?:id|key|ref|reference))$|[a-z]I[dD]$")
 _TARGET_FIELD: Final = re.compile(r"(?i)(?:charge|payment|transaction)(?:_?id)?|message_?id")
 _AMOUNT_FIELD: Final = re.compile(r"(?i)amount|cents|currency|price|total|quantity")
@@ -33,6 +32,9 @@ _URL: Final = re.compile(r"(?:\w+://[^/?]*)?([^?]*)\??(.*)", re.DOTALL)
 
 Field = tuple[str, str]
 """The name and the text of a value."""
+
+
+# Undo targets
 
 
 def fields(value: Any, name: str = "") -> Iterator[Field]:
@@ -105,7 +107,7 @@ def explicit_targets(sent: list[Field]) -> set[str]:
     return {text for name, text in sent if _TARGET_FIELD.fullmatch(name)}
 
 
-# Stateful models of the external services that mocked steps call.
+# The model interface
 
 
 class Declined(Exception):

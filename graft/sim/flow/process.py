@@ -50,10 +50,11 @@ from graft.sim.store import SimulatedStore
 from graft.transport.rpc_endpoint import RpcEndpoint, RpcMessage
 from graft.worker.assignment import Assignment, Outcome
 
-# Adapters that run the production lease and submission state machines in a simulated process.
-
 TIMES: Final = LeaseTimes()
 SUPERVISOR_DELAY_US: Final = 3  # exceeds rounding errors, so a running member sees its lease expire first
+
+ELECTION_SECONDS: Final = 1.2
+HEARTBEAT_SECONDS: Final = 0.4
 
 
 class _ReplicaLog:
@@ -152,12 +153,6 @@ class SimulatedHost:
         for message in messages:
             self._process.cluster.before_operation(self.member, "send")
             self._process.cluster.send(self.member, message.target, message)
-
-
-# A core-tier member process, which drives the production replica and orchestrator synchronously.
-
-ELECTION_SECONDS: Final = 1.2
-HEARTBEAT_SECONDS: Final = 0.4
 
 
 class FlowProcess:

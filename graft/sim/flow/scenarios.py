@@ -28,18 +28,17 @@ from graft.sim.flow.operands import measure_calls
 from graft.sim.flow.runs import RunStart, run_id
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, run_trial
 
-# Contention between simulated runs.
-#
-# A default mock takes about 100 ms, so a run that starts seconds later would never meet it, and an `overlap` or `peak`
-# invariant would hold by accident. The step's real duration is unknown, so some seeds let it outlast the later starts.
-# Starting the runs earlier instead would contradict the user's `after`.
-
 MARGIN_MS: Final = 1_000  # for the later run to reach the step
 DEADLINE_DIVISOR: Final = 10  # an invented duration should not cause a timeout
 
 
 def slow_latencies_us(plan: Plan, simulation: Simulation, planned: Mapping[str, PlannedStep]) -> dict[str, int]:
-    """Return the duration of a slow attempt for each step whose concurrency an invariant measures."""
+    """Return the duration of a slow attempt for each step whose concurrency an invariant measures.
+
+    A default mock takes about 100 ms, so a run that starts seconds later would never meet it, and an `overlap` or
+    `peak` invariant would hold by accident. The step's real duration is unknown, so some seeds let it outlast the later
+    starts. Starting the runs earlier instead would contradict the user's `after`.
+    """
     if not (steps := _contended_steps(simulation)):
         return {}
     duration_ms = MARGIN_MS + 2 * sum(run.after_ms for run in simulation.runs[1:])
@@ -80,9 +79,6 @@ def _deadlines_ms(plan: Plan, planned: Mapping[str, PlannedStep]) -> Iterator[in
     for step in planned.values():
         node = step.node
         yield from (node.total_timeout_ms, node.queue_timeout_ms, node.timeout_ms if node.action.is_scope else None)
-
-
-# Preparation of the state that all simulations of a flow share.
 
 
 def prepare_scenario(plan: Plan, simulation: Simulation, setup: ClusterSetup | None = None) -> Scenario:

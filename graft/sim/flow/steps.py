@@ -43,84 +43,7 @@ from graft.statuses import OutcomeStatus
 from graft.worker.assignment import Assignment, CacheHit, Outcome
 from graft.worker.cache.values import digest_of, expression_part, input_values
 
-# Cache keys for simulated attempts. Files and code are ignored, because they are constant during a simulation.
-
-
-def cache_key(assignment: Assignment, lookup: Callable[[str], Any], programs: ProgramCache) -> KeyParts:
-    """Return the key of a simulated attempt. Raises ExpressionError."""
-    node = assignment.node
-    assert node.cache is not None, f"{assignment.path} has no cache"
-    inputs = input_values(node, lambda tree: programs[tree](lookup), lookup)
-    return tuple(
-        expression_part(node, part, programs[part](lookup))
-        if isinstance(part, tuple)
-        else (part, digest_of(inputs if part == INPUTS else None))
-        for part in node.cache.key
-    )
-
-
-# The rules by which a real worker skips or rejects an attempt, applied to mocks.
-
-
-def skipped(assignment: Assignment, error: str) -> Outcome | None:
-    """Return the outcome if the step skips itself with this error. An error in a check is never its verdict."""
-    codes = getattr(assignment.node.action, "skip_on", ())
-    if assignment.is_check or error not in ("python.Skip", *(f"exit.{code}" for code in codes)):
-        return None
-    return Outcome("skipped", error=ErrorRecord(error, "simulated"))
-
-
-def false_check(assignment: Assignment, *, took_effect: bool) -> Outcome:
-    """Return the outcome of a check whose step had no effect, or had one with the result `false`."""
-    if took_effect and assignment.node.kind != "python":
-        return _rejected("the result `false` is ambiguous")
-    if codes := getattr(assignment.node.action, "skip_on", ()):
-        return Outcome("skipped", error=ErrorRecord(f"exit.{codes[0]}", "the step had no effect"))
-    if assignment.node.kind == "http":
-        return Outcome("failed", error=ErrorRecord("http.404", "the step had no effect"))
-    return Outcome("succeeded", b"false")
-
-
-def rejected_result(assignment: Assignment, value: Any) -> Outcome | None:
-    """Return the outcome if a result does not match the step's `returns`."""
-    if assignment.is_check or assignment.node.returns is None:
-        return None
-    mismatches = problems(assignment.node.returns, for_validation(value))
-    return _rejected(f"the result does not match `returns`: {mismatches[0]}") if mismatches else None
-
-
-def rejected_update(assignment: Assignment, update: Any) -> Outcome | None:
-    """Return the outcome if a state update does not match `[state]`."""
-    mismatches = validate_update(assignment.state, update) if update else ()
-    return _rejected(mismatches[0]) if mismatches else None
-
-
-def _rejected(title: str) -> Outcome:
-    return Outcome("failed", error=ErrorRecord("output_schema", title))
-
-
-# Lookup of the results and durations that mocks take from a recorded run.
-
 T = TypeVar("T")
-
-
-def recorded_value(samples: Mapping[str, T], path: str) -> T:
-    """Return a step's sample. An item that was not recorded borrows that of another item, the same in every seed."""
-    if path in samples:
-        return samples[path]
-    return next(islice(samples.values(), crc32(path.encode()) % len(samples), None))
-
-
-def mocked_latency_us(mock: Mock, path: str, rng: SplitMix) -> int | None:
-    """Draw the explicit latency ±50%, or else the recorded one ±20%. Return None if there is neither."""
-    if mock.latency_ms is not None:
-        return mock.latency_ms * rng.between(500, 1500)
-    if mock.recorded_ms:
-        return max(1, recorded_value(mock.recorded_ms, path)) * rng.between(800, 1200)
-    return None
-
-
-# Mocked step attempts and a ledger of their side effects.
 
 PREEMPTION: Final = "preemption"
 LATENCY_US: Final = 100_000  # default mean step duration
@@ -161,6 +84,84 @@ TITLES: Final = {
 
 _ITEM = re.compile(r"\[[^\[\]]*\]")
 _COPY = re.compile(r"-\d+$")  # the suffix of a duplicated node
+
+
+def cache_key(assignment: Assignment, lookup: Callable[[str], Any], programs: ProgramCache) -> KeyParts:
+    """Return the key of a simulated attempt. Raises ExpressionError.
+
+    Files and code are ignored, because they are constant during a simulation.
+    """
+    node = assignment.node
+    assert node.cache is not None, f"{assignment.path} has no cache"
+    inputs = input_values(node, lambda tree: programs[tree](lookup), lookup)
+    return tuple(
+        expression_part(node, part, programs[part](lookup))
+        if isinstance(part, tuple)
+        else (part, digest_of(inputs if part == INPUTS else None))
+        for part in node.cache.key
+    )
+
+
+# The rules by which a real worker skips or rejects an attempt
+
+
+def skipped(assignment: Assignment, error: str) -> Outcome | None:
+    """Return the outcome if the step skips itself with this error. An error in a check is never its verdict."""
+    codes = getattr(assignment.node.action, "skip_on", ())
+    if assignment.is_check or error not in ("python.Skip", *(f"exit.{code}" for code in codes)):
+        return None
+    return Outcome("skipped", error=ErrorRecord(error, "simulated"))
+
+
+def false_check(assignment: Assignment, *, took_effect: bool) -> Outcome:
+    """Return the outcome of a check whose step had no effect, or had one with the result `false`."""
+    if took_effect and assignment.node.kind != "python":
+        return _rejected("the result `false` is ambiguous")
+    if codes := getattr(assignment.node.action, "skip_on", ()):
+        return Outcome("skipped", error=ErrorRecord(f"exit.{codes[0]}", "the step had no effect"))
+    if assignment.node.kind == "http":
+        return Outcome("failed", error=ErrorRecord("http.404", "the step had no effect"))
+    return Outcome("succeeded", b"false")
+
+
+def rejected_result(assignment: Assignment, value: Any) -> Outcome | None:
+    """Return the outcome if a result does not match the step's `returns`."""
+    if assignment.is_check or assignment.node.returns is None:
+        return None
+    mismatches = problems(assignment.node.returns, for_validation(value))
+    return _rejected(f"the result does not match `returns`: {mismatches[0]}") if mismatches else None
+
+
+def rejected_update(assignment: Assignment, update: Any) -> Outcome | None:
+    """Return the outcome if a state update does not match `[state]`."""
+    mismatches = validate_update(assignment.state, update) if update else ()
+    return _rejected(mismatches[0]) if mismatches else None
+
+
+def _rejected(title: str) -> Outcome:
+    return Outcome("failed", error=ErrorRecord("output_schema", title))
+
+
+# Results and durations from a recorded run
+
+
+def recorded_value(samples: Mapping[str, T], path: str) -> T:
+    """Return a step's sample. An item that was not recorded borrows that of another item, the same in every seed."""
+    if path in samples:
+        return samples[path]
+    return next(islice(samples.values(), crc32(path.encode()) % len(samples), None))
+
+
+def mocked_latency_us(mock: Mock, path: str, rng: SplitMix) -> int | None:
+    """Draw the explicit latency ±50%, or else the recorded one ±20%. Return None if there is neither."""
+    if mock.latency_ms is not None:
+        return mock.latency_ms * rng.between(500, 1500)
+    if mock.recorded_ms:
+        return max(1, recorded_value(mock.recorded_ms, path)) * rng.between(800, 1200)
+    return None
+
+
+# Attempts and their effects
 
 
 def step_name(path: str) -> str:
@@ -288,7 +289,7 @@ class MockWorker:
         self._frozen: dict[AttemptHost, list[partial[None]]] = {}  # calls that wait for the thaw
         self.called = set[str]()  # the steps that ran real code
         self.varied = VariedResults()
-        self.slow_us: Mapping[str, int] = {}  # see `contention`
+        self.slow_us: Mapping[str, int] = {}  # see `scenarios.slow_latencies_us`
         self._slowed = set[tuple[str, str]]()  # each run has one slow attempt per step name
         self.cluster: FlowCluster
         self.observer: StepObserver

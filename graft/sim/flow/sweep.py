@@ -44,8 +44,6 @@ from graft.sim.flow.variant_search import SLOW, Variants
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, mocked_failure, run_trial
 from graft.sim.shrinking import Shrinker
 
-# The faults and coverage gaps of real tasks (`real = true`). `graft.sim.full` runs the tasks.
-
 LOSING_SEEDS: Final = (1, 2)  # modulo 4: one with varied mock values and one without
 
 
@@ -76,8 +74,6 @@ def real_step_gaps(scenario: Scenario, covered: FlowCoverage) -> Iterator[Gap]:
             hint = "return it from a [sim] snapshot function, or {} if the app has none"
             yield Gap("real", app, f"the in-memory state of the app `{app}` was not compared", hint)
 
-
-# Seed sweeps over a flow, with deduplicated and shrunk findings.
 
 if TYPE_CHECKING:
     from concurrent.futures import Future, ProcessPoolExecutor

@@ -1,7 +1,10 @@
-"""Detection of invariants that held only because the situation they describe never arose.
+"""Detection of invariants that cannot fail, or that held only because their situation never arose.
 
 Each invariant has witnesses: conditions that must be true in some checked state of some run. For example,
 `order('a', 'b')` proves nothing unless `b` takes effect, and `A or B` says nothing about `B` unless `A` is false.
+
+Interval arithmetic finds the invariants that cannot fail. The analysis is sound but incomplete: whatever it does not
+understand can take any value.
 """
 
 from __future__ import annotations
@@ -21,12 +24,13 @@ from graft.plan.sim_settings import FlowInvariant, Simulation
 from graft.sim.flow.coverage import FlowCoverage, Gap
 from graft.sim.flow.operands import measure_call, measure_calls, source_text
 
-# Detection of invariants that cannot fail, by interval arithmetic.
-#
-# The analysis is sound but incomplete: whatever it does not understand can take any value.
-
 Interval = tuple[float, float]
 ANYTHING: Final[Interval] = (-math.inf, math.inf)
+
+CONTENDED: Final = "?contended "
+"""The prefix of a variable that is true once two different steps had the same key in an `overlap` call."""
+CALLED: Final = "?called "
+"""The prefix of a variable that is true once the named model has received an effect."""
 
 
 def conjuncts(tree: Tree) -> Iterator[Tree]:
@@ -143,14 +147,6 @@ def _negate(truth: bool | None) -> bool | None:
 
 def _all(truths: list[bool | None]) -> bool | None:
     return False if False in truths else None if None in truths else True
-
-
-# Detection of invariants that held only because the situation they describe never arose.
-
-CONTENDED: Final = "?contended "
-"""The prefix of a variable that is true once two different steps had the same key in an `overlap` call."""
-CALLED: Final = "?called "
-"""The prefix of a variable that is true once the named model has received an effect."""
 
 
 @frozen(eq=False)

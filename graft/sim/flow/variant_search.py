@@ -33,12 +33,28 @@ from graft.sim.flow.scenarios import run_starts
 from graft.sim.flow.variants import Variant
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, run_trial
 
-# The generated values that the simulator may vary, and small edits of them that respect their declared types.
-
 PARAM_PREFIX: Final = f"{PARAMS}."
 MAX_ITEMS: Final = 101  # in a generated list
 _NUMBER: Final = re.compile(r"-?\d{1,18}(\.\d+)?")
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
+
+MAX_CANDIDATES: Final = 300  # per search
+SIZE: Final = "for_each"
+
+Lookup = Callable[[str], Any]
+Values = Mapping[str, Any]
+
+SLOW: Final = ("timeout", "heartbeat", "lost_member", "shortage")
+"""Errors of a fault-free run that indicate a problem in the flow. Other errors are blamed on the mocked results."""
+
+MAX_RUNS: Final = 100  # fault-free runs per flow
+MAX_TRIES: Final = 4  # searches per goal, and runs per search
+SMALL_RUN: Final = 12  # injection points; the cost of shorter runs is mostly fixed
+MAX_SHOWN: Final = 80  # characters of a value
+_IF: Final = "if"  # a conditional expression, whose outcome the engine does not record
+
+
+# Generated values, and edits that respect their types
 
 
 @frozen(eq=False)
@@ -164,17 +180,7 @@ class _Editor:
                     yield table | {name: edited}
 
 
-# A search for mock values that give an expression a chosen outcome.
-#
-# Candidates are evaluated against the plan alone, as if every step succeeded, which is far cheaper than a simulation.
-# The search edits one value at a time and prefers edits that change an operand of `and` or `or`. Unlike a constraint
-# solver, it needs no knowledge of operators or functions. It is incomplete, so what it misses is reported as a gap.
-
-MAX_CANDIDATES: Final = 300  # per search
-SIZE: Final = "for_each"
-
-Lookup = Callable[[str], Any]
-Values = Mapping[str, Any]
+# Steering an expression to a chosen outcome
 
 
 @frozen
@@ -192,7 +198,12 @@ class Goal:
 
 
 def steer(scenario: Scenario, inputs: Mapping[str, MockInput], start: Values, goal: Goal) -> Iterator[Values]:
-    """Yield extensions of the replacements in `start` that should reach the goal."""
+    """Yield extensions of the replacements in `start` that should reach the goal.
+
+    Candidates are evaluated against the plan alone, as if every step succeeded, which is far cheaper than a simulation.
+    The search edits one value at a time and prefers edits that change an operand of `and` or `or`. Unlike a constraint
+    solver, it needs no knowledge of operators or functions. It is incomplete, so what it misses is reported as a gap.
+    """
     first = Preview(scenario, inputs, start, goal)
     queue, signatures, tried = deque([first]), {first.signature()}, set[str]()
     while queue:
@@ -374,16 +385,7 @@ def _scalars(value: Any, fields: set[str]) -> list[Any]:
     return [value] if isinstance(value, (str, int, float)) else []
 
 
-# Discovery of the variants that cover both sides of a flow's conditions, and the boundary sizes of its maps.
-
-SLOW: Final = ("timeout", "heartbeat", "lost_member", "shortage")
-"""Errors of a fault-free run that indicate a problem in the flow. Other errors are blamed on the mocked results."""
-
-MAX_RUNS: Final = 100  # fault-free runs per flow
-MAX_TRIES: Final = 4  # searches per goal, and runs per search
-SMALL_RUN: Final = 12  # injection points; the cost of shorter runs is mostly fixed
-MAX_SHOWN: Final = 80  # characters of a value
-_IF: Final = "if"  # a conditional expression, whose outcome the engine does not record
+# Variants
 
 
 @frozen

@@ -43,9 +43,13 @@ from graft.sim.heap import MICRO
 from graft.sim.rng import stream
 from graft.statuses import ANSWERS, BAD, FINAL, LOST_MEMBER, WHEN_FALSE
 
-# Collection of one simulation's coverage from the engine's history events.
-
 _STARTED: Final = frozenset({"running", "waiting", "succeeded"})
+
+READY_US: Final = 10_000  # readiness polling interval
+MAX_READY_US: Final = 60_000_000
+POLL_US: Final = 100_000  # interval between checks for idleness and completion
+MIN_SKIP_US: Final = 300_000  # shorter idle periods are not skipped
+MAX_FLOW_US: Final = 400 * 86_400 * MICRO
 
 
 class CoverageRecorder:
@@ -97,15 +101,6 @@ class CoverageRecorder:
             targets = (sibling(name, rule.to) for rule in self._planned[name].node.catch)
             covered.caught.update((name, target) for target in targets if target in covered.ran)
         return covered
-
-
-# One simulated run of a flow, which connects the cluster, mocked steps, operators, faults and invariants.
-
-READY_US: Final = 10_000  # readiness polling interval
-MAX_READY_US: Final = 60_000_000
-POLL_US: Final = 100_000  # interval between checks for idleness and completion
-MIN_SKIP_US: Final = 300_000  # shorter idle periods are not skipped
-MAX_FLOW_US: Final = 400 * 86_400 * MICRO
 
 
 @frozen(eq=False)

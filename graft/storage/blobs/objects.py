@@ -10,6 +10,8 @@ place: pinning makes a server-side copy under a new name, and removal deletes on
 Objects younger than `MIN_AGE_SECONDS` are never removed, so the copy survives.
 
 `obstore` is imported on demand and reads credentials from the environment.
+
+It does not read AWS profiles, so this module does. Keys are reloaded to pick up rotated ones.
 """
 
 from __future__ import annotations
@@ -40,11 +42,6 @@ from graft.platform.disks import sync_file
 from graft.platform.files import sync_directory
 from graft.storage.blobs.common import PIECE, RECOVERY_HINT, Pins, check_content
 
-# HTTP client options for `obstore`.
-#
-# Passing any option makes `obstore` discard those that it read from the environment (`AWS_PROXY_URL`, …), so they are
-# read again here.
-
 TIMEOUT: Final = "5m"  # per request; the default of 30 s is too short for parallel parts on a slow link
 PREFIXES: Final = {"s3": "AWS", "gs": "GOOGLE", "az": "AZURE"}
 OPTIONS: Final = (
@@ -56,7 +53,11 @@ OPTIONS: Final = (
 
 
 def client_options(url: str, endpoint: str = "") -> dict[str, str] | None:
-    """Return the options for the store at `url`: Graft's defaults, overridden by the environment."""
+    """Return the options for the store at `url`: Graft's defaults, overridden by the environment.
+
+    Passing any option makes `obstore` discard those that it read from the environment (`AWS_PROXY_URL`, …), so they are
+    read again here.
+    """
     prefix = PREFIXES.get(url.partition(":")[0])
     if prefix is None:
         return None
@@ -66,8 +67,6 @@ def client_options(url: str, endpoint: str = "") -> dict[str, str] | None:
         options["allow_http"] = "true"
     return options | {name: value for name in OPTIONS if (value := os.environ.get(f"{prefix}_{name.upper()}"))}
 
-
-# Support for AWS profiles, which `obstore` does not read. Keys are reloaded to pick up rotated ones.
 
 if TYPE_CHECKING:
     from obstore.store import S3Credential
@@ -175,8 +174,6 @@ def _read_sections(file: str) -> dict[str, dict[str, str]]:
         raise UsageError(f"{file} is not a valid INI file") from None
     return {" ".join(name.replace('"', "").split()): dict(parser[name]) for name in parser.sections()}
 
-
-# The artifact store for S3, Google Cloud Storage, Azure or a shared directory::.
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore

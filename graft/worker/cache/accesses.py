@@ -7,7 +7,7 @@ step through a journal file.
 
 An audit hook cannot be removed, and slows every call of `id()`. So it is installed only once a flow needs it.
 
-Native code that opens a file by itself is invisible. So is a subprocess, for which its command line stands in.
+Native code that opens a file by itself is invisible. So is a subprocess, which is represented by its command line.
 SQLite reports what it attaches and modifies to an authorizer callback.
 """
 

@@ -40,8 +40,6 @@ from graft.worker.cache.accesses import (
     state_of,
 )
 
-# Detection of changes to the variables of a module, which is how a memo shows.
-
 MAX_OBJECTS: Final = 20_000
 MAX_ITEMS: Final = 1000  # a larger container counts only by its length
 _OPAQUE: Final = (str, bytes, int, float, type(None), PurePath, logging.Logger, BuiltinFunctionType, CodeType)
@@ -97,8 +95,6 @@ def _is_detached(variables: dict[str, Any]) -> bool:
 def _is_stateless(cls: type) -> bool:
     return str(cls.__module__).partition(".")[0] in ("graft", "graft_dsl", "typing")
 
-
-# Tracking of the file reads that a process's modules retain from imports and earlier steps.
 
 if TYPE_CHECKING:
     from graft.usercode import PythonFunction

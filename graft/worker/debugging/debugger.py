@@ -54,7 +54,7 @@ class StepDebugger(pdb.Pdb):
         super().set_trace(frame, **options)
 
     def trace_dispatch(self, frame: FrameType, event: str, arg: Any) -> Any:
-        """Trace only the step's own frames, and stop tracing when it returns: its thread goes on to run other code."""
+        """Trace only the step's own frames, and stop tracing when it returns: its thread then runs other code."""
         if self._step.is_finished:
             self._detach()
         elif calling_step() is self._step and not is_runtime_frame(frame):

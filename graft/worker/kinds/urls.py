@@ -1,7 +1,12 @@
-"""URLs that are sent exactly as written.
+"""URLs that are sent exactly as written, interpolation into them, and their confidential parts.
 
 An HTTP library parses a URL and writes it again: `%20` becomes `+`, `;` becomes `%3B`, `/a/../b` becomes `/b`. That
 breaks signed URLs. So the request target is cut out of the text here and sent unchanged.
+
+Each interpolated value is percent-encoded for the component in which it appears. A value may be data (`C#`) or a part
+of a URL (a base URL, `owner/repo`, `a=1&b=2`), and a flow does not declare which. Encoding everything would break the
+latter, so position and shape decide; docs/how-to/http-requests.md has the rules. This happens at run time, so it also
+applies to stored plans.
 """
 
 from __future__ import annotations
@@ -23,6 +28,16 @@ from graft.worker.failures import StepFailure
 VISIBLE = "".join(map(chr, range(0x21, 0x7F)))  # allowed in a request line
 _PARTS = re.compile(r"(?P<origin>https?://[^/?#]+)(?P<target>[^#]*)", re.IGNORECASE | re.DOTALL)
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.\-]*:")
+
+Evaluate = Callable[[Tree], Any]
+
+_FORMAT = compile_tree(("format", ("var", "value")))
+_IN_PATH = re.compile(r"[^/]*//[^/]*/")
+_STRAY_PERCENT = re.compile(r"%(?![0-9A-Fa-f]{2})")
+
+MIN_COMPONENT: Final = 8  # shorter paths, such as `/api/v1`, also occur in ordinary data
+MIN_TOKEN: Final = 16
+_COMPONENTS: Final = re.compile(r"https?://(?:([^/?#]*)@)?[^/?#]*([^?#]*)\??([^#]*)", re.IGNORECASE)
 
 
 @frozen
@@ -61,19 +76,6 @@ def parse_url(text: str) -> Url:
     _ = urlsplit(match["origin"]).port  # rejects ports above 65535, which the system would truncate
     target = match["target"]
     return Url(match["origin"], quote(target if target.startswith("/") else f"/{target}", safe=VISIBLE))
-
-
-# Interpolation into URLs: each value is percent-encoded for the component in which it appears.
-#
-# A value may be data (`C#`) or a part of a URL (a base URL, `owner/repo`, `a=1&b=2`), and a flow does not declare
-# which. Encoding everything would break the latter, so position and shape decide; docs/how-to/http-requests.md has the
-# rules. This happens at run time, so it also applies to stored plans.
-
-Evaluate = Callable[[Tree], Any]
-
-_FORMAT = compile_tree(("format", ("var", "value")))
-_IN_PATH = re.compile(r"[^/]*//[^/]*/")
-_STRAY_PERCENT = re.compile(r"%(?![0-9A-Fa-f]{2})")
 
 
 @frozen
@@ -161,13 +163,6 @@ def _in_query(part: _Part, before: str, after: str) -> str:
         return part.escape(part.text, "#")
     is_encoded = "%" in part.text and not _STRAY_PERCENT.search(part.text)
     return part.escape(part.text, "#&" if is_encoded else "#&+")
-
-
-# The parts of a secret URL that a server may quote without the rest, as in `Cannot POST /hooks/T0/x7…`.
-
-MIN_COMPONENT: Final = 8  # shorter paths, such as `/api/v1`, also occur in ordinary data
-MIN_TOKEN: Final = 16
-_COMPONENTS: Final = re.compile(r"https?://(?:([^/?#]*)@)?[^/?#]*([^?#]*)\??([^#]*)", re.IGNORECASE)
 
 
 def confidential_parts(secret: str) -> set[str]:

@@ -10,6 +10,8 @@ the stream's previous line. Text is stored as raw bytes and decoded by readers. 
 the size of short lines and needs a tool to read.
 
 A failure to write the log never fails the step.
+
+A step can replace its log with a pipe, or with a link to one of the member's files.
 """
 
 from __future__ import annotations
@@ -40,8 +42,6 @@ from graft.platform.disks import sync_file
 from graft.platform.files import read_file, sync_directory
 from graft.security.keys.file_keys import file_key
 from graft.worker.logs.redaction import RedactedStream, Redactor
-
-# Safe access to log files. A step can replace its log with a pipe, or with a link to one of the member's files.
 
 
 def open_regular(path: Path | str, flags: int) -> int:
@@ -75,8 +75,6 @@ def text_size(path: Path | str, status: os.stat_result, key: bytes) -> int:
     with open_log(path, key) as file:
         return file.seek(0, os.SEEK_END)
 
-
-# Step logs, stored as one file per step in `<directory>/<run>/<path>.log`.
 
 if TYPE_CHECKING:
     from graft.worker.logs.encryption import LogEncryptor

@@ -1,4 +1,4 @@
-"""Detection of async steps that block the shared event loop.
+"""Detection of async steps that block the shared event loop, and of synchronous steps that compete for the GIL.
 
 While async steps are running, a thread polls the loop's iteration counter. If it stalls for a second, the loop thread's
 stack reveals the offending task and line.
@@ -22,6 +22,16 @@ from graft.worker.python.current_step import PythonStep
 
 POLL_SECONDS: Final = 0.25
 BLOCKED_SECONDS: Final = 1.0
+
+SAMPLE_SECONDS: Final = 0.025
+WINDOW_SAMPLES: Final = 30
+PREEMPTED_SAMPLES: Final = 6  # per window, for a thread to count as CPU-bound
+SUGGESTION: Final = (
+    "CPU-bound steps are contending for the GIL, so they share one core; "
+    'give them `executor="process"` to run them in parallel'
+)
+
+_PREEMPTION_POINTS: Final = {code for name, code in opmap.items() if "JUMP_BACKWARD" in name or name == "RESUME"}
 
 
 class LoopWatchdog(trio.abc.Instrument):
@@ -93,27 +103,16 @@ def _task_in(frame: FrameType | None) -> tuple[trio.lowlevel.Task, FrameType] | 
     return None
 
 
-# Detection of synchronous steps that compete for the GIL.
-#
-# While two or more run, a thread samples the instruction at which each has given up the GIL. I/O and native code
-# release it inside a call or an operator. A thread at a backward jump or a function entry can only have been preempted.
-#
-# We rejected measuring CPU time, which cannot tell the GIL from a busy machine. The price is that a step goes unnoticed
-# if it spends nearly all its time in native calls that hold the GIL.
-
-SAMPLE_SECONDS: Final = 0.025
-WINDOW_SAMPLES: Final = 30
-PREEMPTED_SAMPLES: Final = 6  # per window, for a thread to count as CPU-bound
-SUGGESTION: Final = (
-    "CPU-bound steps are contending for the GIL, so they share one core; "
-    'give them `executor="process"` to run them in parallel'
-)
-
-_PREEMPTION_POINTS: Final = {code for name, code in opmap.items() if "JUMP_BACKWARD" in name or name == "RESUME"}
-
-
 class GilContention:
-    """A monitor that writes `SUGGESTION` to the log of a contending step, at most once."""
+    """A monitor that writes `SUGGESTION` to the log of a contending step, at most once.
+
+    While two or more synchronous steps run, a thread samples the instruction at which each has given up the GIL. I/O
+    and native code release it inside a call or an operator. A thread at a backward jump or a function entry can only
+    have been preempted.
+
+    We rejected measuring CPU time, which cannot tell the GIL from a busy machine. The price is that a step goes
+    unnoticed if it spends nearly all its time in native calls that hold the GIL.
+    """
 
     def __init__(self) -> None:
         self._steps: dict[int, PythonStep] = {}  # by thread id

@@ -1,4 +1,8 @@
-"""Lookup and listing of cached results, and explanation of cache misses."""
+"""Cached results: the keys that steps pass on, lookup and listing, and explanation of cache misses.
+
+A cached step that is needed but whose result is not read passes its work on by other means, usually a file, so its key
+substitutes for a result. A step also needs what its groups need, and what the uncached steps among its needs do.
+"""
 
 from __future__ import annotations
 
@@ -29,16 +33,15 @@ from graft.worker.assignment import CacheHit, CacheLookup
 from graft.worker.cache.values import digest_of
 from graft.worker.inputs import names_read
 
-# The keys of the cached steps that a step needs without reading their results.
-#
-# Such a step passes its work on by other means, usually a file, so its key stands in for a result. A step also needs
-# what its groups need, and what the uncached steps among its needs do.
-
 NEEDS: Final = "needs:"
 """The prefix of these entries among the dependencies of a cached result."""
 
 MAX_POSITIONS: Final = 1024
 _RULES: Final = rules_for(CACHE_DEPENDENCIES_SINCE)
+
+DELETE_BATCH_SIZE: Final = 200  # per command
+MAX_COMPARED: Final = 1000  # cached results examined to explain a miss
+LARGEST_FIRST: Final = ("d", "h", "m", "s")
 
 
 class NeededKeys:
@@ -119,13 +122,6 @@ def _results_read(node: Node) -> set[str]:
     trees = [tree for tree in (node.when, node.for_each.items if node.for_each else None) if tree]
     names = set(names_read(node)).union(*map(free_vars, trees))
     return {name.removesuffix(".out") for name in names if name.endswith(".out")}
-
-
-# Lookup and listing of cached results, and explanation of cache misses.
-
-DELETE_BATCH_SIZE: Final = 200  # per command
-MAX_COMPARED: Final = 1000  # cached results examined to explain a miss
-LARGEST_FIRST: Final = ("d", "h", "m", "s")
 
 
 def cache_lookup(

@@ -52,7 +52,13 @@ from graft.plan.types import convert, kind, parse_timestamp, problems
 from graft.statuses import NO_ANSWER, WHEN_FALSE
 from graft.worker.spilled_inputs import InputLoader
 
-# Evaluation of `each_key`, which names map items independently of their position.
+CACHED_PLANS: Final = 64
+MAX_PRIORITY: Final = 100
+MAX_INITIAL: Final = 100  # steps evaluated before a run starts
+MAX_INITIAL_BYTES: Final = 64 << 10  # total size of their results
+MAX_TIMESTAMP_MS: Final = 253_402_128_000_000  # 9999-12-30, which is representable in every time zone
+
+_encode = msgspec.json.Encoder().encode
 
 
 def item_keys(
@@ -74,17 +80,6 @@ def item_keys(
             raise ExpressionError(f"`each_key` returned {brief_value(text)} for two items: {indexes[text]} and {index}")
         indexes[text] = index
     return list(indexes)
-
-
-# Evaluation of the expressions that control a run.
-
-CACHED_PLANS: Final = 64
-MAX_PRIORITY: Final = 100
-MAX_INITIAL: Final = 100  # steps evaluated before a run starts
-MAX_INITIAL_BYTES: Final = 64 << 10  # total size of their results
-MAX_TIMESTAMP_MS: Final = 253_402_128_000_000  # 9999-12-30, which is representable in every time zone
-
-_encode = msgspec.json.Encoder().encode
 
 
 class InvalidValue(Exception):

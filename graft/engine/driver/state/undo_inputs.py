@@ -1,4 +1,4 @@
-"""Snapshots that preserve the inputs of undos across retries and upgrades.
+"""What a retry or an upgrade must preserve of earlier effects: snapshots of undo inputs, and map item identity.
 
 An undo is evaluated when it starts. By then a later generation may have replaced the results, items and params that it
 reads, and the `env` and `cwd` that it inherits. So the command that opens a generation carries a snapshot of them for
@@ -6,6 +6,9 @@ every effect not yet undone. A run that is never retried or upgraded pays nothin
 
 A map position that reruns with another item has several effects. Its undo step takes one successful attempt for each,
 oldest first, and the engine counts them (`Step.replaced_undone`).
+
+The engine remembers the effects of earlier generations by position. At another position a `once` item would look new,
+and another item at the same position would hide an effect from its undo.
 """
 
 from __future__ import annotations
@@ -33,10 +36,11 @@ from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.plan.spilled import decode_stored, fingerprint
 from graft.worker.inputs import names_read
 
-# Track the items of a map that a retry or an upgrade has reordered or replaced.
-#
-# The engine remembers the effects of earlier generations by position. At another position a `once` item would look new,
-# and another item at the same position would hide an effect from its undo.
+MAX_BYTES: Final = 4 << 20  # of a snapshot, which has to fit in a log entry
+CACHED_RUNS: Final = 8
+TOO_LARGE: Final = "the inputs that the step had before the retry or upgrade were too large to save"
+
+_Inputs = dict[str, int | str]  # by variable: an index into `_Snapshot.values`, or the reason why it has no value
 
 
 def find_moved_item(values: Values, key: StepKey, data: bytes) -> str | None:
@@ -101,15 +105,6 @@ def _nodes_with_effects(values: Values, step: Step | None) -> Iterator[Node]:
         yield values.paths.node(values.scope(step.run, step.scope), step.ordinal)
     for ordinal in () if step.child == NONE else range(values.scope(step.run, step.child).retained_bound):
         yield from _nodes_with_effects(values, values.step(step.run, step.child, ordinal))
-
-
-# Snapshots that preserve the inputs of undos across retries and upgrades.
-
-MAX_BYTES: Final = 4 << 20  # of a snapshot, which has to fit in a log entry
-CACHED_RUNS: Final = 8
-TOO_LARGE: Final = "the inputs that the step had before the retry or upgrade were too large to save"
-
-_Inputs = dict[str, int | str]  # by variable: an index into `_Snapshot.values`, or the reason why it has no value
 
 
 class _Effect(msgspec.Struct, array_like=True):

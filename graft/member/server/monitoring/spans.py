@@ -21,11 +21,11 @@ from graft.namespaces import namespace_of, unqualified
 from graft.plan.error_types import PREEMPTED
 from graft.statuses import BAD, FINAL, GAVE_UP, LOST_MEMBER, NOT_READY, STATUSES, UNCERTAIN_PREFIX
 
-# The interpretation of history events as the starts and ends of attempts.
-
 ENDS_ATTEMPT: Final = frozenset(STATUSES) - {"running", "cancelling"}
 
 _ERROR_TYPE: Final = re.compile(rf"{GAVE_UP} after \d+ attempts: (\S+)|(?:{UNCERTAIN_PREFIX})?([\w.-]+): ")
+
+Position = tuple[int, int]  # a step's scope and ordinal
 
 
 def starts_attempt(event: HistoryEvent) -> bool:
@@ -52,11 +52,6 @@ def error_type(event: HistoryEvent) -> str:
     if match := _ERROR_TYPE.match(event.reason):
         return match[1] or match[2]
     return {"timed_out": "timeout", "waiting": LOST_MEMBER}.get(event.kind, event.kind)
-
-
-# Conversion of a run's history into spans.
-
-Position = tuple[int, int]  # a step's scope and ordinal
 
 
 @define

@@ -1,4 +1,4 @@
-"""The selection of the runs to compare a run with, and the description of the differences."""
+"""Assessment of a run: the earlier runs to compare it with, the differences, and the estimated time remaining."""
 
 from __future__ import annotations
 
@@ -37,9 +37,13 @@ from graft.service.queries.inspection.states import Checkpoint, Pacer
 from graft.service.queries.search import RunFilter
 from graft.statuses import BAD, FINAL, INTERRUPTED
 
-# A run's estimated time remaining: the longest path through its unfinished nodes, at their usual durations.
-
 UNKNOWN: Final = inf  # propagates through sums and maxima
+
+CACHED_PROFILES: Final = 256
+MAX_ANOMALIES: Final = 20  # per run
+MAX_SCANNED_RUNS: Final = 10_000  # of any flow; older ones are found through the search index
+OVERTAKING_RUNS: Final = 200  # later runs that are checked for having finished first
+COMPLETED: Final = BAD | {"succeeded"}
 
 
 @frozen
@@ -116,15 +120,6 @@ class Estimator:
 
 def _time_left(usual: UsualRange | None, elapsed_ms: int) -> float:
     return UNKNOWN if usual is None or elapsed_ms > usual.high else max(0, usual.median - elapsed_ms)
-
-
-# The selection of the runs to compare a run with, and the description of the differences.
-
-CACHED_PROFILES: Final = 256
-MAX_ANOMALIES: Final = 20  # per run
-MAX_SCANNED_RUNS: Final = 10_000  # of any flow; older ones are found through the search index
-OVERTAKING_RUNS: Final = 200  # later runs that are checked for having finished first
-COMPLETED: Final = BAD | {"succeeded"}
 
 
 class Assessor:

@@ -2,6 +2,10 @@
 
 A run contributes only the extremes of each node. The slowest item of a map is thus compared with the slowest items of
 earlier runs, so a wide map or a habitual straggler raises no more false alarms than a single step.
+
+Durations and sizes vary by factors, so their spread is the median absolute deviation (MAD) of their logarithms. A mean
+and a standard deviation would let one earlier incident hide the next. The MAD alone is too strict: it is zero for a
+steady step, and ignores a second mode. A minimum ratio, a minimum difference and a quantile cover those cases.
 """
 
 from __future__ import annotations
@@ -12,12 +16,6 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from graft.api.inspection import ITEM_COUNT, RESULT_SIZE, SLOW_STEP
-
-# Robust statistics that decide whether a measurement is unusual.
-#
-# Durations and sizes vary by factors, so their spread is the median absolute deviation (MAD) of their logarithms. A
-# mean and a standard deviation would let one earlier incident hide the next. The MAD alone is too strict: it is zero
-# for a steady step, and ignores a second mode. A minimum ratio, a minimum difference and a quantile cover those cases.
 
 MIN_SAMPLES: Final = 5
 DEVIATIONS: Final = 4 * 1.4826  # four standard deviations of a normal distribution, in MADs
@@ -31,6 +29,9 @@ MIN_FAILURES: Final = 3
 SIGNIFICANCE: Final = 0.005
 QUIET_RUNS: Final = 20  # a rise is a new one only after this many runs without one
 OUTCOMES_NEEDED: Final = QUIET_RUNS + max(RECENT_WINDOWS) + EARLIER_RUNS
+
+BASELINE_RUNS: Final = 20
+SPAN: Final = "span"  # the time from ready to finished, for estimates
 
 
 class Tolerance(NamedTuple):
@@ -92,11 +93,6 @@ def _p_value(recent: Sequence[bool], earlier: Sequence[bool]) -> float:
     arrangements = sum(comb(len(recent), count) * comb(len(earlier), failures - count) for count in counts)
     return arrangements / comb(len(recent) + len(earlier), failures)
 
-
-# The measurements of a run, and their comparison with those of earlier runs.
-
-BASELINE_RUNS: Final = 20
-SPAN: Final = "span"  # the time from ready to finished, for estimates
 
 _TIME: Final = Tolerance(ratio=3, difference=2000)
 TOLERANCES: Final = {

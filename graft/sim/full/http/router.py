@@ -30,7 +30,7 @@ READS: Final = ("GET", "HEAD", "OPTIONS")
 class HttpRouter:
     """The HTTP services of one run. Raises `UsageError` if one cannot be loaded.
 
-    A recording has no state, so `writes` stands in for it: the data of each POST and PATCH, by URL and key.
+    A recording has no state, so `writes` substitutes for it: the data of each POST and PATCH, by URL and key.
     """
 
     def __init__(self, world: FlowWorld, sandbox: Sandbox) -> None:
