@@ -108,7 +108,9 @@ def requests_for(method, values):
     if method.service == "Cluster":
         return [method.request()]
     if method.name == "Act":
-        return [pb.ActRequest(act=act, **pick(attrs.fields_dict(record))) for act, record in OPERATIONS.items()]
+        return [
+            pb.ActRequest(act=operation, **pick(attrs.fields_dict(record))) for operation, record in OPERATIONS.items()
+        ]
     if method.name == "RemoveSchedules":
         return [method.request(schedules=[values["schedule"]])]
     if method.name in CREATING:

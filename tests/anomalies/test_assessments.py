@@ -100,7 +100,7 @@ async def test_loop_in_a_mapped_group(member):
     await member.start(flow)
     await member.finish("g[0]/a[0]", 10, value="again")
     await member.finish("g[0]/a[1]", 50)
-    assert [(found.node, found.path) for found in (await member.assess()).anomalies] == [("g/a", "g[0]/a[1]")]
+    assert [(anomaly.node, anomaly.path) for anomaly in (await member.assess()).anomalies] == [("g/a", "g[0]/a[1]")]
 
 
 async def test_undo_has_a_separate_baseline(member):

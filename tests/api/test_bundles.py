@@ -48,7 +48,7 @@ def test_a_manifest_round_trips_in_canonical_order() -> None:
         directory("d"),
         directory("e", "d"),
     ]
-    assert decode_manifest(encode_manifest(files)) == sorted(files, key=lambda each: each.path)
+    assert decode_manifest(encode_manifest(files)) == sorted(files, key=lambda file: file.path)
     assert encode_manifest(files) == encode_manifest(reversed(files))
 
 
@@ -58,7 +58,7 @@ def test_a_manifest_references_its_stored_files() -> None:
 
 
 @pytest.mark.parametrize(
-    ("files", "why"),
+    ("files", "reason"),
     [
         ([file("../x")], "is not a path inside the bundle"),
         ([file("a/../../x")], "is not a path inside the bundle"),
@@ -83,13 +83,13 @@ def test_a_manifest_references_its_stored_files() -> None:
         ([file("a", kept=False)], "is malformed"),
         ([BundledFile("a", 1, "../" + HASH[3:])], "is malformed"),
         ([file("a", MAX_BYTES), file("b")], "256 MiB; the limit is 256 MiB"),
-        ([file(str(each), 0) for each in range(MAX_FILES + 1)], "10001 files"),
+        ([file(str(number), 0) for number in range(MAX_FILES + 1)], "10001 files"),
     ],
 )
-def test_an_unsafe_manifest_is_rejected(files: list[BundledFile], why: str) -> None:
+def test_an_unsafe_manifest_is_rejected(files: list[BundledFile], reason: str) -> None:
     with pytest.raises(UsageError, match="invalid bundle") as raised:
         decode_manifest(msgspec.json.encode(files))
-    assert why in raised.value.message
+    assert reason in raised.value.message
 
 
 @pytest.mark.parametrize("data", [b"", b"{}", b"[1]", b'[{"path": "a"}]', b'[{"path":"\\ud800","size":1,"sha256":""}]'])

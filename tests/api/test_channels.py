@@ -22,28 +22,28 @@ async def test_ready_operations_do_not_checkpoint() -> None:
         for n in range(10):
             await put(send, n)
         assert [await take(receive) for _ in range(10)] == list(range(10))
-        room = trio.Semaphore(3)
+        capacity = trio.Semaphore(3)
         for _ in range(3):
-            await acquire(room)
+            await acquire(capacity)
         assert ran == []
     assert ran == ["other"]
 
 
 async def test_operations_block_when_full_or_empty() -> None:
     send, receive = trio.open_memory_channel[int](2)
-    room = trio.Semaphore(0)
+    capacity = trio.Semaphore(0)
 
     async def feed() -> None:
         async with send:
             for n in range(100):
                 await put(send, n)
-        room.release()
+        capacity.release()
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(feed)
-        async with aclosing(items(receive)) as found:
-            assert [each async for each in found] == list(range(100))
-        await acquire(room)
+        async with aclosing(items(receive)) as received:
+            assert [item async for item in received] == list(range(100))
+        await acquire(capacity)
 
 
 async def test_cancellation_loses_no_items() -> None:

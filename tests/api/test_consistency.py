@@ -106,18 +106,18 @@ def test_an_operation_matches_its_message_and_its_shorthand(name):
     assert list(inspect.signature(getattr(Client, name)).parameters) == ["self", *fields]
 
 
-@pytest.mark.parametrize("record", [RunSummary, RunView, StepView], ids=lambda each: each.__name__)
+@pytest.mark.parametrize("record", [RunSummary, RunView, StepView], ids=lambda cls: cls.__name__)
 def test_every_field_of_a_view_is_filled(record: type) -> None:
     filled: dict[str, set[str]] = defaultdict(set)
     calls = [
-        each
+        node
         for module in (run_views, history)
-        for each in ast.walk(ast.parse(Path(inspect.getfile(module)).read_text()))
+        for node in ast.walk(ast.parse(Path(inspect.getfile(module)).read_text()))
     ]
     for call in calls:
         if isinstance(call, ast.Call) and isinstance(call.func, ast.Name):
             is_view = call.func.id == "evolve" and isinstance(call.args[0], ast.Name) and call.args[0].id == "view"
-            filled["RunView" if is_view else call.func.id] |= {each.arg for each in call.keywords if each.arg}
+            filled["RunView" if is_view else call.func.id] |= {keyword.arg for keyword in call.keywords if keyword.arg}
     own = {field.name for field in attrs.fields(record) if not field.inherited and not field.metadata}
     forgotten = own - filled[record.__name__]
     assert not forgotten, f"{run_views.__file__} does not fill {record.__name__}.{', '.join(forgotten)}"

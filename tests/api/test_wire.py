@@ -51,13 +51,13 @@ def sample(hint: Any, depth: int = 0) -> Any:
         return (sample(arguments[0], depth + 1),) if depth < 4 else ()
     if origin in (dict, Mapping):
         return {"key": sample(arguments[1])}
-    return sample(next(each for each in arguments if each is not type(None)), depth)
+    return sample(next(argument for argument in arguments if argument is not type(None)), depth)
 
 
 RUN: RunView = sample(RunView)
 
 
-@pytest.mark.parametrize("record", RECORDS, ids=lambda each: each.__name__)
+@pytest.mark.parametrize("record", RECORDS, ids=lambda cls: cls.__name__)
 def test_every_field_round_trips(record: type) -> None:
     sent = sample(record)
     for field in wire_fields(record):
@@ -66,7 +66,7 @@ def test_every_field_round_trips(record: type) -> None:
     assert unpack(record, type(message).FromString(message.SerializeToString())) == sent
 
 
-@pytest.mark.parametrize("record", RECORDS, ids=lambda each: each.__name__)
+@pytest.mark.parametrize("record", RECORDS, ids=lambda cls: cls.__name__)
 def test_the_messages_match_the_records(record: type) -> None:
     made = {field.name for field in getattr(records_pb2, record.__name__).DESCRIPTOR.fields}
     assert made == {field.name for field in wire_fields(record)}, "`nox -s generated -- --write` makes them anew"
@@ -80,7 +80,7 @@ def test_the_proto_file_is_up_to_date() -> None:
 def test_the_generated_code_is_up_to_date() -> None:
     """Compare methods and fields; `nox -s generated` compares everything."""
     text, made = PROTO.with_name("graft.proto").read_text(), graft_pb2.DESCRIPTOR
-    methods = {each.name for service in made.services_by_name.values() for each in service.methods}
+    methods = {method.name for service in made.services_by_name.values() for method in service.methods}
     fields = {
         name: {field.name: str(field.number) for field in message.fields}
         for name, message in made.message_types_by_name.items()
@@ -127,6 +127,6 @@ def test_an_unsupported_type_is_reported() -> None:
 def test_fields_keep_their_numbers() -> None:
     """Numbers survive adding, removing and reordering fields."""
     before = "message MapView {\n  reserved 2;\n  repeated string names = 4;\n  string gone = 3;\n}\n"
-    (found,) = (each for each in render(before).split("\n\n") if "message MapView" in each)
-    assert found.splitlines()[2:-1] == ["  reserved 2, 3;", "  uint64 total = 5;", "  repeated string names = 4;"]
+    (block,) = (section for section in render(before).split("\n\n") if "message MapView" in section)
+    assert block.splitlines()[2:-1] == ["  reserved 2, 3;", "  uint64 total = 5;", "  repeated string names = 4;"]
     assert render(render(before)) == render(before)

@@ -58,8 +58,8 @@ def graft(*words: str, cwd: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
-def told(ended: subprocess.CompletedProcess[str], cwd: Path) -> str:
-    text = ended.stdout + ended.stderr
+def error_text(result: subprocess.CompletedProcess[str], cwd: Path) -> str:
+    text = result.stdout + result.stderr
     text = text.replace(str(cwd), "DIR").replace(sys.executable, "PYTHON")
     text = re.sub(r"\bbad-[0-9a-z]{9,}\b", "RUN", text)
     text = re.sub(r"\d+(\.\d+)? ?(ms|s)\b", "TIME", text)
@@ -79,7 +79,7 @@ def compare(name: str, text: str) -> None:
     known = golden()
     if REWRITE:
         known[name] = text
-        GOLDEN.write_text("".join(f"== {each}\n{known[each]}\n\n" for each in sorted(known)))
+        GOLDEN.write_text("".join(f"== {case}\n{known[case]}\n\n" for case in sorted(known)))
     assert text == known.get(name)
 
 
@@ -87,9 +87,9 @@ def compare(name: str, text: str) -> None:
 def test_message(name: str, tmp_path: Path) -> None:
     flow, arguments, code = CASES[name]
     (tmp_path / "flow.toml").write_text(flow)
-    ended = graft("run", "flow.toml", *arguments, cwd=tmp_path)
-    compare(name, told(ended, tmp_path))
-    assert ended.returncode == code
+    result = graft("run", "flow.toml", *arguments, cwd=tmp_path)
+    compare(name, error_text(result, tmp_path))
+    assert result.returncode == code
 
 
 def finished(cwd: Path) -> None:
@@ -99,24 +99,24 @@ def finished(cwd: Path) -> None:
 
 def holding(cwd: Path, *arguments: str) -> subprocess.Popen[bytes]:
     """Start a process and wait for its first line, by which time it owns the data directory."""
-    holder = subprocess.Popen([sys.executable, *arguments], cwd=cwd, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
-    assert holder.stderr is not None
-    holder.stderr.readline()
-    return holder
+    owner = subprocess.Popen([sys.executable, *arguments], cwd=cwd, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+    assert owner.stderr is not None
+    owner.stderr.readline()
+    return owner
 
 
 def test_run_is_submitted_to_the_directory_owner(tmp_path: Path) -> None:
     finished(tmp_path)
     (tmp_path / "long.toml").write_text("graft = 1\nname = 'long'\n[nodes.a]\nrun = 'echo up >&2; sleep 300'\n")
-    holder = holding(tmp_path, "-m", "graft", "run", "long.toml")
+    owner = holding(tmp_path, "-m", "graft", "run", "long.toml")
     try:
-        ended = graft("run", "flow.toml", cwd=tmp_path)
-        assert "Traceback" not in told(ended, tmp_path)
-        assert ended.returncode == 0
+        result = graft("run", "flow.toml", cwd=tmp_path)
+        assert "Traceback" not in error_text(result, tmp_path)
+        assert result.returncode == 0
         assert graft("show", "kept", cwd=tmp_path).returncode == 0  # reads need no lock
     finally:
-        holder.kill()
-        holder.communicate()
+        owner.kill()
+        owner.communicate()
 
 
 HOLD = """
@@ -135,28 +135,28 @@ def test_owner_that_accepts_no_runs_is_reported(
     monkeypatch.setattr("graft.app.connection.START_SECONDS", 0.1)
     monkeypatch.chdir(tmp_path)
     finished(tmp_path)
-    holder = holding(tmp_path, "-c", HOLD)
+    owner = holding(tmp_path, "-c", HOLD)
     try:
         code, text = main(["run", "flow.toml"]), capsys.readouterr().err
-        assert str(holder.pid) in text
+        assert str(owner.pid) in text
         assert "a tool of yours" in text
         assert "Traceback" not in text
         assert code == 1
         assert graft("show", "kept", cwd=tmp_path).returncode == 0  # reads need no lock
     finally:
-        holder.kill()
-        holder.communicate()
+        owner.kill()
+        owner.communicate()
 
 
 def test_newer_store_format_is_rejected(tmp_path: Path) -> None:
     finished(tmp_path)
     format_file = tmp_path / ".graft" / "format"
-    kept = format_file.read_text()
-    format_file.write_text(re.sub(r"\d+", "99", kept, count=1))
-    ended = graft("run", "flow.toml", cwd=tmp_path)
-    compare("written by a newer version", told(ended, tmp_path))
-    assert ended.returncode == 1
-    format_file.write_text(kept)
+    original = format_file.read_text()
+    format_file.write_text(re.sub(r"\d+", "99", original, count=1))
+    result = graft("run", "flow.toml", cwd=tmp_path)
+    compare("written by a newer version", error_text(result, tmp_path))
+    assert result.returncode == 1
+    format_file.write_text(original)
     assert graft("show", "kept", cwd=tmp_path).returncode == 0  # nothing was lost
 
 
@@ -168,9 +168,9 @@ def test_corrupt_page_is_reported(tmp_path: Path) -> None:
         damaged[page * 4096 + 3900 : page * 4096 + 4096] = b"\xff" * 196  # where a leaf keeps its records
     data.write_bytes(damaged)
     (tmp_path / ".graft" / "lock").write_text("")  # simulate a crash to force a store check
-    ended = graft("run", "flow.toml", cwd=tmp_path)
-    text = told(ended, tmp_path)
-    assert ended.returncode == 1
+    result = graft("run", "flow.toml", cwd=tmp_path)
+    text = error_text(result, tmp_path)
+    assert result.returncode == 1
     assert "damaged" in text
     assert ".graft" in text
     assert "Traceback" not in text

@@ -23,11 +23,11 @@ def processor_ticks() -> list[int]:
 
 
 def main(names: list[str]) -> int:
-    found = sorted(file.stem.removeprefix("bench_") for file in HERE.glob("bench_*.py"))
-    if unknown := set(names) - set(found):
-        print(f"no benchmark {', '.join(sorted(unknown))}; there are {', '.join(found)}", file=sys.stderr)
+    available = sorted(file.stem.removeprefix("bench_") for file in HERE.glob("bench_*.py"))
+    if unknown := set(names) - set(available):
+        print(f"no benchmark {', '.join(sorted(unknown))}; there are {', '.join(available)}", file=sys.stderr)
         return 2
-    for name in names or found:
+    for name in names or available:
         print(f"\n== {name}", flush=True)
         before = processor_ticks()
         code = subprocess.run([sys.executable, "-m", f"tests.bench.bench_{name}"], cwd=HERE.parent.parent).returncode

@@ -64,10 +64,10 @@ def keystroke(server: LanguageServer, uri: str, texts: list[str]) -> None:
     """Simulate a keystroke: send the text, request completions and publish diagnostics."""
     text = texts.pop()
     change = {"textDocument": {"uri": uri}, "contentChanges": [{"text": text}]}
-    place = {"line": text.count("\n") - 1, "character": 20}
+    position = {"line": text.count("\n") - 1, "character": 20}
     list(server.handle({"method": "textDocument/didChange", "params": change}))
-    asked = {"textDocument": {"uri": uri}, "position": place}
-    list(server.handle({"id": 1, "method": "textDocument/completion", "params": asked}))
+    params = {"textDocument": {"uri": uri}, "position": position}
+    list(server.handle({"id": 1, "method": "textDocument/completion", "params": params}))
     list(server.publish_diagnostics())
 
 

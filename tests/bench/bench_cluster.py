@@ -71,18 +71,18 @@ def cpu_of(bench: Bench, count: int, what: str) -> Iterator[None]:
     members = bench.members
     followers = members.others
 
-    def look() -> dict[str, float]:
+    def sample_cpu() -> dict[str, float]:
         return {
             "leader": members.leader.cpu_seconds(),
-            "followers": sum(each.cpu_seconds() for each in followers) / len(followers),
-            "all worker hosts": sum(each.hosts_cpu_seconds() for each in members.processes.values()),
+            "followers": sum(follower.cpu_seconds() for follower in followers) / len(followers),
+            "all worker hosts": sum(member.hosts_cpu_seconds() for member in members.processes.values()),
             "client": time.process_time(),
         }
 
-    before = look()
+    before = sample_cpu()
     yield
-    each = ", ".join(f"{who} {(seconds - before[who]) / count * 1e6:.0f}" for who, seconds in look().items())
-    print(f"    CPU in us {what}: {each}", flush=True)
+    breakdown = ", ".join(f"{who} {(seconds - before[who]) / count * 1e6:.0f}" for who, seconds in sample_cpu().items())
+    print(f"    CPU in us {what}: {breakdown}", flush=True)
 
 
 # Idle
@@ -93,9 +93,9 @@ async def idle(bench: Bench) -> None:
     await trio.sleep(min(REST_SECONDS, bench.sizes.idle_seconds))
     processes = bench.members.processes.values()
     before = {process.name: process.cpu_seconds() for process in processes}
-    began = time.monotonic()
+    started = time.monotonic()
     await trio.sleep(bench.sizes.idle_seconds)
-    taken = time.monotonic() - began
+    taken = time.monotonic() - started
     for process in processes:
         cpu = (process.cpu_seconds() - before[process.name]) / taken
         role = "leader" if process is bench.members.leader else "follower"
@@ -108,10 +108,10 @@ Measure = Callable[[int, int], Awaitable[float]]
 """Takes an operation count and a concurrency, and returns the elapsed seconds."""
 
 
-PLACES: Final = ("at the leader", "through another")
+ENTRY_POINTS: Final = ("at the leader", "through another")
 
 
-async def by_turns(bench: Bench, what: str, ours: Sequence[Measure], sizes: tuple[tuple[int, int, str], ...]) -> None:
+async def alternate(bench: Bench, what: str, ours: Sequence[Measure], sizes: tuple[tuple[int, int, str], ...]) -> None:
     """Alternate between `ours` and etcd puts, at the leader and at a follower.
 
     Each entry of `sizes` is (count, concurrency, target).
@@ -121,16 +121,16 @@ async def by_turns(bench: Bench, what: str, ours: Sequence[Measure], sizes: tupl
         for count, in_flight, aim in sizes:
             for measure in [*ours, *theirs]:
                 await measure(max(in_flight, count // 10), in_flight)  # warm-up
-            seconds, puts = ([list[float]() for _ in each] for each in (ours, theirs))
+            seconds, puts = ([list[float]() for _ in samples] for samples in (ours, theirs))
             for _ in range(bench.sizes.repeats):
-                for at, place in enumerate(PLACES):
-                    with cpu_of(bench, count, f"{what}, {place}"):
+                for at, entry_point in enumerate(ENTRY_POINTS):
+                    with cpu_of(bench, count, f"{what}, {entry_point}"):
                         seconds[at].append(await ours[at](count, in_flight))
                     if theirs:
                         puts[at].append(await theirs[at](count, in_flight))
-            for at, place in enumerate(PLACES):
-                floors = {PLACES[each]: puts[each] for each in {0, at}} if theirs else {}
-                compare(f"{what}, {in_flight} in flight, {place}", count, in_flight, seconds[at], floors, aim)
+            for at, entry_point in enumerate(ENTRY_POINTS):
+                floors = {ENTRY_POINTS[index]: puts[index] for index in {0, at}} if theirs else {}
+                compare(f"{what}, {in_flight} in flight, {entry_point}", count, in_flight, seconds[at], floors, aim)
 
 
 async def put(address: str, base: Path, count: int, in_flight: int) -> float:
@@ -142,14 +142,14 @@ def compare(
 ) -> None:
     """Print the median result and ratio to etcd, as latency for one request in flight and otherwise throughput."""
 
-    def told(seconds: list[float]) -> str:
+    def report_latency(seconds: list[float]) -> str:
         taken = statistics.median(seconds)
         return f"{taken / count * 1000:.2f} ms" if in_flight == 1 else f"{count / taken:.0f} /s"
 
-    row(what, told(ours), aim=aim)
-    for place, theirs in floors.items():
+    row(what, report_latency(ours), aim=aim)
+    for entry_point, theirs in floors.items():
         ratio = statistics.median(map(truediv, ours, theirs) if in_flight == 1 else map(truediv, theirs, ours))
-        print(f"    {ratio:.2f} of etcd's put {place}, {told(theirs)}", flush=True)
+        print(f"    {ratio:.2f} of etcd's put {entry_point}, {report_latency(theirs)}", flush=True)
 
 
 async def commands(bench: Bench) -> None:
@@ -158,7 +158,7 @@ async def commands(bench: Bench) -> None:
     async with members.client(members.leader) as client:
         await client.set_schedules(SLEEPER, [DeclaredSchedule(SCHEDULE, every_ms=3_600_000, paused=True)])
     ours = [partial(propose, member) for member in (members.leader, members.others[0])]
-    await by_turns(
+    await alternate(
         bench, "a command", ours, ((sizes.single, 1, "2 times"), (sizes.commands, sizes.in_flight, "1.0 of"))
     )
 
@@ -172,24 +172,24 @@ async def calls(bench: Bench) -> None:
     """Measure run starts with one RPC each."""
     sizes, members = bench.sizes, bench.members
     async with members.client(members.leader) as at_leader, members.client(members.others[0]) as elsewhere:
-        ours = [partial(start_each, client) for client in (at_leader, elsewhere)]
-        await by_turns(
+        ours = [partial(start_individually, client) for client in (at_leader, elsewhere)]
+        await alternate(
             bench, "a start", ours, ((sizes.single, 1, "3 times"), (sizes.calls, sizes.calls_in_flight, "0.35 of"))
         )
 
 
-async def start_each(client: Client, count: int, in_flight: int) -> float:
+async def start_individually(client: Client, count: int, in_flight: int) -> float:
     left = iter(range(count))
 
     async def caller() -> None:
         for _ in left:
             await client.start(SLEEPER)
 
-    began = time.perf_counter()
+    started = time.perf_counter()
     async with trio.open_nursery() as nursery:
         for _ in range(in_flight):
             nursery.start_soon(caller)
-    return time.perf_counter() - began
+    return time.perf_counter() - started
 
 
 # Runs
@@ -202,12 +202,12 @@ async def starts(bench: Bench) -> None:
         async with bench.members.client(member) as client:
             await client.start(SLEEPER)
             with cpu_of(bench, count, "a start"):
-                began = time.perf_counter()
+                started_at = time.perf_counter()
                 async with aclosing(client.start_many(Start(SLEEPER) for _ in range(count))) as started:
-                    found = [each async for each in started]
-                taken = time.perf_counter() - began
-        assert len(found) == count
-        assert all(each.error is None for each in found), found[0]
+                    results = [item async for item in started]
+                taken = time.perf_counter() - started_at
+        assert len(results) == count
+        assert all(result.error is None for result in results), results[0]
         row(
             f"run starts, one client of the {where}",
             f"{count / taken:.0f} /s",
@@ -249,9 +249,9 @@ async def watch(bench: Bench) -> None:
 
 async def run_once(client: Client, what: Plan, base: Path) -> float:
     """Return the seconds from starting a run to being notified of its completion."""
-    began = time.perf_counter()
+    started = time.perf_counter()
     view = await client.wait(await client.start(what, base=base))
-    taken = time.perf_counter() - began
+    taken = time.perf_counter() - started
     assert view.status == "succeeded", view.error
     return taken
 
@@ -269,9 +269,9 @@ async def chained(bench: Bench) -> None:
     length, aim = bench.sizes.length, f"{2 * bench.sync * 1000 + 2.5:.2f} ms"
     free, label = chain(length), (("member", bench.members.others[0].name),)
     bound = plan("bound", *(evolve(node, runs_on=label) for node in free.root.nodes))
-    for what, flow, wanted in ((f"chain of {length}", free, aim), ("the same, bound to a follower", bound, "")):
+    for what, flow, target in ((f"chain of {length}", free, aim), ("the same, bound to a follower", bound, "")):
         link = await steps(bench, flow, length) / length
-        row(what, f"{link * 1000:.2f} ms/step", f"{bench.sync * 1000:.2f} ms", link / bench.sync, wanted)
+        row(what, f"{link * 1000:.2f} ms/step", f"{bench.sync * 1000:.2f} ms", link / bench.sync, target)
 
 
 async def fanned(bench: Bench) -> None:

@@ -55,20 +55,20 @@ FAN, SMALL = fan(WIDTH), chain(5)
 
 async def once(graft: Embedded, what: Plan, base: Path) -> float:
     """Return the seconds from the start of a run to its durable completion."""
-    began = time.perf_counter()
+    started = time.perf_counter()
     run_id = await graft.start_run(Start(what, {}, base=base))
     await graft.wait_end(run_id)
-    taken = time.perf_counter() - began
+    taken = time.perf_counter() - started
     assert graft.status(run_id) == "succeeded"
     return taken
 
 
 async def many(graft: Embedded, base: Path) -> float:
-    began = time.perf_counter()
+    started = time.perf_counter()
     async with trio.open_nursery() as nursery:
         for _ in range(RUNS):
             nursery.start_soon(once, graft, SMALL, base)
-    return time.perf_counter() - began
+    return time.perf_counter() - started
 
 
 async def sustained(work: Callable[[], Awaitable[float]]) -> float:

@@ -51,10 +51,10 @@ async def failover(fleet: Fleet, plan: Plan, base: Path) -> float:
     others = [id for id in fleet.running if id != leader]
     async with fleet.client(*others) as client:
         await client.start(plan, base=base)  # connect and upload the plan first
-        began = time.perf_counter()
+        started = time.perf_counter()
         fleet.kill(leader)
         await client.start(plan, base=base)
-        seconds = time.perf_counter() - began
+        seconds = time.perf_counter() - started
     fleet.start(leader)
     await fleet.all_live()
     return seconds
@@ -82,14 +82,14 @@ async def rehire(load: Load, plan: Plan, client: Client, *, restart: bool) -> tu
     runs = [await client.start(plan, params, base=load.base) for _ in range(HELD)]
     await until(lambda: len(load.evidence()) == HELD)
     dead = await fleet.leader()
-    mine = {each.run_id for each in load.evidence() if each.member == dead}
+    mine = {execution.run_id for execution in load.evidence() if execution.member == dead}
     assert mine, "it had none of the steps"
     fleet.kill(dead)
     killed = wall_ms()
     if restart:
         fleet.start(dead)
     moved: list[Execution] = await until(lambda: again(load, mine, killed))
-    seconds = (max(each.began for each in moved) - killed) / 1000
+    seconds = (max(execution.began for execution in moved) - killed) / 1000
     if not restart:
         fleet.start(dead)
     await fleet.all_live()
@@ -103,8 +103,8 @@ async def rehire(load: Load, plan: Plan, client: Client, *, restart: bool) -> tu
 
 def again(load: Load, runs: set[str], since: float) -> list[Execution] | None:
     """Return the executions of `runs` after `since`, or None until every run has one."""
-    found = [each for each in load.evidence() if each.began > since and each.run_id in runs]
-    return found if {each.run_id for each in found} == runs else None
+    executions = [execution for execution in load.evidence() if execution.began > since and execution.run_id in runs]
+    return executions if {result.run_id for result in executions} == runs else None
 
 
 async def measure_rehiring(load: Load) -> None:

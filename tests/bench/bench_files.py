@@ -39,14 +39,14 @@ needs = ["read"]
 run = 'test -r "$F" && echo there'
 env = { F = "${ make.out }" }
 """
-PLACES = {"make": "a", "read": "b", "again": "c"}
+STEP_MEMBERS = {"make": "a", "read": "b", "again": "c"}
 
 
 def seconds(command: str, directory: str) -> tuple[float, float]:
     """Return the wall time and CPU time of a command."""
-    used, began = _used(), time.perf_counter()
+    used, started = _used(), time.perf_counter()
     subprocess.run(["bash", "-euo", "pipefail", "-c", command], cwd=directory, check=True, capture_output=True)
-    return time.perf_counter() - began, _used() - used
+    return time.perf_counter() - started, _used() - used
 
 
 def _used() -> float:
@@ -57,21 +57,30 @@ def _used() -> float:
 async def among_members(base: Path, size: int, floor: tuple[float, float]) -> None:
     """Measure three steps on different members that each need the file."""
     text = FLOW + THIRD
-    for name, member in PLACES.items():
+    for name, member in STEP_MEMBERS.items():
         text = text.replace(f"[nodes.{name}]", f'[nodes.{name}]\nruns_on = {{ member = "{member}" }}')
     plan = compile_text(text, filename="flow.toml", base=base).plan
     async with open_members(base / "members") as members, members.client(members.leader) as client:
         while (await client.status()).cluster_version < CLUSTER_VERSION:  # noqa: ASYNC110  # polls another process
             await trio.sleep(LOOK_SECONDS)
-        used, began = _used_by(members), time.perf_counter()
+        used, started = _used_by(members), time.perf_counter()
         view = await client.wait(await client.start(plan, base=base))
-        spent, used = time.perf_counter() - began, _used_by(members) - used
+        spent, used = time.perf_counter() - started, _used_by(members) - used
         assert view.status == "succeeded", view.error
         made = next(step for step in view.steps if step.path == "make")
         assert made.ended_at is not None
         safe = (made.ended_at - view.started_at) / 1000
-        row("three members, until a majority has it", f"{size / safe:.0f} MiB/s", *_beside(size, floor[0], safe))
-        row("three steps on them", f"{size / spent:.0f} MiB/s", *_beside(size, floor[0], spent), aim="ratio 0.5")
+        row(
+            "three members, until a majority has it",
+            f"{size / safe:.0f} MiB/s",
+            *_compare_with_floor(size, floor[0], safe),
+        )
+        row(
+            "three steps on them",
+            f"{size / spent:.0f} MiB/s",
+            *_compare_with_floor(size, floor[0], spent),
+            aim="ratio 0.5",
+        )
         row("their processor time", f"{used:.1f} s", f"{floor[1]:.1f} s", floor[1] / used, "three copies")
         peak = max(process.peak_mib() for process in members.processes.values())
         row("the most memory of a process", f"{peak:.0f} MiB", aim="200 MiB")
@@ -81,7 +90,7 @@ def _used_by(members: Members) -> float:
     return sum(process.cpu_seconds() + process.hosts_cpu_seconds() for process in members.processes.values())
 
 
-def _beside(size: int, floor: float, spent: float) -> tuple[str, float]:
+def _compare_with_floor(size: int, floor: float, spent: float) -> tuple[str, float]:
     return f"{size / floor:.0f} MiB/s, cp, sha256sum and sync", floor / spent
 
 
@@ -94,7 +103,12 @@ def main(size: int) -> None:
         for _ in range(ROUNDS):
             floors.append(seconds("cp source copy; sha256sum copy; sync copy; rm copy", directory))
             alone.append(seconds(f"{run}; rm -r .graft", directory)[0])
-        row("one machine", f"{size / min(alone):.0f} MiB/s", *_beside(size, min(floors)[0], min(alone)), "ratio 0.5")
+        row(
+            "one machine",
+            f"{size / min(alone):.0f} MiB/s",
+            *_compare_with_floor(size, min(floors)[0], min(alone)),
+            "ratio 0.5",
+        )
         row("its most memory", f"{resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss / 1024:.0f} MiB")
         trio.run(among_members, Path(directory), size, min(floors))
 

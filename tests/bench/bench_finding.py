@@ -62,8 +62,8 @@ async def two_runs(data: Path) -> None:
 
 def copies(store: DiskStore, count: int) -> Iterator[list[Change]]:
     """Yield the rows of each copied run, starting with the third."""
-    found = [(t, k, v) for t in ("runs", *RUN_TABLES) for k, v in store.scan(t)]
-    rows = {no: [_template(*row) for row in found if row[1][:8] == run_key(no)] for no in (1, 2)}
+    entries = [(t, k, v) for t in ("runs", *RUN_TABLES) for k, v in store.scan(t)]
+    rows = {no: [_template(*row) for row in entries if row[1][:8] == run_key(no)] for no in (1, 2)}
     pack = msgspec.msgpack.Encoder().encode
     for no in range(3, count + 1):
         which = 1 if no % 100 == 0 else 2  # one run in a hundred failed
@@ -122,25 +122,25 @@ async def make_index(data: Path) -> None:
 
 async def find(data: Path, query: RunQuery) -> tuple[float, int]:
     """Return a query's milliseconds, including opening the directory, and its number of matches."""
-    began = time.perf_counter()
+    started = time.perf_counter()
     with open_history(data) as history:
         count = 0
-        async with aclosing(history.found(query, 0)) as found:
-            async for _, summary in found:
+        async with aclosing(history.found(query, 0)) as matches:
+            async for _, summary in matches:
                 count += summary is not None
                 if count == SHOWN:
                     break
-    return (time.perf_counter() - began) * 1000, count
+    return (time.perf_counter() - started) * 1000, count
 
 
 def size(directory: Path) -> float:
-    return sum(each.stat().st_blocks * 512 for each in directory.rglob("*") if each.is_file()) / 1e6
+    return sum(path.stat().st_blocks * 512 for path in directory.rglob("*") if path.is_file()) / 1e6
 
 
 def report(data: Path) -> None:
     for name, query in QUERIES.items():
         times = [trio.run(find, data, query) for _ in range(ROUNDS)]
-        median, most = statistics.median(each for each, _ in times), max(each for each, _ in times)
+        median, most = statistics.median(sample for sample, _ in times), max(sample for sample, _ in times)
         print(f"{name:52} median {median:7.1f} ms   most {most:7.1f} ms   ({times[0][1]} found)")
 
 
@@ -154,14 +154,15 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         data = Path(directory) / "data"
         trio.run(two_runs, data)
-        began = time.perf_counter()
+        started = time.perf_counter()
         fill(data, count)
         print(
-            f"{count:,} finished runs of one step: {size(data):,.0f} MB, written in {time.perf_counter() - began:.0f} s"
+            f"{count:,} finished runs of one step: {size(data):,.0f} MB, "
+            f"written in {time.perf_counter() - started:.0f} s"
         )
-        began = time.perf_counter()
+        started = time.perf_counter()
         trio.run(make_index, data)
-        print(f"index: {size(data / 'search'):,.0f} MB, made in {time.perf_counter() - began:.0f} s")
+        print(f"index: {size(data / 'search'):,.0f} MB, made in {time.perf_counter() - started:.0f} s")
         report(data)
 
 

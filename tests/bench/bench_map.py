@@ -33,9 +33,9 @@ def seconds(tree: Path, arguments: tuple[str, ...]) -> float:
         Path(directory, "flow.toml").write_text(f'graft = 1\nname = "bench"\n{fan_flow(FAN_LENGTH)}')
         environment = os.environ | {"PYTHONPATH": f"{tree}{os.pathsep}{tree / 'dsl'}"}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
-        began = time.perf_counter()
+        started = time.perf_counter()
         subprocess.run([sys.executable, *arguments], cwd=directory, env=environment, check=True, capture_output=True)
-        return time.perf_counter() - began
+        return time.perf_counter() - started
 
 
 def main() -> None:
@@ -46,12 +46,12 @@ def main() -> None:
     parts = [(ROOT, RUN), (ROOT, TRIO), *([(options.beside.resolve(), RUN)] if options.beside else [])]
     _, *rounds = ([seconds(*part) for part in parts] for _ in range(options.rounds + 1))  # the first is a warm-up
     ours, floor, *others = zip(*rounds, strict=True)
-    rate, beside = (
+    rate, baseline = (
         f"{FAN_LENGTH / statistics.median(ours):.0f} steps/s",
         f"{statistics.median(floor):.3f} s, import trio",
     )
     ratio = statistics.median(map(truediv, ours, floor))
-    row(f"graft run, a map of {FAN_LENGTH}, all included", rate, beside, ratio, "5,000 in memory")
+    row(f"graft run, a map of {FAN_LENGTH}, all included", rate, baseline, ratio, "5,000 in memory")
     for theirs in others:
         rate, ratio = f"{FAN_LENGTH / statistics.median(theirs):.0f}", statistics.median(map(truediv, theirs, ours))
         print(f"    {ratio:.2f} times the speed of {options.beside}, {rate} steps/s")

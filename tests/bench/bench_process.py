@@ -31,7 +31,7 @@ HEAD = """import os, sys; os.execvp("sh", ["sh", "-c", '"$@" | head', "sh", *sys
 
 def process(*arguments: str, cwd: str) -> tuple[float, float]:
     """Return the wall time and peak memory (MiB) of a Python process."""
-    began = time.perf_counter()
+    started = time.perf_counter()
     child = subprocess.Popen(
         [sys.executable, *arguments], cwd=cwd, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
     )
@@ -39,14 +39,14 @@ def process(*arguments: str, cwd: str) -> tuple[float, float]:
     child.returncode = os.waitstatus_to_exitcode(status)
     expected = exit_codes.WAITING if WAITING_RUN in arguments else exit_codes.SUCCEEDED
     assert child.returncode == expected, f"{arguments} exited with {child.returncode}"
-    return time.perf_counter() - began, usage.ru_maxrss / 1024
+    return time.perf_counter() - started, usage.ru_maxrss / 1024
 
 
-def measure(what: str, aim: str, ours: tuple[str, ...], beside: tuple[str, ...]) -> None:
+def measure(what: str, aim: str, ours: tuple[str, ...], baseline: tuple[str, ...]) -> None:
     """Interleave two Python commands and print the median per-round ratio."""
     with tempfile.TemporaryDirectory() as cwd:
         process(*ours, cwd=cwd)
-        taken = [(*process(*ours, cwd=cwd), process(*beside, cwd=cwd)[0]) for _ in range(REPEATS)]
+        taken = [(*process(*ours, cwd=cwd), process(*baseline, cwd=cwd)[0]) for _ in range(REPEATS)]
     seconds, memory, floor = map(statistics.median, zip(*taken, strict=True))
     ratio = statistics.median(one / other for one, _, other in taken)
     own = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024  # inherited by children, so it hides lower peaks
@@ -59,17 +59,24 @@ def compare(what: str, command: tuple[str, ...], few: Path, many: Path) -> None:
     measure(what, "1.2 times", (*command, "--data", str(many)), (*command, "--data", str(few)))
 
 
-def look(few: Path, many: Path) -> None:
+def measure_inspection(few: Path, many: Path) -> None:
     """Compare inspection commands on stores with many and few runs."""
     (few.parent / "waits.toml").write_text(WAITS)
     for data in (few, many):
         process(*GRAFT, "run", "waits.toml", "--id", WAITING_RUN, "--data", str(data), cwd=str(few.parent))
-    looks = ("show shop-57", "explain shop-57 pay", "events shop-57", "logs shop-57", f"resume {WAITING_RUN}", "runs")
-    for words in looks:
+    commands = (
+        "show shop-57",
+        "explain shop-57 pay",
+        "events shop-57",
+        "logs shop-57",
+        f"resume {WAITING_RUN}",
+        "runs",
+    )
+    for words in commands:
         compare(f"graft {words}, among {FINISHED} runs", (*GRAFT, *words.split()), few, many)
 
 
-def look_into_map(directory: Path) -> None:
+def inspect_map(directory: Path) -> None:
     """Run and inspect a very wide map, compared with one of 100 items."""
     (directory / "benchsteps.py").write_text(MODULE)
     for width in (100, ITEMS):
@@ -83,16 +90,16 @@ def look_into_map(directory: Path) -> None:
 
 
 async def open_once(path: Path) -> float:
-    began = time.perf_counter()
+    started = time.perf_counter()
     async with open_embedded(path):
-        return time.perf_counter() - began
+        return time.perf_counter() - started
 
 
 def main() -> None:
     measure("graft --help", "3 times", (*GRAFT, "--help"), ("-c", "pass"))
     measure("graft run examples/hello/flow.toml", "2.5 times, 80 MiB", (*GRAFT, "run", str(HELLO)), TRIO)
     with tempfile.TemporaryDirectory() as directory:
-        look_into_map(Path(directory))
+        inspect_map(Path(directory))
     with tempfile.TemporaryDirectory() as directory:
         few, many = Path(directory) / "few", Path(directory) / "many"
         for path, count in ((few, 100), (many, FINISHED)):
@@ -100,7 +107,7 @@ def main() -> None:
             fill(path, count)
         seconds = statistics.median(trio.run(open_once, many) for _ in range(REPEATS))
         row(f"open a store with {FINISHED} finished runs", f"{seconds:.3f} s", aim="0.3 s")
-        look(few, many)
+        measure_inspection(few, many)
 
 
 if __name__ == "__main__":

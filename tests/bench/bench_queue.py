@@ -20,14 +20,14 @@ POOLS, NODES, STEPS = 20, 200, 10_000
 DECISIONS = 500
 
 
-def waiting(flows: int, places: int, slots: int = 40) -> EngineHarness:
+def waiting(flows: int, limit: int, slots: int = 40) -> EngineHarness:
     """Return an engine where `STEPS` steps compete for slots, or for the 80 pool shares if those are scarcer."""
     driven = EngineHarness(slots=(("*", slots),), check=False)
-    driven.register(labels=tuple((f"l{i}", "") for i in range(places)))
+    driven.register(labels=tuple((f"l{i}", "") for i in range(limit)))
     pools = POOLS // flows
     for flow in range(flows):
         nodes = tuple(
-            task(f"t{i}", runs_on=((f"l{i % places}", "*"),), uses=((f"p{i // places % pools}", 1),))
+            task(f"t{i}", runs_on=((f"l{i % limit}", "*"),), uses=((f"p{i // limit % pools}", 1),))
             for i in range(NODES // flows)
         )
         declared = tuple(DeclaredPool(f"p{i}", 4) for i in range(pools))
@@ -39,9 +39,9 @@ def waiting(flows: int, places: int, slots: int = 40) -> EngineHarness:
 
 def measured(dispatch: Callable[[State], None], spent: list[float]) -> Callable[[State], None]:
     def timed(s: State) -> None:
-        began = time.process_time()
+        started = time.process_time()
         dispatch(s)
-        spent.append(time.process_time() - began)
+        spent.append(time.process_time() - started)
 
     return timed
 
@@ -50,21 +50,21 @@ def floor_us() -> float:
     """Return the baseline: one heap push and pop."""
     heap = [(number * 7919 % STEPS, (1, 0, number)) for number in range(STEPS)]
     heapify(heap)
-    began = time.process_time()
+    started = time.process_time()
     for number in range(STEPS):
         heappushpop(heap, (STEPS + number, (1, 0, number)))
-    return (time.process_time() - began) / STEPS * 1e6
+    return (time.process_time() - started) / STEPS * 1e6
 
 
 def main() -> None:
     print(f"floor: a heap of {STEPS:,} steps, one out and one in: {floor_us():.1f} us")
     patched: Any = dispatch
     real_dispatch = dispatch.dispatch
-    for flows, places, slots in ((1, 10, 40), (10, 10, 40), (1, 200, 40), (1, 10, 400)):
-        driven, spent = waiting(flows, places, slots), list[float]()
+    for flows, limit, slots in ((1, 10, 40), (10, 10, 40), (1, 200, 40), (1, 10, 400)):
+        driven, spent = waiting(flows, limit, slots), list[float]()
         queue = driven.engine.state.queue
         what = (
-            f"{len(queue):,} steps of {flows} flows in {len(list(queue.lines()))} lines, {places} places, {slots} slots"
+            f"{len(queue):,} steps of {flows} flows in {len(list(queue.lines()))} lines, {limit} places, {slots} slots"
         )
         patched.dispatch = measured(real_dispatch, spent)
         for _ in range(DECISIONS):

@@ -29,32 +29,32 @@ async def many(leader: Member, first: int) -> float:
     finished = trio.Event()
     open_ = 0
 
-    def ask(answer: object = None) -> None:
+    def submit(answer: object = None) -> None:
         nonlocal open_
         open_ -= answer is not None
         n = next(numbers, None)
         if n is not None:
             open_ += 1
-            leader.driver.propose(command(n), ask, fail)
+            leader.driver.propose(command(n), submit, fail)
         elif not open_:
             finished.set()
 
     def fail(error: Exception) -> None:
         raise error
 
-    began = time.perf_counter()
+    started = time.perf_counter()
     for _ in range(IN_FLIGHT):
-        ask()
+        submit()
     await finished.wait()
-    return COMMANDS / (time.perf_counter() - began)
+    return COMMANDS / (time.perf_counter() - started)
 
 
 async def single(leader: Member) -> float:
     taken = []
     for n in range(SINGLE):
-        began = time.perf_counter()
+        started = time.perf_counter()
         await leader.put(*command(n))
-        taken.append(time.perf_counter() - began)
+        taken.append(time.perf_counter() - started)
     return statistics.median(taken)
 
 

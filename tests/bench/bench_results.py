@@ -27,7 +27,7 @@ def stored_bytes(directory: Path) -> int:
 
 async def sample(members: Members, sizes: list[float]) -> None:
     while True:
-        sizes += [each.own_mib() for each in members.processes.values()]
+        sizes += [member.own_mib() for member in members.processes.values()]
         await trio.sleep(LOOK_SECONDS)
 
 

@@ -84,8 +84,8 @@ async def timers(base: Path) -> None:
         row(f"setting {TIMERS:,} timers", f"{(time.process_time() - before) / TIMERS * 1e6:.0f} us each")
         share = await idle_share()
         row(f"idle beside {TIMERS:,} timers", f"{share:.2%}", f"{idle:.2%}", share / idle, "the same")
-        beside = await item_us(graft, base, FEW)
-        row("a step beside them", f"{beside:.0f} us", f"{step:.0f} us", beside / step, "the same")
+        baseline = await item_us(graft, base, FEW)
+        row("a step beside them", f"{baseline:.0f} us", f"{step:.0f} us", baseline / step, "the same")
 
 
 async def items(base: Path) -> None:

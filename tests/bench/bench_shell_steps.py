@@ -44,9 +44,9 @@ Spent = tuple[float, float]
 
 
 def spent(work: Callable[[], object]) -> Spent:
-    began, used = time.perf_counter(), _processor_seconds()
+    started, used = time.perf_counter(), _processor_seconds()
     work()
-    return time.perf_counter() - began, _processor_seconds() - used
+    return time.perf_counter() - started, _processor_seconds() - used
 
 
 def _processor_seconds() -> float:
@@ -124,13 +124,13 @@ def main() -> None:
     ours, floor = middle(bare, truediv)
     row("the same", f"{ours:.2f} ms", f"{floor:.2f} ms, posix_spawn", ours / floor)
     ours, floor = middle(chains, sub)
-    beside = f"{floor:.2f} ms, trio.run_process and fdatasync"
-    row("chain, a step", f"{ours:.2f} ms", beside, ours / floor, f"1 ms more; it is {ours - floor:.2f}")
+    baseline = f"{floor:.2f} ms, trio.run_process and fdatasync"
+    row("chain, a step", f"{ours:.2f} ms", baseline, ours / floor, f"1 ms more; it is {ours - floor:.2f}")
 
 
 def middle(rounds: list[tuple[float, float]], compare: Callable[[float, float], float]) -> tuple[float, float]:
     """Return the median round, ranked by comparing each result with its baseline."""
-    return sorted(rounds, key=lambda each: compare(*each))[len(rounds) // 2]
+    return sorted(rounds, key=lambda pair: compare(*pair))[len(rounds) // 2]
 
 
 if __name__ == "__main__":

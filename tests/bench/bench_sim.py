@@ -57,9 +57,9 @@ def hunt(flow: Path) -> tuple[float, int]:
     done = subprocess.run(command, capture_output=True, text=True)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     assert done.returncode == 1, f"nothing was found in {flow}: {done.stderr}"
-    findings = [each for each in map(json.loads, done.stdout.splitlines()) if "rule" in each]
+    findings = [record for record in map(json.loads, done.stdout.splitlines()) if "rule" in record]
     seconds = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-    return seconds, min(len(each["faults"]) for each in findings)
+    return seconds, min(len(finding["faults"]) for finding in findings)
 
 
 def main() -> None:
@@ -69,7 +69,7 @@ def main() -> None:
     row("five steps, on the cores", f"{seeds_a_second(cores, 500):.0f} seeds/s", aim="50")
     row("five steps, on the members as they are", f"{seeds_a_second(members, 60):.1f} seeds/s", aim="5")
     row("an idle cluster of these", f"{max(idle_speed(members) for _ in range(3)):.0f} times as fast", aim="100")
-    flows = [each for each in sorted(GALLERY.glob("*.toml")) if ".fixed." not in each.name]
+    flows = [path for path in sorted(GALLERY.glob("*.toml")) if ".fixed." not in path.name]
     seconds, faults = zip(*map(hunt, flows), strict=True)
     row(f"the {len(flows)} faulty flows of the gallery", f"{sum(seconds):.0f} s", aim="600 s: 5 minutes of two cores")
     row("the slowest of them", f"{max(seconds):.1f} s", aim="60 s")

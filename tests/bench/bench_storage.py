@@ -54,7 +54,7 @@ def floor(directory: Path) -> float:
     return show("floor: one fdatasync of 4 KiB", sorted(seconds * 1000 for seconds in sync_times(directory)))
 
 
-def log_turns(directory: Path) -> list[float]:
+def time_log_batches(directory: Path) -> list[float]:
     """Time write batches of one 150-byte entry."""
     store = open_store(directory)
     times = milliseconds(lambda n: store.commit(Turn(entries=[LogEntry(n, 1, b"e" * 150)])))
@@ -113,7 +113,7 @@ def floor_of_bytes(directory: Path, rows: int, size: int) -> float:
 # Graft's store
 
 
-def big_turn(n: int) -> Turn:
+def large_batch(n: int) -> Turn:
     """Return a batch of 1000 entries and 3000 changes, a third of which overwrite others in the batch."""
     first = 1000 * (n - 1) + 1
     changes: list[Change] = []
@@ -122,7 +122,7 @@ def big_turn(n: int) -> Turn:
     return Turn(entries=[LogEntry(first + i, 1, b"e" * 150) for i in range(1000)], changes=changes, applied=first)
 
 
-def turns(directory: Path, make: Callable[[int], Turn], rounds: int) -> tuple[list[float], list[float]]:
+def time_batches(directory: Path, make: Callable[[int], Turn], rounds: int) -> tuple[list[float], list[float]]:
     """Return the milliseconds per commit, in total and up to `staged`."""
     store = open_store(directory)
     ready = iter([make(n) for n in range(1, rounds + 1)])
@@ -137,15 +137,15 @@ def turns(directory: Path, make: Callable[[int], Turn], rounds: int) -> tuple[li
     return whole, sorted(staging)
 
 
-def beside_a_busy_thread(directory: Path, handshake: bool) -> float:
+def commit_with_busy_thread(directory: Path, handshake: bool) -> float:
     """Time a large commit on another thread while this one computes, optionally waiting for `staged` first."""
     store = open_store(directory)
     times = []
     for n in range(1, 6):
-        turn, staged, done = big_turn(n), threading.Event(), threading.Event()
+        batch, staged, done = large_batch(n), threading.Event(), threading.Event()
 
-        def commit(turn: Turn = turn, staged: threading.Event = staged, done: threading.Event = done) -> None:
-            store.commit(turn, staged.set)
+        def commit(write_batch: Turn = batch, staged: threading.Event = staged, done: threading.Event = done) -> None:
+            store.commit(write_batch, staged.set)
             done.set()
 
         started = time.perf_counter()
@@ -207,16 +207,18 @@ def main() -> None:
         directory = Path(name)
         one = floor(directory)
         show("  the same with RWF_DSYNC", synced_writes(directory / "dsync"), one)
-        show("log: a turn of one entry", log_turns(directory / "log"), one)
+        show("log: a turn of one entry", time_log_batches(directory / "log"), one)
         show("  the same by LMDB", lmdb_commits(directory / "lmdb", metasync=True), one)
         show("  by LMDB without syncing its meta page", lmdb_commits(directory / "meta", metasync=False), one)
         show("  by SQLite's WAL", sqlite_commits(directory / "sqlite"), one)
         thousand = floor_of_bytes(directory / "bytes", 3000, 100)
-        whole, staging = turns(directory / "big", big_turn, 40)
+        whole, staging = time_batches(directory / "big", large_batch, 40)
         show("commit of 1000 entries and 3000 changes", whole, thousand)
         show("  of that until only the sync is left", staging, thousand)
-        print(f"{'again, beside a busy thread':44} {beside_a_busy_thread(directory / 'busy', False):8.1f} ms")
-        print(f"{'again, and that one waits for `staged`':44} {beside_a_busy_thread(directory / 'wait', True):8.1f} ms")
+        print(f"{'again, beside a busy thread':44} {commit_with_busy_thread(directory / 'busy', False):8.1f} ms")
+        print(
+            f"{'again, and that one waits for `staged`':44} {commit_with_busy_thread(directory / 'wait', True):8.1f} ms"
+        )
         store = open_store(directory / "big")
         reads(store)
         store.close()

@@ -79,24 +79,24 @@ async def echo_tls(raw: trio.SocketStream, context: ssl.SSLContext) -> None:
 
 async def exchange(hub: PeerHub, received: list[int], message: Any, count: int, window: int) -> tuple[float, float]:
     """Return messages per second with `window` in flight, and the local CPU seconds per message."""
-    began, cpu, first = time.perf_counter(), time.process_time(), received[0]
+    started, cpu, first = time.perf_counter(), time.process_time(), received[0]
     sent = 0
     while received[0] - first < count:
-        room = min(window - (sent - (received[0] - first)), count - sent)
-        hub.send(*[message] * room)
-        sent += room
+        available = min(window - (sent - (received[0] - first)), count - sent)
+        hub.send(*[message] * available)
+        sent += available
         await trio.lowlevel.checkpoint()
-    return count / (time.perf_counter() - began), (time.process_time() - cpu) / count
+    return count / (time.perf_counter() - started), (time.process_time() - cpu) / count
 
 
 async def ping(stream: Any, count: int, size: int) -> float:
-    began = time.perf_counter()
+    started = time.perf_counter()
     for _ in range(count):
         await stream.send_all(b"x" * size)
         got = 0
         while got < size:
             got += len(await stream.receive_some(65536))
-    return count / (time.perf_counter() - began)
+    return count / (time.perf_counter() - started)
 
 
 async def measure(certificates: DevCertificates, address: str, echo_port: int) -> None:
@@ -117,10 +117,10 @@ async def measure(certificates: DevCertificates, address: str, echo_port: int) -
         while not hub.statuses()[0].connected:  # noqa: ASYNC110
             await trio.sleep(0.01)
         raw = await trio.open_ssl_over_tcp_stream("127.0.0.1", echo_port, ssl_context=context, https_compatible=True)
-        found: dict[str, list[float]] = {}
+        samples: dict[str, list[float]] = {}
 
         def note(name: str, value: float) -> None:
-            found.setdefault(name, []).append(value)
+            samples.setdefault(name, []).append(value)
 
         for _ in range(ROUNDS):
             note("floor", await ping(raw, 300, 64))
@@ -129,16 +129,16 @@ async def measure(certificates: DevCertificates, address: str, echo_port: int) -
                 note(name, rate)
                 note(f"{name} cpu", cpu)
             note("single", (await exchange(hub, received, SMALL, 300, 1))[0])
-            began, cpu = time.perf_counter(), time.process_time()
+            started, cpu = time.perf_counter(), time.process_time()
             for _ in range(CALLS):
                 await channel.call("Workflows", "Get", graft_pb2.GetRequest(run_id="r"))
-            note("unary", CALLS / (time.perf_counter() - began))
+            note("unary", CALLS / (time.perf_counter() - started))
             note("unary cpu", (time.process_time() - cpu) / CALLS)
             cpu = time.process_time()
             note("many", await starts(channel, 4 * CALLS))
             note("many cpu", (time.process_time() - cpu) / (4 * CALLS))
         await trio.aclose_forcefully(raw)
-    report({name: statistics.median(values) for name, values in found.items()})
+    report({name: statistics.median(values) for name, values in samples.items()})
 
 
 async def starts(channel: Any, count: int) -> float:
@@ -146,24 +146,35 @@ async def starts(channel: Any, count: int) -> float:
         for n in range(count):
             yield graft_pb2.StartRequest(run_id=str(n))
 
-    began = time.perf_counter()
+    started = time.perf_counter()
     async with channel.stream("Workflows", "StartMany", requests()) as replies:
         async for _ in replies:
             pass
-    return count / (time.perf_counter() - began)
+    return count / (time.perf_counter() - started)
 
 
-def report(found: dict[str, float]) -> None:
-    floor = found["floor"]
+def report(measurements: dict[str, float]) -> None:
+    floor = measurements["floor"]
     print(f"floor: {floor:.0f} times 64 bytes there and back through TLS under Trio, a second")
     for name, what in (("small", "small messages"), ("append", "appends of 256 bytes")):
-        row(f"{what}, {WINDOW} unanswered", f"{found[name]:.0f} /s", aim="20,000 /s")
-        row("  CPU of the sender for one and its answer", f"{found[f'{name} cpu'] * 1e6:.1f} us")
-    row("one message there and one back", f"{found['single']:.0f} /s", f"{floor:.0f} /s", floor / found["single"])
-    row("unary calls, one at a time", f"{found['unary']:.0f} /s", f"{floor:.0f} /s", floor / found["unary"], "900 /s")
-    row("  CPU of the caller for one", f"{found['unary cpu'] * 1e6:.0f} us")
-    row("starts through one stream", f"{found['many']:.0f} /s", aim="2,000 /s")
-    row("  CPU of the caller for one", f"{found['many cpu'] * 1e6:.0f} us")
+        row(f"{what}, {WINDOW} unanswered", f"{measurements[name]:.0f} /s", aim="20,000 /s")
+        row("  CPU of the sender for one and its answer", f"{measurements[f'{name} cpu'] * 1e6:.1f} us")
+    row(
+        "one message there and one back",
+        f"{measurements['single']:.0f} /s",
+        f"{floor:.0f} /s",
+        floor / measurements["single"],
+    )
+    row(
+        "unary calls, one at a time",
+        f"{measurements['unary']:.0f} /s",
+        f"{floor:.0f} /s",
+        floor / measurements["unary"],
+        "900 /s",
+    )
+    row("  CPU of the caller for one", f"{measurements['unary cpu'] * 1e6:.0f} us")
+    row("starts through one stream", f"{measurements['many']:.0f} /s", aim="2,000 /s")
+    row("  CPU of the caller for one", f"{measurements['many cpu'] * 1e6:.0f} us")
 
 
 def main() -> None:

@@ -23,7 +23,7 @@ from tests.support.attempts import Bench, const
 STEPS = "async def nothing(x, y):\n    return None\n\ndef plain(x, y):\n    return None\n"
 NOOPS = 20_000
 RUNS = 200
-IN_TURN = 500
+SEQUENTIAL_ATTEMPTS = 500
 
 
 async def timed(
@@ -32,9 +32,9 @@ async def timed(
     """Return microseconds per operation, best of three. Pass a CPU `clock` to reduce noise."""
     best = float("inf")
     for _ in range(3):
-        began = clock()
+        started = clock()
         await work()
-        best = min(best, clock() - began)
+        best = min(best, clock() - started)
     return best / count * 1e6
 
 
@@ -50,18 +50,18 @@ async def spawn_floor() -> None:
 
 async def start_all(bench: Bench, action: PythonAction, count: int) -> None:
     left = count
-    ended = trio.Event()
+    finished = trio.Event()
 
     def settle(_: Assignment, outcome: Outcome) -> None:
         nonlocal left
         assert outcome.status == "succeeded", outcome
         left -= 1
         if not left:
-            ended.set()
+            finished.set()
 
     for _ in range(count):
         bench.worker.start(bench.assign(action), settle)
-    await ended.wait()
+    await finished.wait()
 
 
 async def assign_all(bench: Bench, action: PythonAction) -> None:
@@ -92,34 +92,34 @@ async def process_floor() -> None:
 async def start_same(bench: Bench, first: Assignment, count: int) -> None:
     """Run assignments that share a plan node, as in a real run, so that the host receives it only once."""
     left = count
-    ended = trio.Event()
+    finished = trio.Event()
 
     def settle(_: Assignment, outcome: Outcome) -> None:
         nonlocal left
         assert outcome.status == "succeeded", outcome
         left -= 1
         if not left:
-            ended.set()
+            finished.set()
 
     for _ in range(count):
         bench.worker.start(replace(first, token=next(bench.tokens)), settle)
-    await ended.wait()
+    await finished.wait()
 
 
-async def in_turn(bench: Bench, first: Assignment) -> None:
-    for _ in range(IN_TURN):
+async def run_sequentially(bench: Bench, first: Assignment) -> None:
+    for _ in range(SEQUENTIAL_ATTEMPTS):
         await start_same(bench, first, 1)
 
 
 async def hosted(base: Path, nothing: PythonAction) -> None:
     async with open_worker(WorkerSettings(log_dir=base / "logs")) as worker:
         bench = Bench(worker, base, values={"fetch.out": {"a": 1}})
-        here = await timed(IN_TURN, lambda: in_turn(bench, bench.assign(nothing)))
+        here = await timed(SEQUENTIAL_ATTEMPTS, lambda: run_sequentially(bench, bench.assign(nothing)))
     async with open_hosted_worker(HostSettings(WorkerSettings(log_dir=base / "logs"), hosts=1)) as worker:
         bench = Bench(worker, base, values={"fetch.out": {"a": 1}})
         first = bench.assign(nothing)
         await start_same(bench, first, 1)
-        there = await timed(IN_TURN, lambda: in_turn(bench, first))
+        there = await timed(SEQUENTIAL_ATTEMPTS, lambda: run_sequentially(bench, first))
         wall = await timed(NOOPS, lambda: start_same(bench, first, NOOPS))
         cpu = await timed(NOOPS, lambda: start_same(bench, first, NOOPS), time.process_time)
     print(f"hosted, in turn{there:8.1f} us a step    floor: in this process {here:.1f} us; added {there - here:.1f} us")

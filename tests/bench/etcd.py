@@ -45,7 +45,7 @@ def open_etcd(directory: Path) -> Iterator[tuple[str, str]]:
             with open(base / f"m{i}.log", "wb") as log:
                 children.append(subprocess.Popen(words, stdout=log, stderr=log))
         leader = _leader(clients)
-        yield leader, next(each for each in clients if each != leader)
+        yield leader, next(client for client in clients if client != leader)
     finally:
         for child in children:
             child.kill()
@@ -79,8 +79,8 @@ def _field(number: int, data: bytes) -> bytes:
 
 def _status(address: str) -> dict[str, dict[str, int]]:
     words = ["etcdctl", "--endpoints", address, "endpoint", "status", "-w", "json"]
-    found = subprocess.run(words, check=True, capture_output=True, env={"ETCDCTL_API": "3", "PATH": "/usr/bin:/bin"})
-    status: dict[str, dict[str, int]] = json.loads(found.stdout)[0]["Status"]
+    result = subprocess.run(words, check=True, capture_output=True, env={"ETCDCTL_API": "3", "PATH": "/usr/bin:/bin"})
+    status: dict[str, dict[str, int]] = json.loads(result.stdout)[0]["Status"]
     return status
 
 
@@ -101,7 +101,7 @@ def _leader(clients: list[str]) -> str:
 
 def _free_ports(count: int) -> list[int]:
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports: list[int] = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
+    ports: list[int] = [listener.getsockname()[1] for listener in sockets]
+    for sock in sockets:
+        sock.close()
     return ports

@@ -25,10 +25,10 @@ def sync_times(directory: Path | None = None) -> list[float]:
         os.pwrite(file.fileno(), bytes(SYNCS * 4096), 0)
         os.fsync(file.fileno())
         for index in range(SYNCS):
-            began = time.perf_counter()
+            started = time.perf_counter()
             os.pwrite(file.fileno(), b"x" * 4096, index * 4096)
             os.fdatasync(file.fileno())
-            taken.append(time.perf_counter() - began)
+            taken.append(time.perf_counter() - started)
     return taken
 
 
@@ -43,16 +43,16 @@ def trio_task_seconds(tasks: int = 5000) -> float:
         pass
 
     async def main() -> float:
-        began = time.perf_counter()
+        started = time.perf_counter()
         async with trio.open_nursery() as nursery:
             for _ in range(tasks):
                 nursery.start_soon(nothing)
-        return (time.perf_counter() - began) / tasks
+        return (time.perf_counter() - started) / tasks
 
     return trio.run(main)
 
 
 def row(what: str, value: str, floor: str = "", ratio: float | None = None, aim: str = "") -> None:
     """Print a result with its baseline, ratio and target."""
-    beside = f"  floor {floor}  ratio {ratio:.2f}" if ratio is not None else ""
-    print(f"{what:<42} {value:>14}{beside}" + (f"  (aim: {aim})" if aim else ""), flush=True)
+    comparison = f"  floor {floor}  ratio {ratio:.2f}" if ratio is not None else ""
+    print(f"{what:<42} {value:>14}{comparison}" + (f"  (aim: {aim})" if aim else ""), flush=True)

@@ -29,7 +29,7 @@ from graft.member.cluster.member import ClusterMember
 
 BYTES: Final = 256
 SOCKET: Final = "BENCH_SOCKET"
-KEPT: Final = 100_000
+STORED_RUNS: Final = 100_000
 SCHEDULE: Final = "start"
 
 applied_at: OrderedDict[int, float] = OrderedDict()
@@ -45,20 +45,20 @@ def command(n: int) -> PauseSchedule:
 async def propose(member: ClusterMember, count: int, in_flight: int) -> dict[str, Any]:
     commands = [command(1_000_000 + n) for n in range(count)]
     assert abs(len(encode_command(commands[0])) - BYTES) <= 2
-    waiting, each = iter(commands), []
+    waiting, samples = iter(commands), []
 
     async def client() -> None:
         for one in waiting:
-            began = time.perf_counter()
+            started_at = time.perf_counter()
             applied = await member.submitter.request(one)
             assert applied.refused is None, applied.refused
-            each.append(time.perf_counter() - began)
+            samples.append(time.perf_counter() - started_at)
 
-    began = time.perf_counter()
+    started = time.perf_counter()
     async with trio.open_nursery() as nursery:
         for _ in range(in_flight):
             nursery.start_soon(client)
-    return {"seconds": time.perf_counter() - began, "each": each}
+    return {"seconds": time.perf_counter() - started, "each": samples}
 
 
 async def answer(member: ClusterMember, stream: trio.SocketStream) -> None:
@@ -67,11 +67,11 @@ async def answer(member: ClusterMember, stream: trio.SocketStream) -> None:
         buffer += data
         while b"\n" in buffer:
             line, _, buffer = buffer.partition(b"\n")
-            asked = json.loads(line)
-            if "commands" in asked:
-                reply = await propose(member, asked["commands"], asked["in_flight"])
+            request = json.loads(line)
+            if "commands" in request:
+                reply = await propose(member, request["commands"], request["in_flight"])
             else:
-                reply = {"at": [applied_at.get(index) for index in asked["applied"]]}
+                reply = {"at": [applied_at.get(index) for index in request["applied"]]}
             await stream.send_all(json.dumps(reply).encode() + b"\n")
 
 
@@ -91,7 +91,7 @@ def measure_inside(path: str) -> None:
             await run(self, *arguments, **keywords)
 
     def note_and_apply(self: Host, index: int, one: Command) -> Applied:
-        if len(applied_at) == KEPT:
+        if len(applied_at) == STORED_RUNS:
             applied_at.popitem(last=False)
         applied_at[index] = time.monotonic()
         return apply(self, index, one)

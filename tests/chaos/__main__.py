@@ -34,7 +34,7 @@ FAULTS_A_ROUND: Final = 3
 
 async def one_round(base: Path, members: int, faults: list[str], seed: int, until: float) -> Counter[str]:
     """Run one round. Raises AssertionError or TooSlowError on failure."""
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     async with open_fleet(base, "abcde"[:members], relayed=True, **SETTINGS) as fleet:
         load = Load(fleet, base / "flows", RATE, seed)
         finished = trio.Event()
@@ -43,7 +43,7 @@ async def one_round(base: Path, members: int, faults: list[str], seed: int, unti
             for name in faults:
                 if time.monotonic() < until:
                     print(f"  {name}", flush=True)
-                    await FAULTS[name](fleet, dice)
+                    await FAULTS[name](fleet, rng)
             finished.set()
         return await judge(load)
 
@@ -55,16 +55,16 @@ def main() -> int:
     sizes = [int(size) for size in os.environ.get("GRAFT_CHAOS_MEMBERS", "3 5").split()]
     names = os.environ.get("GRAFT_CHAOS_FAULTS", "").split() or sorted(FAULTS)
     print(f"seed {seed}, {f'{rounds} rounds' if rounds else f'{minutes:g} minutes'}", flush=True)
-    dice, number, failed = random.Random(seed), 0, 0
+    rng, number, failed = random.Random(seed), 0, 0
     total: Counter[str] = Counter()
     end = time.monotonic() + 60 * minutes
     while time.monotonic() < end and (not rounds or number < rounds):
         members = sizes[number % len(sizes)]
-        faults = [dice.choice(names) for _ in range(FAULTS_A_ROUND)]
+        faults = [rng.choice(names) for _ in range(FAULTS_A_ROUND)]
         print(f"round {number}: {members} members", flush=True)
         base = Path(tempfile.mkdtemp(prefix="graft-chaos-"))
         try:
-            counts = trio.run(one_round, base, members, faults, dice.randrange(1 << 30), end)
+            counts = trio.run(one_round, base, members, faults, rng.randrange(1 << 30), end)
         except Exception:
             traceback.print_exc()
             print(f"  failed; see {base}", flush=True)

@@ -28,12 +28,12 @@ async def attend(fleet: Fleet, evidence_file: Path, run: RunView) -> None:
     waiting = run.waiting or ""
     if step is not None:
         key = f"{run.run_id}:{step.path}"
-        did = any(each.key == key and each.did is not None for each in read_evidence(evidence_file))
+        did = any(execution.key == key and execution.did is not None for execution in read_evidence(evidence_file))
         await command(fleet, "resolve", f"{run.run_id}/{step.path}", "--did" if did else "--did-not")
     elif LOST in waiting or MAY_STILL_RUN in waiting:  # an undo: a member that lost its disk confirms nothing
         await command(fleet, "retry", run.run_id)
     else:  # a full disk pauses runs, and other runs wait for their concurrency keys
-        assert not any(each in waiting for each in FAULTS), f"{run.run_id} waits for a person: {waiting}"
+        assert not any(fault in waiting for fault in FAULTS), f"{run.run_id} waits for a person: {waiting}"
         await trio.sleep(0.5)
 
 

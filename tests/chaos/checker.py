@@ -28,43 +28,49 @@ ORDERS_OF_A_SHOP: Final[int] = ORDER_TABLE["concurrency"]["limit"]
 
 def check_orders(evidence: Sequence[Execution], statuses: Mapping[str, str], shops: Mapping[str, int]) -> list[str]:
     """Return all violations, given each order's final status and concurrency key (`shops`)."""
-    found = [*done_twice(evidence), *over_limits(evidence, shops)]
-    for run_id, of_run in grouped(evidence, lambda each: each.run_id).items():
-        found += [*out_of_order(of_run), *not_undone(of_run, statuses[run_id]), *without_finally(of_run)]
-    return found
+    violations = [*done_twice(evidence), *over_limits(evidence, shops)]
+    for run_id, of_run in grouped(evidence, lambda execution: execution.run_id).items():
+        violations += [*out_of_order(of_run), *not_undone(of_run, statuses[run_id]), *without_finally(of_run)]
+    return violations
 
 
 def done_twice(evidence: Iterable[Execution]) -> list[str]:
-    once = [each for each in evidence if each.did is not None and TASKS.get(each.node, {}).get("effect") == "once"]
+    once = [
+        execution
+        for execution in evidence
+        if execution.did is not None and TASKS.get(execution.node, {}).get("effect") == "once"
+    ]
     return [
         f"{key} happened {len(times)} times: {times}"
-        for key, times in grouped(once, lambda each: each.key).items()
+        for key, times in grouped(once, lambda execution: execution.key).items()
         if len(times) > 1
     ]
 
 
 def over_limits(evidence: Sequence[Execution], shops: Mapping[str, int]) -> list[str]:
-    found = []
+    violations = []
     for pool, limit in POOLS.items():
-        users = [each for each in evidence if pool in uses(each.node)]
-        found += over_limit(f"pool {pool}", limit, users, lambda each: each.first)
+        users = [execution for execution in evidence if pool in uses(execution.node)]
+        violations += over_limit(f"pool {pool}", limit, users, lambda execution: execution.first)
     for name, node in TASKS.items():
         if "concurrency" in node:
-            steps = [each for each in evidence if each.node == name]
-            found += over_limit(f"key of {name}", node["concurrency"]["limit"], steps, lambda each: each.key)
-    for shop, of_shop in grouped(evidence, lambda each: shops[each.run_id]).items():
-        found += over_limit(f"shop {shop}", ORDERS_OF_A_SHOP, of_shop, lambda each: each.run_id)
-    return found
+            steps = [execution for execution in evidence if execution.node == name]
+            violations += over_limit(
+                f"key of {name}", node["concurrency"]["limit"], steps, lambda execution: execution.key
+            )
+    for shop, of_shop in grouped(evidence, lambda execution: shops[execution.run_id]).items():
+        violations += over_limit(f"shop {shop}", ORDERS_OF_A_SHOP, of_shop, lambda execution: execution.run_id)
+    return violations
 
 
 def over_limit(what: str, limit: int, evidence: Iterable[Execution], holder: Callable[[Execution], Any]) -> list[str]:
     """Report the first time that more than `limit` holders overlap. `holder` maps an execution to its holder."""
-    moments = []
+    timeline = []
     for who, times in grouped(evidence, holder).items():
-        moments.append((min(each.first for each in times), 0, who, times))
-        moments.append((max(each.last for each in times), 1, who, times))
+        timeline.append((min(interval.first for interval in times), 0, who, times))
+        timeline.append((max(interval.last for interval in times), 1, who, times))
     holding: dict[Any, list[Execution]] = {}
-    for _, is_end, who, times in sorted(moments, key=lambda moment: moment[:2]):
+    for _, is_end, who, times in sorted(timeline, key=lambda event: event[:2]):
         if is_end:
             del holding[who]
             continue
@@ -76,29 +82,29 @@ def over_limit(what: str, limit: int, evidence: Iterable[Execution], holder: Cal
 
 def out_of_order(of_run: Sequence[Execution]) -> list[str]:
     """Report steps that started before the previous stage finished."""
-    stages = grouped(of_run, lambda each: STAGES.index(each.node))
+    stages = grouped(of_run, lambda execution: STAGES.index(execution.node))
     return [
         f"{after[0].step} began before {before[0].step} had ended: {before} {after}"
         for (_, before), (_, after) in pairwise(sorted(stages.items()))
-        if max(each.last for each in before) > min(each.first for each in after)
+        if max(execution.last for execution in before) > min(execution.first for execution in after)
     ]
 
 
 def not_undone(of_run: Sequence[Execution], status: str) -> list[str]:
     """Report missing undos in an unsuccessful run, or any undo in a successful one."""
-    undos = [each for each in of_run if each.undoes]
+    undos = [execution for execution in of_run if execution.undoes]
     if status == "succeeded":
-        return [f"{each.undoes} was undone, and its run has succeeded: {each}" for each in undos]
-    undone = {each.undoes for each in undos if each.did is not None}
+        return [f"{undo.undoes} was undone, and its run has succeeded: {undo}" for undo in undos]
+    undone = {undo.undoes for undo in undos if undo.did is not None}
     return [
-        f"{each.key} was left behind by a run that {status}: {each}"
-        for each in of_run
-        if each.node in TASKS and each.did is not None and each.key not in undone
+        f"{execution.key} was left behind by a run that {status}: {execution}"
+        for execution in of_run
+        if execution.node in TASKS and execution.did is not None and execution.key not in undone
     ]
 
 
 def without_finally(of_run: Sequence[Execution]) -> list[str]:
-    has_run = any(each.node in ORDER_TABLE["finally"] and each.did is not None for each in of_run)
+    has_run = any(execution.node in ORDER_TABLE["finally"] and execution.did is not None for execution in of_run)
     return [] if has_run else [f"{of_run[0].run_id} ended without its finally: {of_run}"]
 
 
@@ -108,9 +114,9 @@ def undone_for_nothing(evidence: Iterable[Execution], events: Iterable[EventView
     for event in events:
         steps[f"{event.run_id}:{event.path}"].append(event.what)
     return [
-        f"{each.undoes} had done nothing, and was undone: {steps[each.undoes]} {each}"
-        for each in evidence
-        if each.undoes and not may_have_happened(steps[each.undoes])
+        f"{execution.undoes} had done nothing, and was undone: {steps[execution.undoes]} {execution}"
+        for execution in evidence
+        if execution.undoes and not may_have_happened(steps[execution.undoes])
     ]
 
 
@@ -129,7 +135,7 @@ def uses(node: str) -> Mapping[str, int]:
 
 
 def grouped(evidence: Iterable[Execution], key: Callable[[Execution], Any]) -> dict[Any, list[Execution]]:
-    found: defaultdict[Any, list[Execution]] = defaultdict(list)
-    for each in evidence:
-        found[key(each)].append(each)
-    return dict(found)
+    groups: defaultdict[Any, list[Execution]] = defaultdict(list)
+    for execution in evidence:
+        groups[key(execution)].append(execution)
+    return dict(groups)

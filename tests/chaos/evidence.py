@@ -42,15 +42,15 @@ def read_evidence(file: Path) -> list[Execution]:
 
 
 def parse_evidence(lines: Iterable[str]) -> list[Execution]:
-    found: dict[str, Execution] = {}
+    executions: dict[str, Execution] = {}
     for number, line in enumerate(lines):
         what, run_id, step, member, serial, at, key, undoes = line.split()
         if what == "began":
-            found[serial] = Execution(run_id, step, member, key, undoes.strip("-"), float(at), number, number)
-        execution = found[serial]
+            executions[serial] = Execution(run_id, step, member, key, undoes.strip("-"), float(at), number, number)
+        execution = executions[serial]
         execution.last = number
         if what == "did":
             execution.did = number
         elif what == "ended":
             execution.ended = float(at)
-    return list(found.values())
+    return list(executions.values())

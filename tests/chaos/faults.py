@@ -22,7 +22,7 @@ from tests.support.waiting import PATIENCE_SECONDS, until
 MIB: Final = 1 << 20
 
 
-async def kill_leader(fleet: Fleet, dice: random.Random) -> None:
+async def kill_leader(fleet: Fleet, rng: random.Random) -> None:
     """Kill the leader, wait for failover and restart it."""
     leader = await fleet.leader()
     fleet.kill(leader)
@@ -31,19 +31,19 @@ async def kill_leader(fleet: Fleet, dice: random.Random) -> None:
     await fleet.all_live()
 
 
-async def kill_follower(fleet: Fleet, dice: random.Random) -> None:
-    follower = await some_follower(fleet, dice)
+async def kill_follower(fleet: Fleet, rng: random.Random) -> None:
+    follower = await some_follower(fleet, rng)
     fleet.kill(follower)
-    await trio.sleep(dice.uniform(0, 1))
+    await trio.sleep(rng.uniform(0, 1))
     fleet.start(follower)
     await fleet.all_live()
 
 
-async def kill_minority(fleet: Fleet, dice: random.Random) -> None:
+async def kill_minority(fleet: Fleet, rng: random.Random) -> None:
     """Kill the largest tolerable minority, including the leader."""
     leader = await fleet.leader()
     others = [id for id in fleet.running if id != leader]
-    chosen = [leader, *dice.sample(others, (len(fleet.running) - 1) // 2 - 1)]
+    chosen = [leader, *rng.sample(others, (len(fleet.running) - 1) // 2 - 1)]
     for id in chosen:
         fleet.kill(id)
     assert await fleet.leader() not in chosen
@@ -52,7 +52,7 @@ async def kill_minority(fleet: Fleet, dice: random.Random) -> None:
     await fleet.all_live()
 
 
-async def kill_all(fleet: Fleet, dice: random.Random) -> None:
+async def kill_all(fleet: Fleet, rng: random.Random) -> None:
     """Kill and restart all members, as in a power failure."""
     for id in list(fleet.running):
         fleet.kill(id)
@@ -61,16 +61,16 @@ async def kill_all(fleet: Fleet, dice: random.Random) -> None:
     await fleet.all_live()
 
 
-async def kill_young(fleet: Fleet, dice: random.Random) -> None:
+async def kill_young(fleet: Fleet, rng: random.Random) -> None:
     """Kill a member repeatedly during startup, sometimes after wiping its disk so that it must rejoin."""
-    follower = await some_follower(fleet, dice)
+    follower = await some_follower(fleet, rng)
     old = await incarnation_of(fleet, follower)
     fleet.kill(follower)
-    if is_new := dice.random() < 0.5:
+    if is_new := rng.random() < 0.5:
         fleet.wipe(follower)
     for _ in range(4):
         fleet.start(follower)
-        await trio.sleep(dice.uniform(0.5, 6))
+        await trio.sleep(rng.uniform(0.5, 6))
         fleet.kill(follower)
     fleet.start(follower)
     if is_new:
@@ -78,7 +78,7 @@ async def kill_young(fleet: Fleet, dice: random.Random) -> None:
     await fleet.all_live()
 
 
-async def move_all(fleet: Fleet, dice: random.Random) -> None:
+async def move_all(fleet: Fleet, rng: random.Random) -> None:
     """Kill all members and restart them at new addresses."""
     for id in list(fleet.running):
         fleet.kill(id)
@@ -89,9 +89,9 @@ async def move_all(fleet: Fleet, dice: random.Random) -> None:
     await fleet.all_live()
 
 
-async def move_others(fleet: Fleet, dice: random.Random) -> None:
+async def move_others(fleet: Fleet, rng: random.Random) -> None:
     """Move the other members one by one while one is down, leaving it with stale addresses."""
-    away = dice.choice(fleet.running)
+    away = rng.choice(fleet.running)
     others = [id for id in fleet.running if id != away]
     process = fleet.processes[away]
     process.peers = [fleet.processes[id].address for id in others]
@@ -106,57 +106,57 @@ async def move_others(fleet: Fleet, dice: random.Random) -> None:
     process.peers = None
 
 
-async def kill_in_change(fleet: Fleet, dice: random.Random) -> None:
+async def kill_in_change(fleet: Fleet, rng: random.Random) -> None:
     """Add a member, make it leader and remove it, killing the leader during each change."""
     new = next(id for id in "defghijk" if id not in fleet.processes)
     await fleet.add(new)
     fleet.start(new)
-    await kill_leader_soon(fleet, dice)
+    await kill_leader_soon(fleet, rng)
     await is_voter(fleet, new)
     await fleet.all_live()
     async with fleet.client(*fleet.processes) as client, trio.open_nursery() as nursery:
-        nursery.start_soon(kill_leader_soon, fleet, dice)
+        nursery.start_soon(kill_leader_soon, fleet, rng)
         await until(partial(client.transfer, new))
     await fleet.all_live()
     async with fleet.client(*fleet.founders) as client, trio.open_nursery() as nursery:
         nursery.start_soon(until, partial(client.remove_member, new))
-        await kill_leader_soon(fleet, dice)
-    await fleet.ended(new)
+        await kill_leader_soon(fleet, rng)
+    await fleet.wait_for_exit(new)
     await forgotten(fleet, new)
     await fleet.all_live()
     fleet.wipe(new)
     del fleet.processes[new]
 
 
-async def kill_leader_soon(fleet: Fleet, dice: random.Random) -> None:
+async def kill_leader_soon(fleet: Fleet, rng: random.Random) -> None:
     leader = await fleet.leader()
-    await trio.sleep(dice.uniform(0, 1))
+    await trio.sleep(rng.uniform(0, 1))
     if fleet.runs(leader):  # it may have exited after its removal
         fleet.kill(leader)
     fleet.start(leader)
 
 
-async def pause_member(fleet: Fleet, dice: random.Random) -> None:
+async def pause_member(fleet: Fleet, rng: random.Random) -> None:
     """Suspend a member beyond its lease. On resuming, it must not run work that was reassigned."""
-    member = dice.choice(fleet.running)
+    member = rng.choice(fleet.running)
     fleet.stop(member)
     await taken_for_dead(fleet, member)
     fleet.cont(member)
     await fleet.all_live()
 
 
-async def pause_shortly(fleet: Fleet, dice: random.Random) -> None:
+async def pause_shortly(fleet: Fleet, rng: random.Random) -> None:
     """Suspend a member for less than its lease, but possibly long enough for an election."""
-    member = dice.choice(fleet.running)
+    member = rng.choice(fleet.running)
     fleet.stop(member)
-    await trio.sleep(dice.uniform(0.1, 1))
+    await trio.sleep(rng.uniform(0.1, 1))
     fleet.cont(member)
     await fleet.all_live()
 
 
-async def wipe_follower(fleet: Fleet, dice: random.Random) -> None:
+async def wipe_follower(fleet: Fleet, rng: random.Random) -> None:
     """Wipe a follower's disk, so that it rejoins as a new incarnation."""
-    follower = await some_follower(fleet, dice)
+    follower = await some_follower(fleet, rng)
     old = await incarnation_of(fleet, follower)
     fleet.kill(follower)
     fleet.wipe(follower)
@@ -165,7 +165,7 @@ async def wipe_follower(fleet: Fleet, dice: random.Random) -> None:
     await fleet.all_live()
 
 
-async def restart_all(fleet: Fleet, dice: random.Random) -> None:
+async def restart_all(fleet: Fleet, rng: random.Random) -> None:
     """Perform a graceful rolling restart."""
     for id in fleet.running:
         code = await fleet.shut_down(id)
@@ -175,12 +175,12 @@ async def restart_all(fleet: Fleet, dice: random.Random) -> None:
     await fleet.leader()
 
 
-async def stop_all(fleet: Fleet, dice: random.Random) -> None:
+async def stop_all(fleet: Fleet, rng: random.Random) -> None:
     """Stop all members gracefully at about the same time, so that the last ones cannot hand over."""
     codes: dict[str, int] = {}
 
     async def stop(id: str) -> None:
-        await trio.sleep(dice.uniform(0, 1))
+        await trio.sleep(rng.uniform(0, 1))
         codes[id] = await fleet.shut_down(id)
 
     async with trio.open_nursery() as nursery:
@@ -192,51 +192,51 @@ async def stop_all(fleet: Fleet, dice: random.Random) -> None:
     await fleet.all_live()
 
 
-async def isolate_member(fleet: Fleet, dice: random.Random) -> None:
+async def isolate_member(fleet: Fleet, rng: random.Random) -> None:
     """Partition a member in both directions for longer than its lease."""
     assert fleet.relays is not None
-    member = dice.choice(fleet.running)
+    member = rng.choice(fleet.running)
     fleet.relays.isolate(member, list(fleet.processes))
     await taken_for_dead(fleet, member)
-    fleet.relays.heal(drop=dice.random() < 0.5)
+    fleet.relays.heal(drop=rng.random() < 0.5)
     await fleet.all_live()
 
 
-async def deafen_member(fleet: Fleet, dice: random.Random) -> None:
+async def deafen_member(fleet: Fleet, rng: random.Random) -> None:
     """Partition a member in one direction. The others must make progress even if it was the leader."""
     assert fleet.relays is not None
-    member = dice.choice(fleet.running)
-    hears = dice.random() < 0.5
+    member = rng.choice(fleet.running)
+    can_receive = rng.random() < 0.5
     for other in fleet.processes:
         if other != member:
-            fleet.relays.cut(*((member, other) if hears else (other, member)))
+            fleet.relays.cut(*((member, other) if can_receive else (other, member)))
     await taken_for_dead(fleet, member)
     await fleet.leader()
     async with fleet.client(*[id for id in fleet.running if id != member]) as client:
         await client.members()  # a linearizable read
-    fleet.relays.heal(drop=dice.random() < 0.5)
+    fleet.relays.heal(drop=rng.random() < 0.5)
     await fleet.all_live()
 
 
-async def transfer(fleet: Fleet, dice: random.Random) -> None:
+async def transfer(fleet: Fleet, rng: random.Random) -> None:
     """Transfer leadership, with retries because a just-restarted target may still be considered down."""
     old = await fleet.leader()
-    target = dice.choice([id for id in fleet.running if id != old])
+    target = rng.choice([id for id in fleet.running if id != old])
     async with fleet.client(*fleet.running) as client:
         await until(partial(client.transfer, target))
     await fleet.leader()
 
 
-async def drain(fleet: Fleet, dice: random.Random) -> None:
+async def drain(fleet: Fleet, rng: random.Random) -> None:
     """Drain a member briefly."""
-    member = dice.choice(fleet.running)
+    member = rng.choice(fleet.running)
     async with fleet.client(*fleet.running) as client:
         await client.drain(member)
-        await trio.sleep(dice.uniform(0.2, 1))
+        await trio.sleep(rng.uniform(0.2, 1))
         await client.drain(member, undo=True)
 
 
-async def replace(fleet: Fleet, dice: random.Random) -> None:
+async def replace(fleet: Fleet, rng: random.Random) -> None:
     """Add a new member, remove it and wait for it to exit."""
     new = next(id for id in "defghijk" if id not in fleet.processes)
     await fleet.add(new)
@@ -246,35 +246,35 @@ async def replace(fleet: Fleet, dice: random.Random) -> None:
     async with fleet.client(*fleet.founders) as client:
         await client.drain(new)
         await client.remove_member(new)
-    await fleet.ended(new)  # it detects its own removal
+    await fleet.wait_for_exit(new)  # it detects its own removal
     await forgotten(fleet, new)
     fleet.wipe(new)  # the name may be reused
     del fleet.processes[new]
 
 
-async def fill_disk(fleet: Fleet, dice: random.Random) -> None:
+async def fill_disk(fleet: Fleet, rng: random.Random) -> None:
     """Fill a follower's disk. It must report this, stall on writes and recover once space is freed."""
-    follower = await some_follower(fleet, dice)
+    follower = await some_follower(fleet, rng)
     fleet.kill(follower)
     process = fleet.processes[follower]
     size = max(file.stat().st_blocks * 512 for file in process.directory.rglob("*") if file.is_file())
     process.limit = size + 16 * 1024
-    told = len(fleet.log(follower))
+    log_length = len(fleet.log(follower))
     fleet.start(follower)
     try:
-        await until(lambda: not fleet.runs(follower) or "is full" in fleet.log(follower)[told:])
+        await until(lambda: not fleet.runs(follower) or "is full" in fleet.log(follower)[log_length:])
     finally:
         process.limit = None
     if fleet.runs(follower):
         fleet.kill(follower)
     else:
-        code = await fleet.ended(follower)
+        code = await fleet.wait_for_exit(follower)
         assert code == 1, f"{follower} ended with {code}: {fleet.tail(follower)}"
     fleet.start(follower)
     await fleet.all_live()
 
 
-async def fill_disk_of_leader(fleet: Fleet, dice: random.Random) -> None:
+async def fill_disk_of_leader(fleet: Fleet, rng: random.Random) -> None:
     """Fill the running leader's disk. New work must wait until space is freed."""
     leader = await fleet.leader()
     files = fleet.processes[leader].directory.rglob("*")
@@ -286,12 +286,12 @@ async def fill_disk_of_leader(fleet: Fleet, dice: random.Random) -> None:
         return status is not None and any("is full" in warning for warning in status.warnings)
 
     await until(is_full)
-    await trio.sleep(dice.uniform(0, 3))
+    await trio.sleep(rng.uniform(0, 3))
     limit_file_size(fleet.pid(leader), resource.RLIM_INFINITY)
     await fleet.all_live()
 
 
-async def lose_majority(fleet: Fleet, dice: random.Random) -> None:
+async def lose_majority(fleet: Fleet, rng: random.Random) -> None:
     """Kill all members, recover from the most up-to-date one, and rejoin the others with empty disks.
 
     No acknowledged write is lost, because the disks are wiped only after all members have stopped.
@@ -309,7 +309,7 @@ async def lose_majority(fleet: Fleet, dice: random.Random) -> None:
         "--assume-current",
         str(fleet.processes[best].directory),
     ]
-    with trio.move_on_after(dice.uniform(0, 3)):
+    with trio.move_on_after(rng.uniform(0, 3)):
         await trio.run_process(words, capture_stderr=True, deliver_cancel=kill_process)
     again = await trio.run_process(words, capture_stderr=True, check=False)
     assert again.returncode == 0 or b"nothing to recover" in again.stderr, again.stderr
@@ -327,9 +327,9 @@ async def kill_process(process: trio.Process) -> None:
     process.kill()
 
 
-async def some_follower(fleet: Fleet, dice: random.Random) -> str:
+async def some_follower(fleet: Fleet, rng: random.Random) -> str:
     leader = await fleet.leader()
-    return dice.choice([id for id in fleet.running if id != leader])
+    return rng.choice([id for id in fleet.running if id != leader])
 
 
 async def taken_for_dead(fleet: Fleet, member: str) -> None:
@@ -340,7 +340,7 @@ async def taken_for_dead(fleet: Fleet, member: str) -> None:
         for id in others:
             try:
                 async with fleet.client(id, patience_seconds=0) as client:
-                    if any(each.id == member and not each.live for each in await client.members(stale=True)):
+                    if any(peer.id == member and not peer.live for peer in await client.members(stale=True)):
                         return True
             except GraftError:
                 continue
@@ -351,21 +351,21 @@ async def taken_for_dead(fleet: Fleet, member: str) -> None:
 
 async def incarnation_of(fleet: Fleet, member: str) -> int:
     async with fleet.client(*fleet.running) as client:
-        return next(each.incarnation for each in await client.members() if each.id == member)
+        return next(peer.incarnation for peer in await client.members() if peer.id == member)
 
 
 async def is_voter(fleet: Fleet, member: str, besides: int = 0) -> None:
     """Wait until `member` is a live voter with an incarnation other than `besides`."""
 
-    async def found() -> bool:
+    async def probe() -> bool:
         others = [id for id in fleet.running if id != member]
         async with fleet.client(*others, patience_seconds=0) as client:
             return any(
-                each.id == member and each.role == "voter" and each.live and each.incarnation != besides
-                for each in await client.members()
+                peer.id == member and peer.role == "voter" and peer.live and peer.incarnation != besides
+                for peer in await client.members()
             )
 
-    await poll(found, 2 * PATIENCE_SECONDS)
+    await poll(probe, 2 * PATIENCE_SECONDS)
     for _ in range(2):  # the joint configuration, then the final one
         await all_committed(fleet)
 
@@ -373,10 +373,10 @@ async def is_voter(fleet: Fleet, member: str, besides: int = 0) -> None:
 async def all_committed(fleet: Fleet) -> None:
     """Wait until the leader's current log is fully committed."""
     statuses = await until(fleet.statuses)
-    last = max(each.last_index for each in statuses.values())
+    last = max(status.last_index for status in statuses.values())
 
     async def reached() -> bool:
-        return any(each.commit >= last for each in (await fleet.statuses()).values())
+        return any(status.commit >= last for status in (await fleet.statuses()).values())
 
     await poll(reached)
 
@@ -385,7 +385,7 @@ async def forgotten(fleet: Fleet, member: str) -> None:
     async def gone() -> bool:
         others = [id for id in fleet.running if id != member]
         async with fleet.client(*others, patience_seconds=0) as client:
-            return all(each.id != member for each in await client.members())
+            return all(peer.id != member for peer in await client.members())
 
     await poll(gone)
 

@@ -145,9 +145,9 @@ class Fleet:
     async def shut_down(self, id: str, seconds: float = PATIENCE_SECONDS) -> int:
         """Stop a member gracefully with SIGTERM and return its exit code."""
         self._signal(id, signal.SIGTERM)
-        return await self.ended(id, seconds)
+        return await self.wait_for_exit(id, seconds)
 
-    async def ended(self, id: str, seconds: float = PATIENCE_SECONDS) -> int:
+    async def wait_for_exit(self, id: str, seconds: float = PATIENCE_SECONDS) -> int:
         """Wait for a member to exit and return its exit code."""
         child = self.processes[id].child
         assert child is not None
@@ -228,54 +228,58 @@ class Fleet:
 
     async def statuses(self) -> dict[str, ClusterStatus]:
         """Return the statuses of all responsive members."""
-        found: dict[str, ClusterStatus] = {}
+        statuses: dict[str, ClusterStatus] = {}
 
-        async def ask(id: str) -> None:
+        async def fetch_status(id: str) -> None:
             status = await self.status(id)
             if status is not None:
-                found[id] = status
+                statuses[id] = status
 
         async with trio.open_nursery() as nursery:
             for id in self.running:
-                nursery.start_soon(ask, id)
-        return found
+                nursery.start_soon(fetch_status, id)
+        return statuses
 
     async def leader(self, seconds: float = PATIENCE_SECONDS) -> str:
         """Wait for a leader that a majority recognizes, and return its id."""
 
-        async def found() -> str | None:
+        async def probe() -> str | None:
             statuses = await self.statuses()
             for id, status in statuses.items():
-                agreeing = [each for each in statuses.values() if each.leader == id and each.term == status.term]
+                agreeing = [
+                    member_status
+                    for member_status in statuses.values()
+                    if member_status.leader == id and member_status.term == status.term
+                ]
                 if status.role == "leader" and len(agreeing) * 2 > len(self.founders):
                     return id
             return None
 
-        return str(await poll(found, seconds))
+        return str(await poll(probe, seconds))
 
     async def all_live(self, *ids: str, seconds: float = PATIENCE_SECONDS) -> None:
         """Wait until the cluster considers `ids` live. Defaults to all running members."""
 
-        async def found() -> bool:
-            wanted = set(ids or self.running)
-            if not wanted <= (await self.statuses()).keys():
+        async def probe() -> bool:
+            member_ids = set(ids or self.running)
+            if not member_ids <= (await self.statuses()).keys():
                 return False
             async with self.client(*self.running, patience_seconds=0) as client:
-                return wanted <= {member.id for member in await client.members() if member.live}
+                return member_ids <= {member.id for member in await client.members() if member.live}
 
-        await poll(found, seconds)
+        await poll(probe, seconds)
 
     async def settled(self, seconds: float = PATIENCE_SECONDS) -> dict[str, ClusterStatus]:
         """Wait until all running members reach the same applied index, and check that their states match."""
 
         async def equal() -> dict[str, ClusterStatus] | None:
             statuses = await self.statuses()
-            if len(statuses) < len(self.running) or len({each.applied for each in statuses.values()}) != 1:
+            if len(statuses) < len(self.running) or len({status.applied for status in statuses.values()}) != 1:
                 return None
             return statuses
 
         statuses = await poll(equal, seconds)
-        hashes = {id: each.state_hash for id, each in statuses.items()}
+        hashes = {id: status.state_hash for id, status in statuses.items()}
         assert len(set(hashes.values())) == 1, f"members have applied the same and differ: {hashes}"
         return dict(statuses)
 
@@ -380,9 +384,9 @@ def owner(port: int, remote_port: int, fleet: Fleet) -> str | None:
     inode = _inode(port, remote_port)
     if inode is None:
         return None
-    wanted = f"socket:[{inode}]"
+    link = f"socket:[{inode}]"
     for id, process in fleet.processes.items():
-        if process.child is not None and process.child.poll() is None and _holds(process.child.pid, wanted):
+        if process.child is not None and process.child.poll() is None and _holds(process.child.pid, link):
             return id
     return None
 
@@ -396,11 +400,11 @@ def _inode(port: int, remote_port: int) -> str | None:
     return None
 
 
-def _holds(pid: int, wanted: str) -> bool:
+def _holds(pid: int, target: str) -> bool:
     with suppress(OSError):
         for name in os.listdir(f"/proc/{pid}/fd"):
             with suppress(OSError):  # closed since the listing
-                if os.readlink(f"/proc/{pid}/fd/{name}") == wanted:
+                if os.readlink(f"/proc/{pid}/fd/{name}") == target:
                     return True
     return False
 

@@ -42,7 +42,7 @@ SETTINGS: Final[Any] = {
 
 
 @define
-class Told:
+class RunRecord:
     """The client's record of a run.
 
     `asked`, `started` and `ended` are wall-clock ms, or None if unknown. `may_end` lists the valid final statuses.
@@ -65,12 +65,12 @@ class Load:
     base: Path
     rate: float
     seed: int
-    runs: dict[str, Told] = Factory(dict)
+    runs: dict[str, RunRecord] = Factory(dict)
     problems: list[str] = Factory(list)
     plans: dict[str, Plan] = Factory(dict)
     reads: int = 0  # completion checks against individual members
     _readers: dict[str, Client] = Factory(dict)
-    _room: trio.Semaphore = Factory(lambda: trio.Semaphore(MOST))
+    _capacity: trio.Semaphore = Factory(lambda: trio.Semaphore(MOST))
 
     def __attrs_post_init__(self) -> None:
         self.base.mkdir(parents=True, exist_ok=True)
@@ -87,28 +87,28 @@ class Load:
 
     async def run(self, finished: trio.Event) -> None:
         """Generate load until `finished` is set, then wait for the outstanding runs."""
-        dice = random.Random(self.seed)
+        rng = random.Random(self.seed)
         async with AsyncExitStack() as stack:
             client = await stack.enter_async_context(self.fleet.client())
             for id in self.fleet.processes:
                 self._readers[id] = await stack.enter_async_context(self.fleet.client(id, patience_seconds=0))
             async with trio.open_nursery() as nursery:
                 while not finished.is_set():
-                    await self._room.acquire()
-                    flow = dice.choice(sorted(self.plans)) if dice.random() < 0.6 else ORDER
+                    await self._capacity.acquire()
+                    flow = rng.choice(sorted(self.plans)) if rng.random() < 0.6 else ORDER
                     if flow == ORDER:
-                        nursery.start_soon(self._order, client, dice)
+                        nursery.start_soon(self._order, client, rng)
                     else:
-                        nursery.start_soon(self._one, client, flow, {"seconds": seconds(dice, STEP_SECONDS)})
-                    with trio.move_on_after(dice.expovariate(self.rate)):
+                        nursery.start_soon(self._one, client, flow, {"seconds": seconds(rng, STEP_SECONDS)})
+                    with trio.move_on_after(rng.expovariate(self.rate)):
                         await finished.wait()
 
-    async def _order(self, client: Client, dice: random.Random) -> None:
+    async def _order(self, client: Client, rng: random.Random) -> None:
         """Run an order that may fail, or be cancelled at any point from before its start to after its end."""
-        fails, is_cancelled = dice.random() < 0.4, dice.random() < 0.2
-        params = {"seconds": seconds(dice, ORDER_SECONDS), "shop": dice.randrange(SHOPS), "fails": fails}
-        patience = dice.uniform(0, 6 * ORDER_SECONDS) if is_cancelled else None
-        await self._one(client, ORDER, params, patience)
+        fails, is_cancelled = rng.random() < 0.4, rng.random() < 0.2
+        params = {"seconds": seconds(rng, ORDER_SECONDS), "shop": rng.randrange(SHOPS), "fails": fails}
+        timeout = rng.uniform(0, 6 * ORDER_SECONDS) if is_cancelled else None
+        await self._one(client, ORDER, params, timeout)
 
     async def _one(
         self, client: Client, flow: str, params: dict[str, Any], cancelled_after: float | None = None
@@ -116,17 +116,19 @@ class Load:
         try:
             await self._follow(client, flow, params, cancelled_after)
         finally:
-            self._room.release()
+            self._capacity.release()
 
     async def _follow(self, client: Client, flow: str, params: dict[str, Any], cancelled_after: float | None) -> None:
         run_id = generate_run_id(flow)
         params["path"] = str(self.evidence_file)
-        told = self.runs[run_id] = Told(flow, params, wall_ms(), {"failed" if params.get("fails") else "succeeded"})
+        record = self.runs[run_id] = RunRecord(
+            flow, params, wall_ms(), {"failed" if params.get("fails") else "succeeded"}
+        )
         try:
             await client.start(self.plans[flow], params, base=self.base, run_id=run_id)
-            told.started = wall_ms()
+            record.started = wall_ms()
             if cancelled_after is not None:
-                told.may_end.add("cancelled")
+                record.may_end.add("cancelled")
                 await trio.sleep(cancelled_after)
                 with suppress(RunConflict):  # already finished
                     await client.cancel(run_id)
@@ -134,9 +136,9 @@ class Load:
                 while (view := await client.wait(run_id)).status not in FINAL:
                     await attend(self.fleet, self.evidence_file, view)
         except (Unreachable, Rejected) as error:
-            told.status = f"given up: {error.message}"  # the final check determines its outcome
+            record.status = f"given up: {error.message}"  # the final check determines its outcome
             return
-        told.status, told.ended = view.status, wall_ms()
+        record.status, record.ended = view.status, wall_ms()
         await self._see_end_everywhere(run_id)
 
     async def _see_end_everywhere(self, run_id: str) -> None:
@@ -146,16 +148,16 @@ class Load:
                 continue
             with trio.move_on_after(2):
                 try:
-                    found = (await client.summary(run_id)).status
+                    status = (await client.summary(run_id)).status
                 except UnknownRun:
-                    found = "unknown"
+                    status = "unknown"
                 except GraftError:
                     continue  # an explicit error is acceptable
                 self.reads += 1
-                if found not in FINAL:
-                    self.problems.append(f"{run_id} had ended, and {id} said that it is {found}")
+                if status not in FINAL:
+                    self.problems.append(f"{run_id} had ended, and {id} said that it is {status}")
 
 
-def seconds(dice: random.Random, most: float) -> float:
+def seconds(rng: random.Random, most: float) -> float:
     """Draw a step duration."""
-    return round(dice.uniform(0, most), 3)
+    return round(rng.uniform(0, most), 3)

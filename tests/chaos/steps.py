@@ -35,19 +35,19 @@ class Trace:
         self._keys = f"{ctx.idempotency_key} {ctx.undoes_key or '-'}"
 
     def __enter__(self) -> Trace:
-        self.tell("began")
+        self.record("began")
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self.tell("ended" if error is None else "stopped")
+        self.record("ended" if error is None else "stopped")
 
     def did(self) -> None:
         """Write the line that represents the step's effect."""
-        self.tell("did")
+        self.record("did")
 
-    def tell(self, what: str) -> None:
+    def record(self, what: str) -> None:
         file = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         try:
             os.write(file, f"{what} {self._who} {time.time() * 1000:.3f} {self._keys}\n".encode())
@@ -106,9 +106,9 @@ async def close(ctx: Context, path: str, seconds: float, fails: bool) -> bool:
 async def has_acted(ctx: Context, path: str, seconds: float) -> bool:
     """Return whether the step's effect was logged. Used as its `check`."""
     await trio.sleep(seconds)
-    return _is_told(path, ctx.idempotency_key)
+    return _has_effect(path, ctx.idempotency_key)
 
 
-def _is_told(path: str, key: str) -> bool:
+def _has_effect(path: str, key: str) -> bool:
     with open(path) as file:
         return any(line.startswith("did ") and line.split()[6] == key for line in file)

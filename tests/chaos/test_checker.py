@@ -15,9 +15,9 @@ DONE = ["reserve[0]", "reserve[1]", "charge", "ship/pack", "ship/send"]
 UNDONE = ["ship.undo/send.undo", "ship.undo/pack.undo", "charge.undo", "reserve.undo[0]", "reserve.undo[1]"]
 
 
-def evidence(*story: str) -> list[Execution]:
+def evidence(*trace: str) -> list[Execution]:
     lines = []
-    for line in story:
+    for line in trace:
         what, step, run, serial, *_ = [*line.split(), *("r1", "x")[len(line.split()) - 2 :]]
         undoes = f"{run}:{step.replace('.undo', '')}" if ".undo" in step else "-"
         lines.append(f"{what} {run} {step} a {run}{step}{serial} 0 {run}:{step} {undoes}")
@@ -29,19 +29,19 @@ def whole(*steps: str) -> list[str]:
     return [f"{what} {step}" for step in steps for what in ("began", "did", "ended")]
 
 
-def found(status: str, *story: str) -> list[str]:
-    runs = {line.split()[2] if line.count(" ") > 1 else "r1" for line in story}
-    return check_orders(evidence(*story), dict.fromkeys(runs, status), dict.fromkeys(runs, 0))
+def find_violations(status: str, *trace: str) -> list[str]:
+    runs = {line.split()[2] if line.count(" ") > 1 else "r1" for line in trace}
+    return check_orders(evidence(*trace), dict.fromkeys(runs, status), dict.fromkeys(runs, 0))
 
 
 def test_valid_histories_pass() -> None:
-    assert not found("succeeded", *whole(*DONE, "close", "report"))
-    assert not found("failed", *whole(*DONE), "began close", "stopped close", *whole(*UNDONE, "report"))
-    assert not found("cancelled", "began charge r1 killed", *whole("charge", "charge.undo", "report"))
+    assert not find_violations("succeeded", *whole(*DONE, "close", "report"))
+    assert not find_violations("failed", *whole(*DONE), "began close", "stopped close", *whole(*UNDONE, "report"))
+    assert not find_violations("cancelled", "began charge r1 killed", *whole("charge", "charge.undo", "report"))
 
 
 @pytest.mark.parametrize(
-    ("status", "story", "message"),
+    ("status", "trace", "message"),
     [
         (
             "succeeded",
@@ -61,8 +61,8 @@ def test_valid_histories_pass() -> None:
         ("cancelled", whole("charge", "charge.undo"), "r1 ended without its finally"),
     ],
 )
-def test_a_violation_is_found(status: str, story: list[str], message: str) -> None:
-    assert any(message in each for each in found(status, *story)), found(status, *story)
+def test_a_violation_is_found(status: str, trace: list[str], message: str) -> None:
+    assert any(message in violation for violation in find_violations(status, *trace)), find_violations(status, *trace)
 
 
 @pytest.mark.parametrize(
@@ -76,17 +76,17 @@ def test_a_violation_is_found(status: str, story: list[str], message: str) -> No
 )
 def test_exceeded_pool_or_key_limit_is_detected(step: str, what: str, limit: int) -> None:
     def at_once(count: int) -> list[str]:
-        story = [f"{event} {step} r{i} x" for event in ("began", "did") for i in range(count)]
-        return [each for each in found("succeeded", *story) if each.startswith(what)]
+        trace = [f"{event} {step} r{i} x" for event in ("began", "did") for i in range(count)]
+        return [violation for violation in find_violations("succeeded", *trace) if violation.startswith(what)]
 
     assert not at_once(limit)
     assert at_once(limit + 1)[0].startswith(f"{what}: {limit + 1} at once, and the limit is {limit}")
 
 
 def test_a_key_is_held_between_two_attempts_and_a_pool_is_not() -> None:
-    story = ["began charge", "stopped charge", "began charge r2", "ended charge r2", "began charge r1 y"]
-    assert over_limit("key", 1, evidence(*story), lambda each: each.key)
-    assert not over_limit("pool", 1, evidence(*story), lambda each: each.first)
+    trace = ["began charge", "stopped charge", "began charge r2", "ended charge r2", "began charge r1 y"]
+    assert over_limit("key", 1, evidence(*trace), lambda execution: execution.key)
+    assert not over_limit("pool", 1, evidence(*trace), lambda execution: execution.first)
 
 
 @pytest.mark.parametrize(

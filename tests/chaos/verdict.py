@@ -34,13 +34,13 @@ async def judge(load: Load) -> Counter[str]:
     await fleet.settled()
     histories = await _histories(load, list(statuses))
     evidence = load.evidence()
-    found = [*load.problems, *_slots_exceeded(load, evidence)]
-    found += _check_histories(histories, evidence)
+    violations = [*load.problems, *_slots_exceeded(load, evidence)]
+    violations += _check_histories(histories, evidence)
     orders = {run_id: status for run_id, status in statuses.items() if load.runs[run_id].flow == ORDER}
-    of_orders = [each for each in evidence if each.run_id in orders]
-    found += check_orders(of_orders, orders, {run_id: load.runs[run_id].params["shop"] for run_id in orders})
-    found += undone_for_nothing(of_orders, [event for run_id in orders for event in histories[run_id]])
-    assert not found, f"{len(found)} violations:\n" + "\n".join(found[:20])
+    of_orders = [execution for execution in evidence if execution.run_id in orders]
+    violations += check_orders(of_orders, orders, {run_id: load.runs[run_id].params["shop"] for run_id in orders})
+    violations += undone_for_nothing(of_orders, [event for run_id in orders for event in histories[run_id]])
+    assert not violations, f"{len(violations)} violations:\n" + "\n".join(violations[:20])
     return Counter(
         runs=len(load.runs),
         existing=len(statuses),
@@ -49,7 +49,7 @@ async def judge(load: Load) -> Counter[str]:
         **Counter(f"orders {status}" for status in orders.values()),
         lost=sum(event.reason == LOST_MEMBER for events in histories.values() for event in events),
         doubts=sum(event.what == "uncertain" for events in histories.values() for event in events),
-        undos=sum(each.undoes != "" for each in evidence),
+        undos=sum(execution.undoes != "" for execution in evidence),
     )
 
 
@@ -57,18 +57,18 @@ async def _await_ends(load: Load, client: Client) -> dict[str, str]:
     """Return the final statuses, checking that every acknowledged run exists and finishes as expected."""
     statuses = {}
     with trio.fail_after(END_SECONDS):
-        for run_id, told in load.runs.items():
+        for run_id, record in load.runs.items():
             try:
                 while (run := await client.summary(run_id)).status not in FINAL:
                     if run.waiting is not None:
                         await attend(load.fleet, load.evidence_file, await client.get(run_id))
                     await trio.sleep(0.1)
             except UnknownRun:
-                assert told.started is None, f"the acknowledged run {run_id} is lost"
+                assert record.started is None, f"the acknowledged run {run_id} is lost"
                 continue
             statuses[run_id] = run.status
-            assert run.status in told.may_end, f"{run_id} {run.status}: {run.reason}"
-            if told.flow != ORDER:
+            assert run.status in record.may_end, f"{run_id} {run.status}: {run.reason}"
+            if record.flow != ORDER:
                 outputs = (await client.get(run_id)).outputs
                 assert outputs == {"result": RESULT}, f"{run_id}: {outputs}"
     return statuses
@@ -76,17 +76,17 @@ async def _await_ends(load: Load, client: Client) -> dict[str, str]:
 
 async def _histories(load: Load, existing: Sequence[str]) -> dict[str, Sequence[EventView]]:
     """Return the run histories, checking that all members agree."""
-    found: dict[str, Sequence[EventView]] = {}
+    histories: dict[str, Sequence[EventView]] = {}
     for id in load.fleet.running:
         async with load.fleet.client(id) as client:
             for run_id in existing:
                 events = await client.events(run_id, stale=True)
-                assert found.setdefault(run_id, events) == events, f"{id} has another history of {run_id}"
-    return found
+                assert histories.setdefault(run_id, events) == events, f"{id} has another history of {run_id}"
+    return histories
 
 
 def _check_histories(histories: Mapping[str, Sequence[EventView]], evidence: Sequence[Execution]) -> Iterator[str]:
-    executions = grouped(evidence, lambda each: (each.run_id, each.step))
+    executions = grouped(evidence, lambda execution: (execution.run_id, execution.step))
     for run_id, events in histories.items():
         yield from _map_limit_exceeded(run_id, events)
         steps: dict[str, list[EventView]] = {}
@@ -105,9 +105,9 @@ def _faults_of_step(events: Sequence[EventView], ran: Sequence[Execution]) -> It
         yield f"it ended twice: {where}"
     if len(ran) > sum(event.what == "running" for event in events):
         yield f"it ran more often than it was given: {where}"
-    if ends and ends[0].what == "succeeded" and all(each.did is None for each in ran):
+    if ends and ends[0].what == "succeeded" and all(execution.did is None for execution in ran):
         yield f"it succeeded, and did nothing: {where}"
-    if ends and any(each.began > ends[0].at + CLOCK_MS for each in ran):
+    if ends and any(execution.began > ends[0].at + CLOCK_MS for execution in ran):
         yield f"it ran again after its end was recorded: {where}"
 
 
@@ -123,5 +123,5 @@ def _map_limit_exceeded(run_id: str, events: Sequence[EventView]) -> Iterator[st
 def _slots_exceeded(load: Load, evidence: Sequence[Execution]) -> Iterator[str]:
     """Yield a violation for each member that exceeded its slots."""
     slots = int(load.fleet.settings["resources.total"])
-    for member, of_member in grouped(evidence, lambda each: each.member).items():
-        yield from over_limit(f"slots of {member}", slots, of_member, lambda each: each.first)
+    for member, of_member in grouped(evidence, lambda execution: execution.member).items():
+        yield from over_limit(f"slots of {member}", slots, of_member, lambda execution: execution.first)

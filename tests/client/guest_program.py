@@ -81,14 +81,14 @@ def foreign_modules():
 def attributes():
     """Return the attributes of every module, and of every class that is defined in one or in such a class."""
     owners = foreign_modules()
-    pending, seen, found = list(owners.items()), set(), {}
+    pending, seen, reachable = list(owners.items()), set(), {}
     for prefix, owner in pending:
         for name, value in list(vars(owner).items()):
-            found[f"{prefix}.{name}"] = value
+            reachable[f"{prefix}.{name}"] = value
             if issubclass(type(value), type) and id(value) not in seen:
                 seen.add(id(value))
                 pending.append((f"{value.__module__}:{value.__qualname__}", value))
-    return found
+    return reachable
 
 
 def settings():

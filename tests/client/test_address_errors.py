@@ -20,9 +20,9 @@ def down(address: str) -> GraftError:
     return Unreachable(f"{address}: cannot connect", address=address, sent=False)
 
 
-def summary(*said: tuple[str, GraftError]) -> GraftError:
+def summary(*failures: tuple[str, GraftError]) -> GraftError:
     every = AddressErrors()
-    for address, error in said:
+    for address, error in failures:
         every.add(address, error)
     return every.summary()
 
@@ -30,36 +30,36 @@ def summary(*said: tuple[str, GraftError]) -> GraftError:
 @pytest.mark.parametrize(
     "telling", [NoQuorum("no leader", hint="see status"), NotReady("n1 waits for n2", hint="see status")]
 )
-@pytest.mark.parametrize("place", [0, 1, 2])
-def test_a_responding_member_is_reported_first(telling: GraftError, place: int) -> None:
+@pytest.mark.parametrize("position", [0, 1, 2])
+def test_a_responding_member_is_reported_first(telling: GraftError, position: int) -> None:
     telling.hint = "see status"
     errors = {"a:1": down("a:1"), "b:1": down("b:1"), "c:1": down("c:1")}
-    errors["abc"[place] + ":1"] = telling
-    found = summary(*errors.items())
-    assert type(found) is type(telling)
-    assert found.exit_code == 6
-    others = [f"  {each}: cannot connect" for number, each in enumerate(errors) if number != place]
-    assert str(found).splitlines() == [telling.message, "  see status", *(each.strip() for each in others)]
+    errors["abc"[position] + ":1"] = telling
+    error = summary(*errors.items())
+    assert type(error) is type(telling)
+    assert error.exit_code == 6
+    others = [f"  {address}: cannot connect" for number, address in enumerate(errors) if number != position]
+    assert str(error).splitlines() == [telling.message, "  see status", *(other.strip() for other in others)]
 
 
 def test_no_quorum_outranks_not_ready() -> None:
-    found = summary(("a:1", NotReady("a waits")), ("b:1", NoQuorum("no leader")))
-    assert str(found) == "no leader\n  a:1: a waits"
+    error = summary(("a:1", NotReady("a waits")), ("b:1", NoQuorum("no leader")))
+    assert str(error) == "no leader\n  a:1: a waits"
 
 
 def test_a_rejection_counts_as_a_response() -> None:
     busy = decode_error(encode_error(Rejected("too many requests wait", reason="overloaded")))
-    found = summary(("a:1", down("a:1")), ("b:1", busy))
-    assert isinstance(found, Rejected)
-    assert str(found) == "too many requests wait\n  a:1: cannot connect"
+    error = summary(("a:1", down("a:1")), ("b:1", busy))
+    assert isinstance(error, Rejected)
+    assert str(error) == "too many requests wait\n  a:1: cannot connect"
 
 
 def test_each_unreachable_address_is_listed_once() -> None:
-    found = summary(("a:1", down("a:1")), ("b:1", Unreachable("no answer in 10 s", address="b:1")))
-    assert isinstance(found, Unreachable)
-    assert found.sent
+    error = summary(("a:1", down("a:1")), ("b:1", Unreachable("no answer in 10 s", address="b:1")))
+    assert isinstance(error, Unreachable)
+    assert error.sent
     assert (
-        str(found) == "cannot reach a member at any of the 2 addresses\n  a:1: cannot connect\nb:1: no answer in 10 s"
+        str(error) == "cannot reach a member at any of the 2 addresses\n  a:1: cannot connect\nb:1: no answer in 10 s"
     )
 
 
@@ -95,13 +95,13 @@ async def test_no_quorum_is_reported_in_any_address_order(tmp_path: Path, alive:
 
 async def test_retries_without_a_quorum_stop_at_the_deadline(tmp_path: Path) -> None:
     """A long attempt must not restart the retry deadline."""
-    asked = 0
+    requests = 0
 
     def wrap(name: str, handler: Any) -> Any:
         async def refuse(request: Any, caller: Any) -> Any:
-            nonlocal asked
-            asked += 1
-            if asked > 1:
+            nonlocal requests
+            requests += 1
+            if requests > 1:
                 await trio.sleep_forever()
             raise NoQuorum("no leader was found")
 
@@ -114,7 +114,7 @@ async def test_retries_without_a_quorum_stop_at_the_deadline(tmp_path: Path) -> 
     ):
         with trio.fail_after(30), pytest.raises(NoQuorum, match="no leader was found"):  # an attempt may take 60 s
             await client.remove_member("x")
-    assert asked == 2
+    assert requests == 2
 
 
 async def test_a_backup_is_made_by_a_member_that_is_up(tmp_path: Path) -> None:

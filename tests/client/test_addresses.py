@@ -13,7 +13,7 @@ def test_addresses_are_deduplicated_in_order() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "message"),
     [
         ("", "no server address"),
         (" , ", "no server address"),
@@ -31,10 +31,10 @@ def test_addresses_are_deduplicated_in_order() -> None:
         ("/var/run/graft", "is not a server address"),
     ],
 )
-def test_malformed_addresses(text: str, says: str) -> None:
+def test_malformed_addresses(text: str, message: str) -> None:
     with pytest.raises(UsageError) as caught:
         parse_addresses([text])
-    assert says in caught.value.message
+    assert message in caught.value.message
     assert caught.value.hint
 
 

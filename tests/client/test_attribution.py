@@ -33,7 +33,7 @@ PLAN = plan_of(
 
 
 @asynccontextmanager
-async def asked(engine: Embedded) -> AsyncIterator[Client]:
+async def open_anonymous(engine: Embedded) -> AsyncIterator[Client]:
     """Open an anonymous plaintext client."""
     async with open_services(engine) as address, Client(address, patience_seconds=5) as client:
         yield client
@@ -63,9 +63,9 @@ async def test_the_history_records_the_certificate_name(tmp_path: Path) -> None:
             (tmp_path / "ok").touch()
             await client.retry(run_id, reason="it is there")
             assert (await client.wait(run_id)).status == "succeeded"
-            told = await reasons(client, run_id)
+            reported = await reasons(client, run_id)
             assert {"paused: by author: lunch", "resumed: by author", "running: retried by author: it is there"} <= {
-                *told
+                *reported
             }
             assert await client.remove([run_id], "old") == (run_id,)
     record = json.loads((tmp_path / "data" / "audit.log").read_text())
@@ -98,7 +98,7 @@ async def test_the_certificate_determines_who_may_approve(tmp_path: Path) -> Non
 
 
 async def test_an_anonymous_caller(tmp_path: Path) -> None:
-    async with open_engine(tmp_path) as engine, asked(engine) as client:
+    async with open_engine(tmp_path) as engine, open_anonymous(engine) as client:
         run_id = await client.start(PLAN, base=tmp_path)
         with pytest.raises(UsageError, match="the limit is 300"):
             await client.cancel(run_id, reason="x" * 301)
@@ -109,29 +109,29 @@ async def test_an_anonymous_caller(tmp_path: Path) -> None:
 
 
 async def test_a_wait_outlasts_a_pause(tmp_path: Path) -> None:
-    async with open_engine(tmp_path) as engine, asked(engine) as client, trio.open_nursery() as nursery:
+    async with open_engine(tmp_path) as engine, open_anonymous(engine) as client, trio.open_nursery() as nursery:
         run_id = await client.start(PLAN, base=tmp_path)
-        ended: list[str] = []
+        finished: list[str] = []
 
         async def wait() -> None:
-            ended.append((await engine.wait(run_id)).status)
+            finished.append((await engine.wait(run_id)).status)
 
         nursery.start_soon(wait)
         await client.pause(run_id)
         (tmp_path / "go").touch()
         (tmp_path / "ok").touch()
-        await never(lambda: bool(ended), 0.5)
+        await never(lambda: bool(finished), 0.5)
         assert engine.active_runs() == [run_id], "its process stays for it"
         await client.unpause(run_id)
-        await until(lambda: ended == ["succeeded"])
+        await until(lambda: finished == ["succeeded"])
 
 
 async def test_progress_comes_from_the_process_that_runs_the_step(tmp_path: Path) -> None:
-    async with open_engine(tmp_path) as engine, asked(engine) as client:
+    async with open_engine(tmp_path) as engine, open_anonymous(engine) as client:
         run_id = await client.start(PLAN, base=tmp_path)
         await until(lambda: bool(engine.progress(run_id)))
-        (said,) = await client.progress(run_id)
-        assert (said.path, said.text) == ("first", "half")
+        (progress,) = await client.progress(run_id)
+        assert (progress.path, progress.text) == ("first", "half")
         (tmp_path / "go").touch()
         await client.wait(run_id)
         assert await client.progress(run_id) == ()

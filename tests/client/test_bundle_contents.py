@@ -37,18 +37,18 @@ def plan_of(text: str = FLOW) -> Plan:
     return compile_text(text, filename="flow.toml", base=Path("/")).plan
 
 
-def names(found: BundleContents) -> list[str]:
-    return [file.path for file in found.files if not file.is_directory]
+def names(contents: BundleContents) -> list[str]:
+    return [file.path for file in contents.files if not file.is_directory]
 
 
 def test_the_flow_directory_is_included(write: Write, tmp_path: Path) -> None:
     for name in ("flow.toml", "shop/pricing.py", "data/a b.csv", ".hidden"):
         write(name)
     write("run.sh").chmod(0o755)
-    found = collect_files(tmp_path, plan_of())
-    assert names(found) == [".hidden", "data/a b.csv", "flow.toml", "run.sh", "shop/pricing.py"]
-    assert [each.path for each in found.files if each.is_program] == ["run.sh"]
-    assert (found.subdirectory, found.secrets, found.links) == ("", [], [])
+    contents = collect_files(tmp_path, plan_of())
+    assert names(contents) == [".hidden", "data/a b.csv", "flow.toml", "run.sh", "shop/pricing.py"]
+    assert [file.path for file in contents.files if file.is_program] == ["run.sh"]
+    assert (contents.subdirectory, contents.secrets, contents.links) == ("", [], [])
 
 
 def test_clutter_is_skipped(write: Write, tmp_path: Path) -> None:
@@ -63,9 +63,9 @@ def test_secrets_are_skipped_and_reported(write: Write, tmp_path: Path) -> None:
     for name in (".env", "sub/.env.local", ".env.example", "certs/ada.key", ".aws/credentials", "a.py"):
         write(name)
     write("deploy", "-----BEGIN OPENSSH PRIVATE KEY-----\n")
-    found = collect_files(tmp_path, plan_of())
-    assert names(found) == [".env.example", "a.py"]
-    assert found.secrets == [".aws/", ".env", "certs/ada.key", "deploy", "sub/.env.local"]
+    contents = collect_files(tmp_path, plan_of())
+    assert names(contents) == [".env.example", "a.py"]
+    assert contents.secrets == [".aws/", ".env", "certs/ada.key", "deploy", "sub/.env.local"]
 
 
 def test_graftignore_overrides_the_defaults(write: Write, tmp_path: Path) -> None:
@@ -73,16 +73,16 @@ def test_graftignore_overrides_the_defaults(write: Write, tmp_path: Path) -> Non
     for name in ("a.csv", "keep.csv", "only-here", "sub/only-here", ".env", "other.key"):
         write(name)
     write("deploy", "-----BEGIN PRIVATE KEY-----\n")
-    found = collect_files(tmp_path, plan_of())
-    assert names(found) == [".env", "deploy", "keep.csv", "sub/only-here"]
-    assert found.secrets == ["other.key"]
+    contents = collect_files(tmp_path, plan_of())
+    assert names(contents) == [".env", "deploy", "keep.csv", "sub/only-here"]
+    assert contents.secrets == ["other.key"]
 
 
 def test_a_declared_secret_is_never_sent(write: Write, tmp_path: Path) -> None:
     token = write("token.txt")
     flow = FLOW + f'env = {{ T = "${{ secrets.T }}" }}\n[secrets]\nT = {{ file = "{token}" }}\n'
-    found = collect_files(tmp_path, plan_of(flow))
-    assert (names(found), found.secrets) == ([], ["token.txt"])
+    contents = collect_files(tmp_path, plan_of(flow))
+    assert (names(contents), contents.secrets) == ([], ["token.txt"])
     with pytest.raises(UsageError, match=r"the secret T is in the relative path token\.txt"):
         collect_files(tmp_path, plan_of(flow.replace(str(token), "token.txt")))
 
@@ -94,16 +94,19 @@ def test_links_are_followed_only_to_included_files(write: Write, tmp_path: Path)
     links = {"b.txt": "a.txt", "out": "../elsewhere/passwords", "all": "../elsewhere", "gone": "no", "settings": ".env"}
     for name, target in links.items():
         (tmp_path / "flow" / name).symlink_to(target)
-    found = collect_files(tmp_path / "flow", plan_of())
-    assert (names(found), found.links) == (["a.txt", "b.txt"], ["all", "gone", "out", "settings"])
+    contents = collect_files(tmp_path / "flow", plan_of())
+    assert (names(contents), contents.links) == (["a.txt", "b.txt"], ["all", "gone", "out", "settings"])
 
 
 def test_a_sub_flow_brings_its_directory(write: Write, tmp_path: Path) -> None:
     main = write("flows/main.toml", 'graft = 1\nname = "main"\n[nodes.a]\nflow = "../common/pick.toml"\n')
     for name in ("common/pick.toml", "flows/below/x", "private/notes", ".git"):
         write(name, FLOW)
-    found = collect_files(main.parent, compile_file(main).plan)
-    assert (names(found), found.subdirectory) == (["common/pick.toml", "flows/below/x", "flows/main.toml"], "flows")
+    contents = collect_files(main.parent, compile_file(main).plan)
+    assert (names(contents), contents.subdirectory) == (
+        ["common/pick.toml", "flows/below/x", "flows/main.toml"],
+        "flows",
+    )
 
 
 def test_a_home_directory_is_not_sent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -136,19 +139,23 @@ def test_a_parent_graftignore_sets_the_root(write: Write, tmp_path: Path) -> Non
     for name in ("flows/flow.toml", "data/in.csv", "other/x.log"):
         write(name)
     plan = plan_of('graft = 1\nname = "f"\n[nodes.a]\nrun = "cat ../data/in.csv ../data/none"\n')
-    found = collect_files(tmp_path / "flows", plan)
-    assert (names(found), found.outside) == (["flow.toml"], ["../data/in.csv"])
+    contents = collect_files(tmp_path / "flows", plan)
+    assert (names(contents), contents.outside) == (["flow.toml"], ["../data/in.csv"])
     write(".graftignore", "*.log\n")
-    found = collect_files(tmp_path / "flows", plan)
-    assert (names(found), found.subdirectory, found.outside) == (["data/in.csv", "flows/flow.toml"], "flows", [])
+    contents = collect_files(tmp_path / "flows", plan)
+    assert (names(contents), contents.subdirectory, contents.outside) == (
+        ["data/in.csv", "flows/flow.toml"],
+        "flows",
+        [],
+    )
 
 
 def test_a_link_to_itself_is_left_out(write: Write, tmp_path: Path) -> None:
     write("a.py")
     (tmp_path / "loop").symlink_to(tmp_path / "loop")
     plan = plan_of(FLOW + 'env = { K = "${ secrets.K }" }\n[secrets]\nK = { file = "/run/key" }\n')
-    found = collect_files(tmp_path, plan)
-    assert (names(found), found.links) == (["a.py"], ["loop"])
+    contents = collect_files(tmp_path, plan)
+    assert (names(contents), contents.links) == (["a.py"], ["loop"])
 
 
 def test_a_file_deleted_during_the_scan(write: Write, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -169,9 +176,9 @@ def test_directories_without_files_and_links_to_included_ones_are_recorded(write
         write(name)
     for name, target in {"current": "sql", "sql/top": "..", "data": "raw", ".venv": "/"}.items():
         (tmp_path / name).symlink_to(target)
-    found = collect_files(tmp_path, plan_of())
-    directories = {file.path: file.link for file in found.files if file.is_directory}
-    assert (directories, found.links) == ({"current": "sql", "logs/today": "", "sql/top": "."}, ["data"])
+    contents = collect_files(tmp_path, plan_of())
+    directories = {file.path: file.link for file in contents.files if file.is_directory}
+    assert (directories, contents.links) == ({"current": "sql", "logs/today": "", "sql/top": "."}, ["data"])
 
 
 def test_directories_do_not_make_a_bundle_too_large(
@@ -180,8 +187,8 @@ def test_directories_do_not_make_a_bundle_too_large(
     monkeypatch.setattr(bundle_contents, "MAX_FILES", 2)
     for name in ("a.py", "1/.gitignore", "2/.gitignore"):
         write(name)
-    found = collect_files(tmp_path, plan_of())
-    assert ([file.path for file in found.files], found.directories) == (["a.py"], ["1", "2"])
+    contents = collect_files(tmp_path, plan_of())
+    assert ([file.path for file in contents.files], contents.directories) == (["a.py"], ["1", "2"])
 
 
 @pytest.mark.parametrize("installation", ["PYTHONPATH", "path file", "import hook"])
@@ -201,9 +208,9 @@ def test_a_source_tree_is_on_the_import_path_or_reported(
         write(f"{packages}/shop-1.dist-info/direct_url.json", json.dumps(origin))
     assert collect_files(tmp_path / "flows", plan_of(PYTHON_FLOW)).code == [str(tree)]
     write(".graftignore", "")
-    found = collect_files(tmp_path / "flows", plan_of(PYTHON_FLOW))
-    [import_path] = [found.paths[file.sha256] for file in found.files if file.path == IMPORT_PATH_FILE]
-    assert (import_path, found.code) == (b"src", [])
+    contents = collect_files(tmp_path / "flows", plan_of(PYTHON_FLOW))
+    [import_path] = [contents.paths[file.sha256] for file in contents.files if file.path == IMPORT_PATH_FILE]
+    assert (import_path, contents.code) == (b"src", [])
     write(".graftignore", "src/\ntasks.py")
     assert collect_files(tmp_path / "flows", plan_of(PYTHON_FLOW)).code == [str(tmp_path / "flows/tasks.py"), str(tree)]
 

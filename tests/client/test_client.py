@@ -76,14 +76,14 @@ BAD = plan_of('graft = 1\nname = "bad"\n[nodes.a]\nrun = "test -e ok"\n')
 
 @pytest.fixture
 async def engine(tmp_path: Path) -> AsyncGenerator[Embedded, None]:
-    async with open_engine(tmp_path) as found:
-        yield found
+    async with open_engine(tmp_path) as opened:
+        yield opened
 
 
 @pytest.fixture
 async def client(engine: Embedded) -> AsyncGenerator[Client, None]:
-    async with open_services(engine) as address, Client(address, patience_seconds=5) as found:
-        yield found
+    async with open_services(engine) as address, Client(address, patience_seconds=5) as opened:
+        yield opened
 
 
 def test_the_package_exports_the_client() -> None:
@@ -139,8 +139,8 @@ async def test_cached_results_are_reused_listed_and_deleted(client: Client, engi
     assert [await source_of("one"), await source_of("two")] == ["", "taken from one/a"]
     assert await source_of("three", no_cache=True) == ""
     assert (await client.step("three", "a")).why_ran == "caching is disabled for this run"
-    (found,) = await client.cached("cached")
-    assert (found.run_id, found.node, (found,)) == ("three", "cached/a", tuple(engine.cached()))
+    (entry,) = await client.cached("cached")
+    assert (entry.run_id, entry.node, (entry,)) == ("three", "cached/a", tuple(engine.cached()))
     assert [await client.uncache("other"), await client.uncache("cached/a"), await client.uncache()] == [0, 1, 0]
 
 
@@ -207,7 +207,7 @@ async def test_streamed_starts_fail_independently(client: Client) -> None:
         for run_id, params in (("a", {}), ("b", {"x": 1}), ("c/d", {}), ("e", {}), ("e", {})):  # the last one is a call
             nursery.start_soon(start, run_id, params)
     assert sorted(errors) == [("b", InvalidParams), ("c/d", UsageError)]
-    assert {each.run_id for each in await client.list()} > {"a", "e", "mine"}
+    assert {run.run_id for run in await client.list()} > {"a", "e", "mine"}
 
 
 async def test_an_idle_start_stream_closes(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -222,7 +222,7 @@ async def test_an_idle_start_stream_closes(client: Client, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize(
-    ("start", "error", "says"),
+    ("start", "error", "message"),
     [
         ({"params": {"n": "x", "m": 1}}, InvalidParams, "unknown param `m`\n  - `n`: expected int"),
         ({"run_id": "a/b"}, UsageError, "'a/b' is not a valid run id"),
@@ -231,10 +231,10 @@ async def test_an_idle_start_stream_closes(client: Client, monkeypatch: pytest.M
         ({"excluded": frozenset({"nope"})}, UsageError, "the flow shop has no node nope"),
     ],
 )
-async def test_invalid_starts(client: Client, start: dict[str, Any], error: type[Exception], says: str) -> None:
+async def test_invalid_starts(client: Client, start: dict[str, Any], error: type[Exception], message: str) -> None:
     with pytest.raises(error) as caught:
         await client.start(PLAN, **start)
-    assert says in str(caught.value)
+    assert message in str(caught.value)
     assert not await client.list()
 
 
@@ -271,10 +271,10 @@ async def test_runs_are_paginated_newest_first(client: Client, monkeypatch: pyte
     monkeypatch.setattr("graft.client.streams.PAGE", 3)
     monkeypatch.setattr("graft.client.streams.FIRST_PAGE", 3)
     ids = [await client.start(TINY, run_id=f"{'ab'[i % 2]}{i}") for i in range(8)]
-    assert [each.run_id for each in await client.list()] == ids[::-1]
-    assert [each.run_id for each in await client.list(4)] == ids[::-1][:4]
-    assert [each.run_id for each in await client.list(prefix="a")] == ["a6", "a4", "a2", "a0"]
-    assert [each.run_id for each in await client.list(1, prefix="b")] == ["b7"]
+    assert [run.run_id for run in await client.list()] == ids[::-1]
+    assert [run.run_id for run in await client.list(4)] == ids[::-1][:4]
+    assert [run.run_id for run in await client.list(prefix="a")] == ["a6", "a4", "a2", "a0"]
+    assert [run.run_id for run in await client.list(1, prefix="b")] == ["b7"]
     history = [event async for event in client.watch("a0")]
     assert list(await client.events("a0")) == history
     assert len(history) == 3
@@ -288,14 +288,14 @@ async def test_a_long_history_is_fetched_on_demand(
     await client.wait(run_id)
     history, fetched = list(engine.events(run_id)), list[int]()
 
-    async def ask(request: pb.EventsRequest) -> pb.EventsReply:
+    async def request_events(request: pb.EventsRequest) -> pb.EventsReply:
         request = pb.EventsRequest.FromString(request.SerializeToString())
         request.path = "" if is_old else request.path
         reply: pb.EventsReply = await client._call("Workflows", "Events", request)
         fetched.append(len(reply.events))
         return reply
 
-    monkeypatch.setattr("graft.client.client.read_events", lambda _, request: read_events(ask, request))
+    monkeypatch.setattr("graft.client.client.read_events", lambda _, request: read_events(request_events, request))
     own = [event for event in history if event.path == "a[257]"]
     assert list(await client.events(run_id, step="a[257]")) == own != []
     assert sum(fetched) == len(history if is_old else own)
@@ -309,9 +309,9 @@ async def test_a_long_history_is_fetched_on_demand(
 
 async def test_a_step_without_a_name_is_not_the_whole_run(client: Client, engine: Embedded) -> None:
     run_id = await client.start(plan_of("graft = 1\nname = 'f'\n[nodes.a]\nwait = 'signal'\nsignal = 'go'\n"))
-    for act in (engine.cancel, client.cancel, engine.retry, client.retry):
+    for operation in (engine.cancel, client.cancel, engine.retry, client.retry):
         with pytest.raises(UnknownRun, match="has no step"):
-            await act(run_id, "")
+            await operation(run_id, "")
     assert engine.status(run_id) == "running"
 
 
@@ -357,8 +357,8 @@ async def test_upgrade(client: Client, engine: Embedded, tmp_path: Path) -> None
         await client.upgrade(run_id, TINY)
     (tmp_path / "go").touch()
     await client.upgrade(run_id, PLAN, reason="it hung")
-    ended = await client.wait(run_id)
-    assert (ended.status, ended.outputs, ended.upgrades) == ("succeeded", {"items": [1, 2, 3]}, 1)
+    result = await client.wait(run_id)
+    assert (result.status, result.outputs, result.upgrades) == ("succeeded", {"items": [1, 2, 3]}, 1)
 
 
 async def test_many_starts_in_one_stream(client: Client) -> None:
@@ -367,16 +367,16 @@ async def test_many_starts_in_one_stream(client: Client) -> None:
             yield Start(TINY, run_id=f"r{number}")
         yield Start(PLAN, {"n": "no number"}, run_id="wrong")
 
-    found = {started.run_id: started.error async for started in client.start_many(starts())}
-    assert isinstance(found.pop("wrong"), InvalidParams)
-    assert found == {f"r{number}": None for number in range(700)}
+    errors = {started.run_id: started.error async for started in client.start_many(starts())}
+    assert isinstance(errors.pop("wrong"), InvalidParams)
+    assert errors == {f"r{number}": None for number in range(700)}
     assert len(await client.list()) == 700
 
 
 async def test_starts_with_the_same_id_have_a_result_each(client: Client) -> None:
     with trio.fail_after(60):
-        found = [started async for started in client.start_many([Start(TINY, run_id="r")] * 600)]
-    assert [(started.run_id, started.error) for started in found] == [("r", None)] * 600
+        results = [started async for started in client.start_many([Start(TINY, run_id="r")] * 600)]
+    assert [(started.run_id, started.error) for started in results] == [("r", None)] * 600
 
 
 async def test_a_streamed_start_is_validated_and_idempotent(client: Client) -> None:
@@ -393,7 +393,7 @@ async def test_a_streamed_start_registers_a_collected_plan_again(
     client: Client, engine: Embedded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(PlanRegistry, "_is_registered", lambda *_: True)
-    (started,) = [each async for each in client.start_many([Start(TINY)])]
+    (started,) = [result async for result in client.start_many([Start(TINY)])]
     assert started.error is None
     assert (await engine.wait(started.run_id)).status == "succeeded"
 
@@ -416,10 +416,10 @@ async def test_an_error_in_the_source_propagates(client: Client) -> None:
         yield Start(TINY, run_id="first")
         raise ZeroDivisionError
 
-    async with aclosing(client.start_many(starts())) as found:
-        assert (await anext(found)).run_id == "first"
+    async with aclosing(client.start_many(starts())) as results:
+        assert (await anext(results)).run_id == "first"
         with pytest.raises(ZeroDivisionError):
-            await anext(found)
+            await anext(results)
 
 
 # The socket of a directory
@@ -444,7 +444,7 @@ async def test_the_socket_counts_each_start_of_a_stream(
     data = tmp_path / "data"
     async with open_socket(engine, data) as driver, Client(f"unix:{data}/socket", patience_seconds=0) as client:
         for _ in range(2):  # the first has to register its plan
-            assert [each.error async for each in client.start_many([Start(TINY)])] == [None]
+            assert [started.error async for started in client.start_many([Start(TINY)])] == [None]
         assert (driver.total, driver.active) == (2, 0)
         monkeypatch.setattr(Runs, "start_run", None)
         with pytest.raises(GraftError):
@@ -472,11 +472,11 @@ async def test_a_stale_socket_is_replaced(engine: Embedded, tmp_path: Path) -> N
 
 async def test_a_socket_failure_does_not_stop_the_engine(engine: Embedded, tmp_path: Path) -> None:
     (tmp_path / "data" / "socket").mkdir()
-    said: list[str] = []
-    async with open_socket(engine, tmp_path / "data", said.append):
+    messages: list[str] = []
+    async with open_socket(engine, tmp_path / "data", messages.append):
         await engine.start_run(Start(TINY, {}, base=tmp_path))
-    assert len(said) == 1
-    assert said[0].startswith("other processes cannot reach this one: ")
+    assert len(messages) == 1
+    assert messages[0].startswith("other processes cannot reach this one: ")
 
 
 async def test_a_missing_socket_fails_immediately(tmp_path: Path) -> None:
@@ -495,14 +495,14 @@ class FakeCluster:
     """A membership that records its calls."""
 
     def __init__(self, backup: bytes = b"") -> None:
-        self.asked: list[tuple[Any, ...]] = []
+        self.calls: list[tuple[Any, ...]] = []
         self._backup = backup
 
     def __getattr__(self, name: str) -> Any:
         async def change(*arguments: Any, **more: Any) -> ChangeResult:  # noqa: ASYNC124 - the other side awaits it
             if "bad" in arguments:
                 raise Rejected("not now", reason="busy")
-            self.asked.append((name, *arguments, *more.items()))
+            self.calls.append((name, *arguments, *more.items()))
             return ChangeResult(7, "done")
 
         return change
@@ -536,7 +536,7 @@ async def test_changes_of_a_cluster(engine: Embedded) -> None:
         with pytest.raises(Rejected) as caught:
             await client.remove_member("bad")
         assert caught.value.reason == "busy"
-    assert fake.asked == [
+    assert fake.calls == [
         ("add_member", "n4", "h:1", "executor"),
         ("remove_member", "n4"),
         ("set_role", "n3", "executor"),
@@ -573,7 +573,7 @@ async def test_the_embedded_engine_rejects_cluster_changes(client: Client, engin
     status = await client.status()
     assert (status.member, status.leader, status.role, status.has_quorum) == ("local", "local", "leader", True)
     assert status.applied > 0
-    assert [each.id for each in await client.members()] == ["local"]
+    assert [member.id for member in await client.members()] == ["local"]
     with pytest.raises(RunConflict, match="does not support cluster changes"):
         await client.remove_member("local")
     file = io.BytesIO()

@@ -42,8 +42,8 @@ MANY = plan_of(
 
 @pytest.fixture
 async def engine(tmp_path: Path) -> AsyncGenerator[Embedded, None]:
-    async with open_engine(tmp_path) as found:
-        yield found
+    async with open_engine(tmp_path) as opened:
+        yield opened
 
 
 class Flaky:
@@ -107,7 +107,7 @@ async def test_a_call_that_fails_interrupts_no_other(engine: Embedded, tmp_path:
         async with channel.stream("Workflows", "Watch", request) as events:
             async for event in events:
                 whats.append(event.what)
-                begun.set()
+                started.set()
                 await moved_on.wait()
 
     async def fail_once(channel: Channel, number: int) -> None:
@@ -115,10 +115,10 @@ async def test_a_call_that_fails_interrupts_no_other(engine: Embedded, tmp_path:
             raise Unreachable("no answer in 10 s", address=channel.address)
 
     async with flaky_members(engine, tmp_path) as members, Client(members.addresses[0]) as client:
-        run_id, begun, link = await client.start(MANY), trio.Event(), client._call.link
+        run_id, started, link = await client.start(MANY), trio.Event(), client._call.link
         async with trio.open_nursery() as nursery:
             nursery.start_soon(link.retry, watch)
-            await begun.wait()
+            await started.wait()
             await link.retry(fail_once)
             moved_on.set()
         assert len(whats) > 20
@@ -182,17 +182,17 @@ async def test_many_starts_outlive_members_and_apply_once(engine: Embedded, tmp_
         flaky_members(engine, tmp_path) as members,
         Client(*members.addresses, patience_seconds=20) as client,
     ):
-        found = []
+        results = []
         serving = 0
         with trio.fail_after(60):
             async for started in client.start_many(Start(TINY, run_id=f"r{number}") for number in range(600)):
-                found.append(started)
-                if len(found) in (1, 200, 450):
+                results.append(started)
+                if len(results) in (1, 200, 450):
                     members.down(serving)
                     serving = 1 - serving
                     await members.up(serving)
-        assert [each.error for each in found if each.error is not None] == []
-        assert sorted(each.run_id for each in found) == sorted(f"r{number}" for number in range(600))
+        assert [result.error for result in results if result.error is not None] == []
+        assert sorted(result.run_id for result in results) == sorted(f"r{number}" for number in range(600))
         assert len(engine.runs()) == 600
 
 
@@ -226,7 +226,7 @@ async def test_a_start_with_a_lost_response_applies_once(engine: Embedded, befor
     wrap = losing("Start", times, before=before, error=lost)
     async with open_services(engine, wrap=wrap) as address, Client(address, patience_seconds=20) as client:
         run_id = await client.start(TINY)
-        assert [each.run_id for each in await client.list()] == [run_id]
+        assert [run.run_id for run in await client.list()] == [run_id]
 
 
 @pytest.mark.parametrize("before", [True, False])
@@ -355,8 +355,8 @@ async def test_a_broken_log_stream_resumes_without_duplicates(engine: Embedded, 
     async with open_services(engine, wrap=wrap) as address, Client(address, patience_seconds=20) as client:
         run_id = await client.start(plan, base=tmp_path)
         with trio.fail_after(60):
-            found = [line.text async for line in client.logs(run_id, follow=True)]
-    assert found == [str(number) for number in range(1, 41)]
+            texts = [line.text async for line in client.logs(run_id, follow=True)]
+    assert texts == [str(number) for number in range(1, 41)]
     assert not breaks
 
 

@@ -28,7 +28,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("graft.client.client.MEMBER_TIMEOUT_SECONDS", 0.2)
 
 
-def says(name: str) -> Any:
+def gated_flow(name: str) -> Any:
     """Build a flow that runs until the file `gate` exists."""
     return plan_of(
         f"""
@@ -49,24 +49,24 @@ class Members:
         self.wrap: dict[str, Any] = {}
         self._engines, self._nursery = engines, nursery
         self._scopes: dict[str, trio.CancelScope] = {}
-        self._ended: dict[str, trio.Event] = {}
+        self._finished: dict[str, trio.Event] = {}
 
     async def up(self, name: str) -> None:
         self._scopes[name] = await self._nursery.start(self._serve, name)
 
     async def down(self, name: str) -> None:
         self._scopes.pop(name).cancel()
-        await self._ended[name].wait()
+        await self._finished[name].wait()
 
     async def _serve(self, name: str, *, task_status: Any) -> None:  # noqa: ASYNC114 - started by no context manager
         wrap = self.wrap.get(name, lambda method, handler: handler)
-        ended = self._ended[name] = trio.Event()
+        finished = self._finished[name] = trio.Event()
         with trio.CancelScope() as scope:
             listen = self.addresses[name]
             async with open_services(self._engines[name], listen=listen, membership=_Seen(self, name), wrap=wrap):
                 task_status.started(scope)
                 await trio.sleep_forever()
-        ended.set()
+        finished.set()
 
 
 class _Seen:
@@ -89,7 +89,7 @@ async def two_members(directory: Path) -> AsyncGenerator[Members, None]:
     async with AsyncExitStack() as stack:
         engines = {name: await stack.enter_async_context(open_engine(directory / name)) for name in NAMES}
         for name, engine in engines.items():
-            await engine.start_run(Start(says(name), {}, base=directory, run_id="r"))
+            await engine.start_run(Start(gated_flow(name), {}, base=directory, run_id="r"))
         nursery = await stack.enter_async_context(trio.open_nursery())
         members = Members(directory, engines, nursery)
         for name, engine in engines.items():
@@ -110,10 +110,10 @@ async def test_lines_of_all_members_are_merged_by_time(tmp_path: Path) -> None:
         (tmp_path / "gate").touch()
         with trio.fail_after(60):
             followed = await texts(client.logs("r", follow=True))
-            found = [line async for line in client.logs("r")]
-        assert sorted(line.text for line in found) == ["n1 begins", "n1 ends", "n2 begins", "n2 ends"]
-        assert [line.time for line in found] == sorted(line.time for line in found)
-        assert sorted(followed) == sorted(line.text for line in found)
+            lines = [line async for line in client.logs("r")]
+        assert sorted(line.text for line in lines) == ["n1 begins", "n1 ends", "n2 begins", "n2 ends"]
+        assert [line.time for line in lines] == sorted(line.time for line in lines)
+        assert sorted(followed) == sorted(line.text for line in lines)
 
 
 @pytest.mark.parametrize("follow", [False, True])
@@ -130,8 +130,8 @@ async def test_an_unavailable_member_is_reported_and_skipped(tmp_path: Path, fol
         lost: list[tuple[str, str]] = []
         with trio.fail_after(60):
             await client.wait("r")
-            found = await texts(client.logs("r", follow=follow, lost=lambda *said: lost.append(said)))
-        assert found == ["n1 begins", "n1 ends"]
+            lines = await texts(client.logs("r", follow=follow, lost=lambda *args: lost.append(args)))
+        assert lines == ["n1 begins", "n1 ends"]
         assert [member for member, _ in lost] == ["n2"]
         assert {"down": "it is down", "dead": "n2.sock: ", "no quorum": "there is no quorum"}[how] in lost[0][1]
 
@@ -156,22 +156,22 @@ async def test_an_unknown_run(tmp_path: Path, follow: bool) -> None:
 
 async def test_following_resumes_a_recovered_member_without_duplicates(tmp_path: Path) -> None:
     async with two_members(tmp_path) as members, Client(members.addresses["n1"], patience_seconds=5) as client:
-        found: list[str] = []
+        received: list[str] = []
         lost: list[str] = []
         with trio.fail_after(60):
             async with trio.open_nursery() as nursery:
 
                 async def follow() -> None:
                     async for line in client.logs("r", follow=True, lost=lambda member, _: lost.append(member)):
-                        found.append(line.text)
+                        received.append(line.text)
 
                 nursery.start_soon(follow)
-                await until(lambda: len(found) == 2)
+                await until(lambda: len(received) == 2)
                 await members.down("n2")
                 await until(lambda: lost == ["n2"])
                 await members.up("n2")
                 (tmp_path / "gate").touch()
-        assert sorted(found) == ["n1 begins", "n1 ends", "n2 begins", "n2 ends"]
+        assert sorted(received) == ["n1 begins", "n1 ends", "n2 begins", "n2 ends"]
 
 
 @pytest.mark.parametrize("follow", [False, True])
@@ -197,5 +197,5 @@ async def test_following_a_finished_run_reads_all_members(tmp_path: Path) -> Non
                 await client.wait("r")
                 await other.wait("r")
         with trio.fail_after(60):
-            found = await texts(client.logs("r", follow=True))
-        assert sorted(found) == ["n1 begins", "n1 ends", "n2 begins", "n2 ends"]
+            lines = await texts(client.logs("r", follow=True))
+        assert sorted(lines) == ["n1 begins", "n1 ends", "n2 begins", "n2 ends"]

@@ -99,7 +99,7 @@ class Unopened(Stream):
 async def test_each_start_has_its_own_deadline(autojump_clock: object, channel: Any) -> None:
     waited: list[float] = []
 
-    async def ask(at: float) -> None:
+    async def start_at(at: float) -> None:
         await trio.sleep_until(at)
         with pytest.raises(Unreachable, match="no response in 3 s"):
             await starts.start(pb.StartRequest(run_id=str(at)))
@@ -109,7 +109,7 @@ async def test_each_start_has_its_own_deadline(autojump_clock: object, channel: 
         starts = StartStream(channel(lambda stream: None), nursery, 3)
         async with trio.open_nursery() as askers:
             for at in (1, 2, 2.5, 7):
-                askers.start_soon(ask, at)
+                askers.start_soon(start_at, at)
         nursery.cancel_scope.cancel()
     assert waited == [3] * 4
 

@@ -51,8 +51,8 @@ def _member(node: Node) -> Iterator[str]:
     yield "  raft " + " ".join(f"{name}={getattr(raft, name)}" for name in RAFT)
     log = raft.log
     yield f"  log first={log.first} last={log.last} durable={log.durable} corrupt={list(log.corrupt)}"
-    members = [f"{each.id}/{each.incarnation}:{each.role}" for each in raft.view.configuration.members]
-    outgoing = [each.id for each in raft.view.configuration.outgoing]
+    members = [f"{member.id}/{member.incarnation}:{member.role}" for member in raft.view.configuration.members]
+    outgoing = [member.id for member in raft.view.configuration.outgoing]
     yield f"  configuration at {raft.view.index}: {members} outgoing={outgoing} mine={node.member.incarnation}"
     yield f"  votes={raft.votes} {_since(node)}"
     waiting, followers = len(raft.reads_waiting), len(raft.follower_reads)
@@ -60,14 +60,14 @@ def _member(node: Node) -> Iterator[str]:
     for follower in driver.status().followers:
         yield f"  {follower}"
     replica, jobs = driver._replica, driver._replica._snapshots
-    turns, state = replica.log_lane, replica.state_lane
+    log_lane, state = replica.log_lane, replica.state_lane
     proposals, requests = replica._proposals, replica._requests
     yield (
         f"  replica inbox={len(replica._inbox)} waiting={len(proposals._waiting)} told={len(proposals._submitted)}"
         f" placed={len(proposals._appended)} stalled={proposals.is_stalled} requests={len(requests)}"
         f" waits={[w.index for w in requests._waiters][:5]} applier={len(replica._applier._waiting)}"
-        f" applied={driver.applied} holds={replica._applier._holds} ordered={len(turns.writes._queue)}"
-        f" held={len(turns.writes._held)} of jobs={len(state._jobs)} under way={turns.in_flight is not None}"
+        f" applied={driver.applied} holds={replica._applier._holds} ordered={len(log_lane.writes._queue)}"
+        f" held={len(log_lane.writes._held)} of jobs={len(state._jobs)} under way={log_lane.in_flight is not None}"
         f" jobs={len(jobs._waiting)} staged={state.staged_id!r} full={driver.full}"
         f" state under way={state.in_flight is not None}"
     )

@@ -26,15 +26,15 @@ SLEEP = '[nodes.nap]\nsleep = "1h"\n'
 @pytest.fixture
 def bare_news(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Disable the commit notice timer, and record the targets of standalone notices."""
-    told, send = list[str](), MemoryTransport.send
+    sent, send = list[str](), MemoryTransport.send
 
     def noted(transport: MemoryTransport, *messages: Any) -> None:
-        told.extend(each.target for each in messages if isinstance(each, Heartbeat) and not each.round)
+        sent.extend(message.target for message in messages if isinstance(message, Heartbeat) and not message.round)
         send(transport, *messages)
 
     monkeypatch.setattr(MemoryTransport, "send", noted)
     monkeypatch.setattr(driver, "HOLD_SECONDS", 3600.0)
-    return told
+    return sent
 
 
 @pytest.mark.parametrize(("version", "member"), [(LEADER_SINCE - 1, "a"), (LEADER_SINCE, "c")])
@@ -53,7 +53,7 @@ async def test_chain_on_the_leader_sends_few_standalone_commit_notices(tmp_path:
 
 
 @pytest.mark.parametrize(
-    ("flow", "asked", "hurried"),
+    ("flow", "command", "hurried"),
     [
         pytest.param(SLEEP, "c", set(), id="nobody waits"),
         pytest.param(SLEEP, "a", {"a"}, id="it has asked"),
@@ -62,21 +62,21 @@ async def test_chain_on_the_leader_sends_few_standalone_commit_notices(tmp_path:
     ],
 )
 async def test_commit_notice_is_expedited_for_waiting_members(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flow: str, asked: str, hurried: set[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flow: str, command: str, hurried: set[str]
 ) -> None:
-    found, hurry = set[str](), driver.CommitNotices.expedite
+    expedited, hurry = set[str](), driver.CommitNotices.expedite
 
     def noted(news: driver.CommitNotices, follower: str, index: int) -> Any:
-        found.add(follower)
+        expedited.add(follower)
         return hurry(news, follower, index)
 
     async with led_by_c(tmp_path) as cluster:
-        await cluster.start(flow, cluster[asked])  # store the plan before the second start
+        await cluster.start(flow, cluster[command])  # store the plan before the second start
         await cluster.settled()
         monkeypatch.setattr(driver.CommitNotices, "expedite", noted)
-        await cluster.start(flow, cluster[asked])
-        await until(lambda: found >= hurried)  # a start returns before its later decisions are applied
-        assert found == hurried
+        await cluster.start(flow, cluster[command])
+        await until(lambda: expedited >= hurried)  # a start returns before its later decisions are applied
+        assert expedited == hurried
 
 
 async def test_held_commit_notice_is_sent_when_idle(tmp_path: Path, bare_news: list[str]) -> None:

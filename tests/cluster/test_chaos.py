@@ -78,9 +78,9 @@ def step_ids(host: Host, command: AttemptSettled) -> list[StepId]:
 class Evidence:
     """Step executions, checked against the results that members have recorded."""
 
-    def __init__(self, dice: random.Random) -> None:
-        self.dice = dice
-        self.begun: Counter[StepId] = Counter()
+    def __init__(self, rng: random.Random) -> None:
+        self.rng = rng
+        self.start_counts: Counter[StepId] = Counter()
         self.active: Counter[StepId] = Counter()
         self.succeeded: set[StepId] = set()  # as applied by any member
         self.wrong: list[str] = []
@@ -91,10 +91,10 @@ class Evidence:
             self.wrong.append(f"{step} began again after its success was recorded")
         if self.active[step]:
             self.wrong.append(f"{step} runs twice at once")
-        self.begun[step] += 1
+        self.start_counts[step] += 1
         self.active[step] += 1
         try:
-            await pause(self.dice.choice((0, 0, 0.01, 0.1, 0.5)))
+            await pause(self.rng.choice((0, 0, 0.01, 0.1, 0.5)))
         finally:
             self.active[step] -= 1
         return node
@@ -105,11 +105,11 @@ class Evidence:
         apply = host.apply
 
         def applied(index: int, command: Any) -> Any:
-            told = accepted_results(command, Applied(index, (), None, ()))
-            ids = {each: step_ids(host, each) for each in told if each.status == "succeeded"}
+            results = accepted_results(command, Applied(index, (), None, ()))
+            ids = {outcome: step_ids(host, outcome) for outcome in results if outcome.status == "succeeded"}
             result = apply(index, command)
-            for each in accepted_results(command, result):
-                self.succeeded.update(ids.get(each, ()))
+            for accepted in accepted_results(command, result):
+                self.succeeded.update(ids.get(accepted, ()))
             return result
 
         host.apply = applied  # type: ignore[method-assign]
@@ -118,12 +118,12 @@ class Evidence:
 class Chaos:
     """One seed's cluster, its load and its faults."""
 
-    def __init__(self, cluster: Cluster, dice: random.Random, evidence: Evidence) -> None:
-        self.cluster, self.dice, self.evidence = cluster, dice, evidence
+    def __init__(self, cluster: Cluster, rng: random.Random, evidence: Evidence) -> None:
+        self.cluster, self.rng, self.evidence = cluster, rng, evidence
         self.acknowledged: set[str] = set()
         self.cancelled: set[str] = set()
         self.removed: set[str] = set()
-        self.told: list[str] = []  # injected faults, in order
+        self.injected: list[str] = []  # injected faults, in order
         self.started = 0
         self.stopping = False
         self.pulse = Pulse()
@@ -138,7 +138,7 @@ class Chaos:
         """Pick a running member, or raise NoQuorum if there is none."""
         if not self.cluster.running:
             raise NoQuorum("all are dead")
-        return self.dice.choice(self.cluster.running)
+        return self.rng.choice(self.cluster.running)
 
     @property
     def leader(self) -> Node | None:
@@ -158,17 +158,17 @@ class Chaos:
                     continue
                 self.started += 1
                 nursery.start_soon(self.one, f"r{self.started}")
-                await pause(self.dice.choice((0, 0.02, 0.1)))
+                await pause(self.rng.choice((0, 0.02, 0.1)))
 
     async def one(self, id: str) -> None:
         """Start a run, sometimes through two members at once, and retry until it is acknowledged."""
         async with trio.open_nursery() as nursery:
-            for _ in range(self.dice.choice((1, 2))):
-                nursery.start_soon(self.begin, id)
-        if self.dice.random() < 0.1:
-            await self.act(id)
+            for _ in range(self.rng.choice((1, 2))):
+                nursery.start_soon(self.start_run, id)
+        if self.rng.random() < 0.1:
+            await self.apply_operation(id)
 
-    async def begin(self, id: str) -> None:
+    async def start_run(self, id: str) -> None:
         while True:
             try:
                 with trio.move_on_after(3):
@@ -180,13 +180,13 @@ class Chaos:
                 pass
             await pause(0.05)
 
-    async def act(self, id: str) -> None:
+    async def apply_operation(self, id: str) -> None:
         """Cancel the run, or send an inapplicable retry."""
-        await pause(self.dice.random() / 2)
+        await pause(self.rng.random() / 2)
         with suppress(GraftError), trio.move_on_after(3):
             runs = self.pick().member.runs
             await runs.fresh(1)
-            if self.dice.random() < 0.5:
+            if self.rng.random() < 0.5:
                 self.cancelled.add(id)
                 await runs.cancel(id)
             else:
@@ -202,11 +202,11 @@ class Chaos:
         ]  # fmt: skip
         until_then = trio.current_time() + SECONDS
         while trio.current_time() < until_then:
-            fault = self.dice.choice(faults)
-            self.told.append(fault.__name__)
+            fault = self.rng.choice(faults)
+            self.injected.append(fault.__name__)
             with trio.move_on_after(2), suppress(Rejected, UnknownRun, UsageError):
                 await fault()
-            await pause(self.dice.choice((0, 0.1, 0.3, 0.6)))
+            await pause(self.rng.choice((0, 0.1, 0.3, 0.6)))
 
     async def kill(self) -> None:
         await self.pick().kill()
@@ -219,7 +219,7 @@ class Chaos:
         dead = [node for node in self.members if not node.is_running]
         if dead:
             self.cluster.network.heal()
-            await self.start(self.dice.choice(dead))
+            await self.start(self.rng.choice(dead))
 
     async def restart_at_once(self) -> None:
         node = self.pick()
@@ -244,17 +244,17 @@ class Chaos:
     async def lag(self) -> None:
         node = self.pick()
         for other in self.members:
-            self.cluster.network.delay(node.id, other.id, self.dice.choice((0.01, 0.1, 0.3)))
+            self.cluster.network.delay(node.id, other.id, self.rng.choice((0.01, 0.1, 0.3)))
 
     async def pause(self) -> None:
         """Simulate a paused follower. A leader's clock cannot jump alone, since members' leases would expire too."""
         node = self.pick()
         if not node.member.host.driver.leads:
             self.cluster.network.hold(node.id)
-            node.clock.jump(self.dice.choice((0.3, 1.0, 3.0)))
+            node.clock.jump(self.rng.choice((0.3, 1.0, 3.0)))
 
     async def drain(self) -> None:
-        await self.pick().member.changes.drain(self.pick().id, undo=self.dice.random() < 0.6)
+        await self.pick().member.changes.drain(self.pick().id, undo=self.rng.random() < 0.6)
 
     async def transfer(self) -> None:
         await self.pick().member.changes.transfer(None)
@@ -268,11 +268,11 @@ class Chaos:
         await self.add(node)
 
     async def add(self, node: Node) -> None:
-        others = [each for each in self.cluster.running if each is not node]
+        others = [peer for peer in self.cluster.running if peer is not node]
         self.removed.discard(node.id)
         if not others:
             return
-        other = self.dice.choice(others)
+        other = self.rng.choice(others)
         await other.member.changes.join(node.id, node.member.incarnation, "voter", node.offer.address)
 
     async def remove(self) -> None:
@@ -295,7 +295,7 @@ class Chaos:
             await node.member.changes.drain(node.id)
             await node.member.changes.transfer(None)
         node.member.host.lose_attempts()
-        await pause(self.dice.choice((0, 0.1)))
+        await pause(self.rng.choice((0, 0.1)))
         await node.kill()
 
     # Recovery and verification
@@ -315,13 +315,13 @@ class Chaos:
             if node is None:
                 return None
             status = node.member.host.driver.status()
-            return {each.id for each in status.configuration.members} if status.applied == status.commit else None
+            return {member.id for member in status.configuration.members} if status.applied == status.commit else None
 
         try:
             ids = await until(configured, RECOVER_SECONDS)
         except AssertionError:
             how = describe(self.cluster)
-            raise AssertionError(f"there is no leader\n{self.told}\n{self.pulse}\n{how}") from None
+            raise AssertionError(f"there is no leader\n{self.injected}\n{self.pulse}\n{how}") from None
         for node in self.cluster.nodes.values():
             if node.id not in ids and node.is_running:
                 await node.kill()
@@ -342,7 +342,7 @@ class Chaos:
             steps = [step for run in open_runs[:3] for step in node.member.host.engine.state.steps_of_run(run.no)]
             members = node.member.host.engine.state.members
             how = describe(self.cluster)
-            raise AssertionError(f"{open_runs[:3]}\n{steps}\n{members}\n{self.told}\n{self.pulse}\n{how}") from None
+            raise AssertionError(f"{open_runs[:3]}\n{steps}\n{members}\n{self.injected}\n{self.pulse}\n{how}") from None
         await self.cluster.settled()
         for node in self.cluster.running:
             invariants.check(node.member.host.engine.state)
@@ -350,9 +350,9 @@ class Chaos:
                 await node.member.host.wait_idle()
             for id in self.acknowledged:
                 view = node.member.runs.run_view(id)
-                wanted = ("succeeded", "cancelled") if id in self.cancelled else ("succeeded",)
-                assert view.status in wanted, (id, view.status, view.reason, self.told)
-        assert not self.evidence.wrong, (self.evidence.wrong, self.told)
+                expected = ("succeeded", "cancelled") if id in self.cancelled else ("succeeded",)
+                assert view.status in expected, (id, view.status, view.reason, self.injected)
+        assert not self.evidence.wrong, (self.evidence.wrong, self.injected)
 
     def is_over(self) -> bool:
         for node in self.cluster.running:
@@ -378,14 +378,14 @@ def evidence() -> Iterator[Evidence]:
 
 @pytest.mark.parametrize("seed", seeds())
 async def test_nothing_acknowledged_is_lost_or_done_twice(tmp_path: Path, evidence: Evidence, seed: int) -> None:
-    dice = evidence.dice = random.Random(seed)
+    rng = evidence.rng = random.Random(seed)
     config = evolve(CONFIG, retain_entries=20, purge_step_entries=10)
     on_disk = seed % 3 == 0
     with trio.fail_after(4 * RECOVER_SECONDS):
         async with open_cluster(
             tmp_path, times=TIMES, config=config, start=False, on_disk=on_disk, slots=(("*", 8),)
         ) as cluster:
-            chaos = Chaos(cluster, dice, evidence)
+            chaos = Chaos(cluster, rng, evidence)
             cluster.nursery.start_soon(chaos.pulse.run)
             for node in cluster.nodes.values():
                 await chaos.start(node, cluster.founders)

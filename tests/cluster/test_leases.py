@@ -162,12 +162,12 @@ async def test_no_lease_is_renewed_while_its_member_is_being_declared_dead() -> 
     async with leading(times) as (host, rpc, answers):
         host.records["b"] = Record("b", 2)
         await until(lambda: host.proposed_after(times.silence))
-        ask = RpcRequest("b", "a", 5, 1, "renew", msgspec.msgpack.encode(2))
-        rpc.receive(ask)
+        request = RpcRequest("b", "a", 5, 1, "renew", msgspec.msgpack.encode(2))
+        rpc.receive(request)
         await until(lambda: answers.sent)
         assert answers.sent.pop().refused == "busy"
         host.apply()
         await until(lambda: not host.records["b"].live)
-        rpc.receive(ask)
+        rpc.receive(request)
         await until(lambda: answers.sent)
         assert answers.sent.pop().refused == "unknown_incarnation"

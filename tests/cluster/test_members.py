@@ -107,13 +107,13 @@ async def test_members_share_the_items_of_a_map(base: Path) -> None:
         run_id = await cluster.start(MAP, leader)
         async with trio.open_nursery() as nursery:
 
-            async def look() -> None:
+            async def poll() -> None:
                 while True:
                     for step in leader.member.host.engine.state.steps.values():
                         seen.add(step.member)
                     await pause(0.01)
 
-            nursery.start_soon(look)
+            nursery.start_soon(poll)
             view = await cluster.end(leader, run_id)
             nursery.cancel_scope.cancel()
         assert view.status == "succeeded"
@@ -126,9 +126,9 @@ async def test_unknown_member_is_always_a_usage_error(base: Path, operation: str
     async with open_cluster(base) as cluster:
         changes = (await cluster.leader()).member.changes
         roles = ("voter", "executor")
-        asked = changes.set_role("x", operation) if operation in roles else getattr(changes, operation)("x")
+        change = changes.set_role("x", operation) if operation in roles else getattr(changes, operation)("x")
         with trio.fail_after(60), pytest.raises(UsageError, match="there is no member x") as caught:
-            await asked
+            await change
         assert caught.value.exit_code == 2
         assert caught.value.hint == "see `graft member ls`"
 
@@ -153,7 +153,7 @@ async def test_removal_succeeds_when_its_first_response_is_lost(base: Path, monk
         with trio.fail_after(60):
             await other.member.changes.remove(removed.id)
         assert lost[0].refused == ""
-        assert removed.id not in {each.id for each in leader.member.configuration.members}
+        assert removed.id not in {member.id for member in leader.member.configuration.members}
 
 
 @pytest.mark.parametrize("operation", ["remove", "demote", "transfer", "version"])
@@ -170,14 +170,14 @@ async def test_minority_rejects_cluster_changes_promptly(
             await node.kill()
         await until(lambda: leader.member.host.driver.leader is None)
         changes = leader.member.changes
-        asked = {
+        operations = {
             "remove": lambda: changes.remove(dead[0].id),
             "demote": lambda: changes.set_role(dead[0].id, "executor"),
             "transfer": lambda: changes.transfer(None),
             "version": lambda: changes.raise_version(0),
         }
         with trio.fail_after(60), pytest.raises(NoQuorum, match="no leader was found"):
-            await asked[operation]()
+            await operations[operation]()
 
 
 async def test_minority_serves_only_stale_reads(base: Path) -> None:
@@ -341,7 +341,7 @@ async def test_role_and_version_changes_are_validated(base: Path) -> None:
         await until(lambda: len(leader.member.host.engine.state.members) == 3)
         other = next(node for node in cluster.running if node is not leader)
         await leader.member.changes.set_role(other.id, "executor")
-        roles = {each.id: each.role for each in leader.member.configuration.members}
+        roles = {member.id: member.role for member in leader.member.configuration.members}
         assert roles[other.id] == "executor"
         with pytest.raises(UsageError, match=r"cannot be promoted(.|\n)*graft member rm"):
             await other.member.changes.set_role(other.id, "voter")
@@ -375,7 +375,7 @@ async def test_resources_are_registered_once_the_cluster_version_supports_them(b
             await node.start(cluster.founders)
         leader = await cluster.leader()
         members = leader.member.host.engine.state.members
-        await until(lambda: [dict(each.resources) for each in members.values()] == [{"cpu": 2000}] * 3)
+        await until(lambda: [dict(member.resources) for member in members.values()] == [{"cpu": 2000}] * 3)
         run = await cluster.start("[nodes.a]\nrun = 'true'\nresources = { cpu = 2 }", leader)
         assert (await cluster.end(leader, run)).status == "succeeded"
 
@@ -395,13 +395,13 @@ async def test_attempts_of_a_removed_member_are_rescheduled_after_lease_expiry(b
         await leader.member.changes.remove(gone.id)
         still = [0]
 
-        def begun_elsewhere() -> bool:
+        def started_elsewhere() -> bool:
             if starts(gate) > 6:
                 return True
             still[0] = gone.member.host.running
             return False
 
-        await until(begun_elsewhere)
+        await until(started_elsewhere)
         assert still == [0], "its steps began elsewhere while it ran them"
         await until(lambda: gone.id not in state.members)
         gone.member.host.new_incarnation()
@@ -492,17 +492,17 @@ async def test_membership_change_is_retried_on_a_new_leader(base: Path) -> None:
         changes, refused = leader.member.changes, 0
         change = leader.member.host.driver.change_members
 
-        async def hasty(wanted: Any) -> None:
+        async def hasty(members: Any) -> None:
             nonlocal refused
             refused += 1
             if refused < 3:
                 raise Rejected("the cluster refused it", reason="quorum_unreachable")
-            await change(wanted)
+            await change(members)
 
         leader.member.host.driver.change_members = hasty  # type: ignore[method-assign, assignment]
         gone = next(node.id for node in cluster.running if node is not leader)
         await changes.remove(gone)
-        assert gone not in [each.id for each in leader.member.configuration.members]
+        assert gone not in [member.id for member in leader.member.configuration.members]
         refused = -1000
         with pytest.raises(Rejected) as caught:
             await changes.remove(leader.id)

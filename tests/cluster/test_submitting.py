@@ -69,15 +69,15 @@ class Nowhere:
 async def keeps_calm(driver: Driver) -> None:
     """Assert that a rejected command backs off without starving other tasks."""
     submitter = ClusterSubmitter(cast(Any, Host(driver)), PeerRpc("a", 1, Nowhere()))
-    turns = 0
+    ticks = 0
     async with trio.open_nursery() as nursery:
         nursery.start_soon(submitter.run)
         submitter.submit(DrainMember("a", True))
         for _ in range(10):
             await trio.sleep(0.01)
-            turns += 1
+            ticks += 1
         nursery.cancel_scope.cancel()
-    assert turns == 10
+    assert ticks == 10
     assert 0 < driver.proposed < 100
 
 
@@ -95,14 +95,14 @@ class EndingLeader:
     rpc: PeerRpc
 
     def __init__(self) -> None:
-        self.asked = 0
+        self.request_count = 0
 
     def send(self, *messages: object) -> None:
-        for ask in messages:
-            assert isinstance(ask, RpcRequest)
-            self.asked += 1
-            fate = (0, None, None, "stopping", "the process is") if self.asked == 1 else (7, None, None, "", "")
-            self.rpc.receive(RpcReply("b", "a", ask.incarnation, ask.number, msgspec.msgpack.encode([fate])))
+        for request in messages:
+            assert isinstance(request, RpcRequest)
+            self.request_count += 1
+            fate = (0, None, None, "stopping", "the process is") if self.request_count == 1 else (7, None, None, "", "")
+            self.rpc.receive(RpcReply("b", "a", request.incarnation, request.number, msgspec.msgpack.encode([fate])))
 
 
 async def test_command_is_retried_when_the_leader_is_stopping(autojump_clock: object) -> None:
@@ -116,14 +116,14 @@ async def test_command_is_retried_when_the_leader_is_stopping(autojump_clock: ob
         submitter.submit(DrainMember("a", True))
         await submitter.flushed()
         nursery.cancel_scope.cancel()
-    assert leader.asked == 2
+    assert leader.request_count == 2
 
 
 async def test_submit_during_shutdown_does_not_crash() -> None:
     """Submissions race with task cancellation. Repeat, since Trio's scheduling order is random."""
     driver = Driver(leads=False, leader="b", reason="not_leader")
 
-    async def ask(submitter: ClusterSubmitter) -> None:
+    async def submit_repeatedly(submitter: ClusterSubmitter) -> None:
         for _ in range(20):
             submitter.queue._in_flight.clear()  # every command is sent at once
             submitter.submit(DrainMember("a", True))
@@ -136,7 +136,7 @@ async def test_submit_during_shutdown_does_not_crash() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(submitter.run)
             await trio.testing.wait_all_tasks_blocked()
-            nursery.start_soon(ask, submitter)
+            nursery.start_soon(submit_repeatedly, submitter)
             nursery.cancel_scope.cancel()
 
 
@@ -198,7 +198,7 @@ class Deaf:
     def send(self, *messages: object) -> None:
         for message in messages:
             assert isinstance(message, RpcRequest)
-            self.runs += [cast(PauseRun, decode_command(each)).run for each in msgspec.msgpack.decode(message.body)]
+            self.runs += [cast(PauseRun, decode_command(item)).run for item in msgspec.msgpack.decode(message.body)]
 
 
 async def test_unanswered_commands_are_resent_in_order(autojump_clock: object) -> None:
@@ -290,11 +290,11 @@ async def test_stale_resume_does_not_undo_a_later_pause(tmp_path: Path) -> None:
     async with open_embedded(tmp_path / "data", ephemeral=True) as engine:
         run_id = await engine.start_run(Start(plan, {}, base=tmp_path, run_id="r"))
         real = engine.host.submitter
-        asked: list[Command] = []
+        requests: list[Command] = []
 
         class Noting:
             async def request(self, command: Command) -> Any:
-                asked.append(command)
+                requests.append(command)
                 return await real.request(command)
 
         run = next(iter(engine.host.engine.state.live_runs()))
@@ -304,7 +304,7 @@ async def test_stale_resume_does_not_undo_a_later_pause(tmp_path: Path) -> None:
         engine.host.submitter = real
         await pause(0.01)  # the two pauses have different times
         await real.request(PauseRun(run.no, "person", **engine.host.stamp()))
-        (late,) = asked
+        (late,) = requests
         assert (await real.request(late)).refused == "the run was paused again since"
         assert engine.summary(run_id).paused == "person"
         await engine.resume(run_id)

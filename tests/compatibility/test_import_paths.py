@@ -31,7 +31,7 @@ STORED = """
     graft.targets.skip:Skip
 """
 RECORDS = "graft.api.anomalies:Anomaly graft.plan.caching:Cache graft.blobs.memory:MemoryBlobs"
-IMPORT_EACH_FIRST = """
+IMPORT_IN_ISOLATION = """
 import os, pkgutil, sys
 
 for name in sys.argv[1:]:
@@ -103,7 +103,7 @@ def test_the_manual_imports_only_modules_that_type_checkers_find():
     ],
 )
 def test_a_released_path_works_as_the_first_import(names):
-    subprocess.run([sys.executable, "-P", "-c", IMPORT_EACH_FIRST, *names.split()], check=True)
+    subprocess.run([sys.executable, "-P", "-c", IMPORT_IN_ISOLATION, *names.split()], check=True)
 
 
 @pytest.mark.release

@@ -44,9 +44,9 @@ class DiskStand(Stand):
 
     def damage(self, index: int) -> None:
         assert isinstance(self.store, DiskStore)
-        place = self.store._log._locations[index - self.store.bounds().first]
-        assert place is not None
-        segment, row = place
+        location = self.store._log._locations[index - self.store.bounds().first]
+        assert location is not None
+        segment, row = location
         last = row.offset + row.length - 1
         segment.file.write_at(last, bytes([segment.file.read_at(last, 1)[0] ^ 1]))
 

@@ -40,8 +40,8 @@ def test_file_is_synced_before_rename(blobs: BlobDirectory, monkeypatch: pytest.
 def test_disk_error_is_reported_and_leaves_no_files(
     blobs: BlobDirectory, monkeypatch: pytest.MonkeyPatch, number: int, kind: type[StorageError]
 ) -> None:
-    def fail(descriptor: int, piece: bytes) -> None:
-        if piece == b"second":
+    def fail(descriptor: int, chunk: bytes) -> None:
+        if chunk == b"second":
             raise OSError(number, os.strerror(number))
 
     monkeypatch.setattr(room, "_write", fail)
@@ -53,25 +53,25 @@ def test_disk_error_is_reported_and_leaves_no_files(
 
 def test_modified_file_is_not_served(blobs: BlobDirectory, tmp_path: Path) -> None:
     """Root can write to read-only files."""
-    kept = blobs.put([b"data"]).sha256
-    place = blobs.directory / kept
-    place.chmod(0o644)
-    with place.open("a") as file:
+    stored_hash = blobs.put([b"data"]).sha256
+    path = blobs.directory / stored_hash
+    path.chmod(0o644)
+    with path.open("a") as file:
         file.write("more")
-    assert not blobs.has(kept)
+    assert not blobs.has(stored_hash)
     with pytest.raises(StoreCorrupt, match="was modified"):
-        blobs.hand_out(kept, tmp_path / "copy")
+        blobs.hand_out(stored_hash, tmp_path / "copy")
     blobs.put([b"data"])  # restores the file
-    assert b"".join(blobs.read(kept)) == b"data"
+    assert b"".join(blobs.read(stored_hash)) == b"data"
 
 
 def test_leftovers_of_a_killed_process_are_cleared(blobs: BlobDirectory) -> None:
-    kept = blobs.put([b"data"]).sha256
-    blobs.hand_out(kept, blobs.new_place("a"))
+    stored_hash = blobs.put([b"data"]).sha256
+    blobs.hand_out(stored_hash, blobs.new_place("a"))
     (blobs.directory / ".new-x1").write_bytes(b"half")
     blobs.clear_leftovers()
-    assert sorted(os.listdir(blobs.directory)) == [".lock", kept]
-    assert kept == sha256(b"data").hexdigest()
+    assert sorted(os.listdir(blobs.directory)) == [".lock", stored_hash]
+    assert stored_hash == sha256(b"data").hexdigest()
     BlobDirectory(blobs.directory / "none").clear_leftovers()
 
 
@@ -81,14 +81,14 @@ def test_new_path_works_before_the_directory_exists(tmp_path: Path) -> None:
 
 def test_stray_entries_do_not_crash_cleanup(blobs: BlobDirectory, monkeypatch: pytest.MonkeyPatch) -> None:
     """Steps can write to the directory, and a subdirectory cannot be unlinked."""
-    kept = blobs.put([b"data"]).sha256
+    stored_hash = blobs.put([b"data"]).sha256
     (blobs.directory / ("0" * 64)).mkdir()
-    assert blobs.hashes() == [kept]
+    assert blobs.hashes() == [stored_hash]
     assert blobs.remove(blobs.untouched(math.inf), math.inf) == 4
-    kept = blobs.put([b"data"]).sha256
+    stored_hash = blobs.put([b"data"]).sha256
     monkeypatch.setattr(os, "unlink", partial(fail_to_unlink, errno.EROFS))
     with pytest.raises(StorageError, match=str(blobs.directory)):
-        blobs.remove([kept], math.inf)
+        blobs.remove([stored_hash], math.inf)
 
 
 def fail_to_unlink(number: int, path: object) -> None:

@@ -43,14 +43,14 @@ def blobs(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> BlobStor
             return MemoryBlobs()
         case "objects":
             return ObjectBlobs(MemoryStore(), "memory", min_age_seconds=0)
-    place = str(tmp_path / "shared") if kind == "shared directory" else request.getfixturevalue("bucket")
-    return open_objects(place, min_age_seconds=0)
+    location = str(tmp_path / "shared") if kind == "shared directory" else request.getfixturevalue("bucket")
+    return open_objects(location, min_age_seconds=0)
 
 
 @pytest.fixture(scope="module")
 def service() -> Iterator[str]:
-    with s3_bucket() as place:
-        yield place
+    with s3_bucket() as location:
+        yield location
 
 
 @pytest.fixture
@@ -69,9 +69,9 @@ def test_blob_is_retrieved_by_hash(blobs: BlobStore, tmp_path: Path) -> None:
     assert not blobs.has(HASH)
     assert blobs.put([DATA[:10], b"", DATA[10:]]) == Blob(HASH, len(DATA))
     assert blobs.has(HASH)
-    pieces = list(blobs.read(HASH))
-    assert b"".join(pieces) == DATA
-    assert max(map(len, pieces)) <= PIECE
+    chunks = list(blobs.read(HASH))
+    assert b"".join(chunks) == DATA
+    assert max(map(len, chunks)) <= PIECE
     assert b"".join(blobs.read(HASH, 5000)) == DATA[5000:]
     for end in (len(DATA), 2**64 - 1):  # clients may request any offset
         assert list(blobs.read(HASH, end)) == []
@@ -95,26 +95,26 @@ def test_expected_hash_is_verified(blobs: BlobStore) -> None:
 
 
 def test_interrupted_upload_is_not_stored(blobs: BlobStore) -> None:
-    def pieces() -> Iterator[bytes]:
+    def chunks() -> Iterator[bytes]:
         yield DATA
         raise KeyError("the source is gone")
 
     with pytest.raises(KeyError, match="the source is gone"):
-        blobs.put(pieces())
+        blobs.put(chunks())
     assert not blobs.has(HASH)
     assert blobs.untouched(LATER) == frozenset()
 
 
 @pytest.mark.parametrize("name", ["0" * 64, "../../etc/passwd", ""])
 def test_reading_a_missing_blob_raises(blobs: BlobStore, tmp_path: Path, name: str) -> None:
-    for ask in (lambda: list(blobs.read(name)), lambda: blobs.hand_out(name, tmp_path / "copy")):
+    for request in (lambda: list(blobs.read(name)), lambda: blobs.hand_out(name, tmp_path / "copy")):
         with pytest.raises(StoreCorrupt):
-            ask()
+            request()
     assert blobs.remove([name], LATER) == 0
 
 
 def test_only_untouched_blobs_are_removed(blobs: BlobStore, tick: float, tmp_path: Path) -> None:
-    one, two, three = (blobs.put([each]).sha256 for each in (b"one", b"two", b"three"))
+    one, two, three = (blobs.put([content]).sha256 for content in (b"one", b"two", b"three"))
     pause_sync(tick)
     before = time.time()
     pause_sync(tick)
@@ -122,17 +122,17 @@ def test_only_untouched_blobs_are_removed(blobs: BlobStore, tick: float, tmp_pat
     blobs.hand_out(two, tmp_path / "copy")
     assert blobs.untouched(before) == {three}
     assert blobs.remove([one, two, three], before) == 5
-    assert [blobs.has(each) for each in (one, two, three)] == [True, True, False]
+    assert [blobs.has(item) for item in (one, two, three)] == [True, True, False]
     assert blobs.remove([one, two], LATER) == 6
     assert (tmp_path / "copy").read_bytes() == b"two"  # existing readers are unaffected
 
 
 def test_pinned_blob_is_not_removed(blobs: BlobStore) -> None:
-    one, two = (blobs.put([each]).sha256 for each in (b"one", b"two"))
+    one, two = (blobs.put([content]).sha256 for content in (b"one", b"two"))
     assert blobs.hold([one, HASH], time.time() + 1000) == [HASH]
     assert blobs.hold([two], time.time() - 1) == []
     assert blobs.remove([one, two], LATER) == 3
-    assert [blobs.has(each) for each in (one, two)] == [True, False]
+    assert [blobs.has(item) for item in (one, two)] == [True, False]
 
 
 @pytest.mark.slow
@@ -141,8 +141,8 @@ def test_pinning_is_thread_safe() -> None:
     held, groups = Pins(), [[f"{thread} {n}" for n in range(300)] for thread in range(8)]
 
     def hold(hashes: Sequence[str]) -> None:
-        for each in hashes:
-            held.add([each], LATER, 0)
+        for digest in hashes:
+            held.add([digest], LATER, 0)
 
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)
@@ -151,4 +151,4 @@ def test_pinning_is_thread_safe() -> None:
             list(threads.map(hold, groups))
     finally:
         sys.setswitchinterval(before)
-    assert [each for group in groups for each in group if not held.has(each, 0)] == []
+    assert [item for group in groups for item in group if not held.has(item, 0)] == []

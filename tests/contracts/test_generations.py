@@ -88,7 +88,7 @@ def test_old_generation_is_swept_incrementally(stand: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    "turn",
+    "batch",
     [
         Turn(switch=Switch(5, 1)),
         Turn(switch=Switch(11, 1, keep_log=True)),
@@ -101,10 +101,10 @@ def test_old_generation_is_swept_incrementally(stand: Any) -> None:
         Turn(repaired=some_entries(0, 0)),
     ],
 )
-def test_inconsistent_batch_writes_nothing(store: Store, turn: Turn) -> None:
+def test_inconsistent_batch_writes_nothing(store: Store, batch: Turn) -> None:
     stage(store)
     with pytest.raises(ValueError, match=r"."):
-        store.commit(turn)
+        store.commit(batch)
     assert store.bounds() == LogBounds(1, 10, 6)
     assert rows_of(store) == OLD
     assert store.spare_rows() == len(NEW)

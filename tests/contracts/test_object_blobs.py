@@ -39,10 +39,10 @@ def test_blob_pinned_during_collection_survives(monkeypatch: pytest.MonkeyPatch)
     """One member lists the blob, another pins it, and then the first deletes what it listed."""
     members = Members()
     members.one.put([b"one"])
-    found = members.one._copies()
+    copies = members.one._copies()
     members.ahead = DAY
     assert members.two.hold([HASH], time.time() + DAY) == []
-    monkeypatch.setattr(members.one, "_copies", lambda _: found)
+    monkeypatch.setattr(members.one, "_copies", lambda _: copies)
     members.one.remove([HASH], 1e12)
     assert b"".join(members.two.read(HASH)) == b"one"
 
@@ -51,11 +51,11 @@ def test_read_survives_a_concurrent_rename(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr("graft.storage.blobs.objects.RANGE_BYTES", 2)
     members = Members()
     members.one.put([b"one"])
-    pieces = members.one.read(HASH)
-    assert next(pieces) == b"on"
+    chunks = members.one.read(HASH)
+    assert next(chunks) == b"on"
     members.ahead = DAY
     members.two.hold([HASH], time.time() + DAY)
-    assert list(pieces) == [b"e"]
+    assert list(chunks) == [b"e"]
 
 
 def test_prefix_belongs_to_one_cluster() -> None:
@@ -70,9 +70,9 @@ def test_credentials_file_is_a_fallback_for_the_environment(tmp_path: Path) -> N
     file = tmp_path / "credentials"
     file.write_text("[default]\naws_access_key_id = a\naws_secret_access_key = %b\n[other]\naws_access_key_id = c\n")
     where = {"AWS_SHARED_CREDENTIALS_FILE": str(file), "AWS_CONFIG_FILE": str(tmp_path / "none")}
-    found = aws_credentials(where)
-    assert found is not None
-    assert found()["secret_access_key"] == "%b"
+    credentials = aws_credentials(where)
+    assert credentials is not None
+    assert credentials()["secret_access_key"] == "%b"
     assert aws_credentials(where | {"AWS_ACCESS_KEY_ID": "x"}) is None
     assert aws_credentials(where | {"AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "none")}) is None
     with pytest.raises(UsageError, match="has no keys for profile other"):
@@ -86,15 +86,15 @@ def test_invalid_url_is_reported() -> None:
 
 @pytest.mark.slow
 def test_service_errors_omit_credentials() -> None:
-    with s3_bucket() as place:
+    with s3_bucket() as location:
         with pytest.raises(StorageError) as caught:
-            open_objects(place.replace("graft", "other")).put([b"one"])
+            open_objects(location.replace("graft", "other")).put([b"one"])
         assert "cannot use s3://other/files: " in caught.value.message
         assert "NoSuchBucket" in caught.value.message
         assert SECRET not in str(caught.value)
         assert "AKIDTEST" not in str(caught.value)
         assert "\n" not in caught.value.message
-        blobs = open_objects(place)
+        blobs = open_objects(location)
         large = bytes(12 << 20)  # multipart upload
         assert b"".join(blobs.read(blobs.put([large]).sha256)) == large
         with pytest.raises(StoreCorrupt):

@@ -15,8 +15,8 @@ from tests.support.s3 import s3_bucket
 
 @pytest.fixture(scope="module")
 def bucket():
-    with s3_bucket("requests") as place:
-        yield place
+    with s3_bucket("requests") as location:
+        yield location
 
 
 @pytest.fixture

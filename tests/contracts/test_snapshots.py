@@ -40,7 +40,7 @@ class MemoryStand:
 
 
 @pytest.fixture(params=[DirectoryStand, MemoryStand])
-def place(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
+def storage(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
     return request.param(tmp_path)
 
 
@@ -56,71 +56,71 @@ def export(snapshots: Snapshots, id: str, rows: list[Any] = ROWS) -> tuple[raft.
     return raft.SnapshotMeta(id, 7, 1, raft.Configuration(), 0, size, checksum), data
 
 
-def pieces(data: bytes, size: int = 100_000) -> Iterator[tuple[int, bytes]]:
+def chunks(data: bytes, size: int = 100_000) -> Iterator[tuple[int, bytes]]:
     for offset in range(0, len(data), size):
         yield offset, data[offset : offset + size]
 
 
-def test_chunked_transfer_survives_restarts(place: Any) -> None:
-    meta, data = export(place.snapshots, "one")
-    assert place.snapshots.staged() is None
-    for offset, piece in pieces(data):
-        assert place.snapshots.read("one", offset, len(piece)) == piece
-        assert place.snapshots.write(meta, offset, piece) == offset + len(piece)
-        assert place.restart().staged() == raft.StagedSnapshot(meta, offset + len(piece))
-    blocks = list(place.snapshots.rows("one"))
+def test_chunked_transfer_survives_restarts(storage: Any) -> None:
+    meta, data = export(storage.snapshots, "one")
+    assert storage.snapshots.staged() is None
+    for offset, chunk in chunks(data):
+        assert storage.snapshots.read("one", offset, len(chunk)) == chunk
+        assert storage.snapshots.write(meta, offset, chunk) == offset + len(chunk)
+        assert storage.restart().staged() == raft.StagedSnapshot(meta, offset + len(chunk))
+    blocks = list(storage.snapshots.rows("one"))
     assert [row for block in blocks for row in block] == ROWS
     assert len(blocks) > 5
-    place.snapshots.discard()
-    assert place.restart().staged() is None
+    storage.snapshots.discard()
+    assert storage.restart().staged() is None
 
 
-def test_out_of_order_chunk_is_ignored_and_offset_0_restarts(place: Any) -> None:
-    meta, data = export(place.snapshots, "one")
-    assert place.snapshots.write(meta, 0, data[:1000]) == 1000
-    assert place.snapshots.write(meta, 5000, data[5000:6000]) == 1000
-    assert place.snapshots.write(meta, 0, data[:10]) == 10
-    other, there = export(place.snapshots, "two", ROWS[:50])
-    assert place.snapshots.write(other, 0, there[:20]) == 20
-    assert place.snapshots.staged() == raft.StagedSnapshot(other, 20)
+def test_out_of_order_chunk_is_ignored_and_offset_0_restarts(storage: Any) -> None:
+    meta, data = export(storage.snapshots, "one")
+    assert storage.snapshots.write(meta, 0, data[:1000]) == 1000
+    assert storage.snapshots.write(meta, 5000, data[5000:6000]) == 1000
+    assert storage.snapshots.write(meta, 0, data[:10]) == 10
+    other, there = export(storage.snapshots, "two", ROWS[:50])
+    assert storage.snapshots.write(other, 0, there[:20]) == 20
+    assert storage.snapshots.staged() == raft.StagedSnapshot(other, 20)
 
 
-def test_corruption_is_detected_on_completion(place: Any) -> None:
-    meta, data = export(place.snapshots, "one")
+def test_corruption_is_detected_on_completion(storage: Any) -> None:
+    meta, data = export(storage.snapshots, "one")
     bad = data[:5000] + bytes([data[5000] ^ 1]) + data[5001:]
-    place.snapshots.write(meta, 0, bad[:6000])
+    storage.snapshots.write(meta, 0, bad[:6000])
     with pytest.raises(StoreCorrupt, match="checksum"):
-        place.snapshots.write(meta, 6000, bad[6000:])
-    assert place.snapshots.staged() is None
-    assert place.snapshots.write(meta, 0, data) == meta.size
+        storage.snapshots.write(meta, 6000, bad[6000:])
+    assert storage.snapshots.staged() is None
+    assert storage.snapshots.write(meta, 0, data) == meta.size
 
 
-@pytest.mark.parametrize("place_in_file", [0, 70_000, 500_000, -1])
-def test_an_export_that_was_damaged_on_the_disk_is_not_sent(tmp_path: Path, place_in_file: int) -> None:
+@pytest.mark.parametrize("damaged_at", [0, 70_000, 500_000, -1])
+def test_an_export_that_was_damaged_on_the_disk_is_not_sent(tmp_path: Path, damaged_at: int) -> None:
     stand = DirectoryStand(tmp_path)
     meta, data = export(stand.snapshots, "one")
-    place_in_file %= len(data)
+    damaged_at %= len(data)
     file = tmp_path / "snapshots" / "one.snapshot"
-    file.write_bytes(data[:place_in_file] + bytes([data[place_in_file] ^ 1]) + data[place_in_file + 1 :])
+    file.write_bytes(data[:damaged_at] + bytes([data[damaged_at] ^ 1]) + data[damaged_at + 1 :])
     sent: list[bytes] = []
     with pytest.raises(StoreCorrupt, match="damaged on disk"):  # noqa: PT012
         for offset in range(0, meta.size, 10_000):
             sent.append(stand.snapshots.read("one", offset, 10_000) or b"")
     assert data.startswith(b"".join(sent))
-    assert len(sent) <= place_in_file // 10_000
+    assert len(sent) <= damaged_at // 10_000
     assert stand.snapshots.read("one", 0, 10) is None
 
 
 @pytest.mark.parametrize("size", [1, 999, 65_536, 100_000, 1 << 20])
-def test_any_chunk_size_reads_correctly(place: Any, size: int) -> None:
-    meta, data = export(place.snapshots, "one", ROWS[-300:] if size == 1 else ROWS)
+def test_any_chunk_size_reads_correctly(storage: Any, size: int) -> None:
+    meta, data = export(storage.snapshots, "one", ROWS[-300:] if size == 1 else ROWS)
     offsets = range(0, meta.size, size) if size > 1 else range(65_000, 66_000)
     for offset in offsets:
-        assert place.snapshots.read("one", offset, size) == data[offset : offset + size]
-    assert not place.snapshots.read("one", meta.size, 10)
+        assert storage.snapshots.read("one", offset, size) == data[offset : offset + size]
+    assert not storage.snapshots.read("one", meta.size, 10)
 
 
-def test_aborted_export_leaves_nothing_behind(place: Any) -> None:
+def test_aborted_export_leaves_nothing_behind(storage: Any) -> None:
     calls = 0
 
     def poll() -> None:
@@ -130,9 +130,9 @@ def test_aborted_export_leaves_nothing_behind(place: Any) -> None:
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        place.snapshots.export("one", Dump(7, iter(ROWS)), poll)
-    assert place.snapshots.read("one", 0, 10) is None
-    export(place.snapshots, "one")
+        storage.snapshots.export("one", Dump(7, iter(ROWS)), poll)
+    assert storage.snapshots.read("one", 0, 10) is None
+    export(storage.snapshots, "one")
 
 
 def test_chunk_is_rejected_when_the_disk_is_full(tmp_path: Path) -> None:
@@ -146,20 +146,20 @@ def test_chunk_is_rejected_when_the_disk_is_full(tmp_path: Path) -> None:
             snapshots.write(meta, 0, data[:200_000])
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
-    for offset, piece in pieces(data):
-        snapshots.write(meta, offset, piece)
+    for offset, chunk in chunks(data):
+        snapshots.write(meta, offset, chunk)
     assert [row for block in snapshots.rows("one") for row in block] == ROWS
 
 
-def test_exports_respect_retention(place: Any) -> None:
+def test_exports_respect_retention(storage: Any) -> None:
     for id in ("1", "2", "3"):
-        export(place.snapshots, id, ROWS[:3])
-    assert all(place.snapshots.read(id, 0, 1) for id in ("1", "2", "3"))
-    place.snapshots.drop("2")
-    place.snapshots.drop("1")
-    assert [bool(place.snapshots.read(id, 0, 1)) for id in ("1", "2", "3")] == [False, True, True]
-    place.restart()
-    assert [bool(place.snapshots.read(id, 0, 1)) for id in ("1", "2", "3")] == [False, False, True]
+        export(storage.snapshots, id, ROWS[:3])
+    assert all(storage.snapshots.read(id, 0, 1) for id in ("1", "2", "3"))
+    storage.snapshots.drop("2")
+    storage.snapshots.drop("1")
+    assert [bool(storage.snapshots.read(id, 0, 1)) for id in ("1", "2", "3")] == [False, True, True]
+    storage.restart()
+    assert [bool(storage.snapshots.read(id, 0, 1)) for id in ("1", "2", "3")] == [False, False, True]
 
 
 def test_every_bit_flip_and_truncation_is_detected() -> None:

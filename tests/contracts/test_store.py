@@ -113,7 +113,7 @@ def test_batch_operations_apply_in_order(stand: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    "turn",
+    "batch",
     [
         Turn(entries=[LogEntry(12, 1, b"")]),
         Turn(entries=[LogEntry(10, 1, b"")]),
@@ -128,11 +128,11 @@ def test_batch_operations_apply_in_order(stand: Any) -> None:
         Turn(changes=[("runs", b"k" * 512, None)], applied=7),
     ],
 )
-def test_batch_inconsistent_with_the_log_writes_nothing(store: Store, turn: Turn) -> None:
+def test_batch_inconsistent_with_the_log_writes_nothing(store: Store, batch: Turn) -> None:
     store.commit(Turn(entries=some_entries(1, 10), applied=5))
     before = store.bounds()
     with pytest.raises(ValueError, match=r"."):
-        store.commit(turn)
+        store.commit(batch)
     assert store.bounds() == before
     assert store.entries(1, 99) == some_entries(1, 10)
     store.commit(Turn(entries=some_entries(11, 11), applied=6))

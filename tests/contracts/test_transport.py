@@ -113,8 +113,8 @@ def tls(directory: Path) -> AbstractAsyncContextManager[Stand]:
 
 @pytest.fixture(params=[memory, grpc, tls], ids=["memory", "grpc", "tls"])
 async def stand(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Stand]:
-    async with request.param(tmp_path) as found:
-        yield found
+    async with request.param(tmp_path) as opened:
+        yield opened
 
 
 def numbered(n: int, source: str = "a", target: str = "b") -> Heartbeat:
@@ -148,8 +148,8 @@ async def test_bidirectional_traffic(stand: Stand) -> None:
 
 async def test_rpc_request_and_reply(stand: Stand) -> None:
     stand.send["a"](RpcRequest("a", "b", 7, 1, "propose", b"\x00\xff"))
-    (ask,) = await stand.wait("b", 1)
-    stand.send["b"](RpcReply("b", "a", ask.incarnation, ask.number, b"done"))
+    (request,) = await stand.wait("b", 1)
+    stand.send["b"](RpcReply("b", "a", request.incarnation, request.number, b"done"))
     assert await stand.wait("a", 1) == [RpcReply("b", "a", 7, 1, b"done")]
 
 
@@ -172,9 +172,9 @@ async def test_a_full_queue_drops_its_oldest_message(stand: Stand) -> None:
         stand.send["a"](numbered(n))
     stand.release()
     await until(lambda: bool(stand.received["b"]) and stand.received["b"][-1].commit == QUEUE + 99)
-    found = [message.commit for message in stand.received["b"]]
-    assert found[-QUEUE:] == list(range(100, QUEUE + 100))
-    assert found[:-QUEUE] in ([], [0])  # one message may already have been in flight
+    commits = [message.commit for message in stand.received["b"]]
+    assert commits[-QUEUE:] == list(range(100, QUEUE + 100))
+    assert commits[:-QUEUE] in ([], [0])  # one message may already have been in flight
 
 
 async def test_member_is_reachable_after_reconnecting(stand: Stand) -> None:

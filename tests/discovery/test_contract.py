@@ -145,12 +145,12 @@ async def test_no_task_outlives_the_block(world: World) -> None:
 
 @every_kind
 async def test_cancellation_is_prompt(world: World) -> None:
-    began = trio.current_time()
+    started = trio.current_time()
     with trio.move_on_after(0.05) as scope:
         async with world.open():
             await trio.sleep_forever()
     assert scope.cancelled_caught
-    assert trio.current_time() - began < PATIENCE_SECONDS
+    assert trio.current_time() - started < PATIENCE_SECONDS
 
 
 @quick_kinds

@@ -17,22 +17,22 @@ from tests.support.discovery import FakeResolver, settings
 from tests.support.waiting import PATIENCE_SECONDS
 
 
-async def look(resolver: FakeResolver, record: str = "address") -> set[tuple[str, str]]:
-    found = await Dns("graft", record, 7400, 1.0, resolver).lookup()
-    assert {peer.source for peer in found} <= {"dns graft"}
-    return {(peer.address, peer.id) for peer in found}
+async def lookup(resolver: FakeResolver, record: str = "address") -> set[tuple[str, str]]:
+    addresses = await Dns("graft", record, 7400, 1.0, resolver).lookup()
+    assert {peer.source for peer in addresses} <= {"dns graft"}
+    return {(peer.address, peer.id) for peer in addresses}
 
 
 async def test_address_records_use_the_configured_port() -> None:
     resolver = FakeResolver()
     resolver.hosts["graft"] = ["10.0.0.1", "fd00::2"]
-    assert await look(resolver) == {("10.0.0.1:7400", ""), ("[fd00::2]:7400", "")}
+    assert await lookup(resolver) == {("10.0.0.1:7400", ""), ("[fd00::2]:7400", "")}
 
 
 async def test_srv_records_provide_their_ports() -> None:
     resolver = FakeResolver()
     resolver.srv["graft"] = [("graft-0.graft.svc", 7400), ("graft-1.graft.svc", 7500)]
-    assert await look(resolver, "srv") == {("graft-0.graft.svc:7400", ""), ("graft-1.graft.svc:7500", "")}
+    assert await lookup(resolver, "srv") == {("graft-0.graft.svc:7400", ""), ("graft-1.graft.svc:7500", "")}
 
 
 async def test_empty_response_clears_peers_but_failure_keeps_them(

@@ -42,7 +42,7 @@ def test_static_addresses() -> None:
     ]
 
 
-def told(**flags: Any) -> Settings:
+def load_settings(**flags: Any) -> Settings:
     return load(flags={key.replace("__", "."): value for key, value in flags.items()}, host_name="me").settings
 
 
@@ -60,9 +60,9 @@ def told(**flags: Any) -> Settings:
 def test_auto_selects_a_kind_with_a_reason(
     flags: dict[str, Any], environ: dict[str, str], has_zeroconf: bool, kind: str, reason: str
 ) -> None:
-    chosen, why = choose(told(**flags), environ, has_zeroconf=has_zeroconf)
+    chosen, expected_reason = choose(load_settings(**flags), environ, has_zeroconf=has_zeroconf)
     assert chosen == kind
-    assert reason in why
+    assert reason in expected_reason
 
 
 def test_auto_logs_its_choice(caplog: pytest.LogCaptureFixture) -> None:
@@ -213,6 +213,6 @@ async def test_other_threads_keep_their_own_asyncio() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_run_in_asyncio, run)
             await running.wait()
-            found = await trio.to_thread.run_sync(lambda: asyncio.run(kind_of_loop()))
+            loop_kind = await trio.to_thread.run_sync(lambda: asyncio.run(kind_of_loop()))
             nursery.cancel_scope.cancel()
-    assert not found.startswith("trio_asyncio")
+    assert not loop_kind.startswith("trio_asyncio")

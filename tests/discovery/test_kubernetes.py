@@ -146,7 +146,7 @@ async def test_peers_are_retained_during_an_outage(autojump_clock: MockClock, cl
 
 
 @pytest.mark.parametrize(
-    ("status", "said"),
+    ("status", "message"),
     [
         (401, "returned 401: the service account token was not accepted: 'no'"),
         (403, "returned 403: the service account may not list and watch endpointslices: 'no'"),
@@ -154,12 +154,12 @@ async def test_peers_are_retained_during_an_outage(autojump_clock: MockClock, cl
     ],
 )
 async def test_error_status_is_explained(
-    autojump_clock: MockClock, cluster: KubernetesWorld, status: int, said: str
+    autojump_clock: MockClock, cluster: KubernetesWorld, status: int, message: str
 ) -> None:
     cluster.api.status = status
     async with looking(cluster) as discovery:
         assert discovery.problem is not None
-        assert said in discovery.problem
+        assert message in discovery.problem
 
 
 async def test_the_token_is_read_again(autojump_clock: MockClock, cluster: KubernetesWorld) -> None:
@@ -403,8 +403,8 @@ async def test_over_a_real_connection(tmp_path: Path) -> None:
             )
         else:
             await stream.send_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
-            for piece in events:
-                await stream.send_all(b"%x\r\n%s\r\n" % (len(piece), piece))
+            for event in events:
+                await stream.send_all(b"%x\r\n%s\r\n" % (len(event), event))
             await trio.sleep_forever()
         await stream.aclose()
 

@@ -94,15 +94,15 @@ def desk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Desk:
 
 
 def by_path(view: RunView) -> dict[str, StepView]:
-    found: dict[str, StepView] = {}
+    views: dict[str, StepView] = {}
 
     def walk(steps: tuple[StepView, ...]) -> None:
         for step in steps:
-            found[step.path] = step
+            views[step.path] = step
             walk(step.children)
 
     walk(view.steps)
-    return found
+    return views
 
 
 def files_in(directory: Path) -> list[Path]:
@@ -424,10 +424,10 @@ async def test_an_expression_that_fails_names_itself(desk: Desk) -> None:
 
 
 async def test_sleep_is_a_timer_and_not_a_thread(desk: Desk) -> None:
-    began = trio.current_time()
+    started = trio.current_time()
     view = await desk.run("[nodes.nap]\nsleep = '200ms'\n")
     assert view.status == "succeeded"
-    assert trio.current_time() - began >= 0.2
+    assert trio.current_time() - started >= 0.2
 
 
 async def test_an_interrupted_run_is_held_until_it_is_resumed(desk: Desk) -> None:
@@ -643,8 +643,8 @@ async def test_polling_for_active_runs_loads_no_run_views(desk: Desk, monkeypatc
         raise AssertionError("a run may have very many steps")
 
     async with desk.graft() as graft:
-        asked = await desk.start(graft, '[nodes.ask]\nwait = "approval"\nask = "now?"')
-        assert (await graft.wait(asked)).waiting is not None
+        waiting_run = await desk.start(graft, '[nodes.ask]\nwait = "approval"\nask = "now?"')
+        assert (await graft.wait(waiting_run)).waiting is not None
         asleep = await desk.start(graft, '[nodes.night]\nsleep = "1h"')
         monkeypatch.setattr(Embedded, "run_view", read_whole)
         assert graft.active_runs() == [asleep]

@@ -231,7 +231,7 @@ class Acceptance(WithProject):
             project.finish(run)
         visible["log"] = project.graft("logs", "r")
         assert "token is" in visible["log"]
-        leaks = [place for place, text in visible.items() if mine in text or other in text]
+        leaks = [location for location, text in visible.items() if mine in text or other in text]
         assert not leaks, leaks
         received = (project.root / "environment").read_text()
         assert f"TOKEN={mine}" in received.splitlines()

@@ -24,10 +24,12 @@ HEAD = '[executors.hpc]\ntype = "batch"\n'
 
 @pytest.fixture
 def project(tmp_path, monkeypatch):
-    site = tmp_path / "site"
-    for path in install_plugins(site, batch="batch_plugin", missing="no_such_plugin", empty="json").split(os.pathsep):
+    site_packages = tmp_path / "site"
+    for path in install_plugins(site_packages, batch="batch_plugin", missing="no_such_plugin", empty="json").split(
+        os.pathsep
+    ):
         monkeypatch.syspath_prepend(path)
-    (site / "batch_plugin.py").write_text(PLUGIN)
+    (site_packages / "batch_plugin.py").write_text(PLUGIN)
     (tmp_path / "project/.git").mkdir(parents=True)
     return tmp_path / "project"
 
@@ -36,8 +38,8 @@ def test_the_nearest_definition_in_the_repository_wins(project):
     (flows := project / "flows").mkdir()
     (project.parent / "graft.toml").write_text('[executors.outside]\ntype = "batch"\nqueue = "q"')
     (project / "graft.toml").write_text(f'{HEAD}queue = "env:Q"\nstore = "jobs"\n[executors.other]\ntype = "env:UNSET"')
-    found = find_executor("hpc", project=flows, environ={"Q": "far"})
-    assert (found.settings.queue, found.common.store) == ("far", str(project / "jobs"))
+    executor = find_executor("hpc", project=flows, environ={"Q": "far"})
+    assert (executor.settings.queue, executor.common.store) == ("far", str(project / "jobs"))
     (flows / "pyproject.toml").write_text('[tool.graft.executors.hpc]\ntype = "batch"\nqueue = "near"')
     assert find_executor("hpc", project=flows).settings.queue == "near"
     with pytest.raises(InvalidConfig, match="unknown executor 'outside'"):

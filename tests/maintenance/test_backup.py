@@ -28,11 +28,11 @@ def named(data: bytes) -> str:
 
 def written(blobs: MemoryBlobs, hashes: Collection[str]) -> bytes:
     files = FileWriter(blobs)
-    return b"".join([*(piece for each in hashes for piece in files.chunks(each)), files.trailer()])
+    return b"".join([*(chunk for sha256 in hashes for chunk in files.chunks(sha256)), files.trailer()])
 
 
 def read(data: bytes) -> dict[str, bytes]:
-    return {name: b"".join(pieces) for name, pieces in read_files(BytesIO(data).read)}
+    return {name: b"".join(chunks) for name, chunks in read_files(BytesIO(data).read)}
 
 
 def test_files_round_trip() -> None:
@@ -61,10 +61,10 @@ async def test_run_removed_during_a_backup_keeps_its_file(tmp_path: Path) -> Non
         async with open_embedded(tmp_path / ".graft") as graft:
             run_id = await finish(graft, tmp_path, text="gone")
             await pause(2 * MTIME_LAG_SECONDS)
-            async with aclosing(Backups(graft.collector, None).stream()) as pieces:
-                taken = [await anext(pieces)]
+            async with aclosing(Backups(graft.collector, None).stream()) as chunks:
+                taken = [await anext(chunks)]
                 await graft.remove([run_id])
-                taken += [each async for each in pieces]
+                taken += [chunk async for chunk in chunks]
             await until(lambda: not files.hashes())  # the deferred collection runs
         (tmp_path / "backup").write_bytes(b"".join(taken))
         restored = restore(tmp_path / "backup", tmp_path / "new")
@@ -84,6 +84,6 @@ async def test_missing_files_are_fetched_from_other_members(tmp_path: Path) -> N
             await finish(graft, tmp_path, text="far")
             elsewhere.put(files.read(named(b"far")))
             (files.directory / named(b"far")).unlink()
-            async with aclosing(Backups(graft.collector, None, fetch).stream()) as pieces:
-                data = b"".join([each async for each in pieces])
+            async with aclosing(Backups(graft.collector, None, fetch).stream()) as chunks:
+                data = b"".join([chunk async for chunk in chunks])
     assert data.count(b"\0\0\0\x03far\0\0\0\0") == 1

@@ -36,7 +36,9 @@ async def test_file_is_deleted_with_its_last_referencing_run(tmp_path: Path, fil
             await pause(2 * MTIME_LAG_SECONDS)
             await graft.remove([one])
             assert len(files.hashes()) == 2
-            assert [(each.path, each.name, each.size) for each in graft.artifacts(two)] == [("make", "out", 4)]
+            assert [(artifact.path, artifact.name, artifact.size) for artifact in graft.artifacts(two)] == [
+                ("make", "out", 4)
+            ]
             await graft.remove([two, other])
             assert files.hashes() == []
 
@@ -94,10 +96,10 @@ async def test_crash_between_storing_and_recording_a_file(
 
 
 async def test_disk_error_does_not_crash_the_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[Any] = []
+    requests: list[Any] = []
 
     def fail(*_: Any) -> Any:
-        asked.append(_)
+        requests.append(_)
         raise StorageError("the disk is gone")
 
     monkeypatch.setattr(BlobDirectory, "untouched", fail)
@@ -106,17 +108,17 @@ async def test_disk_error_does_not_crash_the_member(tmp_path: Path, monkeypatch:
             run_id = await finish(graft, tmp_path, text="x")
             with pytest.raises(StorageError, match="the disk is gone"):
                 await graft.remove([run_id])
-            await until(lambda: len(asked) >= 2)  # the background collection failed too
+            await until(lambda: len(requests) >= 2)  # the background collection failed too
             await finish(graft, tmp_path, text="y")
 
 
 async def test_collection_is_throttled(autojump_clock: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runs may be removed continuously, and each collection scans the whole store."""
     host: Any = SimpleNamespace(observers=[])
-    collector, looks = FileCollector(host), list[float]()
+    collector, polls = FileCollector(host), list[float]()
 
     async def collect() -> int:
-        looks.append(trio.current_time())
+        polls.append(trio.current_time())
         await trio.sleep(10)
         collector.run_removed("another")
         return 0
@@ -125,7 +127,7 @@ async def test_collection_is_throttled(autojump_clock: Any, monkeypatch: pytest.
     collector.run_removed("one")
     with trio.move_on_after(1000):
         await collector.run()
-    assert len(looks) == 2
+    assert len(polls) == 2
 
 
 async def test_passes_do_not_overlap(tmp_path, monkeypatch):

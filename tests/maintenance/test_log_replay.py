@@ -22,7 +22,7 @@ from graft_dsl import compile_text
 FLOW = "[nodes.a]\nrun = 'a'\nretry = {}\n[nodes.b]\nfor_each = [1, 2]\nneeds = ['a']\nrun = 'b'\nundo = { run = 'c' }"
 
 
-def played(only: frozenset[str] | None = None) -> SimulatedStore:
+def simulate_run(only: frozenset[str] | None = None) -> SimulatedStore:
     """Simulate a run and return the member's store."""
     compiled = compile_text(FLOW)
     scene = FlowSimulator.of(compiled.plan, evolve(compiled.simulation, members=1)).scenario
@@ -35,14 +35,14 @@ def played(only: frozenset[str] | None = None) -> SimulatedStore:
 
 
 def test_replay_matches_the_original() -> None:
-    store = played()
-    found = replay_log(store, FIRST)
-    assert (found.purged, found.differs_at) == (0, 0)
-    assert found.applied == store.bounds().applied > found.of_run > 3
+    store = simulate_run()
+    replayed = replay_log(store, FIRST)
+    assert (replayed.purged, replayed.differs_at) == (0, 0)
+    assert replayed.applied == store.bounds().applied > replayed.of_run > 3
 
 
 def test_history_divergence_is_located() -> None:
-    store = played()
+    store = simulate_run()
     key, _ = store.scan("events")[2]
     index = int.from_bytes(key[8:], "big")
     assert key == events_key(1, index)
@@ -51,15 +51,17 @@ def test_history_divergence_is_located() -> None:
 
 
 def test_step_state_divergence_is_located() -> None:
-    store = played(only=frozenset())
+    store = simulate_run(only=frozenset())
     key, data = store.scan("steps")[0]
     step = replace(decode_record("steps", data), out=7)
     store.commit(Turn(changes=[("steps", key, encode_record(step)), ("meta", HASH_KEY, b"another!")]))
-    told = [each.index for each in StateView(store).history(Run(no=1)) for event in each.events if event[:2] == (0, 0)]
-    assert replay_log(store, FIRST).differs_at == told[-1] < store.bounds().applied
+    indexes = [
+        entry.index for entry in StateView(store).history(Run(no=1)) for event in entry.events if event[:2] == (0, 0)
+    ]
+    assert replay_log(store, FIRST).differs_at == indexes[-1] < store.bounds().applied
 
 
 def test_purged_log_is_not_replayed() -> None:
-    store = played()
+    store = simulate_run()
     store.commit(Turn(purge_to=4))
     assert replay_log(store, FIRST) == LogReplay(purged=4)

@@ -132,7 +132,7 @@ async def test_only_new_work_is_rejected_near_the_quota(base: Path) -> None:
         leader = await cluster.leader()
         other = next(node for node in cluster.running if node is not leader)
         gate = await cluster.start(GATE, other, path=str(base / "open"))
-        kept = await cluster.start(FILL, other, run_id="kept", x="y")
+        stored_run = await cluster.start(FILL, other, run_id="kept", x="y")
         for node in (leader, other):  # rejected locally and over RPC
             error = await fill(cluster, node)
             assert "full: " in error.message
@@ -143,14 +143,14 @@ async def test_only_new_work_is_rejected_near_the_quota(base: Path) -> None:
         for node in cluster.running:  # offset any space freed by log compaction
             give(node, node.store.usage().used_bytes * 100 // 95)
         # A repeated start is idempotent.
-        assert await cluster.start(FILL, other, run_id="kept", x="y") == kept
+        assert await cluster.start(FILL, other, run_id="kept", x="y") == stored_run
         # Active runs continue, and all members still serve reads.
         (base / "open").touch()
         assert (await cluster.end(leader, gate)).status == "succeeded"
         with pytest.raises(NoRoom):
             await other.member.runs.retry(gate, "wait")
         for node in cluster.running:
-            assert node.member.runs.run_view(kept).outputs == {}
+            assert node.member.runs.run_view(stored_run).outputs == {}
             await until(node.member.space.warnings)
         await cluster.settled()
         # A member can restart with a full store.
@@ -217,11 +217,11 @@ async def test_member_with_a_full_disk_waits_for_space(base: Path, monkeypatch: 
         is_full = True
         commit = MemoryStore.commit
 
-        def refuse(store: MemoryStore, turn: Turn, staged: object = None) -> None:
+        def refuse(store: MemoryStore, batch: Turn, staged: object = None) -> None:
             # Fail only this entry. Failing an earlier internal one would reject this start too.
-            if is_full and store is leader.store and any(b"during" in entry.data for entry in turn.entries):
+            if is_full and store is leader.store and any(b"during" in entry.data for entry in batch.entries):
                 raise StoreFull("no space left for /data")
-            commit(store, turn)
+            commit(store, batch)
 
         monkeypatch.setattr(MemoryStore, "commit", refuse)
         async with trio.open_nursery() as nursery:
@@ -242,29 +242,29 @@ async def test_member_with_a_full_disk_waits_for_space(base: Path, monkeypatch: 
 
 def test_warning_is_immediate_and_recovery_is_debounced() -> None:
     """Log compaction frees space briefly, which must not be logged each time."""
-    told: list[tuple[bool, str]] = []
+    reports: list[tuple[bool, str]] = []
     clock, store = FakeClock(), MemoryStore(quota_bytes=100)
-    observer = SimpleNamespace(space_changed=lambda text, is_short: told.append((is_short, text.partition(": ")[0])))
-    site = SimpleNamespace(store=store, clock=clock)
+    observer = SimpleNamespace(space_changed=lambda text, is_short: reports.append((is_short, text.partition(": ")[0])))
+    environment = SimpleNamespace(store=store, clock=clock)
     driver = SimpleNamespace(full=None, configuration=Configuration(()))
-    host: Any = SimpleNamespace(driver=driver, member="a", environment=site, observers=[observer])
-    room = SpaceMonitor(host)
+    host: Any = SimpleNamespace(driver=driver, member="a", environment=environment, observers=[observer])
+    monitor = SpaceMonitor(host)
     for seconds, used in ((0, 50), (1, 81), (2, 79), (3, 82), (4, 95), (5, 85), (6, 91), (20, 70), (40, 70), (51, 70)):
         clock.now = seconds
         store._used = used
-        room._own = room._report(store.usage())
-        room._log_change()
+        monitor._own = monitor._report(store.usage())
+        monitor._log_change()
     short, free = (True, "the store is nearly full"), (False, "the store has free space again")
-    assert told == [short, short, free]
+    assert reports == [short, short, free]
 
 
 async def test_runs_are_scanned_only_when_some_may_be_paused(autojump_clock: Any) -> None:
     """There may be 100,000 runs, and the leader polls its space five times a second."""
-    looks, proposed = list[float](), list[Any]()
+    polls, proposed = list[float](), list[Any]()
     run = SimpleNamespace(no=1, paused="", paused_at=7)
 
     def live_runs() -> list[Any]:
-        looks.append(trio.current_time())
+        polls.append(trio.current_time())
         return [run]
 
     async def propose(command: Any) -> None:
@@ -281,26 +281,26 @@ async def test_runs_are_scanned_only_when_some_may_be_paused(autojump_clock: Any
         environment=SimpleNamespace(store=store, clock=FakeClock()),
         stamp=dict,
     )
-    room = SpaceMonitor(host)
+    monitor = SpaceMonitor(host)
 
-    async def look() -> None:
+    async def poll() -> None:
         while True:
-            room._polled.set()
-            room._polled = trio.Event()
+            monitor._polled.set()
+            monitor._polled = trio.Event()
             await trio.sleep(0.2)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(room.lead)
-        nursery.start_soon(look)
+        nursery.start_soon(monitor.lead)
+        nursery.start_soon(poll)
         await trio.sleep(10)
-        assert (len(looks), proposed) == (1, [])
-        room._own = evolve(room._own, level=Level.PAUSING)
+        assert (len(polls), proposed) == (1, [])
+        monitor._own = evolve(monitor._own, level=Level.PAUSING)
         await trio.sleep(1)
-        room._own = evolve(room._own, level=Level.FREE)
+        monitor._own = evolve(monitor._own, level=Level.FREE)
         await trio.sleep(1)
-        before = len(looks)
+        before = len(polls)
         await trio.sleep(10)
-        assert (len(looks), proposed) == (before, ["PauseRun", "UnpauseRun"])
+        assert (len(polls), proposed) == (before, ["PauseRun", "UnpauseRun"])
         nursery.cancel_scope.cancel()
 
 
@@ -312,17 +312,17 @@ class FakeClock(SystemClock):
 
 
 async def test_full_store_in_embedded_mode(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    told: list[str] = []
+    reports: list[str] = []
     monkeypatch.setattr("graft.member.embedded.engine.QUOTA", 4 << 20)  # far more than is written between polls
     plan = compile_text("graft = 1\nname = 'f'\n" + FILL, filename="flow.toml", base=base).plan
     with trio.fail_after(60):
-        async with open_embedded(base / ".graft", notify=told.append) as engine:
+        async with open_embedded(base / ".graft", notify=reports.append) as engine:
             run_id = await engine.start_run(Start(plan, {"x": "x"}, base=base))
             error = await until_refused(lambda: engine.start_run(Start(plan, {"x": "x" * 20_000}, base=base)))
             assert error.message.startswith(("the store is nearly full: ", "the store is full: "))
-            assert "new runs are rejected" in told[-1]
+            assert "new runs are rejected" in reports[-1]
             await engine.wait_end(run_id)
-        assert told[0].startswith(("warning: the store is nearly full: ", "warning: the store is full: "))
+        assert reports[0].startswith(("warning: the store is nearly full: ", "warning: the store is full: "))
         async with open_embedded(base / ".graft") as engine:  # a full store can be reopened and read
             assert engine.status(run_id) == "succeeded"
             await until_refused(lambda: engine.start_run(Start(plan, {"x": "x" * 20_000}, base=base)))

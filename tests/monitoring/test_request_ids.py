@@ -16,6 +16,6 @@ async def test_valid_id_is_kept_and_others_are_generated():
     async with open_http("127.0.0.1:0", "test") as listener, httpx2.AsyncClient(trust_env=False, timeout=60) as http:
         listener.serve(app, HttpLimits())
         url = f"http://{listener.addresses[0]}/"
-        kept, *generated = [(await http.get(url, headers={"X-Request-Id": id})).text for id in proposed]
-    assert kept == "edge-1"
+        preserved, *generated = [(await http.get(url, headers={"X-Request-Id": id})).text for id in proposed]
+    assert preserved == "edge-1"
     assert len(set(generated) - set(proposed)) == 3

@@ -26,8 +26,8 @@ write(AuditRecord("third", "three"))
 
 def test_repeated_rejection_is_recorded_once_a_minute() -> None:
     repeats = RepeatFilter()
-    said = [repeats.is_repeat(("tls", "10.0.0.9"), now) for now in (0.0, 0.2, REPEAT_SECONDS - 1, REPEAT_SECONDS)]
-    assert said == [False, True, True, False]
+    repeated = [repeats.is_repeat(("tls", "10.0.0.9"), now) for now in (0.0, 0.2, REPEAT_SECONDS - 1, REPEAT_SECONDS)]
+    assert repeated == [False, True, True, False]
     assert not repeats.is_repeat(("tls", "10.0.0.8"), 0.2)
 
 

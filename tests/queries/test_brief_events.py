@@ -42,7 +42,7 @@ with = { n = "${ item }" }
 """
 
 
-def told(events: list[EventView]) -> Counter[tuple[str, str, int]]:
+def count_events(events: list[EventView]) -> Counter[tuple[str, str, int]]:
     return Counter(
         (path, event.what, event.attempt)
         for event in events
@@ -65,8 +65,8 @@ async def test_only_events_superseded_by_a_success_are_omitted(tmp_path: Path, m
         await engine.wait_end(run_id)
         every, brief = list(engine.events(run_id)), list(engine.events(run_id, brief=True))
         items = engine.map_items(run_id, "wide")
-    assert told(every) - told(brief) == Counter((f"wide[{n}]", "running", 1) for n in (0, 1, 2, 5))
-    assert not told(brief) - told(every)
+    assert count_events(every) - count_events(brief) == Counter((f"wide[{n}]", "running", 1) for n in (0, 1, 2, 5))
+    assert not count_events(brief) - count_events(every)
     counts = []
     for events in (every, brief):
         shown = board.Board(plan)

@@ -29,7 +29,8 @@ async def test_scan_is_throttled_only_in_a_cluster(
     """Regression test: scanning gigabytes of results cost the member its lease, so finished steps ran again."""
     store, hashes = MemoryStore(), [f"{number:064x}" for number in range(len(SIZES))]
     values = (
-        msgspec.json.encode([stored_file("f", 1, each), "x" * size]) for each, size in zip(hashes, SIZES, strict=True)
+        msgspec.json.encode([stored_file("f", 1, sha256), "x" * size])
+        for sha256, size in zip(hashes, SIZES, strict=True)
     )
     store.commit(Turn(changes=[("values", run_key(run), value) for run, value in enumerate(values, 1)]))
     host: Any = SimpleNamespace(

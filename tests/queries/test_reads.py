@@ -92,8 +92,10 @@ def test_every_read_method_is_covered() -> None:
     names = {
         name
         for cls in Embedded.__mro__
-        for name, each in vars(cls).items()
-        if isfunction(each) and not name.startswith("_") and not (iscoroutinefunction(each) or isasyncgenfunction(each))
+        for name, attribute in vars(cls).items()
+        if isfunction(attribute)
+        and not name.startswith("_")
+        and not (iscoroutinefunction(attribute) or isasyncgenfunction(attribute))
     }
     assert names == READS.keys()
 
@@ -101,11 +103,11 @@ def test_every_read_method_is_covered() -> None:
 async def test_a_read_changes_nothing(tmp_path: Path) -> None:
     with trio.fail_after(60):
         async with open_embedded(tmp_path / ".graft") as graft:
-            ended = await graft.start_run(
+            result = await graft.start_run(
                 Start(compile_text(SHORT, filename="a.toml", base=tmp_path).plan, {}, base=tmp_path)
             )
-            await graft.wait_end(ended)
-            await graft.deployment_operations.deploy(Deploy(graft.run_view(ended).plan, "/"), "")
+            await graft.wait_end(result)
+            await graft.deployment_operations.deploy(Deploy(graft.run_view(result).plan, "/"), "")
             live = await graft.start_run(
                 Start(compile_text(FLOW, filename="b.toml", base=tmp_path).plan, {}, base=tmp_path)
             )
@@ -113,7 +115,7 @@ async def test_a_read_changes_nothing(tmp_path: Path) -> None:
             await until(lambda: graft.status(live) == "running" and graft.step_result(live, "value").out == b"2")
             for run, names in (
                 (live, READS.keys()),
-                (ended, READS.keys() - {"map_items", "output", "stored_output", "step_result"}),
+                (result, READS.keys() - {"map_items", "output", "stored_output", "step_result"}),
             ):
                 for name in sorted(names):
                     state, coming = graft.host.engine.state, graft.host.driver.overlay
@@ -131,7 +133,7 @@ async def test_unknown_run_ids_are_not_cached(tmp_path: Path) -> None:
             for number in range(20):
                 with suppress(UnknownRun):
                     engine.summary(str(number) + "x" * 2**20)
-            kept, _ = tracemalloc.get_traced_memory()
+            retained, _ = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
-    assert kept < 2**20
+    assert retained < 2**20

@@ -67,7 +67,7 @@ def compare(graft: RunReader, run_id: str) -> None:
     whole, events = graft.run_view(run_id), list(graft.events(run_id))
     for step in steps(whole.steps):
         around = graft.run_view(run_id, step.path)
-        assert next(each for each in steps(around.steps) if each.path == step.path) == step
+        assert next(step_view for step_view in steps(around.steps) if step_view.path == step.path) == step
         assert (around.status, around.waiting) == (whole.status, whole.waiting)
         assert graft.step_events(run_id, step.path) == [event for event in events if event.path == step.path]
     assert graft.step_events(run_id, "nothing") == []
@@ -76,13 +76,13 @@ def compare(graft: RunReader, run_id: str) -> None:
 async def test_single_step_view_matches_the_full_view(tmp_path: Path) -> None:
     (tmp_path / "sub.toml").write_text(SUB)
     data = tmp_path / ".graft"
-    ended, live = (
+    finished, live = (
         compile_text(FLOW % command, filename=str(tmp_path / "flow.toml"), base=tmp_path).plan
         for command in ("true", "sleep 300")
     )
     with trio.fail_after(120):
         async with open_embedded(data) as graft:
-            first = await graft.start_run(Start(ended, {}, base=tmp_path))
+            first = await graft.start_run(Start(finished, {}, base=tmp_path))
             await graft.wait_end(first)
             second = await graft.start_run(Start(live, {}, base=tmp_path))
             await until(lambda: graft.host.running == 1 and graft.step_result(second, "last").status == "running")

@@ -70,10 +70,10 @@ async def test_step_reports_its_pool_and_queue_position(tmp_path: Path) -> None:
             await start(graft, POOLS % 2, tmp_path, "r")
             await until(lambda: running(graft) == 2)
             taken = "waits for pool `db`: 2 of 2 held by load[0], load[1]"
-            for item, place in ((2, "next"), (4, "third")):
+            for item, position in ((2, "next"), (4, "third")):
                 (load,) = graft.run_view("r", f"load[{item}]").steps
-                (shown,) = [each for each in load.children if each.path == f"load[{item}]"]
-                assert shown.reason == f"{taken}; {place} in line"
+                (shown,) = [child for child in load.children if child.path == f"load[{item}]"]
+                assert shown.reason == f"{taken}; {position} in line"
             assert graft.run_view("r").steps[0].children[3].reason == taken
             held = ResourceView("pool", "import/db", 2, 2, 3, "", ("r/load[0]", "r/load[1]"))
             assert graft.resources() == [held]
@@ -88,10 +88,10 @@ async def test_step_reports_its_queue_position_for_a_slot(tmp_path: Path, monkey
             text = f'name = "slots"\n[nodes.load]\nfor_each = "${{ range(5) }}"\n{WAIT}\n'
             await start(graft, text, tmp_path, "r")
             await until(lambda: running(graft) == 2)
-            for item, place in ((2, "next"), (4, "third")):
+            for item, position in ((2, "next"), (4, "third")):
                 (load,) = graft.run_view("r", f"load[{item}]").steps
-                (shown,) = [each for each in load.children if each.path == f"load[{item}]"]
-                assert shown.reason == f"no slot for run steps is free on local; {place} in line"
+                (shown,) = [child for child in load.children if child.path == f"load[{item}]"]
+                assert shown.reason == f"no slot for run steps is free on local; {position} in line"
             (tmp_path / "go").touch()
             assert (await graft.wait("r")).status == "succeeded"
 
@@ -102,7 +102,7 @@ async def test_last_started_version_sets_pool_limits(tmp_path: Path) -> None:
         async with open_embedded(tmp_path / ".graft") as graft:
             for number, limit in enumerate((2, 3, 2)):
                 await graft.wait(await start(graft, POOLS % limit, tmp_path, f"r{number}"))
-                assert [each.limit for each in graft.resources()] == [limit]
+                assert [resource.limit for resource in graft.resources()] == [limit]
 
 
 async def test_queued_run_reports_its_key_and_position(tmp_path: Path) -> None:

@@ -26,8 +26,8 @@ def base(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def files(base: Path, certificate: str = "graft-1", key: str = "", directory: str = "certs") -> TlsFiles:
-    place = base / directory
-    return TlsFiles(place / f"{certificate}.crt", place / f"{key or certificate}.key", place / "ca.crt")
+    path = base / directory
+    return TlsFiles(path / f"{certificate}.crt", path / f"{key or certificate}.key", path / "ca.crt")
 
 
 def test_valid_certificate_is_accepted(base: Path) -> None:

@@ -14,8 +14,8 @@ from graft.security.certs import DevCertificates, generate_dev_certificates
 
 
 def names(file: Path) -> list[str]:
-    found = x509.load_pem_x509_certificate(file.read_bytes())
-    san = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    certificate = x509.load_pem_x509_certificate(file.read_bytes())
+    san = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return [str(name.value) for name in san]
 
 

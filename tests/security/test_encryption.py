@@ -56,7 +56,7 @@ def test_data_directory_key_file(tmp_path: Path) -> None:
     assert SecretCipher(KEY, file).encrypt("x", "a") == SecretCipher(KEY).encrypt("x", "a")
     text = file.read_text()
     assert make_key_file(file) == text.strip(), "a key that is there is never replaced"
-    assert [each.name for each in tmp_path.iterdir()] == ["secrets.key"]
+    assert [path.name for path in tmp_path.iterdir()] == ["secrets.key"]
 
 
 def test_rolling_key_rotation(tmp_path: Path) -> None:
@@ -71,7 +71,7 @@ def test_rolling_key_rotation(tmp_path: Path) -> None:
 def test_directory_is_synced_after_creating_a_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The key must be durable before the data it encrypts, which is synced in another directory."""
     synced: list[list[str]] = []
-    monkeypatch.setattr("graft.security.encryption.sync_directory", lambda place: synced.append(os.listdir(place)))
+    monkeypatch.setattr("graft.security.encryption.sync_directory", lambda path: synced.append(os.listdir(path)))
     make_key_file(tmp_path / "secrets.key")
     assert synced == [["secrets.key"]]
 

@@ -22,14 +22,14 @@ def certificate(*uris: str) -> dict[str, Any]:
 
 @given(WORDS, st.sampled_from(sorted(ROLES)), WORDS)
 def test_identity_round_trip(cluster: str, role: str, name: str) -> None:
-    found = identify(certificate(san_uri(cluster, role, name)), cluster)
-    assert (found.cluster, found.roles, found.name) == (cluster, {role}, name)
-    assert found.expires_at > 1.8e9
+    identity = identify(certificate(san_uri(cluster, role, name)), cluster)
+    assert (identity.cluster, identity.roles, identity.name) == (cluster, {role}, name)
+    assert identity.expires_at > 1.8e9
 
 
 def test_several_roles_of_one_name() -> None:
-    found = identify(certificate("graft://demo/member/n1", "graft://demo/operator/n1"), "")
-    assert found.roles == {"member", "operator"}
+    identity = identify(certificate("graft://demo/member/n1", "graft://demo/operator/n1"), "")
+    assert identity.roles == {"member", "operator"}
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,7 @@ def _text(directory: Path) -> Path:
 
 
 @pytest.mark.parametrize(
-    ("broken", "said"),
+    ("broken", "message"),
     [
         (
             lambda f, _: TlsFiles(f.key, f.certificate, f.authority),
@@ -48,11 +48,11 @@ def _text(directory: Path) -> Path:
         (_encrypted, "secret.key is encrypted, and the password is missing or wrong"),
     ],
 )
-def test_error_names_the_file_and_its_expected_content(broken: Broken, said: str, tmp_path: Path) -> None:
+def test_error_names_the_file_and_its_expected_content(broken: Broken, message: str, tmp_path: Path) -> None:
     """OpenSSL's own message is just `PEM lib`."""
     files = generate_dev_certificates(tmp_path, "demo", ["a"]).clients["operator"]
     with pytest.raises(UsageError) as caught:
         ClientSecurity(broken(files, tmp_path)).current()
-    wanted = said.format(cert=files.certificate, key=files.key, ca=files.authority)
-    assert wanted in caught.value.message
+    expected = message.format(cert=files.certificate, key=files.key, ca=files.authority)
+    assert expected in caught.value.message
     assert "in this order" in str(caught.value.hint)

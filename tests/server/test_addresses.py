@@ -25,7 +25,7 @@ async def test_cluster_restarts_with_all_addresses_changed(field: Field) -> None
     with trio.fail_after(60):
         for _ in range(2):
             async with field.together("abc") as serving:
-                assert all(each.member.host.driver.leader for each in serving.values() if each.member)
+                assert all(server.member.host.driver.leader for server in serving.values() if server.member)
             for name in "abc":
                 field.move(name)
 
@@ -38,8 +38,8 @@ async def test_member_rejoins_after_the_others_have_moved(field: Field) -> None:
     with trio.fail_after(60):
         field.move("b")
         field.move("c")
-        async with field.together("bc"), field.open("a", **{"discovery.peers": old}) as found:
-            assert found.member.host.driver.leader in {"b", "c"}
+        async with field.together("bc"), field.open("a", **{"discovery.peers": old}) as server:
+            assert server.member.host.driver.leader in {"b", "c"}
 
 
 async def test_member_that_crashed_after_joining_remembers_its_peers(
@@ -66,17 +66,17 @@ async def test_member_that_crashed_after_joining_remembers_its_peers(
             async with field.client("b") as client:
                 await until(lambda: client.add_member("a", field.address["a"]))
         monkeypatch.setattr(process, "_make_member", real)
-        async with field.together("bc"), field.open("a", **{"discovery.peers": []}) as found:
-            assert found.member.host.driver.leader in {"b", "c"}
+        async with field.together("bc"), field.open("a", **{"discovery.peers": []}) as server:
+            assert server.member.host.driver.leader in {"b", "c"}
 
 
 async def test_a_leader_reaches_a_new_member_whose_address_it_never_got(field: Field) -> None:
     """This happens when the admitting leader fails before the new member registers."""
     with trio.fail_after(90):
         async with field.together("abc") as serving:
-            for each in serving.values():
-                assert each.member is not None
-                each.member.changes._report_address = lambda member, address: None  # type: ignore[method-assign]
+            for server in serving.values():
+                assert server.member is not None
+                server.member.changes._report_address = lambda member, address: None  # type: ignore[method-assign]
             async with field.open("d") as joined:
                 await until(lambda: any(m.id == "d" and m.role == "voter" for m in joined.member.configuration.members))
 
@@ -117,9 +117,9 @@ async def test_adding_an_unreachable_member_reports_its_address(field: Field) ->
         async with field.open("a", "a"), field.client("a") as client:
             with pytest.raises(
                 UsageError, match=f"cannot invite b to join: {field.address['b']}: cannot connect"
-            ) as told:
+            ) as caught:
                 await client.add_member("b", field.address["b"], "voter")
-    assert field.address["a"] not in str(told.value)
+    assert field.address["a"] not in str(caught.value)
 
 
 async def test_restarted_member_reconnects_without_backoff(field: Field) -> None:

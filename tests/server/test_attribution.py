@@ -35,7 +35,7 @@ async def test_progress_and_attribution_from_any_member(tmp_path: Path) -> None:
             run_id = await client.start(plan, {}, base=tmp_path)
 
             async def both_reports() -> dict[str, str]:
-                reports = {each.path: each.text for each in await client.progress(run_id)}
+                reports = {progress.path: progress.text for progress in await client.progress(run_id)}
                 return reports if len(reports) == 2 else {}
 
             assert await until(both_reports) == {"each[0]": "item 1", "each[1]": "item 2"}
@@ -47,8 +47,10 @@ async def test_progress_and_attribution_from_any_member(tmp_path: Path) -> None:
                 (tmp_path / "go").touch()
                 await other.unpause(run_id)
                 assert (await other.wait(run_id)).status == "succeeded"
-                assert {each.reason for each in await other.events(run_id) if each.what == "resumed"} == {"by operator"}
+                assert {event.reason for event in await other.events(run_id) if event.what == "resumed"} == {
+                    "by operator"
+                }
                 assert list(await other.remove([run_id], "old")) == [run_id]
-            await until(lambda: any(each.reason == "removed" for each in field.audited))
-            (record,) = (each for each in field.audited if each.reason == "removed")
+            await until(lambda: any(entry.reason == "removed" for entry in field.audited))
+            (record,) = (entry for entry in field.audited if entry.reason == "removed")
             assert (record.identity, record.text) == ("operator", f"removed by operator: old ({run_id})")

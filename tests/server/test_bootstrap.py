@@ -59,27 +59,27 @@ class World:
 
     def proposal(self, name: str) -> tuple[raft.RaftMember, ...]:
         """Return the member's proposed founders, and commit it to them."""
-        found = propose(self.identity[name], self.names[name], 0, self.seen[name])
-        if found and not self.identity[name].agreed:
+        founding = propose(self.identity[name], self.names[name], 0, self.seen[name])
+        if founding and not self.identity[name].agreed:
             self.identity[name] = evolve(self.identity[name], agreed=tuple(sorted(self.names[name])))
-        return found
+        return founding
 
     def answer(self, name: str) -> PeerState:
-        me, found = self.identity[name], self.founded.get(name)
-        if found is not None:
-            return PeerState(name, me.incarnation, name, found.cluster, found.founders)
+        me, founding = self.identity[name], self.founded.get(name)
+        if founding is not None:
+            return PeerState(name, me.incarnation, name, founding.cluster, founding.founders)
         return PeerState(name, me.incarnation, name, "", self.proposal(name))
 
-    def ask(self, name: str, other: str) -> None:
+    def probe(self, name: str, other: str) -> None:
         if name not in self.founded:
             self.seen[name][other] = self.answer(other)
 
     def meet(self, name: str, other: str) -> None:
-        """Deliver a probe request, which describes its sender. `ask` delivers only a response."""
+        """Deliver a probe request, which describes its sender. `probe` delivers only a response."""
         if other not in self.founded:
             self.seen[other][name] = self.answer(name)
 
-    def act(self, name: str) -> None:
+    def decide(self, name: str) -> None:
         if name in self.founded:
             return
         try:
@@ -91,14 +91,15 @@ class World:
 
     def check(self) -> None:
         """Assert that at most one cluster was ever started by a majority of its founding incarnations."""
-        for found in self.founded.values():
-            began = [
-                each.id
-                for each in found.founders
-                if self.founded.get(each.id) == found and self.identity[each.id].incarnation == each.incarnation
+        for founding in self.founded.values():
+            founder_ids = [
+                founder.id
+                for founder in founding.founders
+                if self.founded.get(founder.id) == founding
+                and self.identity[founder.id].incarnation == founder.incarnation
             ]
-            if 2 * len(began) > len(found.founders):
-                self.majorities.add(found.cluster)
+            if 2 * len(founder_ids) > len(founding.founders):
+                self.majorities.add(founding.cluster)
         assert len(self.majorities) <= 1, self.majorities
 
 
@@ -131,13 +132,13 @@ def check_at_most_one_cluster_is_founded(
         if what == "ask":
             assert other is not None
             if other != name:
-                world.ask(name, other)
+                world.probe(name, other)
         elif what == "meet":
-            for each in NAMES:
-                if each != name:
-                    world.ask(name, each)
+            for member in NAMES:
+                if member != name:
+                    world.probe(name, member)
         elif what == "act":
-            world.act(name)
+            world.decide(name)
         else:
             world.restart(name)
         world.check()
@@ -189,18 +190,18 @@ def check_at_most_one_cluster_with_any_replica_counts(
             world.restart(name, ordinals(other))
         elif what == "all":
             for one, another in (*permutations(PODS, 2), *permutations(PODS, 2)):
-                world.ask(one, another)
+                world.probe(one, another)
                 world.meet(one, another)
         elif what == "act":
-            world.act(name)
+            world.decide(name)
         elif what == "all act":
-            for each in PODS:
-                world.act(each)
+            for pod in PODS:
+                world.decide(pod)
         elif name != other:
             getattr(world, what)(name, other)
         world.check()
-        for each, found in world.founded.items():
-            assert each in {founder.id for founder in found.founders}, "one that no list names has founded"
+        for pod, founding in world.founded.items():
+            assert pod in {founder.id for founder in founding.founders}, "one that no list names has founded"
 
 
 def test_agreed_founders_override_changed_settings() -> None:
@@ -210,17 +211,17 @@ def test_agreed_founders_override_changed_settings() -> None:
         for name in PODS[:3]:
             for other in PODS[:3]:
                 if other != name:
-                    world.ask(name, other)
+                    world.probe(name, other)
     world.restart("graft-0", ordinals(1))
-    world.act("graft-0")
-    world.act("graft-1")
-    world.act("graft-2")
+    world.decide("graft-0")
+    world.decide("graft-1")
+    world.decide("graft-2")
     assert set(world.founded) == {"graft-1", "graft-2"}
     decision = decide(world.identity["graft-0"], "n", ordinals(1), 0, {})
     assert isinstance(decision, Wait)
     assert "agreed to found with graft-0, graft-1, graft-2" in decision.reason
-    world.ask("graft-0", "graft-1")
-    world.act("graft-0")
+    world.probe("graft-0", "graft-1")
+    world.decide("graft-0")
     assert set(world.founded) == {"graft-0", "graft-1", "graft-2"}
     world.check()
 
@@ -228,7 +229,10 @@ def test_agreed_founders_override_changed_settings() -> None:
 def test_an_ordinal_beyond_the_initial_replicas_joins_and_never_founds() -> None:
     """This also holds if the count is raised after the first three have formed a cluster."""
     founders = tuple(raft.RaftMember(f"graft-{n}", n + 1) for n in range(3))
-    running = {each.id: PeerState(each.id, each.incarnation, f"{each.id}:1", "n-1", founders) for each in founders}
+    running = {
+        founder.id: PeerState(founder.id, founder.incarnation, f"{founder.id}:1", "n-1", founders)
+        for founder in founders
+    }
     for count in (3, 4, 5):
         assert isinstance(decide(DirectoryIdentity("graft-3", 9), "n", ordinals(count), 0, {}), Wait)
         assert isinstance(decide(DirectoryIdentity("graft-3", 9), "n", ordinals(count), 0, running), JoinCluster)
@@ -246,17 +250,17 @@ def test_three_founders_found_one_cluster() -> None:
         for name in NAMES:
             for other in NAMES:
                 if other != name:
-                    world.ask(name, other)
+                    world.probe(name, other)
     for name in NAMES:
-        world.act(name)
-    assert len({found.cluster for found in world.founded.values()}) == 1
+        world.decide(name)
+    assert len({founding.cluster for founding in world.founded.values()}) == 1
     assert set(world.founded) == set(NAMES)
 
 
 def test_founding_requires_unanimous_agreement() -> None:
     world = World()
-    world.ask("a", "b")
-    world.ask("a", "c")
+    world.probe("a", "b")
+    world.probe("a", "c")
     decision = decide(world.identity["a"], "n", NAMES, 0, world.seen["a"])
     assert isinstance(decision, Wait)
     assert "same founders" in decision.reason
@@ -268,24 +272,24 @@ def test_disk_loss_with_stale_responses_founds_no_second_cluster() -> None:
     for name in NAMES:
         for other in NAMES:
             if other != name:
-                world.ask(name, other)
-    world.ask("a", "b")
-    world.ask("a", "c")
-    world.ask("b", "a")
-    world.ask("b", "c")
-    world.act("a")
-    world.act("b")
+                world.probe(name, other)
+    world.probe("a", "b")
+    world.probe("a", "c")
+    world.probe("b", "a")
+    world.probe("b", "c")
+    world.decide("a")
+    world.decide("b")
     world.check()
     assert world.majorities
     world.wipe("b")
-    world.ask("c", "b")
+    world.probe("c", "b")
     world.seen["b"] = {"a": PeerState("a", 1, "a"), "c": world.answer("c")}
-    world.ask("c", "b")
-    world.act("c")
-    world.act("b")
+    world.probe("c", "b")
+    world.decide("c")
+    world.decide("b")
     world.check()
     assert "b" not in world.founded
-    world.ask("b", "a")
+    world.probe("b", "a")
     assert isinstance(decide(world.identity["b"], "n", NAMES, 0, world.seen["b"]), JoinCluster)
 
 
@@ -316,7 +320,7 @@ def test_waiting_member_reports_the_reason() -> None:
 def test_founder_disagreement_is_reported() -> None:
     me = DirectoryIdentity("a", 1)
     ours = tuple(raft.RaftMember(name, number) for number, name in enumerate("abc", start=1))
-    for theirs, why in (
+    for theirs, reason in (
         ((), "b has not proposed the same founders yet"),
         ((*ours[:2], replace(ours[2], incarnation=9)), "b has not proposed the same founders yet"),
         (ours[:2], "b proposes the founders a, b instead of a, b, c: discovery.founders must be the same"),
@@ -324,7 +328,7 @@ def test_founder_disagreement_is_reported() -> None:
         seen = {"b": PeerState("b", 2, "b", "", theirs), "c": PeerState("c", 3, "c", "", ours)}
         decision = decide(me, "n", NAMES, 0, seen)
         assert isinstance(decision, Wait)
-        assert decision.reason.startswith(why)
+        assert decision.reason.startswith(reason)
 
 
 def test_identity_is_persisted_and_bound_to_one_cluster(tmp_path: object) -> None:

@@ -76,10 +76,10 @@ def test_first_line_reports_the_leader() -> None:
 def test_leader_flapping_is_rate_limited_and_the_last_change_is_reported() -> None:
     changes = ChangeLog(CALM)
     changes.update(0.0, CALM)
-    told = []
+    reports = []
     for n in range(600):
-        told += changes.update(100 + n / 2, evolve(CALM, term=4 + n, leader="bc"[n % 2]))
-    assert 5 < len(told) < 20
+        reports += changes.update(100 + n / 2, evolve(CALM, term=4 + n, leader="bc"[n % 2]))
+    assert 5 < len(reports) < 20
     last = evolve(CALM, term=1000, leader="")
-    told = [line for n in range(100) for line in changes.update(400 + n, last)]
-    assert len(told) == 1
+    reports = [line for n in range(100) for line in changes.update(400 + n, last)]
+    assert len(reports) == 1

@@ -41,8 +41,8 @@ def settings(base: Path, **more: Any) -> Settings:
 
 
 async def test_application_embeds_a_member(tmp_path: Path) -> None:
-    said: list[str] = []
-    factory = graft.Factory(settings(tmp_path), tell=lambda level, text: said.append(text))
+    messages: list[str] = []
+    factory = graft.Factory(settings(tmp_path), tell=lambda level, text: messages.append(text))
     assert factory.cluster is None
     plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
     with trio.fail_after(60):
@@ -62,7 +62,7 @@ async def test_application_embeds_a_member(tmp_path: Path) -> None:
                 assert (await client.status()).cluster == cluster.id
             await cluster.stop()
         assert factory.cluster is None
-    assert f"a joined the cluster {cluster.id}" in said
+    assert f"a joined the cluster {cluster.id}" in messages
 
 
 async def test_member_error_propagates_from_the_context_manager(tmp_path: Path) -> None:

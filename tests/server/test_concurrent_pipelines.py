@@ -141,19 +141,19 @@ def run_ids(request):
 @pytest.fixture(scope="module")
 def alone(tmp_path_factory, run_ids):
     """Return the outputs and pages of the runs, each run in a fresh project and data directory."""
-    outputs, site = {}, {}
+    outputs, environment = {}, {}
     days = list(csv.DictReader((WEATHER / "data/seattle-weather.csv").read_text().splitlines()))
     for run_id in run_ids:
         directory, params = tmp_path_factory.mktemp("alone"), RUNS[run_id]
         outputs |= run_locally(directory, [run_id])
-        site |= pages(directory)
-        assert f"{run_id}.{'withdrawn' if run_id in REJECTED else 'html'}" in site
+        environment |= pages(directory)
+        assert f"{run_id}.{'withdrawn' if run_id in REJECTED else 'html'}" in environment
         if run_id not in REJECTED:
             months = [f"{params['year']}/{month + 1:02}" for month in range(params["months"])]
             rain = [sum(float(day["precipitation"]) for day in days if day["date"][:7] == month) for month in months]
             assert outputs[run_id]["rain"] == pytest.approx(rain)
-    assert len(set(site.values())) == len(run_ids)
-    return outputs, site
+    assert len(set(environment.values())) == len(run_ids)
+    return outputs, environment
 
 
 def test_in_one_local_directory(tmp_path, run_ids, alone):

@@ -37,16 +37,16 @@ MAKERS = [
 
 def differing(record: Any) -> dict[str, tuple[Any, Any]]:
     """Map each non-default field of `record` and its nested records to `(value, default)`."""
-    found: dict[str, tuple[Any, Any]] = {}
+    differences: dict[str, tuple[Any, Any]] = {}
     for field in attrs.fields(type(record)):
         value, default = getattr(record, field.name), field.default
         if isinstance(default, attrs.Factory):  # type: ignore[arg-type]
             default = default.factory(record) if default.takes_self else default.factory()
         if attrs.has(type(value)):
-            found |= differing(value)
+            differences |= differing(value)
         elif default is not attrs.NOTHING and value != default:
-            found[f"{type(record).__name__}.{field.name}"] = (value, default)
-    return found
+            differences[f"{type(record).__name__}.{field.name}"] = (value, default)
+    return differences
 
 
 @pytest.mark.parametrize("make", MAKERS, ids=lambda make: make.__name__)

@@ -40,7 +40,7 @@ async def test_recovery_from_one_surviving_voter(field: Field, tmp_path: Path, m
         async with field.together("abc") as serving, field.client() as client:
             assert await double(client, tmp_path, 1) == 2
             before = serving["a"].identity.cluster
-            runs = [each.run_id for each in await client.list()]
+            runs = [run.run_id for run in await client.list()]
             with pytest.raises(StorageError, match="is held by process"):
                 preview_recovery(tmp_path / "a")
         with pytest.raises(UsageError, match="there is no directory"):
@@ -52,20 +52,20 @@ async def test_recovery_from_one_surviving_voter(field: Field, tmp_path: Path, m
         assert (outlook.cluster, outlook.member, outlook.lost) == (before, "a", ("b", "c"))
         assert (outlook.runs, outlook.live_runs) == (1, 0)
         assert min(outlook.last, outlook.last_term) > 0
-        found = await recover(tmp_path / "a")
-        assert found.lost == ("b", "c")
-        assert found.cluster != before
-        assert len(found.cluster) == len(before)
+        recovered = await recover(tmp_path / "a")
+        assert recovered.lost == ("b", "c")
+        assert recovered.cluster != before
+        assert len(recovered.cluster) == len(before)
         for again in (preview_recovery, lambda path: trio.from_thread.run(recover, path)):
-            with pytest.raises(UsageError, match=rf"single-member cluster \({found.cluster}\); nothing to recover"):
+            with pytest.raises(UsageError, match=rf"single-member cluster \({recovered.cluster}\); nothing to recover"):
                 await trio.to_thread.run_sync(again, tmp_path / "a")
         async with field.open("a"), field.client("a") as client:
-            assert [each.run_id for each in await client.list()] == runs
+            assert [run.run_id for run in await client.list()] == runs
             assert (await client.status()).cluster_version == CLUSTER_VERSION  # stored data may need it
             assert await double(client, tmp_path, 2) == 4
-            assert [each.id for each in await client.members()] == ["a"]
+            assert [member.id for member in await client.members()] == ["a"]
             monkeypatch.setattr(background, "WAIT_SECONDS", 0.2)
-            why = f"a at {field.address['a']} belongs to {found.cluster}; clusters cannot be merged"
+            reason = f"a at {field.address['a']} belongs to {recovered.cluster}; clusters cannot be merged"
             async with trio.open_nursery() as nursery:
 
                 async def come_back() -> None:
@@ -73,7 +73,7 @@ async def test_recovery_from_one_surviving_voter(field: Field, tmp_path: Path, m
                         raise AssertionError("b has no cluster that it could take part in")
 
                 nursery.start_soon(come_back)
-                await until(lambda: any(why in line for line in field.lines))
+                await until(lambda: any(reason in line for line in field.lines))
                 nursery.cancel_scope.cancel()
 
 
@@ -164,11 +164,11 @@ async def test_interrupted_recovery_cannot_cause_split_brain(
                     assert started.identity.cluster != before
         else:
             await assert_cannot_start(field, "a", {}, "recovery of a was interrupted")
-        found = await recover(tmp_path / "a")
-        assert found.protection is not None
-        assert found.cluster != before
+        recovered = await recover(tmp_path / "a")
+        assert recovered.protection is not None
+        assert recovered.cluster != before
         async with field.open("a") as started, field.client("a") as client:
-            assert started.identity.cluster == found.cluster
+            assert started.identity.cluster == recovered.cluster
             assert await double(client, tmp_path, 2) == 4
 
 
@@ -188,7 +188,7 @@ async def test_backup_restores_into_a_new_cluster(field: Field, tmp_path: Path) 
     with trio.fail_after(60):
         async with field.open("a", "a"), field.client("a") as client:
             assert await double(client, tmp_path, 1) == 2
-            runs = [each.run_id for each in await client.list()]
+            runs = [run.run_id for run in await client.list()]
             with open(file, "wb") as target:  # noqa: ASYNC230 - a test
                 await client.backup(target)
         restored = restore(file, tmp_path / "b")
@@ -198,6 +198,6 @@ async def test_backup_restores_into_a_new_cluster(field: Field, tmp_path: Path) 
             assert embedded.run_ids() == runs
             assert set(embedded.host.engine.state.members) == {"local"}
         async with field.open("b"), field.client("b") as client:
-            assert [each.run_id for each in await client.list()] == runs
+            assert [run.run_id for run in await client.list()] == runs
             assert (await client.status()).cluster_version == CLUSTER_VERSION  # stored data may need it
             assert await double(client, tmp_path, 2) == 4

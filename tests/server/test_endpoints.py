@@ -41,14 +41,14 @@ async def test_readiness_follows_the_member_lifecycle(tmp_path: Path) -> None:
                     (address,) = serving.http_addresses
                     await until(lambda: serving.unready_reasons() == [])
                     assert await get(address, "/readyz") == (200, "ok\n")
-                    found = numbers((await get(address, "/metrics"))[1])
+                    metrics = numbers((await get(address, "/metrics"))[1])
                     is_up.set()
-                    assert found["graft_ready"] == found["graft_raft_has_leader"] == 1
-                    assert found["graft_raft_members"] == 2
-                    assert found["graft_raft_applied_index"] >= 1
-                    assert 0 < found["graft_store_used_bytes"] < found["graft_store_quota_bytes"] == 256 * 2**20
-                    assert found['graft_peer_connected{peer="b"}'] in (0, 1)
-                    assert found['graft_slots{kind="*"}'] == 1024
+                    assert metrics["graft_ready"] == metrics["graft_raft_has_leader"] == 1
+                    assert metrics["graft_raft_members"] == 2
+                    assert metrics["graft_raft_applied_index"] >= 1
+                    assert 0 < metrics["graft_store_used_bytes"] < metrics["graft_store_quota_bytes"] == 256 * 2**20
+                    assert metrics['graft_peer_connected{peer="b"}'] in (0, 1)
+                    assert metrics['graft_slots{kind="*"}'] == 1024
                     await serving.stop()
                     assert await get(address, "/readyz") == (503, "a is stopping\n")
                     assert await get(address, "/livez") == (200, "ok\n")
@@ -77,11 +77,11 @@ async def test_every_metric_is_measured(tmp_path: Path) -> None:
         async with field.together("ab", **{"observability.http_listen": "127.0.0.1:0"}) as serving:
             async with field.client("a") as client:
                 assert (await client.wait(await client.start(plan, {"x": 1}, base=tmp_path))).status == "succeeded"
-                told = (await client.status()).metrics
-                assert told["graft_steps_waiting"] == 0
-                assert told.get("graft_commit_seconds_count", 0) > 0 or not told["graft_raft_leads"]
-            await until(lambda: all(each.unready_reasons() == [] for each in serving.values()))
-            texts = [(await get(each.http_addresses[0], "/metrics"))[1] for each in serving.values()]
+                metrics = (await client.status()).metrics
+                assert metrics["graft_steps_waiting"] == 0
+                assert metrics.get("graft_commit_seconds_count", 0) > 0 or not metrics["graft_raft_leads"]
+            await until(lambda: all(server.unready_reasons() == [] for server in serving.values()))
+            texts = [(await get(server.http_addresses[0], "/metrics"))[1] for server in serving.values()]
     measured = {line.split()[2] for text in texts for line in text.splitlines() if line.startswith("# TYPE")}
     declared = {metric.name for metric in load_generator().declared_metrics()}
     # Other tests cover these, which need errors, schedules, prices or standbys.
@@ -115,10 +115,10 @@ async def test_member_warns_about_certificates_and_missing_artifacts(tmp_path: P
                 shutil.copy(tmp_path / "certs/operator.crt", tmp_path / "certs/ca.crt")  # an operator error
                 members["a"].files.missing = 3
                 mistake, lacks = (await client.status()).warnings
-            found = numbers((await get(members["a"].http_addresses[0], "/metrics"))[1])
+            metrics = numbers((await get(members["a"].http_addresses[0], "/metrics"))[1])
     assert "a.crt expires at " in warning
     assert "cannot be used for new connections: " in mistake
     assert lacks == "a is fetching missing artifacts from other members: 3"
     assert warning in field.lines
     end = (made + timedelta(days=10)).timestamp()
-    assert found["graft_certificate_expires_timestamp_seconds"] == pytest.approx(end, abs=1)
+    assert metrics["graft_certificate_expires_timestamp_seconds"] == pytest.approx(end, abs=1)

@@ -60,7 +60,7 @@ def holders(field: Field, names: Sequence[str]) -> list[str]:
 
 
 def take_part(members: dict[str, MemberProcess]) -> bool:
-    return all(each.has_joined for each in members.values())
+    return all(member.has_joined for member in members.values())
 
 
 async def test_founder_joins_only_once_the_cluster_version_supports_files(
@@ -98,9 +98,9 @@ async def test_file_is_replicated_to_all_members(tmp_path: Path) -> None:
             # Any member can serve the file, even if it must fetch it first.
             BlobDirectory(tmp_path / "b" / "files").remove([made.sha256], 1e12)
             digest = sha256()
-            async with field.client("b") as client, aclosing(client.file(made.sha256)) as pieces:
-                async for piece in pieces:
-                    digest.update(piece)
+            async with field.client("b") as client, aclosing(client.file(made.sha256)) as chunks:
+                async for chunk in chunks:
+                    digest.update(chunk)
             assert digest.hexdigest() == made.sha256
 
 
@@ -142,28 +142,30 @@ async def test_bundle_distributes_flow_files_to_members(tmp_path: Path) -> None:
                 run_id = await client.start(plan, base=sent.base)
                 view = await client.wait(run_id)
                 assert view.outputs == {"each": ["brought"] * 6, "total": 7}, view.error
-                where = {step.member for each in view.steps for step in (each, *each.children) if step.member}
+                where = {
+                    step.member for step_view in view.steps for step in (step_view, *step_view.children) if step.member
+                }
                 assert len(where) > 1, "several members ran its steps"
             async with field.client("c") as client:
                 (tmp_path / "away").rename(flow)
                 assert (await client.send_bundle(plan, flow)).sent == 0, "another member gets it from the others"
             bundles = [tmp_path / name / "bundles" for name in "abc"]
-            await until(lambda: not any(list(each.iterdir()) for each in bundles))
+            await until(lambda: not any(list(bundle.iterdir()) for bundle in bundles))
 
 
 @pytest.mark.slow
 async def test_files_in_a_shared_directory(tmp_path: Path) -> None:
-    field, place = Field(tmp_path, "abc"), tmp_path / "shared"
+    field, path = Field(tmp_path, "abc"), tmp_path / "shared"
     with trio.fail_after(120):
-        async with field.together("abc", **{"storage.files": str(place)}) as members:
+        async with field.together("abc", **{"storage.files": str(path)}) as members:
             plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
             async with field.client() as client:
                 await until(lambda: take_part(members))
                 view = await client.wait(await client.start(plan, base=tmp_path))
                 assert view.outputs["read"] == view.outputs["made"], view.error
                 made = str(view.outputs["made"])
-                assert (place / made).is_dir()
-                assert holders(field, "abc") == sorted({each.member for each in view.steps}), "only where it was needed"
+                assert (path / made).is_dir()
+                assert holders(field, "abc") == sorted({step.member for step in view.steps}), "only where it was needed"
                 with open(tmp_path / "backup", "wb") as file:  # noqa: ASYNC230 - a test
                     await client.backup(file)
         assert restore(tmp_path / "backup", tmp_path / "new").missing == 0

@@ -124,15 +124,15 @@ async def test_leader_probes_discovered_addresses_of_a_disconnected_member(autoj
     member.host.driver = SimpleNamespace(leader="b", leads=True)
     statuses = [SimpleNamespace(address="a:1", connected=False), SimpleNamespace(address="c:1", connected=True)]
     hub: Any = SimpleNamespace(statuses=lambda: statuses)
-    asked = list[set[str]]()
+    probed = list[set[str]]()
 
     async def note(addresses: set[str]) -> None:
-        asked.append(addresses)
+        probed.append(addresses)
 
     prober: Any = SimpleNamespace(announce=note)
     with trio.move_on_after(1):
         await announce(member, prober, hub, lambda: ["a:2", "c:1"], lambda: True)
-    assert asked == [{"a:1", "a:2"}]
+    assert probed == [{"a:1", "a:2"}]
 
 
 async def test_stale_addresses_in_the_log_do_not_replace_a_live_connection(autojump_clock: Any) -> None:
@@ -159,16 +159,16 @@ async def test_stale_addresses_in_the_log_do_not_replace_a_live_connection(autoj
 
 async def test_agreement_is_persisted_before_it_is_announced() -> None:
     """Otherwise a restarted member could found a second cluster while its peers start the first."""
-    kept: list[DirectoryIdentity] = []
-    prober = Prober(DirectoryIdentity("a", 1), profile("b", "a"), persist=kept.append)
+    stored: list[DirectoryIdentity] = []
+    prober = Prober(DirectoryIdentity("a", 1), profile("b", "a"), persist=stored.append)
     question = pb.ProbeRequest(cluster_name=NAME, member="c", incarnation=3, address="c:1")
     assert list((await prober.handle_probe(question, anonymous_caller("test"))).founders) == []
-    assert kept == []
+    assert stored == []
     question = pb.ProbeRequest(cluster_name=NAME, member="b", incarnation=2, address="b:1")
     for _ in range(2):
         assert list((await prober.handle_probe(question, anonymous_caller("test"))).founders) == ["a=1", "b=2"]
-    assert kept == [DirectoryIdentity("a", 1, agreed=("a", "b"))]
-    changed = Prober(kept[0], profile("a", "c"), persist=kept.append)
+    assert stored == [DirectoryIdentity("a", 1, agreed=("a", "b"))]
+    changed = Prober(stored[0], profile("a", "c"), persist=stored.append)
     question = pb.ProbeRequest(cluster_name=NAME, member="c", incarnation=3, address="c:1")
     assert list((await changed.handle_probe(question, anonymous_caller("test"))).founders) == []
 
@@ -237,14 +237,14 @@ async def test_invalid_join_request_is_rejected(field_name: str, value: Any) -> 
 )
 async def test_invalid_probe_data_is_rejected(wrong: dict[str, Any]) -> None:
     """Otherwise a malformed request or response could crash the member."""
-    said: Any = {"member": "b", "incarnation": 7, "address": "b:1", "founders": []} | wrong
+    fields: Any = {"member": "b", "incarnation": 7, "address": "b:1", "founders": []} | wrong
     prober = Prober(DirectoryIdentity("a", 1), profile())
 
     async def probe(_request: pb.ProbeRequest, _caller: Any) -> pb.ProbeReply:
-        return pb.ProbeReply(**said)
+        return pb.ProbeReply(**fields)
 
     with pytest.raises(UsageError):
-        await prober.handle_probe(pb.ProbeRequest(cluster_name=NAME, **said), anonymous_caller("test"))
+        await prober.handle_probe(pb.ProbeRequest(cluster_name=NAME, **fields), anonymous_caller("test"))
     async with open_server({"Cluster": {"Probe": probe}}, listen=["127.0.0.1:0"]) as server:
         await prober.announce(server.addresses)
     assert not prober._seen
@@ -261,26 +261,26 @@ def test_expired_attempts_are_killed_before_they_are_rescheduled(grace: str, tmp
 async def test_rejected_probes_back_off_until_a_new_peer_appears(
     autojump_clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    prober, asked = Prober(DirectoryIdentity("a", 1), profile("a", "b")), list[float]()
+    prober, probe_times = Prober(DirectoryIdentity("a", 1), profile("a", "b")), list[float]()
 
     async def refuse(addresses: list[str]) -> list[str]:
         await trio.lowlevel.checkpoint()
-        asked.append(trio.current_time())
+        probe_times.append(trio.current_time())
         return ["b:1: another authority signed its certificate"]
 
     monkeypatch.setattr(prober, "_probe_all", refuse)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(prober.found_or_join, lambda: ["b:1"], "voter", lambda why: None)
+        nursery.start_soon(prober.found_or_join, lambda: ["b:1"], "voter", lambda reason: None)
         await trio.sleep(60)
-        assert 10 < len(asked) < 30
-        assert asked[-1] - asked[-2] == pytest.approx(5)
-        await trio.sleep(asked[-1] + 5.5 - trio.current_time())  # during a backoff
-        before = len(asked)
+        assert 10 < len(probe_times) < 30
+        assert probe_times[-1] - probe_times[-2] == pytest.approx(5)
+        await trio.sleep(probe_times[-1] + 5.5 - trio.current_time())  # during a backoff
+        before = len(probe_times)
         await prober.handle_probe(
             pb.ProbeRequest(cluster_name=NAME, member="c", incarnation=2, address="c:1"), anonymous_caller("c")
         )
         await trio.sleep(0.5)
-        assert len(asked) > before
+        assert len(probe_times) > before
         nursery.cancel_scope.cancel()
 
 

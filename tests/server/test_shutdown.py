@@ -15,9 +15,9 @@ async def test_stopping_members_do_not_pass_leadership_back_and_forth(tmp_path: 
     field = Field(tmp_path, "ab")
     with trio.fail_after(90):
         async with field.together("ab") as serving:
-            await until(lambda: all(each.unready_reasons() == [] for each in serving.values()))
+            await until(lambda: all(running.unready_reasons() == [] for running in serving.values()))
             async with trio.open_nursery() as nursery:
-                for each in sorted(serving.values(), key=lambda each: not each.member.host.driver.leads):
-                    nursery.start_soon(each.stop)
+                for server in sorted(serving.values(), key=lambda running: not running.member.host.driver.leads):
+                    nursery.start_soon(server.stop)
                     await pause(0.02)
-            assert max(each.member.host.driver.status().term for each in serving.values()) <= 2
+            assert max(running.member.host.driver.status().term for running in serving.values()) <= 2

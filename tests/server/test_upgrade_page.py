@@ -30,9 +30,9 @@ commands.CLUSTER_VERSION += 1
 def blocks() -> list[str]:
     """Return the per-machine commands, the cluster-wide commands and the expected output."""
     _, _, section = PAGE.read_text().partition("\n## Rolling upgrade\n")
-    found = re.findall(r"^```\w+[^\n]*\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
-    assert len(found) == 3
-    return found
+    code_blocks = re.findall(r"^```\w+[^\n]*\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+    assert len(code_blocks) == 3
+    return code_blocks
 
 
 class Machine:
@@ -77,12 +77,12 @@ class Machine:
 
 @pytest.mark.release
 async def test_documented_procedure_upgrades_a_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    on_each_machine, for_the_cluster, printed = blocks()
+    per_machine, for_the_cluster, printed = blocks()
     async with open_fleet(tmp_path, MEMBERS, plaintext=True) as fleet:
         leader = await fleet.leader()
-        for member in (*(each for each in MEMBERS if each != leader), leader):
+        for member in (*(name for name in MEMBERS if name != leader), leader):
             machine = Machine(fleet, member, monkeypatch)
-            for line in on_each_machine.splitlines():
+            for line in per_machine.splitlines():
                 await machine.run(line)
         plan, done = [await machine.run(line) for line in for_the_cluster.splitlines()]
         expected = re.sub(r"(?<!-)\b2\b", str(CLUSTER_VERSION + 1), printed)

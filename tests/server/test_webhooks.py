@@ -39,17 +39,17 @@ async def test_webhook_signals_only_its_step(tmp_path: Path) -> None:
             httpx2.AsyncClient(timeout=60, trust_env=False) as http,
         ):
 
-            async def asked() -> dict[str, str]:
-                return {each.path: each.address for each in await client.inbox() if each.kind == "signal"}
+            async def inbox_addresses() -> dict[str, str]:
+                return {entry.path: entry.address for entry in await client.inbox() if entry.kind == "signal"}
 
             async def post(address: str, **more: Any) -> tuple[int, str]:
                 answer = await http.post(address, **more)
                 return answer.status_code, answer.text
 
             run_id = await client.start(plan, run_id="order 7".replace(" ", "-"))
-            while len(await asked()) < 2:
+            while len(await inbox_addresses()) < 2:
                 await trio.lowlevel.checkpoint()
-            first, second = (await asked())["paid[0]"], (await asked())["paid[1]"]
+            first, second = (await inbox_addresses())["paid[0]"], (await inbox_addresses())["paid[1]"]
             assert first.startswith("http://127.0.0.1:")
             # Invalid requests have no effect.
             for wrong in (first[:-1] + ("A" if first[-1] != "A" else "B"), first.replace("%5B0", "%5B1"), first[:-5]):
@@ -59,15 +59,15 @@ async def test_webhook_signals_only_its_step(tmp_path: Path) -> None:
             assert (await post(first, content=b"cents=1"))[0] == 400
             assert (await post(first, json={"cents": "many"}))[0] == 400
             assert (await post(first, content=b" " * (MAX_BODY_BYTES + 1)))[0] == 413
-            assert len(await asked()) == 2
+            assert len(await inbox_addresses()) == 2
             # This reaches the second item, although the first has waited longer for the same signal.
             assert await post(second, json={"cents": 2}) == (200, "ok\n")
-            assert list(await asked()) == ["paid[0]"]
+            assert list(await inbox_addresses()) == ["paid[0]"]
             assert (await post(second, json={"cents": 3}))[0] == 409
             assert await post(first, json={"cents": 1}) == (200, "ok\n")
             assert (await client.wait(run_id)).outputs == {"cents": [1, 2]}
-            told = [each.text for each in field.audited if each.method == "webhook"]
-            assert told == [
+            messages = [record.text for record in field.audited if record.method == "webhook"]
+            assert messages == [
                 "webhook request with an invalid token",
                 "a webhook answered order-7/paid[1]",
                 "a webhook answered order-7/paid[0]",

@@ -100,9 +100,9 @@ async def test_the_answers_are_the_results(tmp_path: Path) -> None:
 
 async def test_only_listed_approvers_may_answer(tmp_path: Path) -> None:
     async with waiting(tmp_path) as service:
-        for act in ("approve", "reject"):
+        for operation in ("approve", "reject"):
             with pytest.raises(Denied, match="bob may not answer review") as caught:
-                await service.act(act, AUTHOR, path="review")
+                await service.act(operation, AUTHOR, path="review")
             assert caught.value.hint == "allowed: role:operator, name:ann"
         with pytest.raises(Denied, match="an anonymous user"):
             await service.act("reject", caller("", "author"), path="review")
@@ -124,7 +124,7 @@ async def test_an_invalid_form_reports_its_fields(tmp_path: Path, data: Any, pro
     async with waiting(tmp_path) as service:
         with pytest.raises(InvalidParams, match="invalid response for review") as caught:
             await service.act("approve", path="review", data=data)
-        assert all(each in caught.value.message for each in problems)
+        assert all(problem in caught.value.message for problem in problems)
         assert "review" in [item.path for item in service.engine.inbox()]
 
 

@@ -207,7 +207,7 @@ async def test_invalid_manifests_and_files_are_rejected(
                 await client.send_bundle(plan, flow)
         assert files.hashes() == []
         with monkeypatch.context() as patch:
-            lie = lambda name, place, may_be_key: BundledFile(name, 3, "0f" * 32)  # noqa: E731
+            lie = lambda name, path, may_be_key: BundledFile(name, 3, "0f" * 32)  # noqa: E731
             patch.setattr(bundle_contents, "_hash_file", lie)
             with pytest.raises(UsageError, match="changed during the upload"):
                 await client.send_bundle(plan, flow)
@@ -229,9 +229,9 @@ def test_steps_of_another_user_can_write_files(tmp_path: Path) -> None:
     files = [BundledFile("sub/x", blob.size, blob.sha256), BundledFile("do", blob.size, blob.sha256, is_program=True)]
     os.chown(tmp_path / "files", 65534, 65534)
     unpack(blobs, files, tmp_path / "bundles" / "one", tmp_path / "files")
-    for each in (tmp_path, *tmp_path.parents):
-        if each.name.startswith(("pytest-", "popen-", "test_")):
-            each.chmod(0o755)
+    for path in (tmp_path, *tmp_path.parents):
+        if path.name.startswith(("pytest-", "popen-", "test_")):
+            path.chmod(0o755)
     done = subprocess.run(["./do"], cwd=tmp_path / "bundles" / "one", user=65534, group=65534, extra_groups=[])
     assert done.returncode == 0
     assert (tmp_path / "bundles/one/sub/x").read_text() == "anew\n"
@@ -243,11 +243,11 @@ def test_steps_of_another_user_can_write_files(tmp_path: Path) -> None:
 async def test_a_failure_to_unpack_is_retried(tmp_path: Path, flow: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from graft.dispatch import workspaces
 
-    asked = []
+    requests = []
 
     def unlucky(*args: object) -> None:
-        asked.append(args)
-        if len(asked) == 1:
+        requests.append(args)
+        if len(requests) == 1:
             raise StorageError("the disk is full")
         unpack(*args)  # type: ignore[arg-type]
 
@@ -261,10 +261,10 @@ async def test_a_step_cancelled_during_unpacking_never_starts(
 ) -> None:
     from graft.dispatch import workspaces
 
-    began, may_go_on = threading.Event(), threading.Event()
+    started, may_go_on = threading.Event(), threading.Event()
 
     def slow(*args: object) -> None:
-        began.set()
+        started.set()
         may_go_on.wait(60)
         unpack(*args)  # type: ignore[arg-type]
 
@@ -272,7 +272,7 @@ async def test_a_step_cancelled_during_unpacking_never_starts(
     (flow / "flow.toml").write_text(f"graft = 1\nname = 'main'\n[nodes.a]\nrun = 'touch {tmp_path}/made'\n")
     async with opened(tmp_path) as (_, client):
         run_id = await client.start(plan_in(flow), bundle=flow)
-        await until(began.is_set)
+        await until(started.is_set)
         await client.cancel(run_id)
         may_go_on.set()
         assert (await client.wait(run_id)).status == "cancelled"

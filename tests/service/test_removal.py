@@ -34,7 +34,7 @@ LONG = """
 [nodes.wait]
 sleep = "1h"
 """
-SAY = "graft = 1\nname = 'f'\n[nodes.say]\nrun = 'echo said'\n"
+ECHO_FLOW = "graft = 1\nname = 'f'\n[nodes.say]\nrun = 'echo said'\n"
 
 
 def runs_in(store: Store) -> set[bytes]:
@@ -90,8 +90,8 @@ async def test_a_cluster_of_an_older_version_removes_nothing(base: Path) -> None
         assert leader.member.runs.status(run_id) == "succeeded"
 
 
-async def ended(engine: Embedded, base: Path, run_id: str) -> str:
-    plan = compile_text(SAY, filename="flow.toml", base=base).plan
+async def finish_run(engine: Embedded, base: Path, run_id: str) -> str:
+    plan = compile_text(ECHO_FLOW, filename="flow.toml", base=base).plan
     await engine.start_run(Start(plan, {}, base=base, run_id=run_id))
     await engine.wait_end(run_id)
     return run_id
@@ -103,12 +103,12 @@ async def test_logs_are_removed_with_the_run(tmp_path: Path) -> None:
     with trio.fail_after(60):
         async with open_embedded(data) as engine:
             for run_id in ("kept", "gone"):
-                await ended(engine, tmp_path, run_id)
+                await finish_run(engine, tmp_path, run_id)
             assert logs.run_ids() == ["gone", "kept"]
             assert await engine.remove(["gone"]) == ["gone"]
             assert engine.host.engine.state.removed == set()  # swept, so the process may exit
             assert logs.run_ids() == ["kept"]
-            await ended(engine, tmp_path, "gone")  # a new run with a fresh log
+            await finish_run(engine, tmp_path, "gone")  # a new run with a fresh log
             assert [line.text for line in logs.read("gone")] == ["said"]
             await until(lambda: not [*(data / "logs").glob(".removed-*")])
         with open_history(data) as history:
@@ -125,9 +125,9 @@ async def test_pools_are_removed_with_their_last_run(tmp_path: Path) -> None:
             for name in ("db", "api"):  # the pool was renamed
                 await engine.start_run(Start(pooled(name), {}, base=tmp_path, run_id=name))
                 await engine.wait_end(name)
-            assert [each.name for each in engine.resources()] == ["f/api", "f/db"]
+            assert [resource.name for resource in engine.resources()] == ["f/api", "f/db"]
             await engine.remove(["db"])
-            assert [each.name for each in engine.resources()] == ["f/api"]
+            assert [resource.name for resource in engine.resources()] == ["f/api"]
             await engine.remove(["api"])
             assert engine.resources() == []
 
@@ -159,11 +159,11 @@ async def test_orphaned_logs_are_removed_at_startup(tmp_path: Path) -> None:
     logs = LogStore(data / "logs")
     with trio.fail_after(60):
         async with open_embedded(data) as engine:
-            await ended(engine, tmp_path, "kept")
+            await finish_run(engine, tmp_path, "kept")
         (data / "logs" / "stray").mkdir()
         (data / "logs" / ".removed-half").mkdir()
         async with open_embedded(data):
-            await until(lambda: sorted(each.name for each in (data / "logs").iterdir()) == ["kept"])
+            await until(lambda: sorted(path.name for path in (data / "logs").iterdir()) == ["kept"])
     assert logs.run_ids() == ["kept"]
 
 
@@ -178,7 +178,7 @@ async def test_an_interrupted_removal_is_completed_after_restart(
     monkeypatch.setattr(Sweeper, "lead", never)
     with trio.fail_after(60):
         async with open_embedded(data) as engine:
-            await ended(engine, tmp_path, "gone")
+            await finish_run(engine, tmp_path, "gone")
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(engine.remove, ["gone"])
                 await until(lambda: not engine.run_ids())

@@ -134,8 +134,8 @@ async def test_a_failed_step_has_its_attempts_and_traceback(api):
 
 @pytest.mark.parametrize("policy", ["tolerate = 3", "max_parallel = 2"])
 async def test_items_are_counted_paged_and_filtered(api, policy):
-    (each,) = (await api.run(WIDE + policy)).steps
-    expected = {f"each[{i}]": "cancelled" for i in range(250)} | {step.path: step.status for step in each.children}
+    (map_step,) = (await api.run(WIDE + policy)).steps
+    expected = {f"each[{i}]": "cancelled" for i in range(250)} | {step.path: step.status for step in map_step.children}
     items = await all_items(api, "/runs/r/items", path="each")
     assert [(item["path"], item["status"]) for item in items] == list(expected.items())
     assert (await nodes(api))["each"]["counts"] == Counter(expected.values())

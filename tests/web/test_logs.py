@@ -125,7 +125,7 @@ async def test_any_member_serves_all_logs_even_after_one_is_killed(cluster, tmp_
     async def is_archived():
         others = tuple(name for name in cluster.names if name != victim)
         slices = await client.log_slices(LogQuery("r", archived_except=others))
-        return max(len(part.lines) for part in slices) == sum(step.member == victim for step in each.children)
+        return max(len(part.lines) for part in slices) == sum(step.member == victim for step in map_step.children)
 
     async def read_all(url, has_all):
         """Repeat a read until it is complete, since it omits the lines of a member that responds slowly."""
@@ -138,8 +138,8 @@ async def test_any_member_serves_all_logs_even_after_one_is_killed(cluster, tmp_
 
     async with cluster.client() as client:
         await client.start_run(Start(compile_text(flow).plan, base=tmp_path, run_id="r"))
-        (each,) = (await client.wait("r")).steps
-        victim = each.children[0].member
+        (map_step,) = (await client.wait("r")).steps
+        victim = map_step.children[0].member
         await until(is_archived)
     async with cluster.api(next(name for name in cluster.names if name != victim)) as api:
         head = (await read_all("/runs/r/logs?after=start&limit=10", lambda page: not page.json()["warnings"])).json()

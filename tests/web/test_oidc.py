@@ -173,7 +173,7 @@ def test_a_missing_ca_file_is_reported_at_start_up(tmp_path):
 
 
 @pytest.fixture
-async def site(api, nursery, provider):
+async def relying_party(api, nursery, provider):
     def new_client():  # each one talks to a separate server
         access = MemberAccess(api.service, WebSettings())
         access.provider = OidcProvider(SETTINGS, provider.transport)
@@ -190,55 +190,57 @@ async def destination(client, url):
     return (await client.get(url)).headers["location"]
 
 
-async def test_a_login_is_bound_to_its_browser_but_not_to_a_member(site):
-    callback = await site.start("/runs?search=a%20b.c")
-    assert await destination(site.other, callback) == "/sign-in?error=expired"
-    assert await destination(site.client, callback.copy_set_param("state", "é")) == "/sign-in?error=expired"
-    site.other.cookies = site.client.cookies
-    assert await destination(site.other, callback) == "/runs?search=a%20b.c"
-    assert (await session_of(site.other))["roles"] == ["operator"]
-    assert await destination(site.client, callback) == "/sign-in?error=provider"  # the code is used up
-    assert not (await session_of(site.client))["authenticated"]
+async def test_a_login_is_bound_to_its_browser_but_not_to_a_member(relying_party):
+    callback = await relying_party.start("/runs?search=a%20b.c")
+    assert await destination(relying_party.other, callback) == "/sign-in?error=expired"
+    assert await destination(relying_party.client, callback.copy_set_param("state", "é")) == "/sign-in?error=expired"
+    relying_party.other.cookies = relying_party.client.cookies
+    assert await destination(relying_party.other, callback) == "/runs?search=a%20b.c"
+    assert (await session_of(relying_party.other))["roles"] == ["operator"]
+    assert await destination(relying_party.client, callback) == "/sign-in?error=provider"  # the code is used up
+    assert not (await session_of(relying_party.client))["authenticated"]
 
 
-async def test_a_login_returns_only_to_this_site(site, api):
+async def test_a_login_returns_only_to_this_site(relying_party, api):
     for page in ("//x.invalid", "/\\x.invalid", "https://x.invalid", "/\t/x.invalid", "", "/" + "x" * 4000):
-        assert await destination(site.client, await site.start(page)) == "/"
+        assert await destination(relying_party.client, await relying_party.start(page)) == "/"
     assert len(await api.service.tokens()) == 1  # each login replaced the previous session
 
 
-async def test_a_rejected_login_opens_no_session(site, api, provider):
+async def test_a_rejected_login_opens_no_session(relying_party, api, provider):
     provider.claims["groups"] = ["sales", "*"]
-    assert await destination(site.client, await site.start()) == "/sign-in?error=no_role"
+    assert await destination(relying_party.client, await relying_party.start()) == "/sign-in?error=no_role"
     assert "sales" in api.audit[-1].text
-    declined = (await site.start()).copy_set_param("error", "access_denied")
-    assert await destination(site.client, declined) == "/sign-in?error=denied"
+    declined = (await relying_party.start()).copy_set_param("error", "access_denied")
+    assert await destination(relying_party.client, declined) == "/sign-in?error=denied"
     assert await api.service.tokens() == []
 
 
-async def test_the_providers_reason_is_audited(site, api):
-    callback = (await site.start()).copy_merge_params({"error": "invalid_client", "error_description": "AADSTS650053"})
-    assert await destination(site.client, callback) == "/sign-in?error=provider"
+async def test_the_providers_reason_is_audited(relying_party, api):
+    callback = (await relying_party.start()).copy_merge_params(
+        {"error": "invalid_client", "error_description": "AADSTS650053"}
+    )
+    assert await destination(relying_party.client, callback) == "/sign-in?error=provider"
     assert "AADSTS650053" in api.audit[-1].text
 
 
 @pytest.mark.parametrize("overrides", [{}, {"/userinfo": httpx2.Response(401)}])
-async def test_groups_that_need_an_unlisted_scope_are_still_received(site, provider, overrides):
+async def test_groups_that_need_an_unlisted_scope_are_still_received(relying_party, provider, overrides):
     provider.overrides = overrides
     provider.metadata["scopes_supported"], provider.claims["groups"] = ["openid", "email"], None
-    url = await destination(site.client, await site.start("/runs"))
+    url = await destination(relying_party.client, await relying_party.start("/runs"))
     assert httpx2.URL(url).params["scope"] == "openid email groups"
     provider.claims |= {"groups": ["dev"], "email": "a@x.test"}
-    assert await destination(site.client, provider.authorize(url)) == "/runs"
-    assert (await session_of(site.client))["roles"] == ["author"]
+    assert await destination(relying_party.client, provider.authorize(url)) == "/runs"
+    assert (await session_of(relying_party.client))["roles"] == ["author"]
 
 
-async def test_a_login_continues_without_a_refused_groups_scope(site, provider):
+async def test_a_login_continues_without_a_refused_groups_scope(relying_party, provider):
     provider.metadata["scopes_supported"], provider.claims["groups"] = ["openid", "email"], None
-    url = await destination(site.client, await site.start())
-    url = await destination(site.client, provider.authorize(url).copy_set_param("error", "invalid_scope"))
+    url = await destination(relying_party.client, await relying_party.start())
+    url = await destination(relying_party.client, provider.authorize(url).copy_set_param("error", "invalid_scope"))
     assert httpx2.URL(url).params["scope"] == "openid email"
-    assert await destination(site.client, provider.authorize(url)) == "/sign-in?error=no_role"
+    assert await destination(relying_party.client, provider.authorize(url)) == "/sign-in?error=no_role"
 
 
 async def test_the_groups_scope_is_not_tried_if_no_role_needs_it(provider):
@@ -248,12 +250,14 @@ async def test_the_groups_scope_is_not_tried_if_no_role_needs_it(provider):
 
 @pytest.mark.parametrize(("claim", "admitted"), [("xms_edov", ["a@x.test", "u1"]), ("email_verified", ["a@x.test"])])
 async def test_a_user_whom_earlier_releases_named_by_subject_keeps_those_approvals(
-    site, api, provider, claim, admitted
+    relying_party, api, provider, claim, admitted
 ):
     provider.claims |= {"email": "a@x.test", claim: True}
-    await destination(site.client, await site.start())
-    headers = {"X-CSRF-Token": (await session_of(site.client))["csrf_token"]}
+    await destination(relying_party.client, await relying_party.start())
+    headers = {"X-CSRF-Token": (await session_of(relying_party.client))["csrf_token"]}
     for number, approver in enumerate(["a@x.test", "u1", "u2"]):
         await api.run(f"[nodes.ok]\nwait = 'approval'\nby = ['name:{approver}']\n", f"r{number}")
-        response = await site.client.post(f"/api/v1/runs/r{number}/approve", json={"path": "ok"}, headers=headers)
+        response = await relying_party.client.post(
+            f"/api/v1/runs/r{number}/approve", json={"path": "ok"}, headers=headers
+        )
         assert response.is_success == (approver in admitted)

@@ -46,14 +46,14 @@ async def test_filters(api):
 async def test_a_retry_runs_what_its_preview_shows(api):
     await api.run(PIPELINE)
     (api.base / "fixed").touch()
-    for target, rerun, kept, ran in [
+    for target, rerun, reused, ran in [
         ({}, ["b[1]", "c"], ["a", "b[0]"], ["b[1]", "c"]),
         ({"path": "b"}, ["b", "c"], ["a"], ["b[0]", "b[1]", "c"]),
         ({"path": "b[0]"}, ["b[0]", "c"], ["a", "b[1]"], ["b[0]", "c"]),
     ]:
         (api.base / "ran").unlink()
         preview = await api.read("/runs/r/retry-preview", **target)
-        assert (preview["rerun"], preview["kept"]) == (rerun, kept)
+        assert (preview["rerun"], preview["kept"]) == (rerun, reused)
         await api.act("/runs/r/retry", **target)
         assert (await api.engine.wait("r")).generation == preview["generation"]
         assert (api.base / "ran").read_text().split() == ran

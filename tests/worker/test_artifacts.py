@@ -59,9 +59,9 @@ async def test_artifacts_are_collected_by_pattern(bench: Bench, tmp_path: Path) 
     (tmp_path / "outside").write_text("secret")
     script = "mkdir -p a/b c; echo 1 > a/b/x.txt; echo 2 > c/y; echo 3 > c/z; mkfifo c/f; ln -s ../../outside a/o.txt"
     outcome = await bench.do(RunAction(script), artifacts=("**/*.txt", "c", "none/*"))
-    kept = json.loads(outcome.artifacts or b"")
-    assert [each["path"] for each in kept] == ["a/b/x.txt", "c/y", "c/z"]
-    assert all((tmp_path / "files" / each["sha256"]).is_file() for each in kept)
+    artifacts = json.loads(outcome.artifacts or b"")
+    assert [artifact["path"] for artifact in artifacts] == ["a/b/x.txt", "c/y", "c/z"]
+    assert all((tmp_path / "files" / artifact["sha256"]).is_file() for artifact in artifacts)
     assert bench.log() == [f"graft artifacts: no file in {bench.base} matches none/*"]
 
 
@@ -69,7 +69,7 @@ async def test_artifacts_are_collected_by_pattern(bench: Bench, tmp_path: Path) 
 @pytest.mark.slow
 async def test_failed_step_stores_its_artifacts(bench: Bench) -> None:
     outcome = await bench.do(RunAction("echo why > report; exit 3", cwd="."), artifacts=("report",))
-    assert (outcome.status, [each["size"] for each in json.loads(outcome.artifacts or b"")]) == ("failed", [4])
+    assert (outcome.status, [artifact["size"] for artifact in json.loads(outcome.artifacts or b"")]) == ("failed", [4])
     (bench.base / "steps.py").write_text(
         f"def fail():\n    open('{bench.base}/report', 'w').close()\n    raise KeyError(1)\n"
     )
@@ -88,7 +88,7 @@ async def test_too_many_artifacts_are_rejected(bench: Bench) -> None:
 
 
 async def test_full_disk_loses_the_attempt(bench: Bench, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    def full(descriptor: int, piece: bytes) -> None:
+    def full(descriptor: int, chunk: bytes) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr("graft.storage.blobs.directory._write", full)
@@ -128,7 +128,7 @@ async def test_file_is_passed_as_its_record_without_a_store(bench: Bench) -> Non
 async def test_files_output_is_sorted_by_name(bench: Bench, tmp_path: Path) -> None:
     make_two = "mkdir parts; printf b > parts/b.csv; printf a > parts/a.csv; printf c > parts/c.txt"
     made = value(await bench.run(make_two, output="files", output_path="parts/*.csv"))
-    assert [(each["path"], each["size"], each["kept"]) for each in made] == [
+    assert [(artifact["path"], artifact["size"], artifact["kept"]) for artifact in made] == [
         ("parts/a.csv", 1, True),
         ("parts/b.csv", 1, True),
     ]
@@ -152,17 +152,17 @@ async def test_staging_stops_when_the_step_is_cancelled(
     bench: Bench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Files staged after a slow copy would never be cleaned up."""
-    began, may_go_on, is_over = threading.Event(), threading.Event(), threading.Event()
-    place, hand_out = StepFiles._stage, BlobDirectory.hand_out
+    started, may_go_on, is_over = threading.Event(), threading.Event(), threading.Event()
+    stage, hand_out = StepFiles._stage, BlobDirectory.hand_out
 
     def slow(*arguments: Any) -> None:
-        began.set()
+        started.set()
         may_go_on.wait()
         hand_out(*arguments)
 
     def to_its_end(*arguments: Any) -> None:
         try:
-            place(*arguments)
+            stage(*arguments)
         finally:
             is_over.set()
 
@@ -171,7 +171,7 @@ async def test_staging_stops_when_the_step_is_cancelled(
     first, second = [await make(bench, text=name, name=name) for name in ("a", "b")]
     bench.values["make.out"] = [first, second]
     pending = bench.start(bench.assign(ExecAction(("list", ("const", "cat"), VAR))))
-    await until(began.is_set)
+    await until(started.is_set)
     pending.cancel()
     monkeypatch.setattr(StepFiles, "close", lambda _: None)
     await pending.wait()

@@ -38,18 +38,18 @@ class Memory:
     """An in-memory result cache."""
 
     def __init__(self) -> None:
-        self.kept: dict[KeyParts, CacheHit] = {}
-        self.asked: list[KeyParts] = []
+        self.stored: dict[KeyParts, CacheHit] = {}
+        self.lookups: list[KeyParts] = []
 
     def recall(self, key: KeyParts, take: Callable[[CacheHit | None], None]) -> None:
-        self.asked.append(key)
-        take(self.kept.get(key))
+        self.lookups.append(key)
+        take(self.stored.get(key))
 
     async def do(self, bench: Bench, action: Any, cache: Cache | None = None, **node: Any) -> Outcome:
         assigned = bench.assign(action, cache=cache or Cache(DAY_MS), **node)
         outcome = await bench.start(replace(assigned, recall=self.recall)).wait()
         if outcome.cache_key and outcome.value is not None:
-            self.kept[outcome.cache_key] = CacheHit(
+            self.stored[outcome.cache_key] = CacheHit(
                 outcome.value, "taken from r0/step, 3h old", dependencies=outcome.dependencies
             )
         return outcome
@@ -98,15 +98,15 @@ async def test_isolated_function_has_a_stable_key(bench: Bench, memory: Memory) 
     (bench.base / "steps.py").write_text("def add(a, b):\n    return a + b\n")
     action = PythonAction("steps:add", const({"a": 1, "b": 2}), "process")
     assert [(await memory.do(bench, action)).value for _ in range(2)] == [b"3", b"3"]
-    assert len(memory.asked) == 2
-    assert len(memory.kept) == 1
+    assert len(memory.lookups) == 2
+    assert len(memory.stored) == 1
 
 
 async def test_a_result_whose_dependencies_were_not_observed_misses_once(bench: Bench, memory: Memory) -> None:
     (bench.base / "steps.py").write_text("def one():\n    return 1\n")
     action = PythonAction("steps:one", const({}))
     key = (await memory.do(bench, action)).cache_key
-    memory.kept[key] = CacheHit(b"0", "taken from an earlier release")
+    memory.stored[key] = CacheHit(b"0", "taken from an earlier release")
     outcomes = [await memory.do(bench, action) for _ in range(2)]
     assert [(outcome.value, bool(outcome.source)) for outcome in outcomes] == [(b"1", False), (b"1", True)]
 
@@ -114,14 +114,14 @@ async def test_a_result_whose_dependencies_were_not_observed_misses_once(bench: 
 async def test_failures_and_skips_are_not_cached(bench: Bench, memory: Memory) -> None:
     assert (await memory.do(bench, RunAction("exit 1"))).status == "failed"
     assert (await memory.do(bench, RunAction("exit 9", skip_on=(9,)))).status == "skipped"
-    assert memory.kept == {}
+    assert memory.stored == {}
 
 
 async def test_cached_result_of_the_wrong_type_is_recomputed(bench: Bench, memory: Memory) -> None:
     action = RunAction("echo >> ran; echo 1", output="json")
     await memory.do(bench, action)
-    (key,) = memory.kept
-    memory.kept[key] = CacheHit(b'"text"', "taken from r0/step")
+    (key,) = memory.stored
+    memory.stored[key] = CacheHit(b'"text"', "taken from r0/step")
     assert (await memory.do(bench, action, returns="int")).value == b"1"
     assert ran(bench) == 2
 
@@ -147,7 +147,7 @@ async def test_unreadable_key_file_bypasses_the_cache(
     (bench.base / "a.csv").touch()
     monkeypatch.setattr("graft.worker.cache.digests.read_chunks", refuse)
     assert (await memory.do(bench, RunAction("true"), Cache(DAY_MS, ("file:a.csv",)))).status == "succeeded"
-    assert memory.kept == {}
+    assert memory.stored == {}
     assert bench.log() == ["graft cache bypassed: a.csv: Permission denied"]
 
 
@@ -176,9 +176,9 @@ def test_keys_are_equal_exactly_when_inputs_are(one: Any, other: Any) -> None:
     keys = []
     for value in (one, other):
         bench.values["x.out"] = value
-        found = [trio.run(key, bench, ExecAction(("list", X)), (part,)) for part in ("inputs", X)]
-        assert [name for ((name, _),) in found] == ["inputs", "${ x.out }"]
-        keys.append(found)
+        cache_keys = [trio.run(key, bench, ExecAction(("list", X)), (part,)) for part in ("inputs", X)]
+        assert [name for ((name, _),) in cache_keys] == ["inputs", "${ x.out }"]
+        keys.append(cache_keys)
     same = msgspec.json.encode(one) == msgspec.json.encode(other)
     assert (keys[0] == keys[1]) == same
 
@@ -252,11 +252,11 @@ async def test_code_key_covers_commands_scripts_and_modules(bench: Bench) -> Non
 
     actions = (RunAction("sh count.sh"), RunAction("sh count.sh "), ExecAction(const(["sh", "count.sh"])))
     functions = (PythonAction("pack.steps:add"), PythonAction("json:loads"), PythonAction("nowhere:f"))
-    before = [await of(each) for each in (*actions, *functions)]
+    before = [await of(item) for item in (*actions, *functions)]
     assert len(set(before)) == len(before)
     script.write_text("echo 2")
     module.write_text("def add(): return 1")
-    after = [await of(each) for each in (*actions, *functions)]
+    after = [await of(item) for item in (*actions, *functions)]
     assert [one == other for one, other in zip(before, after, strict=True)] == [False] * 4 + [True] * 2
 
 

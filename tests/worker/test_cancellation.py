@@ -64,10 +64,10 @@ async def test_cancel_reaches_grandchildren(bench: Bench, marker: str) -> None:
 async def test_cancel_escalates_to_sigkill_after_the_grace_period(bench: Bench, marker: str) -> None:
     pending = await start(bench, IGNORES_SIGTERM, marker)
     await until((bench.base / "ready").exists)
-    began = time.monotonic()
+    started = time.monotonic()
     pending.cancel()
     assert (await pending.wait()).status == "cancelled"
-    assert time.monotonic() - began > 0.9
+    assert time.monotonic() - started > 0.9
     assert marked(marker) == {}
 
 
@@ -181,16 +181,16 @@ async def test_cancelling_the_worker_from_outside_stops_everything(tmp_path: Pat
 async def test_death_of_the_guardian(bench: Bench, marker: str) -> None:
     pending = await start(bench, DAEMON + GRANDCHILDREN, marker)
     await until(lambda: len(marked(marker)) == 6 and (bench.base / "ready").exists())
-    guardian = bench.worker.guardian_pid
-    assert guardian is not None
-    os.kill(guardian, signal.SIGKILL)
+    supervisor = bench.worker.guardian_pid
+    assert supervisor is not None
+    os.kill(supervisor, signal.SIGKILL)
     outcome = await pending.wait()
     assert outcome.status == "lost"
     assert outcome.error is not None
     assert outcome.error.type == "lost_member"
     assert await gone(marker) == {}
     assert json.loads((await bench.run("echo again")).value or b"") == "again"
-    assert bench.worker.guardian_pid != guardian
+    assert bench.worker.guardian_pid != supervisor
 
 
 @pytest.mark.parametrize("place", ["hosted"], indirect=True)
@@ -201,9 +201,9 @@ async def test_crash_of_both_supervisors(bench: Bench, marker: str) -> None:
     await until((bench.base / "ready").exists)
     guardians = (bench.worker.guardian_pid, int((bench.base / "guardian").read_text()))
     for number in (signal.SIGSTOP, signal.SIGKILL):  # so that neither sees the other exit
-        for guardian in guardians:
-            assert guardian is not None
-            os.kill(guardian, number)
+        for supervisor in guardians:
+            assert supervisor is not None
+            os.kill(supervisor, number)
     assert (await pending.wait()).status == "lost"
     assert await gone(marker) == {}
 
@@ -268,8 +268,8 @@ async def test_sigkill_of_graft_leaves_nothing(tmp_path: Path, marker: str) -> N
     hidden = f"env -i PATH=$PATH setsid -f sh -c 'sleep 307; : {marker}' >/dev/null 2>&1; sleep 308"
     driver = await drive(tmp_path, marker, GRANDCHILDREN, IGNORES_SIGTERM, DAEMON + "sleep 305", hidden)
     try:
-        wanted = ("sleep 307", "sleep 301", "sleep 302", "sleep 303", "sleep 0.05", "sleep 305", "time.sleep(304)")
-        await until(lambda: all(any(each in line for line in marked(marker).values()) for each in wanted))
+        commands = ("sleep 307", "sleep 301", "sleep 302", "sleep 303", "sleep 0.05", "sleep 305", "time.sleep(304)")
+        await until(lambda: all(any(command in line for line in marked(marker).values()) for command in commands))
     finally:
         driver.kill()
         await driver.wait()

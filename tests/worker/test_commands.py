@@ -97,16 +97,16 @@ def make_script(path: Path, text: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("first", "told"),
+    ("first", "expected"),
     [
         (b"#!/bin/sh\r\n", "the shebang line ends with a carriage return; save the file with Unix line endings"),
         (b"#!/no/such/shell -e\n", "the interpreter /no/such/shell does not exist"),
     ],
 )
-async def test_script_with_an_invalid_shebang(bench: Bench, first: bytes, told: str) -> None:
+async def test_script_with_an_invalid_shebang(bench: Bench, first: bytes, expected: str) -> None:
     make_script(Path(bench.base, "script.sh"), first + b"echo hi\n")
     record = error(await bench.do(ExecAction(const(["./script.sh"]))))
-    assert (record.type, record.title) == ("exit.127", f"`./script.sh`: {told}")
+    assert (record.type, record.title) == ("exit.127", f"`./script.sh`: {expected}")
 
 
 async def test_command_not_found(bench: Bench) -> None:
@@ -336,8 +336,8 @@ async def test_step_inherits_the_original_open_file_limit(bench: Bench) -> None:
 
 async def test_many_concurrent_commands(bench: Bench) -> None:
     pending = [bench.start(bench.assign(RunAction(f"echo {number}"), path=f"step[{number}]")) for number in range(60)]
-    for number, each in enumerate(pending):
-        assert json.loads((await each.wait()).value or b"") == str(number)
+    for number, item in enumerate(pending):
+        assert json.loads((await item.wait()).value or b"") == str(number)
 
 
 ZEROS = "head -c 2000000000 /dev/zero"
@@ -370,10 +370,10 @@ async def test_a_gibibyte_of_output(tmp_path: Path, program: str, size: int) -> 
     """Memory and disk use stay bounded without blocking the program, even if it prints no newline."""
     command = f"set +o pipefail; {program} | head -c {size}; touch done"
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
-    ended = await trio.run_process(
+    result = await trio.run_process(
         [sys.executable, "-c", GIBIBYTE_DRIVER, command], cwd=tmp_path, env=environment, capture_stdout=True
     )
-    status, grown_kib = ended.stdout.decode().strip().split("|")
+    status, grown_kib = result.stdout.decode().strip().split("|")
     assert status == "succeeded"
     assert int(grown_kib) < 16 * 1024
     assert (tmp_path / "done").exists()

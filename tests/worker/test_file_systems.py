@@ -20,22 +20,22 @@ DETACH = 2  # MNT_DETACH
 @pytest.fixture
 def hanging(tmp_path: Path) -> Iterator[Path]:
     """Mount a file system that never responds, like a network mount whose server is down."""
-    place = tmp_path / "hanging"
-    place.mkdir()
+    path = tmp_path / "hanging"
+    path.mkdir()
     libc = ctypes.CDLL(None, use_errno=True)
     try:
         server = os.open("/dev/fuse", os.O_RDWR)
     except OSError:
         pytest.skip("needs /dev/fuse")
     options = f"fd={server},rootmode=40000,user_id=0,group_id=0".encode()
-    if libc.mount(b"hanging", os.fsencode(place), b"fuse", 0, options) != 0:
+    if libc.mount(b"hanging", os.fsencode(path), b"fuse", 0, options) != 0:
         os.close(server)
         pytest.skip("needs the right to mount")
     try:
-        yield place
+        yield path
     finally:
         os.close(server)  # fails pending operations
-        libc.umount2(os.fsencode(place), DETACH)
+        libc.umount2(os.fsencode(path), DETACH)
 
 
 @everywhere
@@ -48,8 +48,8 @@ async def test_hung_mount_does_not_block_other_steps(bench: Bench, hanging: Path
         bench.start(bench.assign(RunAction("true", cwd=cwd))),
     ]
     assert json.loads((await bench.run("echo fine")).value or b"") == "fine"
-    for each in stuck[:3]:
-        assert (await each.wait()).status == "timed_out"
+    for item in stuck[:3]:
+        assert (await item.wait()).status == "timed_out"
     stuck[3].cancel()
     assert (await stuck[3].wait()).status == "cancelled"
     assert json.loads((await bench.run("echo fine")).value or b"") == "fine"
@@ -68,10 +68,10 @@ async def test_mount_that_hangs_later_does_not_block_other_steps(
 
 async def test_step_runs_on_a_non_local_file_system(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_systems, "is_local", lambda _: False)
-    place = bench.base / "a 'directory'"
-    place.mkdir()
-    outcome = await bench.do(ExecAction(const(["sh", "-c", 'pwd; echo "$@"', "x", "a b", "$c"]), cwd=str(place)))
-    assert json.loads(outcome.value or b"") == f"{place}\na b $c"
+    path = bench.base / "a 'directory'"
+    path.mkdir()
+    outcome = await bench.do(ExecAction(const(["sh", "-c", 'pwd; echo "$@"', "x", "a b", "$c"]), cwd=str(path)))
+    assert json.loads(outcome.value or b"") == f"{path}\na b $c"
     missing = await bench.do(ExecAction(const(["no-such-program"])))
     assert missing.error is not None
     assert missing.error.type == "exit.127"

@@ -129,21 +129,21 @@ async def test_detail_has_the_users_frames_only(bench: Bench) -> None:
 @everywhere_in_ci
 async def test_causes(bench: Bench) -> None:
     record = error(await bench.call("steps:chained"))
-    assert [(each.type, each.title) for each in record.cause] == [("python.KeyError", "KeyError: no key 'x'")]
+    assert [(cause.type, cause.title) for cause in record.cause] == [("python.KeyError", "KeyError: no key 'x'")]
     record = error(await bench.call("steps:grouped"))
     assert record.type == "python.ExceptionGroup"
-    assert sorted(each.title for each in record.cause) == ["Declined: one", "Declined: two"]
+    assert sorted(cause.title for cause in record.cause) == ["Declined: one", "Declined: two"]
 
 
 async def test_settle_callback_output_is_not_captured(bench: Bench, capsys: pytest.CaptureFixture[str]) -> None:
-    ended = trio.Event()
+    finished = trio.Event()
 
     def settle(_: Assignment, outcome: Outcome) -> None:
         print("settled", outcome.status)
-        ended.set()
+        finished.set()
 
     bench.worker.start(bench.assign(PythonAction("steps:talk_async")), settle)
-    await ended.wait()
+    await finished.wait()
     assert capsys.readouterr().out == "settled succeeded\n"
     assert bench.log() == ["out from a task"]
 
@@ -236,8 +236,8 @@ async def test_import_time_environment_changes_persist_in_a_busy_worker(
 async def test_subprocesses_of_concurrent_steps_have_separate_logs(bench: Bench) -> None:
     async with trio.open_nursery() as nursery:
         for path in "abcd":
-            begun = bench.start(bench.assign(PythonAction("steps:echo", const({"text": path})), path=path))
-            nursery.start_soon(begun.wait)
+            attempt = bench.start(bench.assign(PythonAction("steps:echo", const({"text": path})), path=path))
+            nursery.start_soon(attempt.wait)
     for path in "abcd":
         assert bench.log(path) == [f"out {path}"] * 3, path
 
@@ -264,7 +264,7 @@ async def test_exception_during_cancellation_is_reported(bench: Bench, clock: tr
     outcome = await pending.wait()
     assert outcome.status == "timed_out"
     assert outcome.error is not None
-    assert [each.title for each in outcome.error.cause] == ["ValueError: while stopping"]
+    assert [cause.title for cause in outcome.error.cause] == ["ValueError: while stopping"]
 
 
 async def test_a_success_that_beats_the_cancel_is_a_success(bench: Bench) -> None:

@@ -281,18 +281,18 @@ async def test_partial_lines_are_buffered_and_bounded() -> None:
 
 
 async def test_progress_reports_are_coalesced() -> None:
-    told: list[str] = []
+    reports: list[str] = []
     async with trio.open_nursery() as nursery:
-        pulse = HeartbeatMonitor(60.0, nursery, lambda progress: told.append(progress.text))
+        pulse = HeartbeatMonitor(60.0, nursery, lambda progress: reports.append(progress.text))
         for n in range(1000):
             pulse.beat(str(n))
-        await until(lambda: bool(told))
-        assert told == ["999"]
+        await until(lambda: bool(reports))
+        assert reports == ["999"]
         pulse.beat("last")
-        await until(lambda: told[-1] == "last")
+        await until(lambda: reports[-1] == "last")
         pulse.close()
         pulse.beat("too late")
-    assert told == ["999", "last"]
+    assert reports == ["999", "last"]
 
 
 async def test_supervisor_crash_loses_a_heartbeating_attempt(tmp_path: Path) -> None:

@@ -28,8 +28,8 @@ OURS = {
 def of(
     passed: tuple[str, ...] = (), given: dict[str, str] | None = None, who: HostUser | None = None
 ) -> dict[str, str]:
-    found = host_environment(OURS, passed, given or {}, who)
-    return {os.fsdecode(name): os.fsdecode(value) for name, value in found.items()}
+    environment = host_environment(OURS, passed, given or {}, who)
+    return {os.fsdecode(name): os.fsdecode(value) for name, value in environment.items()}
 
 
 def test_only_allowlisted_variables_are_passed() -> None:

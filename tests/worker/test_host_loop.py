@@ -34,14 +34,14 @@ class Attempts:
     """A fake worker that records started and cancelled attempts."""
 
     def __init__(self) -> None:
-        self.begun: list[StepKey] = []
+        self.started_keys: list[StepKey] = []
         self.cancelled: list[StepKey] = []
         self.stopped = False
         self.ends: list[Callable[[Outcome], None]] = []
         self.limits: list[int | None] = []
 
-    def start(self, assignment: Assignment, settle: Callable[[Assignment, Outcome], None], tell: object) -> None:
-        self.begun.append(assignment.key)
+    def start(self, assignment: Assignment, settle: Callable[[Assignment, Outcome], None], log: object) -> None:
+        self.started_keys.append(assignment.key)
         self.ends.append(partial(settle, assignment))
 
     def limit_slots(self, count: int | None) -> None:
@@ -63,7 +63,7 @@ class Bench:
         self.now = 1000.0
         self.member.sendall(wire.frame(wire.DefineNode(1, encode_node(Node("n", PythonAction("a:b", ("dict", ())))))))
 
-    def say_start(self, ordinal: int) -> None:
+    def send_start(self, ordinal: int) -> None:
         node = Node("n", PythonAction("a:b", ("dict", ())))
         assignment = Assignment(
             "r",
@@ -81,13 +81,13 @@ class Bench:
         )
         self.member.sendall(wire.start_frame(ordinal, 1, (), assignment, NEVER))
 
-    def say_lease(self) -> None:
+    def send_lease(self) -> None:
         self.member.sendall(wire.frame(wire.Lease(self.now + LEASE_SECONDS)))
 
     def hold_up(self) -> None:
         """Simulate a step that blocks the loop past lease expiry, with a renewal arriving at the end."""
         self.now += 2 * LEASE_SECONDS
-        self.say_lease()
+        self.send_lease()
         self.trios.jump(2 * LEASE_SECONDS)
 
 
@@ -102,13 +102,13 @@ def bench(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> Iterato
 
 
 async def test_renewal_received_while_blocked_is_honored(autojump_clock: MockClock, bench: Bench) -> None:
-    bench.say_lease()
-    bench.say_start(1)
+    bench.send_lease()
+    bench.send_start(1)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(bench.loop.read, [])
         nursery.start_soon(bench.loop.watch_lease)
         await wait_all_tasks_blocked()
-        assert bench.attempts.begun == [(1, 2, 1)]
+        assert bench.attempts.started_keys == [(1, 2, 1)]
         for _ in range(ROUNDS):
             bench.hold_up()
             await wait_all_tasks_blocked()
@@ -117,23 +117,23 @@ async def test_renewal_received_while_blocked_is_honored(autojump_clock: MockClo
 
 
 async def test_buffered_attempt_uses_the_renewal_that_follows_it(autojump_clock: MockClock, bench: Bench) -> None:
-    bench.say_lease()
+    bench.send_lease()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(bench.loop.read, [])
         nursery.start_soon(bench.loop.watch_lease)
         await wait_all_tasks_blocked()
         for ordinal in range(ROUNDS):
-            bench.say_start(ordinal)
+            bench.send_start(ordinal)
             bench.hold_up()
             await wait_all_tasks_blocked()
-            assert len(bench.attempts.begun) == ordinal + 1
+            assert len(bench.attempts.started_keys) == ordinal + 1
             assert not bench.attempts.cancelled
         nursery.cancel_scope.cancel()
 
 
 async def test_unrenewed_lease_expires(autojump_clock: MockClock, bench: Bench) -> None:
-    bench.say_lease()
-    bench.say_start(1)
+    bench.send_lease()
+    bench.send_start(1)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(bench.loop.read, [])
         nursery.start_soon(bench.loop.watch_lease)
@@ -144,7 +144,7 @@ async def test_unrenewed_lease_expires(autojump_clock: MockClock, bench: Bench) 
         bench.now += 2
         await trio.sleep(LEASE_SECONDS)
         assert bench.attempts.cancelled == [(1, 2, 1)]
-        bench.say_start(2)
+        bench.send_start(2)
         await wait_all_tasks_blocked()
         assert bench.attempts.cancelled == [(1, 2, 1), (1, 2, 2)], "what comes without a lease ends at once"
         nursery.cancel_scope.cancel()
@@ -152,8 +152,8 @@ async def test_unrenewed_lease_expires(autojump_clock: MockClock, bench: Bench) 
 
 async def test_no_attempt_starts_while_the_send_buffer_is_full(autojump_clock: MockClock, bench: Bench) -> None:
     """The host must apply backpressure itself, because the member cannot count unread results."""
-    bench.say_start(1)
-    bench.say_start(2)
+    bench.send_start(1)
+    bench.send_start(2)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(bench.loop.read, [])
         nursery.start_soon(bench.loop.write)
@@ -171,22 +171,22 @@ async def test_no_attempt_starts_while_the_send_buffer_is_full(autojump_clock: M
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("says", ["stop", "nothing"])
-async def test_reader_exits_on_stop_or_eof(autojump_clock: MockClock, bench: Bench, says: str) -> None:
+@pytest.mark.parametrize("message", ["stop", "nothing"])
+async def test_reader_exits_on_stop_or_eof(autojump_clock: MockClock, bench: Bench, message: str) -> None:
     """The lease watcher drains the socket on expiry, so it may consume the final message."""
-    bench.say_lease()
+    bench.send_lease()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(bench.loop.watch_lease)
         with trio.fail_after(10 * LEASE_SECONDS):
-            nursery.start_soon(_end_later, bench, says)
+            nursery.start_soon(_end_later, bench, message)
             await bench.loop.read([])
         nursery.cancel_scope.cancel()
-    assert bench.attempts.stopped == (says == "stop")
+    assert bench.attempts.stopped == (message == "stop")
 
 
-async def _end_later(bench: Bench, says: Any) -> None:
+async def _end_later(bench: Bench, message: Any) -> None:
     await wait_all_tasks_blocked()
-    if says == "stop":
+    if message == "stop":
         bench.member.sendall(wire.frame(wire.Stop(None)))
         bench.now += 2 * LEASE_SECONDS
         bench.trios.jump(2 * LEASE_SECONDS)

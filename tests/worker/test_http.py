@@ -93,17 +93,17 @@ async def test_body_and_custom_headers(bench: Bench, server: Server) -> None:
     assert (got.headers["content-type"], got.headers["idempotency-key"]) == ("text/csv", "mine")
 
 
-@pytest.mark.parametrize(("output", "wanted"), [("json", None), ("none", None), ("text", "")])
-async def test_empty_response(bench: Bench, server: Server, output: Any, wanted: Any) -> None:
+@pytest.mark.parametrize(("output", "expected"), [("json", None), ("none", None), ("text", "")])
+async def test_empty_response(bench: Bench, server: Server, output: Any, expected: Any) -> None:
     server.answers["/x"] = b"HTTP/1.1 204 No Content\r\n\r\n"
-    assert value(await request(bench, f"{server.url}/x", output=output)) == wanted
+    assert value(await request(bench, f"{server.url}/x", output=output)) == expected
 
 
 async def test_file(bench: Bench, server: Server) -> None:
     server.answers["/x"] = answer(body=gzip.compress(b"x" * 3_000_000, mtime=0), Content_Encoding="gzip")
     outcome = await request(bench, f"{server.url}/x", output="file", output_path="x.bin")
     assert value(outcome)["size"] == 3_000_000
-    assert [each.name for each in bench.base.iterdir()] == ["x.bin"]
+    assert [path.name for path in bench.base.iterdir()] == ["x.bin"]
     assert (bench.base / "x.bin").read_bytes() == b"x" * 3_000_000
 
 
@@ -304,9 +304,9 @@ async def test_client_is_created_once_outside_step_timeouts(bench: Bench, server
     attempts = [bench.start(bench.assign(HttpAction(const(f"{server.url}/x")), timeout_ms=HOUR_MS)) for _ in range(3)]
     await until(lambda: making.made == 1)
     assert isinstance(bench.worker, Worker)
-    assert {each.scope.deadline for each in bench.worker._attempts.values()} == {math.inf}
+    assert {attempt.scope.deadline for attempt in bench.worker._attempts.values()} == {math.inf}
     making.go.set()
-    assert [value(await each.wait()) for each in attempts] == [1, 1, 1]
+    assert [value(await attempt.wait()) for attempt in attempts] == [1, 1, 1]
     assert making.made == 1
 
 
@@ -315,10 +315,10 @@ async def test_a_step_that_waits_for_the_client_can_be_cancelled(
 ) -> None:
     attempts = [bench.start(bench.assign(HttpAction(const(f"{server.url}/x")))) for _ in range(2)]
     await until(lambda: making.made == 1)
-    for each in attempts:
-        each.cancel()
+    for attempt in attempts:
+        attempt.cancel()
     making.go.set()
-    assert [(await each.wait()).status for each in attempts] == ["cancelled", "cancelled"]
+    assert [(await pending.wait()).status for pending in attempts] == ["cancelled", "cancelled"]
     assert server.received == []
 
 
@@ -327,10 +327,10 @@ async def test_invalid_client_environment_is_reported(
     bench: Bench, server: Server, monkeypatch: pytest.MonkeyPatch, name: str, text: str
 ) -> None:
     monkeypatch.setenv(name, text)
-    found = error(await request(bench, f"{server.url}/x"))
-    assert found.type == "http.connect"
-    assert found.title.startswith("the HTTP client cannot be created: ")
-    assert name in found.detail
+    failure = error(await request(bench, f"{server.url}/x"))
+    assert failure.type == "http.connect"
+    assert failure.title.startswith("the HTTP client cannot be created: ")
+    assert name in failure.detail
     monkeypatch.delenv(name)
     server.answers["/x"] = answer(body=b"1")
     assert value(await request(bench, f"{server.url}/x")) == 1
@@ -377,7 +377,7 @@ EXACT = [
 async def test_url_is_requested_verbatim(bench: Bench, server: Server, target: str) -> None:
     server.answers[path_of(target)] = answer(body=b"1")
     assert value(await request(bench, server.url + target + "#fragment", query={"left out": None})) == 1
-    assert [each.target for each in server.received] == [target]
+    assert [request.target for request in server.received] == [target]
 
 
 @pytest.mark.parametrize("target", EXACT)
@@ -385,7 +385,7 @@ async def test_redirect_is_followed_verbatim(bench: Bench, server: Server, targe
     server.answers["/from"] = answer("302 Found", Location=server.url + target)
     server.answers[path_of(target)] = answer(body=b"1")
     assert value(await request(bench, f"{server.url}/from")) == 1
-    assert [each.target for each in server.received] == ["/from", target]
+    assert [request.target for request in server.received] == ["/from", target]
 
 
 @pytest.mark.parametrize(
@@ -404,7 +404,7 @@ async def test_a_relative_redirect(bench: Bench, server: Server, location: str, 
 
     server.answers["/dir/sub/from"] = server.answers[path_of(target)] = redirect
     assert value(await request(bench, f"{server.url}/dir/sub/from?old=1")) == 1
-    assert [each.target for each in server.received] == ["/dir/sub/from?old=1", target]
+    assert [request.target for request in server.received] == ["/dir/sub/from?old=1", target]
 
 
 async def test_illegal_url_characters_are_percent_encoded(bench: Bench, server: Server) -> None:
@@ -480,8 +480,8 @@ async def test_cookies_are_not_read(bench: Bench, server: Server, cookie: str) -
     ],
 )
 def test_malformed_retry_after(text: str) -> None:
-    found = retry_after_ms({"Retry-After": text})
-    assert found is None or found >= 0
+    delay_ms = retry_after_ms({"Retry-After": text})
+    assert delay_ms is None or delay_ms >= 0
 
 
 @pytest.mark.parametrize(
@@ -508,10 +508,10 @@ async def test_lines_are_split_only_on_newlines(bench: Bench, server: Server, ki
     text = "a\u2028b\vc\x85d\fe\x1cf\rg\r\nh\n\ni\n"
     server.answers["/x"] = answer(body=text.encode(), Content_Type="text/plain; charset=utf-8")
     if kind == "http":
-        found = await request(bench, f"{server.url}/x", output="lines")
+        result = await request(bench, f"{server.url}/x", output="lines")
     else:
-        found = await bench.run("cat", stdin=text, output="lines")
-    assert value(found) == ["a\u2028b\vc\x85d\fe\x1cf\rg", "h", "", "i"]
+        result = await bench.run("cat", stdin=text, output="lines")
+    assert value(result) == ["a\u2028b\vc\x85d\fe\x1cf\rg", "h", "", "i"]
 
 
 # Files
@@ -539,7 +539,7 @@ async def test_unwritable_download_path_is_reported(bench: Bench, server: Server
     (bench.base / "dir").mkdir()
     record = error(await request(bench, f"{server.url}/x", output="file", output_path="dir"))
     assert record.title == f"the file {bench.base}/dir cannot be written: it is a directory"
-    assert [each.name for each in bench.base.iterdir()] == ["dir"]
+    assert [path.name for path in bench.base.iterdir()] == ["dir"]
 
 
 async def test_download_does_not_replace_a_special_file(bench: Bench, server: Server) -> None:
@@ -559,7 +559,7 @@ async def test_download_size_is_bounded(bench: Bench, server: Server, monkeypatc
     server.answers["/y"] = answer(body=gzip.compress(b"x" * 1_000_001, mtime=0), Content_Encoding="gzip")
     assert value(await request(bench, f"{server.url}/x", output="file", output_path="x"))["size"] == 1_000_000
     assert error(await request(bench, f"{server.url}/y", output="file", output_path="y")).type == "too_large"
-    assert [each.name for each in bench.base.iterdir()] == ["x"]
+    assert [path.name for path in bench.base.iterdir()] == ["x"]
 
 
 async def test_full_disk_is_a_shortage(bench: Bench, server: Server, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -83,11 +83,11 @@ async def test_every_idempotency_key_fits_a_header_and_stays_distinct(bench, ser
 
 
 async def test_a_check_looks_up_the_key_that_was_sent(server, tmp_path):
-    async def look_up(received, stream):
+    async def check_known(received, stream):
         is_known = json.loads(received.body) == server.received[0].headers["idempotency-key"]
         await stream.send_all(answer(body=b"true" if is_known else b"false"))
 
-    server.answers = {"/pay": hang_up, "/find": look_up}
+    server.answers = {"/pay": hang_up, "/find": check_known}
     (tmp_path / "flow.toml").write_text(f"""
         [nodes.pay]
         for_each = ["Zoë"]

@@ -71,7 +71,7 @@ def test_long_line_is_split_into_continuations(tmp_path: Path) -> None:
     chunk = b"x" * (MAX_PARTIAL - 1)
     written(tmp_path, ("out", chunk), ("out", chunk), ("out", b"end\nnext\n"))
     lines = list(store(tmp_path).read("r1", "step"))
-    assert [(len(each.text), each.continues) for each in lines] == [(2 * len(chunk), False), (3, True), (4, False)]
+    assert [(len(line.text), line.continues) for line in lines] == [(2 * len(chunk), False), (3, True), (4, False)]
 
 
 def test_the_file_is_bounded_over_all_attempts(tmp_path: Path) -> None:
@@ -103,7 +103,7 @@ def test_a_log_on_a_full_disk_ends_with_the_reason(tmp_path: Path) -> None:
         log.close()
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limit)
-    *lines, last = [each.text for each in store(tmp_path).read("r1", "step")]
+    *lines, last = [line.text for line in store(tmp_path).read("r1", "step")]
     assert set(lines) == {"0123456789"}
     assert last == "no space left on the disk; further output is discarded"
 
@@ -117,9 +117,9 @@ def test_merged_by_time(tmp_path: Path) -> None:
         second.note(f"b{number}")
     first.close()
     second.close()
-    assert [each.text for each in logs.read("r1")] == ["a0", "b0", "a1", "b1", "a2", "b2"]
+    assert [line.text for line in logs.read("r1")] == ["a0", "b0", "a1", "b1", "a2", "b2"]
     assert logs.paths("r1") == ["b", "pick[0]/pack"]
-    assert [(each.path, each.attempt, each.stream) for each in logs.read("r1", "b")] == [("b", 2, "graft")] * 3
+    assert [(line.path, line.attempt, line.stream) for line in logs.read("r1", "b")] == [("b", 2, "graft")] * 3
     assert list(logs.read("r2")) == []
     assert list(logs.read("r1", "zzz")) == []
     assert logs.run_ids() == ["r1"]
@@ -138,10 +138,10 @@ def test_a_run_may_have_more_logs_than_a_process_can_open(tmp_path: Path) -> Non
         log = logs.open_writer("r1", f"each[{step}]", 1)
         log.write("out", "\n".join(lines).encode())
         log.close()
-    before, found = len(os.listdir("/dev/fd")), logs.read("r1")
-    first = next(found)
+    before, reader = len(os.listdir("/dev/fd")), logs.read("r1")
+    first = next(reader)
     assert len(os.listdir("/dev/fd")) <= before
-    assert [each.text for each in (first, *found) if each.path == "each[7]"] == lines
+    assert [line.text for line in (first, *reader) if line.path == "each[7]"] == lines
 
 
 def test_follow(tmp_path: Path) -> None:
@@ -150,12 +150,12 @@ def test_follow(tmp_path: Path) -> None:
     assert follower.poll() == []
     log = logs.open_writer("r1", "a", 1)
     log.write("out", b"one\ntw")
-    assert [each.text for each in follower.poll()] == ["one"]
+    assert [line.text for line in follower.poll()] == ["one"]
     assert follower.poll() == []
     log.write("out", b"o\n")
     other = logs.open_writer("r1", "b", 1)
     other.note("new step")
-    assert [(each.path, each.text) for each in follower.poll()] == [("a", "two"), ("b", "new step")]
+    assert [(line.path, line.text) for line in follower.poll()] == [("a", "two"), ("b", "new step")]
     log.close()
     other.close()
 
@@ -165,8 +165,8 @@ def test_follower_reads_a_line_longer_than_the_poll_limit(tmp_path: Path) -> Non
     log = logs.open_writer("run", "a", 1)
     log.write("out", b"x" * 1000 + b"\nshort\n")
     follower = logs.follow("run")
-    found = [each.text for _ in range(3) for each in follower.poll(100)]
-    assert found == ["x" * 1000, "short"]
+    texts = [line.text for _ in range(3) for line in follower.poll(100)]
+    assert texts == ["x" * 1000, "short"]
     log.close()
 
 
@@ -178,12 +178,12 @@ def test_concurrent_writes(tmp_path: Path) -> None:
             log.note("x" * 100)
 
     threads = [threading.Thread(target=note_many) for _ in range(4)]
-    for each in threads:
-        each.start()
-    for each in threads:
-        each.join()
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
     log.close()
-    assert [each.text for each in store(tmp_path).read("r1", "step")] == ["x" * 100] * 800
+    assert [line.text for line in store(tmp_path).read("r1", "step")] == ["x" * 100] * 800
 
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
@@ -209,7 +209,7 @@ def test_fork_during_a_write_can_log(tmp_path: Path) -> None:
     may_go_on.set()
     thread.join()
     log.close()
-    assert [each.text for each in store(tmp_path).read("r1", "step")] == ["child", "parent"]
+    assert [line.text for line in store(tmp_path).read("r1", "step")] == ["child", "parent"]
 
 
 def test_finalizer_can_log_during_a_write(tmp_path: Path) -> None:
@@ -224,7 +224,7 @@ def test_finalizer_can_log_during_a_write(tmp_path: Path) -> None:
     thread = threading.Thread(target=log.write, args=("out", b"line\n"), daemon=True)
     thread.start()
     thread.join(PATIENCE_SECONDS)
-    assert [each.text for each in store(tmp_path).read("r1", "step")] == ["gone", "line"]
+    assert [line.text for line in store(tmp_path).read("r1", "step")] == ["gone", "line"]
 
 
 @pytest.mark.parametrize("character", ["a", "é", "€", "😀", "%"])
@@ -232,13 +232,13 @@ def test_finalizer_can_log_during_a_write(tmp_path: Path) -> None:
 def test_the_log_of_a_step_with_a_long_name_is_found(tmp_path: Path, character: str, shift: int) -> None:
     logs, path = store(tmp_path), f"{'s' * shift}[{character * 250}]"
     logs.open_writer("r1", path, 1).note("here")
-    for found in (logs.read("r1"), logs.read("r1", path), logs.follow("r1").poll()):
-        assert [line.text for line in found] == ["here"]
+    for lines in (logs.read("r1"), logs.read("r1", path), logs.follow("r1").poll()):
+        assert [line.text for line in lines] == ["here"]
 
 
 @given(st.text(max_size=300), st.text(max_size=300))
 def test_file_names_are_safe_and_distinct(first: str, second: str) -> None:
-    first, second = (each.encode("utf-8", "replace").decode() for each in (first, second))
+    first, second = (item.encode("utf-8", "replace").decode() for item in (first, second))
     name = safe_name(first)
     assert len(f"{name}.log".encode()) <= 255
     assert "/" not in name
@@ -261,14 +261,14 @@ def test_every_byte_is_kept(tmp_path_factory: pytest.TempPathFactory, chunks: li
     directory = tmp_path_factory.mktemp("log")
     text = written(directory, *chunks)
     for stream in ("out", "err"):
-        wanted = b"".join(data for name, data in chunks if name == stream)
+        expected = b"".join(data for name, data in chunks if name == stream)
         marker = f"{PREFIX} 1 {stream} ".encode()
         lines = [
             line[len(marker) :]
             for line in text.encode("utf-8", "surrogateescape").split(b"\n")
             if line.startswith(marker)
         ]
-        assert lines == wanted.removesuffix(b"\n").split(b"\n") if wanted else lines == []
+        assert lines == expected.removesuffix(b"\n").split(b"\n") if expected else lines == []
 
 
 SECRETS = st.lists(st.text("ab", min_size=4, max_size=7), min_size=1, max_size=3)
@@ -279,8 +279,8 @@ def test_streaming_redaction_matches_whole_text_redaction(secrets: list[str], te
     redactor = Redactor(secrets)
     stream = RedactedStream(redactor)
     edges = [0, *sorted(min(cut, len(text)) for cut in cuts), len(text)]
-    pieces = [stream.feed(text[start:end].encode()) for start, end in itertools.pairwise(edges)]
-    cleaned = b"".join([*pieces, stream.finish()])
+    chunks = [stream.feed(text[start:end].encode()) for start, end in itertools.pairwise(edges)]
+    cleaned = b"".join([*chunks, stream.finish()])
     assert cleaned == redactor.redact(text.encode())
     for secret in secrets:
         assert secret.encode() not in cleaned
@@ -311,11 +311,11 @@ def test_the_logs_of_a_run_are_bounded_together(tmp_path: Path) -> None:
             log.write("out", b"%d %s\n" % (number, b"x" * 40))
     for log in writers:
         log.close()
-    sizes = [each.stat().st_size for each in (tmp_path / "r").iterdir()]
+    sizes = [path.stat().st_size for path in (tmp_path / "r").iterdir()]
     assert 3_000 < sum(sizes) < 6_000
-    told = [line.text for line in here.read("r") if line.stream == "graft"]
-    assert told
-    assert set(told) == {"the logs of this run have reached 4000 bytes; further output is discarded"}
+    messages = [line.text for line in here.read("r") if line.stream == "graft"]
+    assert messages
+    assert set(messages) == {"the logs of this run have reached 4000 bytes; further output is discarded"}
     other = here.open_writer("other", "step", 1)  # has a separate limit
     other.note("fits")
     other.close()
@@ -331,6 +331,6 @@ def test_exactly_full_log_reports_truncation_only_on_overflow(tmp_path: Path, mo
     if more:
         log.write("out", b"lost\n")
     log.close()
-    texts = [each.text for each in logs.read("r")]
+    texts = [entry.text for entry in logs.read("r")]
     assert texts[:3] == ["0123456789"] * 3
     assert texts[3:] == ["the log of this step has reached 126 bytes; further output is discarded"] * more

@@ -36,8 +36,8 @@ async def test_a_step_that_blocks_the_loop_is_named_in_its_log(bench: Bench) -> 
     for name in ("waits", "blocks", "blocks_in_a_task"):
         action = PythonAction(f"steps:{name}", const({"log": str(bench.logs.file("r1", name))}))
         pending.append(bench.start(bench.assign(action, path=name)))
-    for each in pending:
-        assert (await each.wait()).status == "succeeded"
+    for attempt in pending:
+        assert (await attempt.wait()).status == "succeeded"
     for name in ("blocks", "blocks_in_a_task"):
         (line,) = bench.log(name)
         assert re.match(r"graft the step has blocked .* for [1-9]\d*\.\d s at steps\.py:8; ", line), line

@@ -33,7 +33,7 @@ from tests.worker.limits import HOUR_MS, HOUR_SECONDS, LONG_SECONDS, advance, wi
 needs_proc = pytest.mark.skipif(not LINUX, reason="looks into /proc")
 
 
-async def begin(bench: Bench, command: str, trap: str = "true") -> Pending:
+async def start_attempt(bench: Bench, command: str, trap: str = "true") -> Pending:
     """Start an attempt and wait until its command is running."""
     pending = bench.start(bench.assign(RunAction(f"{trap}; echo $$ > pid; mv pid runs; {command}")))
     await until((bench.base / "runs").exists)
@@ -44,7 +44,7 @@ def pid(bench: Bench) -> int:
     return int((bench.base / "runs").read_text())
 
 
-def guardian_of(bench: Bench) -> int:
+def supervisor_of(bench: Bench) -> int:
     """Return the PID of the command's parent, which is its supervisor."""
     return int(Path(f"/proc/{pid(bench)}/stat").read_text().rpartition(")")[2].split()[1])
 
@@ -96,8 +96,8 @@ async def test_spawn_failure_does_not_affect_other_processes(
 @everywhere_in_ci
 @needs_proc
 async def test_killed_supervisor_loses_its_attempts(bench: Bench) -> None:
-    pending = await begin(bench, "sleep 300")
-    os.kill(guardian_of(bench), signal.SIGKILL)
+    pending = await start_attempt(bench, "sleep 300")
+    os.kill(supervisor_of(bench), signal.SIGKILL)
     assert (await pending.wait()).status == "lost"
     assert json.loads((await bench.run("echo again")).value or b"") == "again"
 
@@ -107,14 +107,14 @@ async def test_killed_supervisor_loses_its_attempts(bench: Bench) -> None:
 
 @everywhere
 @needs_proc
-@pytest.mark.parametrize(("trap", "guardian_first"), [("true", True), ("true", False), ("trap 'exit 3' TERM", True)])
+@pytest.mark.parametrize(("trap", "supervisor_first"), [("true", True), ("true", False), ("trap 'exit 3' TERM", True)])
 @with_limits({"kinds.commands.SIGNAL_DELAY_SECONDS": LONG_SECONDS})
-async def test_service_wide_sigterm_loses_the_attempts(bench: Bench, trap: str, guardian_first: bool) -> None:
+async def test_service_wide_sigterm_loses_the_attempts(bench: Bench, trap: str, supervisor_first: bool) -> None:
     """The command may die from the signal, or trap it and exit with an error."""
-    pending = await begin(bench, "while :; do sleep 0.01; done", trap)
-    targets = [guardian_of(bench), pid(bench)]
-    for each in targets if guardian_first else reversed(targets):
-        os.kill(each, signal.SIGTERM)
+    pending = await start_attempt(bench, "while :; do sleep 0.01; done", trap)
+    targets = [supervisor_of(bench), pid(bench)]
+    for target in targets if supervisor_first else reversed(targets):
+        os.kill(target, signal.SIGTERM)
     outcome = await pending.wait()
     assert outcome.status == "lost"
     assert outcome.error is not None
@@ -125,7 +125,7 @@ async def test_service_wide_sigterm_loses_the_attempts(bench: Bench, trap: str, 
 
 @everywhere
 async def test_sigterm_to_one_command_fails_its_step(bench: Bench) -> None:
-    pending = await begin(bench, "sleep 300")
+    pending = await start_attempt(bench, "sleep 300")
     os.kill(pid(bench), signal.SIGTERM)
     outcome = await pending.wait()
     assert (outcome.status, outcome.error and outcome.error.type) == ("failed", "signal.SIGTERM")
@@ -133,8 +133,8 @@ async def test_sigterm_to_one_command_fails_its_step(bench: Bench) -> None:
 
 @needs_proc
 async def test_clean_exit_on_service_wide_sigterm_succeeds(bench: Bench) -> None:
-    pending = await begin(bench, "while :; do sleep 0.01; done", "trap 'echo saved; exit 0' TERM")
-    os.kill(guardian_of(bench), signal.SIGTERM)
+    pending = await start_attempt(bench, "while :; do sleep 0.01; done", "trap 'echo saved; exit 0' TERM")
+    os.kill(supervisor_of(bench), signal.SIGTERM)
     os.kill(pid(bench), signal.SIGTERM)
     assert json.loads((await pending.wait()).value or b"") == "saved"
 
@@ -155,15 +155,15 @@ async def test_exited_daemons_are_reaped(bench: Bench, wipe: str) -> None:
             bench.start(bench.assign(RunAction(f"({wipe}setsid sleep 0.05 &); sleep 0.1"), path=f"step[{index}]"))
             for index in range(10)
         ]
-        assert {(await each.wait()).status for each in pending} == {"succeeded"}
-    guardian = bench.worker.guardian_pid
-    assert guardian is not None
-    await until(lambda: zombies_of(guardian) == 0)
+        assert {(await attempt.wait()).status for attempt in pending} == {"succeeded"}
+    supervisor = bench.worker.guardian_pid
+    assert supervisor is not None
+    await until(lambda: zombies_of(supervisor) == 0)
 
 
 @needs_proc
 async def test_a_daemon_that_ends_while_its_step_runs_is_reaped(bench: Bench) -> None:
-    pending = await begin(bench, "sleep 300", "(setsid sh -c 'echo $$ > daemon; kill $$' &)")
+    pending = await start_attempt(bench, "sleep 300", "(setsid sh -c 'echo $$ > daemon; kill $$' &)")
     await until(lambda: (bench.base / "daemon").exists() and (bench.base / "daemon").read_text().strip())
     daemon = int((bench.base / "daemon").read_text())
     await until(lambda: not Path(f"/proc/{daemon}").exists())

@@ -41,9 +41,9 @@ def test_overlap(tmp_path, first, second, expected):
 
 
 async def hold(bench, pattern):
-    holder = bench.start(bench.assign(RunAction(HOLD), path="holder", artifacts=(pattern,)))
+    owner = bench.start(bench.assign(RunAction(HOLD), path="holder", artifacts=(pattern,)))
     await until((bench.base / "held").exists)
-    return holder
+    return owner
 
 
 @everywhere_in_ci
@@ -61,13 +61,13 @@ async def test_waiting_counts_towards_neither_timeout_nor_heartbeat(bench, clock
 
 
 async def test_distinct_paths_do_not_wait_and_a_cancel_releases_the_lock(bench):
-    holder = await hold(bench, "a")
+    owner = await hold(bench, "a")
     assert value(await bench.run("echo > b", output="file", output_path="b"))["size"] == 1
     first, second = (bench.start(bench.assign(RunAction("true"), path=name, artifacts=("a",))) for name in "xy")
     await until(lambda: bench.log("x") and bench.log("y"))
     first.cancel()
     assert (await first.wait()).status == "cancelled"
-    holder.cancel()
+    owner.cancel()
     assert (await second.wait()).status == "succeeded"
 
 

@@ -29,7 +29,7 @@ class Row(msgspec.Struct):
 
 
 @pytest.mark.parametrize(
-    ("value", "wanted"),
+    ("value", "expected"),
     [
         ((1, 2), [1, 2]),
         ({"a": None}, {"a": None}),
@@ -40,8 +40,8 @@ class Row(msgspec.Struct):
         (2**100, 2**100),
     ],
 )
-def test_serializable_values(value: Any, wanted: Any) -> None:
-    assert json.loads(encode_result(value, None, 1000)) == wanted
+def test_serializable_values(value: Any, expected: Any) -> None:
+    assert json.loads(encode_result(value, None, 1000)) == expected
 
 
 @pytest.mark.parametrize(
@@ -90,14 +90,14 @@ KEYS = st.dictionaries(st.text("12.5", max_size=3) | st.integers(0, 12) | st.sam
 
 @given(st.lists(KEYS))
 def test_key_collisions_never_drop_values(value: list[dict[Any, None]]) -> None:
-    kept = [len({str(key) for key in table}) == len(table) for table in value]
+    has_unique_keys = [len({str(key) for key in table}) == len(table) for table in value]
     try:
-        found = json.loads(encode_result(value, None, 1 << 20))
+        decoded = json.loads(encode_result(value, None, 1 << 20))
     except StepFailure:
-        assert not all(kept)
+        assert not all(has_unique_keys)
     else:
-        assert all(kept)
-        assert list(map(len, found)) == list(map(len, value))
+        assert all(has_unique_keys)
+        assert list(map(len, decoded)) == list(map(len, value))
 
 
 @given(st.text(max_size=300), st.integers(10, 100))

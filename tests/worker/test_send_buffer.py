@@ -50,16 +50,16 @@ SIZES = st.sampled_from([1, 100, MIN_SPILL_BYTES - 1, MIN_SPILL_BYTES, 300_000])
 
 
 @given(st.lists(st.tuples(SIZES, st.booleans(), SIZES), max_size=30), st.sampled_from(["new", "no/such", None]))
-def test_frames_arrive_whole_and_in_order(turns: list[tuple[int, bool, int]], place: str | None) -> None:
+def test_frames_arrive_whole_and_in_order(batches: list[tuple[int, bool, int]], location: str | None) -> None:
     """Cover a usable spill directory, an unusable one and none."""
     with (
         pytest.MonkeyPatch.context() as patch,
         tempfile.TemporaryDirectory() as base,
-        connected(None if place is None else Path(base, place)) as (buffer, member),
+        connected(None if location is None else Path(base, location)) as (buffer, member),
     ):
         patch.setattr(loop, "FULL_BYTES", 2 * MIN_SPILL_BYTES)
         sent, received = bytearray(), bytearray()
-        for number, (size, pushes, reads) in enumerate(turns):
+        for number, (size, pushes, reads) in enumerate(batches):
             buffer.put(frame := bytes([number]) * size)
             sent += frame
             if pushes:

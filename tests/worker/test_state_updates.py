@@ -64,11 +64,11 @@ async def test_invalid_update_fails_the_step(bench: Bench, written: str, type_: 
     assert outcome.error.title.startswith(title)
 
 
-@pytest.mark.parametrize(("make", "why"), [("mkfifo", "not a regular file"), ("mkdir", "Is a directory")])
-async def test_non_regular_state_file_fails_without_blocking(bench: Bench, make: str, why: str) -> None:
+@pytest.mark.parametrize(("make", "reason"), [("mkfifo", "not a regular file"), ("mkdir", "Is a directory")])
+async def test_non_regular_state_file_fails_without_blocking(bench: Bench, make: str, reason: str) -> None:
     outcome = await do(bench, RunAction(f'rm "$GRAFT_STATE"; {make} "$GRAFT_STATE"'))
     assert outcome.error is not None
-    assert outcome.error.title == f"$GRAFT_STATE cannot be read: {why}"
+    assert outcome.error.title == f"$GRAFT_STATE cannot be read: {reason}"
 
 
 @everywhere

@@ -70,11 +70,11 @@ async def test_spawn_burst_does_not_delay_reaping(tmp_path: Path) -> None:
     """The killed process is reaped by the middle of the burst."""
     async with open_supervisor() as guardians, trio.open_nursery() as nursery:
         first = await guardians.spawn(["sleep", "300"], ENVIRONMENT, tmp_path, on_output=ignore)
-        guardian, pid = guardians.pid, first.pid
-        assert guardian is not None
+        supervisor, pid = guardians.pid, first.pid
+        assert supervisor is not None
         assert pid is not None
-        os.kill(guardian, signal.SIGSTOP)
-        await until(lambda: state(guardian) == "T")
+        os.kill(supervisor, signal.SIGSTOP)
+        await until(lambda: state(supervisor) == "T")
         os.kill(pid, signal.SIGKILL)
         await until(lambda: state(pid) == "Z")
 
@@ -85,7 +85,7 @@ async def test_spawn_burst_does_not_delay_reaping(tmp_path: Path) -> None:
         for argv in [["true"]] * 8 + [["test", "!", "-e", f"/proc/{pid}"]] * 8:
             nursery.start_soon(run, *argv)
             await trio.testing.wait_all_tasks_blocked()
-        os.kill(guardian, signal.SIGCONT)
+        os.kill(supervisor, signal.SIGCONT)
         assert await first.wait() == -signal.SIGKILL
 
 
@@ -98,10 +98,10 @@ async def test_surviving_fork_does_not_delay_shutdown(tmp_path: Path) -> None:
         if fork == 0:
             signal.pause()
             os._exit(0)
-        began = trio.current_time()
+        started = trio.current_time()
     os.kill(fork, signal.SIGKILL)
     await trio.to_thread.run_sync(os.waitpid, fork, 0)
-    assert trio.current_time() - began < PATIENCE_SECONDS, "the limit for a shutdown is lifted"
+    assert trio.current_time() - started < PATIENCE_SECONDS, "the limit for a shutdown is lifted"
 
 
 async def test_unread_output_applies_backpressure(tmp_path: Path) -> None:
@@ -140,10 +140,10 @@ async def test_supervisor_is_exempt_from_the_inherited_file_limit(
     async with open_supervisor() as guardians:
         for _ in range(16):
             await guardians.spawn(["sleep", "300"], ENVIRONMENT, tmp_path, on_output=ignore)
-        asking = await guardians.spawn(
+        limit_process = await guardians.spawn(
             ["sh", "-c", "ulimit -n"], ENVIRONMENT, tmp_path, on_output=lambda _, data: written.append(data)
         )
-        assert await asking.wait() == 0
+        assert await limit_process.wait() == 0
     assert b"".join(written) == b"16\n"
 
 

@@ -114,9 +114,9 @@ async def test_attempts_start_in_order(bench: Bench) -> None:
             bench.assign(PythonAction("ordered:one", const({})), run_no=run_no, path=f"m[{i}]") for i in range(5)
         ]
         bench.settled.clear()
-        for attempt in [bench.start(replace(each, key=(run_no, 1, i))) for i, each in enumerate(assigned)]:
+        for attempt in [bench.start(replace(assignment, key=(run_no, 1, i))) for i, assignment in enumerate(assigned)]:
             await attempt.wait()
-        assert [assignment.path for assignment, _ in bench.settled] == [each.path for each in assigned]
+        assert [assignment.path for assignment, _ in bench.settled] == [assignment.path for assignment in assigned]
 
 
 @pytest.mark.parametrize(
@@ -128,7 +128,7 @@ async def test_attempt_is_freed_without_cyclic_gc(bench: Bench, action: PythonAc
     (bench.base / "freed.py").write_text("async def one(n): return n\ndef two(): return 2\n")
 
     def count() -> int:
-        return sum(type(each) is RunningAttempt for each in gc.get_objects())
+        return sum(type(obj) is RunningAttempt for obj in gc.get_objects())
 
     gc.disable()
     try:

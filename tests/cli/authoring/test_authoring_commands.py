@@ -40,21 +40,21 @@ BAD = """
 
 def test_check_accepts_valid_flow(graft: Graft, write: Any) -> None:
     write("good.toml", GOOD)
-    ended = graft("check", "good.toml")
-    assert (ended.code, ended.out, ended.err) == (0, "good.toml: ok, 2 nodes\n", "")
+    result = graft("check", "good.toml")
+    assert (result.code, result.out, result.err) == (0, "good.toml: ok, 2 nodes\n", "")
     assert graft("check", "good.toml", "--json").out == ""
 
 
 def test_check_reports_every_error_of_every_flow(graft: Graft, write: Any) -> None:
     write("good.toml", GOOD)
     write("bad.toml", BAD)
-    ended = graft("check", "bad.toml", "good.toml", "gone.toml")
-    assert ended.code == 2
-    assert ended.out == "good.toml: ok, 2 nodes\n"
-    assert ended.err.count("error[GR") >= 2
-    assert "--> bad.toml:6:10" in ended.err
-    assert "`graft explain GR" in ended.err
-    assert "error: there is no file gone.toml\n" in ended.err
+    result = graft("check", "bad.toml", "good.toml", "gone.toml")
+    assert result.code == 2
+    assert result.out == "good.toml: ok, 2 nodes\n"
+    assert result.err.count("error[GR") >= 2
+    assert "--> bad.toml:6:10" in result.err
+    assert "`graft explain GR" in result.err
+    assert "error: there is no file gone.toml\n" in result.err
 
 
 @pytest.mark.parametrize(
@@ -76,9 +76,9 @@ def test_files_outside_project_require_allow_outside(graft: Graft, write: Any, c
 
 def test_check_as_json(graft: Graft, write: Any) -> None:
     write("bad.toml", BAD)
-    ended = graft("check", "bad.toml", "gone.toml", "--json")
-    assert (ended.code, ended.err) == (2, "")
-    *problems, gone = [json.loads(line) for line in ended.out.splitlines()]
+    result = graft("check", "bad.toml", "gone.toml", "--json")
+    assert (result.code, result.err) == (2, "")
+    *problems, gone = [json.loads(line) for line in result.out.splitlines()]
     assert {problem["severity"] for problem in problems} == {"error"}
     assert {"code", "message", "file", "line", "column", "end_column", "wanted", "got", "suggestion"} <= problems[
         0
@@ -90,16 +90,16 @@ def test_check_as_json(graft: Graft, write: Any) -> None:
 def test_check_without_python(graft: Graft, write: Any) -> None:
     write("py.toml", 'graft = 1\nname = "py"\n[nodes.a]\npython = "gone_module:f"\n')
     assert graft("check", "py.toml", "--no-python").code == 0
-    ended = graft("check", "py.toml")
-    assert ended.code == 2
-    assert "gone_module" in ended.err
+    result = graft("check", "py.toml")
+    assert result.code == 2
+    assert "gone_module" in result.err
 
 
 def test_a_flow_that_does_not_compile_does_not_run(graft: Graft, write: Any, tmp_path: Path) -> None:
     write("bad.toml", BAD)
-    ended = graft("run", "bad.toml", "--anything")
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err == graft("check", "bad.toml").err.rstrip("\n") + "\n"
+    result = graft("run", "bad.toml", "--anything")
+    assert (result.code, result.out) == (2, "")
+    assert result.err == graft("check", "bad.toml").err.rstrip("\n") + "\n"
     assert not (tmp_path / ".graft").exists()
 
 
@@ -113,8 +113,8 @@ def test_diagnostics_in_colour(graft: Graft, write: Any, monkeypatch: pytest.Mon
 def test_non_utf8_flow_is_rejected(graft: Graft, tmp_path: Path) -> None:
     (tmp_path / "flow.toml").write_bytes(b"graft = 1\nname = '\xff'\n")
     assert graft("check", "flow.toml").code == 2
-    ended = graft("fmt", "flow.toml")
-    assert (ended.code, ended.err) == (2, "error: flow.toml is not UTF-8: byte 18 is 0xff\n")
+    result = graft("fmt", "flow.toml")
+    assert (result.code, result.err) == (2, "error: flow.toml is not UTF-8: byte 18 is 0xff\n")
 
 
 def test_fmt(graft: Graft, write: Any, tmp_path: Path) -> None:
@@ -132,7 +132,7 @@ def test_fmt(graft: Graft, write: Any, tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o777 == 0o640
     again = graft("fmt", "flow.toml", "--check")
     assert (again.code, again.out, again.err) == (0, "", "")
-    assert [each.name for each in tmp_path.iterdir()] == ["flow.toml"]
+    assert [entry.name for entry in tmp_path.iterdir()] == ["flow.toml"]
 
 
 def test_fmt_follows_a_link(graft: Graft, write: Any, tmp_path: Path) -> None:
@@ -149,35 +149,35 @@ def test_fmt_skips_python_files(graft: Graft, write: Any) -> None:
     toml = write("other.toml", "graft=1\n")
     before = path.read_text()
     for name in ("flow.py", "flow.py:f", "."):
-        ended = graft("fmt", name, "other.toml")
-        assert ended.code == 0, ended.err
-        assert "skipped flow.py: format Python files with `ruff format`\n" in ended.err
+        result = graft("fmt", name, "other.toml")
+        assert result.code == 0, result.err
+        assert "skipped flow.py: format Python files with `ruff format`\n" in result.err
     assert (path.read_text(), toml.read_text()) == (before, "graft = 1\n")
 
 
 def test_fmt_reads_stdin(graft: Graft, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO("graft=1\n"))
-    ended = graft("fmt", "-")
-    assert (ended.code, ended.out) == (0, "graft = 1\n")
+    result = graft("fmt", "-")
+    assert (result.code, result.out) == (0, "graft = 1\n")
     monkeypatch.setattr("sys.stdin", io.StringIO("graft=1\n"))
     assert graft("fmt", "--diff", "-").out.splitlines()[-2:] == ["-graft=1", "+graft = 1"]
 
 
 def test_fmt_rejects_invalid_toml(graft: Graft, write: Any) -> None:
     path = write("flow.toml", "graft = \n")
-    ended = graft("fmt", "flow.toml")
-    assert ended.code == 2
-    assert "flow.toml:1:" in ended.err
+    result = graft("fmt", "flow.toml")
+    assert result.code == 2
+    assert "flow.toml:1:" in result.err
     assert path.read_text() == "graft = \n"
 
 
 def test_fmt_continues_after_invalid_file(graft: Graft, write: Any) -> None:
     write("a.toml", "graft = \n")
     good = write("b.toml", "graft=1\n")
-    ended = graft("fmt", "a.toml", "none.toml", "b.toml")
-    assert ended.code == 2
-    assert "a.toml:1:" in ended.err
-    assert "there is no file none.toml" in ended.err
+    result = graft("fmt", "a.toml", "none.toml", "b.toml")
+    assert result.code == 2
+    assert "a.toml:1:" in result.err
+    assert "there is no file none.toml" in result.err
     assert good.read_text() == "graft = 1\n"
 
 
@@ -185,8 +185,8 @@ def test_fmt_continues_after_invalid_file(graft: Graft, write: Any) -> None:
 def test_fmt_reports_read_only_directory(graft: Graft, write: Any, tmp_path: Path) -> None:
     write("sub/flow.toml", "graft=1\n")
     (tmp_path / "sub").chmod(0o555)
-    ended = graft("fmt", "sub/flow.toml")
-    assert (ended.code, ended.err) == (2, "error: sub/flow.toml cannot be written: Permission denied\n")
+    result = graft("fmt", "sub/flow.toml")
+    assert (result.code, result.err) == (2, "error: sub/flow.toml cannot be written: Permission denied\n")
 
 
 @pytest.mark.parametrize("character", ["a", "ë"])
@@ -200,15 +200,15 @@ def test_maximum_length_file_name(graft: Graft, write: Any, tmp_path: Path, char
 
 
 def test_schema(graft: Graft, tmp_path: Path) -> None:
-    ended = graft("schema")
-    assert ended.code == 0
-    assert json.loads(ended.out)["properties"].keys() >= {"graft", "nodes", "params"}
+    result = graft("schema")
+    assert result.code == 0
+    assert json.loads(result.out)["properties"].keys() >= {"graft", "nodes", "params"}
     written = graft("schema", "-o", "s.json")
     assert (written.out, written.err) == (
         "",
         "wrote s.json; to use it, start a flow in that directory with `#:schema ./s.json`\n",
     )
-    assert (tmp_path / "s.json").read_text() == ended.out
+    assert (tmp_path / "s.json").read_text() == result.out
     refused = graft("schema", "-o", "no/s.json")
     assert (refused.code, refused.err) == (2, "error: no/s.json cannot be written: No such file or directory\n")
 
@@ -219,9 +219,9 @@ def test_schema(graft: Graft, tmp_path: Path) -> None:
 )
 def test_graph(graft: Graft, write: Any, tmp_path: Path, format_: str, beginning: str) -> None:
     write("good.toml", GOOD)
-    ended = graft("graph", "good.toml", "--format", format_)
-    assert ended.code == 0
-    assert ended.out.lstrip().startswith(beginning)
+    result = graft("graph", "good.toml", "--format", format_)
+    assert result.code == 0
+    assert result.out.lstrip().startswith(beginning)
     assert graft("graph", "good.toml").out.startswith("good")
 
 
@@ -242,9 +242,9 @@ def test_graph_of_a_run(graft: Graft, write: Any, tmp_path: Path) -> None:
 
 
 def test_explain_a_code(graft: Graft) -> None:
-    ended = graft("explain", "gr010")
-    assert ended.code == 0
-    assert ended.out.startswith("# GR010: unknown key\n")
+    result = graft("explain", "gr010")
+    assert result.code == 0
+    assert result.out.startswith("# GR010: unknown key\n")
     assert "GR010" in graft("explain").out
     wrong = graft("explain", "GR999")
     assert (wrong.code, wrong.err) == (2, "error: unknown error code GR999\n  `graft explain` lists them\n")
@@ -291,11 +291,11 @@ def test_new_writes_and_references_schema(graft: Graft, tmp_path: Path) -> None:
 
 def test_new_overwrites_nothing(graft: Graft, write: Any, tmp_path: Path) -> None:
     flow = write("demo/flow.toml", "mine")
-    ended = graft("new", "demo")
-    assert ended.code == 2
-    assert ended.err == "error: demo/flow.toml already exists\n  nothing was written; choose another name\n"
+    result = graft("new", "demo")
+    assert result.code == 2
+    assert result.err == "error: demo/flow.toml already exists\n  nothing was written; choose another name\n"
     assert flow.read_text() == "mine"
-    assert [each.name for each in (tmp_path / "demo").iterdir()] == ["flow.toml"]
+    assert [path.name for path in (tmp_path / "demo").iterdir()] == ["flow.toml"]
 
 
 @pytest.mark.parametrize(
@@ -310,8 +310,8 @@ def test_new_overwrites_nothing(graft: Graft, write: Any, tmp_path: Path) -> Non
     ],
 )
 def test_new_rejects_invalid_arguments(graft: Graft, args: list[str], message: str) -> None:
-    ended = graft("new", *args)
-    assert (ended.code, ended.err) == (2, message)
+    result = graft("new", *args)
+    assert (result.code, result.err) == (2, message)
 
 
 def test_new_list(graft: Graft) -> None:
@@ -320,11 +320,11 @@ def test_new_list(graft: Graft) -> None:
 
 @pytest.mark.parametrize("shell", SHELLS)
 def test_completion_scripts(graft: Graft, shell: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    ended = graft("completion", shell)
-    assert ended.code == 0
-    assert "_GRAFT_COMPLETE" in ended.out
+    result = graft("completion", shell)
+    assert result.code == 0
+    assert "_GRAFT_COMPLETE" in result.out
     monkeypatch.setenv("SHELL", f"/usr/bin/{shell}")
-    assert graft("completion").out == ended.out
+    assert graft("completion").out == result.out
     monkeypatch.setenv("SHELL", "/bin/ksh")
     assert graft("completion").code == 2
 
@@ -332,7 +332,7 @@ def test_completion_scripts(graft: Graft, shell: str, monkeypatch: pytest.Monkey
 def test_check_distinguishes_warnings_from_errors(graft: Graft, write: Any) -> None:
     write("flow.toml", "[nodes.a]\nvalue = 1\n[nodes.b]\nneeds = ['a', 'a']\nvalue = '${ a.oot }'\n")
     problems = [json.loads(line) for line in graft("check", "flow.toml", "--json").out.splitlines()]
-    assert {each["code"]: each["severity"] for each in problems} == {"GR208": "warning", "GR122": "error"}
+    assert {problem["code"]: problem["severity"] for problem in problems} == {"GR208": "warning", "GR122": "error"}
 
 
 @pytest.mark.parametrize(
@@ -341,8 +341,8 @@ def test_check_distinguishes_warnings_from_errors(graft: Graft, write: Any) -> N
 def test_missing_flow_suggests_similar_name(graft: Graft, write: Any, given: str, meant: str) -> None:
     for name in ("flow.py", "orders.toml", "order.flowtest.toml"):
         write(name, "")
-    ended = graft("run", given)
-    assert (ended.code, ended.err) == (2, f"error: there is no file {given}\n  did you mean {meant}?\n")
+    result = graft("run", given)
+    assert (result.code, result.err) == (2, f"error: there is no file {given}\n  did you mean {meant}?\n")
 
 
 def test_completion_falls_back_to_files(graft: Graft, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -355,9 +355,9 @@ def complete(graft: Graft, monkeypatch: pytest.MonkeyPatch, words: str, kind: st
     monkeypatch.setenv("_GRAFT_COMPLETE", "bash_complete")
     monkeypatch.setenv("COMP_WORDS", words)
     monkeypatch.setenv("COMP_CWORD", str(len(words.split(" ")) - 1))
-    ended = graft()
-    assert (ended.code, ended.err) == (0, "")
-    return [line.removeprefix(f"{kind},") for line in ended.out.splitlines()]
+    result = graft()
+    assert (result.code, result.err) == (0, "")
+    return [line.removeprefix(f"{kind},") for line in result.out.splitlines()]
 
 
 def test_completion(graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -379,15 +379,17 @@ def test_completion(graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch) -
     assert complete(graft, monkeypatch, "graft new x --template n") == ["nightly"]
 
 
-@pytest.mark.parametrize(("shell", "word", "said"), [("zsh", "4", "plain\nsmall\n_\n"), ("fish", "s", "plain,small\n")])
+@pytest.mark.parametrize(
+    ("shell", "word", "expected"), [("zsh", "4", "plain\nsmall\n_\n"), ("fish", "s", "plain,small\n")]
+)
 def test_zsh_and_fish_completion(
-    graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch, shell: str, word: str, said: str
+    graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch, shell: str, word: str, expected: str
 ) -> None:
     write("good.toml", GOOD + '    [params.size]\n    values = ["small", "large"]\n')
     monkeypatch.setenv("_GRAFT_COMPLETE", f"{shell}_complete")
     monkeypatch.setenv("COMP_WORDS", "graft run good.toml --size s")
     monkeypatch.setenv("COMP_CWORD", word)
-    assert graft().out == said
+    assert graft().out == expected
 
 
 PARAMS = """
@@ -429,9 +431,9 @@ PARAMS = """
 
 
 def outputs(graft: Graft, *args: str) -> Any:
-    ended = graft("run", "flow.toml", "--ephemeral", *args)
-    assert ended.code == 0, ended.err
-    return json.loads(ended.out)["all"]
+    result = graft("run", "flow.toml", "--ephemeral", *args)
+    assert result.code == 0, result.err
+    return json.loads(result.out)["all"]
 
 
 def test_params_become_flags(graft: Graft, write: Any) -> None:
@@ -464,18 +466,18 @@ def test_params_become_flags(graft: Graft, write: Any) -> None:
 def test_flags_override_params_file(graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     write("flow.toml", PARAMS)
     write("p.toml", 'order_id = "ord_2"\ncount = 9\nid = "customer"\n')
-    found = outputs(graft, "--params-file", "p.toml", "--count", "8")
-    assert (found["order_id"], found["count"], found["id"]) == ("ord_2", 8, "customer")
+    values = outputs(graft, "--params-file", "p.toml", "--count", "8")
+    assert (values["order_id"], values["count"], values["id"]) == ("ord_2", 8, "customer")
     monkeypatch.setattr("sys.stdin", io.StringIO('{"order_id": "ord_3", "extra": null}'))
-    found = outputs(graft, "--params-file", "-")
-    assert (found["order_id"], found["extra"]) == ("ord_3", None)
+    values = outputs(graft, "--params-file", "-")
+    assert (values["order_id"], values["extra"]) == ("ord_3", None)
 
 
 def test_help_lists_flow_params(graft: Graft, write: Any) -> None:
     write("flow.toml", PARAMS)
-    ended = graft("run", "flow.toml", "--help")
-    assert ended.code == 0
-    about = ended.out[ended.out.index("Parameters of shop:") : ended.out.index("\nOptions:")]
+    result = graft("run", "flow.toml", "--help")
+    assert result.code == 0
+    about = result.out[result.out.index("Parameters of shop:") : result.out.index("\nOptions:")]
     assert about == golden("""
         Parameters of shop:
           --order-id STRING     which order [matches ^ord_[a-z0-9]+$; required]
@@ -492,44 +494,44 @@ def test_help_lists_flow_params(graft: Graft, write: Any) -> None:
 
 def test_invalid_params_are_reported_together(graft: Graft, write: Any) -> None:
     write("flow.toml", PARAMS)
-    ended = graft("run", "flow.toml", "--count", "many", "--size", "huge")
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err.startswith("error: the flow `shop` cannot start with these params:\n")
+    result = graft("run", "flow.toml", "--count", "many", "--size", "huge")
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith("error: the flow `shop` cannot start with these params:\n")
     for part in ("`order_id` is missing", "`count`: expected int", "`size`: "):
-        assert part in ended.err
-    assert ended.err.endswith("\n  `graft run flow.toml --help` lists them\n")
+        assert part in result.err
+    assert result.err.endswith("\n  `graft run flow.toml --help` lists them\n")
 
 
 def test_option_shadowing_param_warns(graft: Graft, write: Any) -> None:
     write("flow.toml", "[params.data]\ndefault = 'a.csv'\n[nodes.a]\nvalue = 1\nwhen = \"params.data != ''\"\n")
-    ended = graft("run", "flow.toml", "--data", "b.csv", "--dry-run")
-    assert "--data is an option of `graft run`, and does not set the param `data`" in ended.err
-    assert "only when params.data != ''" in ended.out
+    result = graft("run", "flow.toml", "--data", "b.csv", "--dry-run")
+    assert "--data is an option of `graft run`, and does not set the param `data`" in result.err
+    assert "only when params.data != ''" in result.out
     assert graft("run", "flow.toml", "--dry-run").err == ""
 
 
 def test_unknown_flag_suggests_similar_name(graft: Graft, write: Any) -> None:
     write("flow.toml", PARAMS)
-    ended = graft("run", "flow.toml", "--ordre-id", "x")
-    assert ended.code == 2
-    assert "--order-id" in ended.err
-    assert "see `graft run --help`" in ended.err
+    result = graft("run", "flow.toml", "--ordre-id", "x")
+    assert result.code == 2
+    assert "--order-id" in result.err
+    assert "see `graft run --help`" in result.err
 
 
 def test_help_works_for_invalid_flow(graft: Graft, write: Any) -> None:
     write("bad.toml", BAD)
-    ended = graft("run", "bad.toml", "--help")
-    assert ended.code == 0
-    assert "does not compile" in ended.out
-    assert "--params-file" in ended.out
+    result = graft("run", "bad.toml", "--help")
+    assert result.code == 0
+    assert "does not compile" in result.out
+    assert "--params-file" in result.out
     missing = graft("run", "gone.toml", "--help")
     assert missing.code == 0
     assert "there is no file gone.toml" in missing.out
 
 
 def test_run_without_a_flow(graft: Graft) -> None:
-    ended = graft("run")
-    assert (ended.code, ended.err) == (2, "error: Missing argument 'FLOW'.\n  see `graft run --help`\n")
+    result = graft("run")
+    assert (result.code, result.err) == (2, "error: Missing argument 'FLOW'.\n  see `graft run --help`\n")
 
 
 def test_a_secret_parameter_is_not_shown(graft: Graft, write: Any) -> None:
@@ -547,8 +549,8 @@ def test_a_secret_parameter_is_not_shown(graft: Graft, write: Any) -> None:
     )
     shown = [graft("run", "flow.toml", "--token", "hunter2", *more) for more in ((), ("--json",), ("--dry-run",))]
     shown += [graft("show"), graft("show", "--json"), graft("run", "flow.toml", "--help")]
-    assert [each.code for each in shown] == [0] * 6
-    assert not [each for each in shown if "hunter2" in each.out + each.err]
+    assert [result.code for result in shown] == [0] * 6
+    assert not [result for result in shown if "hunter2" in result.out + result.err]
 
 
 @pytest.mark.parametrize("shell", ["", "SHELL=/bin/bash\n"])
@@ -567,12 +569,12 @@ def test_a_crontab_may_begin_with_a_byte_order_mark(graft: Graft, write: Any) ->
     assert graft("check", "true.flow.toml").code == 0
 
 
-@pytest.mark.parametrize(("said", "zone"), [(":Asia/Tokyo", '"Asia/Tokyo"'), ("JST-9", ""), (":/etc/localtime", "")])
+@pytest.mark.parametrize(("message", "zone"), [(":Asia/Tokyo", '"Asia/Tokyo"'), ("JST-9", ""), (":/etc/localtime", "")])
 def test_crontab_import_accepts_posix_tz_values(
-    graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch, said: str, zone: str
+    graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch, message: str, zone: str
 ) -> None:
     write("crontab", "0 3 * * * true\n")
-    monkeypatch.setenv("TZ", said)
+    monkeypatch.setenv("TZ", message)
     assert graft("import", "crontab", "crontab").code == 0
     assert zone in Path("true.flow.toml").read_text()
     assert graft("check", "true.flow.toml").code == 0
@@ -582,6 +584,6 @@ def test_import_reports_read_and_write_errors(graft: Graft, write: Any, monkeypa
     write("crontab", "0 3 * * * true\n")
     for command in (("import", "crontab", "crontab", "--to", "crontab"), ("import", "crontab", "-", "--to", "flows")):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\n"), encoding="utf-8"))
-        ended = graft(*command)
-        assert (ended.code, ended.out) == (2, "")
-        assert ended.err.startswith("error: ")
+        result = graft(*command)
+        assert (result.code, result.out) == (2, "")
+        assert result.err.startswith("error: ")

@@ -50,9 +50,9 @@ def both(write: Callable[[str, str], Path]) -> None:
 
 @pytest.mark.usefixtures("both")
 def test_changes_are_grouped_by_node(graft: Graft) -> None:
-    ended = graft("diff", "old.toml", "new.toml")
-    assert (ended.code, ended.err) == (0, "")
-    assert ended.out.splitlines() == [
+    result = graft("diff", "old.toml", "new.toml")
+    assert (result.code, result.err) == (0, "")
+    assert result.out.splitlines() == [
         "~ the flow",
         "    params.count.default  3 → 4",
         "    timeout               1h → 90m",
@@ -72,7 +72,7 @@ def test_json_output(graft: Graft) -> None:
     records = [json.loads(line) for line in graft("diff", "old.toml", "new.toml", "--json").out.splitlines()]
     label = {"when": {"from": None, "to": "params.count > 3"}}
     assert {"type": "node", "path": "ship/label", "change": "changed", "facts": label} in records
-    assert [each["change"] for each in records] == ["changed", "changed", "changed", "added", "removed"]
+    assert [record["change"] for record in records] == ["changed", "changed", "changed", "added", "removed"]
 
 
 def test_diff_between_run_and_flow(graft: Graft, write: Callable[[str, str], Path]) -> None:
@@ -83,8 +83,8 @@ def test_diff_between_run_and_flow(graft: Graft, write: Callable[[str, str], Pat
     changed = graft("diff", "--run", "last", "flow.toml")
     assert changed.out == "~ a\n    value  1 → 2\n"
     assert changed.err.endswith(" would do this to the run:\n  runs again: a (it has changed)\n")
-    told = [json.loads(line) for line in graft("diff", "--run", "last", "flow.toml", "--json").out.splitlines()]
-    assert told[-1] == {"type": "fate", "path": "a", "fate": "rerun", "why": "it has changed"}
+    records = [json.loads(line) for line in graft("diff", "--run", "last", "flow.toml", "--json").out.splitlines()]
+    assert records[-1] == {"type": "fate", "path": "a", "fate": "rerun", "why": "it has changed"}
     assert graft("diff", "flow.toml").code == 2
 
 
@@ -101,9 +101,9 @@ def test_diff_covers_hooks_state_and_cache_keys(graft: Graft, write: Callable[[s
     """
     write("old.toml", flow % ("add", "one", ""))
     write("new.toml", flow % ("max", "two", " + 'y'"))
-    ended = graft("diff", "old.toml", "new.toml")
-    assert (ended.code, ended.err) == (0, "")
-    assert [line.split(maxsplit=1) for line in ended.out.splitlines()] == [
+    result = graft("diff", "old.toml", "new.toml")
+    assert (result.code, result.err) == (0, "")
+    assert [line.split(maxsplit=1) for line in result.out.splitlines()] == [
         ["~", "the flow"],
         ["on.failure.command", "one → two"],
         ["state.n.reduce", "add → max"],

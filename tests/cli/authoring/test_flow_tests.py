@@ -78,16 +78,16 @@ expect = ["len(world.mail.sent) == 1"]
 mock.ship = { model = "payments" }
 expect = ["len(world.payments.charges) == 1"]
 """)
-    ended = graft("test", str(tests))
-    assert (ended.code, ended.err) == (0, ""), ended.out
+    result = graft("test", str(tests))
+    assert (result.code, result.err) == (0, ""), result.out
 
 
 @pytest.mark.parametrize("case", ["", "mock.ship = { latency = '1s' }"])
 def test_unknown_model_error_points_to_flow_file(tests: Path, graft: Graft, case: str) -> None:
     tests.with_name("shop.toml").write_text(f"{FLOW}[sim.mock.ship]\nmodel = 'mial'")
     tests.write_text(f"[tests.one]\n{case}")
-    ended = graft("test", str(tests))
-    assert (ended.code, "shop.toml:" in ended.err, "model = 'mial'" in ended.err) == (2, True, True)
+    result = graft("test", str(tests))
+    assert (result.code, "shop.toml:" in result.err, "model = 'mial'" in result.err) == (2, True, True)
 
 
 def test_passing_cases(tests: Path, graft: Graft) -> None:
@@ -114,10 +114,10 @@ mock.charge = { errors = ["exit.1", "exit.1", "exit.1"] }
 status = "failed"
 steps = { ship = "pending" }
 """)
-    ended = graft("test", str(tests))
-    assert ended.code == 0, ended.out
-    assert "4 cases, none failed" in ended.out
-    assert "not covered" not in ended.out
+    result = graft("test", str(tests))
+    assert result.code == 0, result.out
+    assert "4 cases, none failed" in result.out
+    assert "not covered" not in result.out
 
 
 def test_unexercised_join_is_reported_as_uncovered(graft: Graft, tmp_path: Path) -> None:
@@ -138,17 +138,17 @@ outputs = { id = "ch_2" }
 steps = { ship = "failed" }
 expect = ["count('charge') == 2"]
 """)
-    ended = graft("test", str(tmp_path), "--junit", str(tmp_path / "out.xml"))
-    assert ended.code == 1
-    assert 'outputs.id: expected "ch_2", got "ch_1"' in ended.out
-    assert "ship: expected failed, got succeeded" in ended.out
-    assert "invariant violated: count('charge') == 2" in ended.out
-    assert "starts `ship`" in ended.out
-    assert "not covered: `charge.undo` runs; `declined` runs; `big` runs" in ended.out
+    result = graft("test", str(tmp_path), "--junit", str(tmp_path / "out.xml"))
+    assert result.code == 1
+    assert 'outputs.id: expected "ch_2", got "ch_1"' in result.out
+    assert "ship: expected failed, got succeeded" in result.out
+    assert "invariant violated: count('charge') == 2" in result.out
+    assert "starts `ship`" in result.out
+    assert "not covered: `charge.undo` runs; `declined` runs; `big` runs" in result.out
     suite = ElementTree.parse(tmp_path / "out.xml").getroot()
     assert (suite.get("tests"), suite.get("failures")) == ("1", "1")
-    told = json.loads(graft("test", str(tests), "--json").out)
-    assert (told["name"], told["passed"], told["steps"]["big"]) == ("paid", False, "skipped")
+    report = json.loads(graft("test", str(tests), "--json").out)
+    assert (report["name"], report["passed"], report["steps"]["big"]) == ("paid", False, "skipped")
 
 
 def test_all_errors_are_reported_with_locations(tests: Path, graft: Graft) -> None:
@@ -159,38 +159,38 @@ mock.chrage = { returns = 1 }
 params = { amuont = 1 }
 expect = ["attempts('ship') == nothing"]
 """)
-    ended = graft("test", str(tests))
-    assert ended.code == 2
+    result = graft("test", str(tests))
+    assert result.code == 2
     for line in (2, 3, 4, 5):
-        assert f"{tests.name}:{line}:" in ended.err, line
-    assert "shop.toml:" not in ended.err
+        assert f"{tests.name}:{line}:" in result.err, line
+    assert "shop.toml:" not in result.err
 
 
 def test_directory_without_tests(tmp_path: Path, graft: Graft) -> None:
-    ended = graft("test", str(tmp_path))
-    assert (ended.code, "are named `*.flowtest.toml`" in ended.err) == (2, True)
+    result = graft("test", str(tmp_path))
+    assert (result.code, "are named `*.flowtest.toml`" in result.err) == (2, True)
 
 
 def test_a_flow_without_tests(tests: Path, graft: Graft) -> None:
     tests.unlink(missing_ok=True)
-    ended = graft("test", "shop.toml")
-    assert (ended.code, "[tests.it-succeeds]" in ended.err) == (2, True), ended.err
+    result = graft("test", "shop.toml")
+    assert (result.code, "[tests.it-succeeds]" in result.err) == (2, True), result.err
     tests.write_text("[tests.it-succeeds]\n")
     assert graft("test", "shop.toml").out.endswith("1 case, none failed\n")
 
 
 @pytest.mark.slow
 def test_example_flow_tests_pass(graft: Graft) -> None:
-    ended = graft("test", str(ROOT / "examples"))
-    assert ended.code == 0, ended.out
+    result = graft("test", str(ROOT / "examples"))
+    assert result.code == 0, result.out
 
 
 @pytest.mark.parametrize("flow", ["shop.toml", "shop.flow.toml", "shop.py", "shop.py:shop"])
 def test_test_file_is_found_from_flow_file_name(tests: Path, graft: Graft, flow: str) -> None:
     tests.write_text("[tests.paid]\nsteps = { ship = 'succeeded' }\n")
     tests.with_name("shop.py").write_text("from graft import flow, value\n@flow\ndef shop(): value('ship', 1)\n")
-    ended = graft("test", str(tests.with_name(flow)))
-    assert (ended.code, "1 case, none failed" in ended.out) == (0, True), ended.err
+    result = graft("test", str(tests.with_name(flow)))
+    assert (result.code, "1 case, none failed" in result.out) == (0, True), result.err
     tests.unlink()
     missing = graft("test", str(tests.with_name(flow)))
     assert (missing.code, "shop.flowtest.toml" in missing.err) == (2, True)
@@ -224,9 +224,9 @@ def test_unknown_step_is_not_pending(tests: Path, graft: Graft) -> None:
     tests.write_text(
         '[tests.paid]\nsteps = { declind = "pending", "on.failure" = "pending", "on.sucess" = "pending" }\n'
     )
-    told = graft("test", str(tests))
-    assert told.code == 1
-    assert told.out.splitlines()[2:5] == [
+    result = graft("test", str(tests))
+    assert result.code == 1
+    assert result.out.splitlines()[2:5] == [
         "      declind: no such step",
         "      on.sucess: no such step",
         "",
@@ -234,7 +234,7 @@ def test_unknown_step_is_not_pending(tests: Path, graft: Graft) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("", "error[GR019]: the file has no tests"),
         ("[[test]]", "error[GR010]: unknown key `test` at the top level of a test file"),
@@ -244,17 +244,17 @@ def test_unknown_step_is_not_pending(tests: Path, graft: Graft) -> None:
         ("[tests.a]\nexpect = \"count('charge') == 7\"", "error[GR012]: `tests.a.expect` cannot be a string"),
     ],
 )
-def test_malformed_file_produces_one_error(text: str, said: str, tests: Path, graft: Graft) -> None:
+def test_malformed_file_produces_one_error(text: str, message: str, tests: Path, graft: Graft) -> None:
     tests.write_text(text)
-    told = graft("test", str(tests))
-    assert told.code == 2
-    assert [line for line in told.err.splitlines() if line.startswith("error")] == [said]
+    result = graft("test", str(tests))
+    assert result.code == 2
+    assert [line for line in result.err.splitlines() if line.startswith("error")] == [message]
 
 
 def test_contradictory_expectations_are_rejected(tests: Path, graft: Graft) -> None:
     tests.write_text('[tests.a]\nerror = "exit.7"\n[tests.b]\nstatus = "failed"\noutputs = { id = "x" }\n')
-    told = graft("test", str(tests))
-    assert [line for line in told.err.splitlines() if line.startswith("error")] == [
+    result = graft("test", str(tests))
+    assert [line for line in result.err.splitlines() if line.startswith("error")] == [
         "error[GR020]: a successful run has no `error`",
         "error[GR020]: only a successful run has `outputs`",
     ]
@@ -277,12 +277,12 @@ def test_named_flow_is_tested(tmp_path: Path, graft: Graft, flow: str) -> None:
     package.mkdir()
     (package / "both.py").write_text(TWO_FLOWS)
     (package / "both.flowtest.toml").write_text("[tests.it]\noutputs = { result = 2 }\n")
-    ended = graft("test", flow)
-    assert (ended.code, "1 case, none failed" in ended.out) == (0, True), ended.err
+    result = graft("test", flow)
+    assert (result.code, "1 case, none failed" in result.out) == (0, True), result.err
 
 
 def test_a_mock_of_a_broken_node_is_not_a_second_error(tmp_path: Path, graft: Graft) -> None:
     (tmp_path / "flow.toml").write_text("[nodes.a]\ndoc = 'it has no kind'\n")
     (tmp_path / "flow.flowtest.toml").write_text("[tests.it]\nmock.a = { returns = 1 }\n")
-    ended = graft("test", "flow.toml")
-    assert (ended.code, ended.err.count("error[")) == (2, 1), ended.err
+    result = graft("test", "flow.toml")
+    assert (result.code, result.err.count("error[")) == (2, 1), result.err

@@ -22,11 +22,11 @@ def imported(graft, write):
     def imported(jobs, **top):
         Path("ci.yml").write_text(json.dumps({"on": {"workflow_dispatch": {"inputs": INPUTS}}, "jobs": jobs} | top))
         Path("out").write_text("")
-        ended = graft("import", "github-actions", "ci.yml", "-o", "flow.toml", "--strict")
+        result = graft("import", "github-actions", "ci.yml", "-o", "flow.toml", "--strict")
         checked = graft("check", "flow.toml")
-        assert checked.code == 0, ended.err + checked.err
-        assert ended.code == ("decide:" in ended.err)
-        return ended.err.partition("\n")[2]
+        assert checked.code == 0, result.err + checked.err
+        assert result.code == ("decide:" in result.err)
+        return result.err.partition("\n")[2]
 
     return imported
 

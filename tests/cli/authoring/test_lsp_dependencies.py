@@ -22,8 +22,8 @@ def opened(path):
 def test_references_honour_include_declaration(write, include, lines):
     path = write("flow.toml", 'nodes.a.value = 1\nnodes.b.value = "${ a.out }"')
     at = {"textDocument": {"uri": path.as_uri()}, "position": {"line": 0, "character": 6}}
-    found = call(opened(path), "textDocument/references", context={"includeDeclaration": include}, **at)
-    assert [location["range"]["start"]["line"] for location in found] == lines
+    references = call(opened(path), "textDocument/references", context={"includeDeclaration": include}, **at)
+    assert [location["range"]["start"]["line"] for location in references] == lines
 
 
 @pytest.mark.parametrize("method", ["textDocument/didSave", "workspace/didChangeWatchedFiles"])

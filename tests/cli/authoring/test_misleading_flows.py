@@ -41,15 +41,15 @@ FLOWS = """
 
 def test_decorator_supplies_the_first_argument_of_a_task_that_reads_an_outer_item(graft, write):
     write("flows.py", FLOWS)
-    ended = graft("run", "flows.py:prices")
-    assert json.loads(ended.out) == {"result": [["db:3.0", "db:4.5"]]}
-    assert "requires `database`, unless its decorator supplies that" in ended.err
+    result = graft("run", "flows.py:prices")
+    assert json.loads(result.out) == {"result": [["db:3.0", "db:4.5"]]}
+    assert "requires `database`, unless its decorator supplies that" in result.err
 
 
 def test_run_and_deploy_name_the_subclass_that_a_catch_misses(graft, write):
     write("flows.py", FLOWS)
-    ended = graft("run", "flows.py:read")
-    assert ended.code == 1
-    assert "warning[GR611]" in ended.err
-    assert '`catch` lists ValueError, which does not match this subclass: add "python.JSONDecodeError"' in ended.err
+    result = graft("run", "flows.py:read")
+    assert result.code == 1
+    assert "warning[GR611]" in result.err
+    assert '`catch` lists ValueError, which does not match this subclass: add "python.JSONDecodeError"' in result.err
     assert "warning[GR611]" in graft("deploy", "flows.py:read").err

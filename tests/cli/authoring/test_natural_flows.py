@@ -51,10 +51,10 @@ def flow_of(write):
     return write_flow
 
 
-def result_of(ended):
-    assert ended.code == 0, ended.err
-    assert "warning" not in ended.err
-    return json.loads(ended.out)["result"]
+def result_of(result):
+    assert result.code == 0, result.err
+    assert "warning" not in result.err
+    return json.loads(result.out)["result"]
 
 
 def test_carried_values_behave_like_variables(graft, flow_of, write):
@@ -139,9 +139,9 @@ FAILURES = {
 
 @pytest.mark.parametrize(("body", "message"), release_except(FAILURES.items(), kept={0, 2, 6}))
 def test_results_that_would_differ_from_python_fail(graft, flow_of, body, message):
-    ended = graft("run", flow_of(body))
-    assert ended.code == 1
-    assert message in " ".join(ended.err.split())
+    result = graft("run", flow_of(body))
+    assert result.code == 1
+    assert message in " ".join(result.err.split())
 
 
 def test_unambiguous_comparisons_in_a_repeated_hour_succeed(graft, flow_of):
@@ -184,9 +184,9 @@ def test_mistakes_do_not_compile(graft, flow_of, body, message):
 
 
 def test_replacing_parts_of_a_result_in_a_named_zone_fails(graft, flow_of):
-    ended = graft("run", flow_of("return noon().replace(day=30)"))
-    assert ended.code == 1
-    assert "output_schema" in ended.err
+    result = graft("run", flow_of("return noon().replace(day=30)"))
+    assert result.code == 1
+    assert "output_schema" in result.err
 
 
 def test_dates_in_a_flow_file(graft, write):

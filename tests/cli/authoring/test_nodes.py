@@ -69,15 +69,15 @@ def test_flow_uses_node_type_by_name(graft: Graft, write: Callable[[str, str], P
 
 
 def test_empty_list_explains_registration(graft: Graft) -> None:
-    ended = graft("nodes", "ls")
-    assert (ended.code, ended.out) == (0, "")
-    assert 'entry-points."graft.nodes"' in ended.err
+    result = graft("nodes", "ls")
+    assert (result.code, result.out) == (0, "")
+    assert 'entry-points."graft.nodes"' in result.err
 
 
 def test_show_rejects_unknown_node_type(graft: Graft) -> None:
-    ended = graft("nodes", "show", "uplod")
-    assert ended.code == 2
-    assert "no package registers a node type `uplod`" in ended.err
+    result = graft("nodes", "show", "uplod")
+    assert result.code == 2
+    assert "no package registers a node type `uplod`" in result.err
 
 
 def test_class_as_task_in_python_flow(graft: Graft, write: Callable[[str, str], Path]) -> None:
@@ -94,5 +94,5 @@ def test_class_as_task_in_python_flow(graft: Graft, write: Callable[[str, str], 
         return {"a": upload(name="x"), "b": upload(name="y", least=1)}
     """,
     )
-    ended = graft("run", str(flow))
-    assert json.loads(ended.out) == {"a": "x 3", "b": "y 1"}, ended.err
+    result = graft("run", str(flow))
+    assert json.loads(result.out) == {"a": "x 3", "b": "y 1"}, result.err

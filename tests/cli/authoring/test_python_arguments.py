@@ -87,7 +87,7 @@ def test_a_step_gets_its_arguments_as_they_were_at_the_call(graft, flow_of, body
 def test_a_flow_that_would_differ_from_python_does_not_compile(flow_of, body, message):
     with pytest.raises(InvalidFlow) as caught:
         compile_python(flow_of(body, "limit: Decimal, size: int | None = None", TASKS))
-    assert any(message in f"{found.message} {found.suggestion}" for found in caught.value.diagnostics)
+    assert any(message in f"{diagnostic.message} {diagnostic.suggestion}" for diagnostic in caught.value.diagnostics)
 
 
 @pytest.mark.parametrize(
@@ -103,9 +103,9 @@ def test_a_flow_that_would_differ_from_python_does_not_compile(flow_of, body, me
     ),
 )
 def test_a_step_fails_if_a_later_task_would_misread_its_result(graft, flow_of, body, message):
-    ended = graft("run", flow_of(body, head=TASKS), "-q")
-    assert ended.code == 1
-    assert message in " ".join(ended.err.split())
+    result = graft("run", flow_of(body, head=TASKS), "-q")
+    assert result.code == 1
+    assert message in " ".join(result.err.split())
 
 
 def test_harmless_uses_keep_working(graft, flow_of):
@@ -149,6 +149,6 @@ def test_a_reused_result_is_not_misread_by_a_new_expression(graft, flow_of, writ
 )
 @pytest.mark.slow
 def test_a_mocked_decimal_is_a_number(graft, flow_of, body):
-    ended = graft("sim", flow_of(body, "limit: Decimal"), "--seed", "0", "--only", "none")
-    assert ended.code == 0, ended.out + ended.err
-    assert "the run succeeds" in ended.out + ended.err
+    result = graft("sim", flow_of(body, "limit: Decimal"), "--seed", "0", "--only", "none")
+    assert result.code == 0, result.out + result.err
+    assert "the run succeeds" in result.out + result.err

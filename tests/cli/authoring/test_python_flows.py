@@ -47,14 +47,14 @@ GREET = """
 
 @pytest.fixture(params=["greet_one.py", "greet_two.py:hello", "greet_three:hello"])
 def target(request: pytest.FixtureRequest, write: Write) -> str:
-    found: str = request.param
-    write(found.partition(":")[0].removesuffix(".py") + ".py", GREET)
-    return found
+    param: str = request.param
+    write(param.partition(":")[0].removesuffix(".py") + ".py", GREET)
+    return param
 
 
 def test_python_flow_runs(graft: Graft, target: str) -> None:
-    ended = graft("run", target, "--who", "Ada", "--id", "one")
-    assert (ended.code, json.loads(ended.out)) == (0, {"text": "Hello, Ada!", "characters": 11})
+    result = graft("run", target, "--who", "Ada", "--id", "one")
+    assert (result.code, json.loads(result.out)) == (0, {"text": "Hello, Ada!", "characters": 11})
     assert "greet | greeting Ada" in graft("logs", "one").out
 
 
@@ -118,17 +118,17 @@ def test_subflows_are_exported_to_sibling_files(graft: Graft, write: Write) -> N
 
 def test_process_exit_during_import_is_reported(graft: Graft, write: Write) -> None:
     write("leaves.py", "import os\nos._exit(3)\n")
-    ended = graft("check", "leaves.py")
-    assert ended.code == 2
-    assert "terminated the process: exit code 3" in ended.err
+    result = graft("check", "leaves.py")
+    assert result.code == 2
+    assert "terminated the process: exit code 3" in result.err
 
 
 def test_infinite_loop_times_out(graft: Graft, write: Write, build_clock: str) -> None:
     loop = "while True: clock.now += 1"
     write("endless.py", f"from graft import flow\n{build_clock}\n@flow\ndef endless():\n    {loop}\n")
-    ended = graft("check", "endless.py")
-    assert ended.code == 2
-    assert "error[GR603]: building the flow took more than 120 s\n --> endless.py:5:" in ended.err
+    result = graft("check", "endless.py")
+    assert result.code == 2
+    assert "error[GR603]: building the flow took more than 120 s\n --> endless.py:5:" in result.err
 
 
 STUBBORN = {
@@ -144,17 +144,17 @@ def test_uninterruptible_build_times_out(
     monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "0.1")
     monkeypatch.setattr("graft.app.flows.python_flows.GRACE_SECONDS", 0.2)
     write("stubborn.py", f"import time\nfrom graft import flow\n@flow\ndef stubborn():\n    {body}")
-    ended = graft("check", "stubborn.py")
-    assert ended.code == 2
-    assert "more than 0.1 s" in ended.err
+    result = graft("check", "stubborn.py")
+    assert result.code == 2
+    assert "more than 0.1 s" in result.err
 
 
 @pytest.mark.parametrize("name", ["calendar.py", "my-flow.py"])
 def test_files_that_cannot_be_imported(graft: Graft, write: Write, name: str) -> None:
     write(name, GREET)
-    ended = graft("check", name)
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err.startswith(f"error: {name}")
+    result = graft("check", name)
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith(f"error: {name}")
 
 
 def test_package_module_requires_dotted_name(graft: Graft, write: Write) -> None:

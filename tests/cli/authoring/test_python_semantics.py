@@ -57,9 +57,9 @@ def flow_of(write):
     return write_flow
 
 
-def result_of(ended):
-    assert ended.code == 0, ended.err
-    return json.loads(ended.out)["result"]
+def result_of(result):
+    assert result.code == 0, result.err
+    return json.loads(result.out)["result"]
 
 
 def test_a_decimal_over_the_limit_waits_for_approval(graft, flow_of):
@@ -133,9 +133,9 @@ def test_a_flow_and_its_export_compute_as_python_does(graft, flow_of, write, bod
     ),
 )
 def test_a_step_fails_if_the_flow_would_misread_its_result(graft, flow_of, body, message):
-    ended = graft("run", flow_of(body, keys='state={"net": {"type": "any"}}'), "-q")
-    assert ended.code == 1
-    assert message in " ".join(ended.err.split())
+    result = graft("run", flow_of(body, keys='state={"net": {"type": "any"}}'), "-q")
+    assert result.code == 1
+    assert message in " ".join(result.err.split())
 
 
 def test_a_declared_state_field_keeps_its_type(graft, flow_of):
@@ -182,9 +182,9 @@ def test_a_flow_file_computes_with_decimals_and_keeps_durations_in_seconds(graft
     ],
 )
 def test_an_unsupported_operation_does_not_compile(graft, flow_of, body, params, advice):
-    ended = graft("check", flow_of(body, params))
-    assert ended.code == 2
-    assert advice in ended.out + ended.err
+    result = graft("check", flow_of(body, params))
+    assert result.code == 2
+    assert advice in result.out + result.err
 
 
 def test_a_decimal_for_an_unannotated_parameter_is_reported(flow_of):
@@ -284,8 +284,8 @@ def test_classes_that_json_cannot_tell_apart_keep_their_type(graft, flow_of):
 
 
 def test_a_dict_that_fits_two_classes_fails_the_step(graft, flow_of):
-    ended = graft("run", flow_of("see(make().x)", head=CLASSES % ("{'coins': 1}", "Cash | Token")))
-    assert "fits Cash and Token equally well" in " ".join(ended.err.split())
+    result = graft("run", flow_of("see(make().x)", head=CLASSES % ("{'coins': 1}", "Cash | Token")))
+    assert "fits Cash and Token equally well" in " ".join(result.err.split())
 
 
 LOOPS = {

@@ -135,7 +135,7 @@ def test_thread_output_goes_to_step_log(tmp_path: Path) -> None:
             assert f"{step} {words}" in logged
 
 
-ASKING = """
+IDENTITY_STEPS = """
 import getpass, os, subprocess, sys, threading
 
 def asked(ask):
@@ -157,7 +157,7 @@ def ask():
 def test_step_cannot_read_terminal(tmp_path: Path) -> None:
     flow = 'graft = 1\n[nodes.ask]\npython = "asking:ask"\n[outputs]\nx = "${ ask.out }"\n'
     (tmp_path / "flow.toml").write_text(flow)
-    (tmp_path / "asking.py").write_text(ASKING)
+    (tmp_path / "asking.py").write_text(IDENTITY_STEPS)
     with Terminal("run", "flow.toml", "--id", "r1", cwd=tmp_path) as terminal:
         assert terminal.end() == 0
     shown = json.loads(run(tmp_path, "show", "r1", "--json").stdout.splitlines()[0])
@@ -239,11 +239,11 @@ def test_hanging_or_crashing_import_is_reported(
     (tmp_path / "flow.toml").write_text(f'graft = 1\n{nodes}[nodes.worse]\npython = "bad:g"\n')
     (tmp_path / "bad.py").write_text(module)
     (tmp_path / "good.py").write_text("print('imported')\ndef f():\n    pass\n")
-    ended = graft(command, "flow.toml")
-    assert ended.code == 2
-    assert ended.out == ""
-    assert ended.err.count("error[GR306]") == 2
-    assert IMPORTED[module] in ended.err
+    result = graft(command, "flow.toml")
+    assert result.code == 2
+    assert result.out == ""
+    assert result.err.count("error[GR306]") == 2
+    assert IMPORTED[module] in result.err
 
 
 def test_import_timeout_can_be_disabled(graft: Graft, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -267,8 +267,8 @@ def test_subflow_imports_from_its_own_directory(graft: Graft, tmp_path: Path) ->
     (tmp_path / "sub" / "steps.py").write_text("def f(n: int) -> int:\n    return n\n")
     (tmp_path / "sub" / "only_below.py").write_text("def f() -> int:\n    return 2\n")
     assert graft("check", "flow.toml").code == 0
-    ended = graft("run", "flow.toml")
-    assert json.loads(ended.out) == {"here": "above", "below": 3}
+    result = graft("run", "flow.toml")
+    assert json.loads(result.out) == {"here": "above", "below": 3}
 
 
 def test_edited_module_is_reloaded(graft: Graft, write: Any) -> None:

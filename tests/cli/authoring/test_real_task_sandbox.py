@@ -58,7 +58,7 @@ def write_task(body, setup=""):
     Path("sandboxed.py").write_text(f"{HEADER}{setup}\ndef load(ctx) -> None:\n{indent(body, '    ')}\n")
 
 
-def play(body, setup=""):
+def simulate_task(body, setup=""):
     write_task(body, setup)
     return simulate("flow.toml", seeds=1, tier="full", members=1).play()
 
@@ -81,7 +81,7 @@ def play(body, setup=""):
     ],
 )
 def test_a_task_works_on_a_private_view_of_the_project(body):
-    play(body)
+    simulate_task(body)
 
 
 @pytest.mark.parametrize(
@@ -109,7 +109,7 @@ def test_an_outside_effect_is_blocked_and_named_even_if_caught(project, monkeypa
     if ".submit(" in statement:  # nothing else waits for the background work
         monkeypatch.setattr("graft.sim.full.sandbox.JOIN_SECONDS", PATIENCE_SECONDS)
     with pytest.raises(UsageError, match=f"`load` cannot be simulated: .*{re.escape(message.format(project))}"):
-        play(f"try:\n    {statement}\nexcept BaseException:\n    pass")
+        simulate_task(f"try:\n    {statement}\nexcept BaseException:\n    pass")
 
 
 def test_a_connection_opened_at_import_is_read_only():
@@ -117,7 +117,7 @@ def test_a_connection_opened_at_import_is_read_only():
         "with closing(DB):\n    DB.execute('select * from sales').fetchall()\n    DB.executescript('delete from sales')"
     )
     with pytest.raises(UsageError, match="line 10, changes the SQLite database"):
-        play(body, "DB = sqlite3.connect('sales.db')")
+        simulate_task(body, "DB = sqlite3.connect('sales.db')")
 
 
 @pytest.mark.parametrize(
@@ -131,7 +131,7 @@ def test_no_request_reaches_a_server(call):
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = f"127.0.0.1:{server.getsockname()[1]}"
         with pytest.raises(UsageError, match=f"line 8, connects to {address}"):
-            play(call, f"URL = 'http://{address}/'")
+            simulate_task(call, f"URL = 'http://{address}/'")
         server.setblocking(False)
         with pytest.raises(BlockingIOError):
             server.accept()
@@ -175,9 +175,9 @@ def test_a_write_that_the_kernel_denies_is_named(project, real):
 def test_without_the_kernel_the_report_says_so(graft, monkeypatch):
     monkeypatch.setattr("graft.sim.full.scratch.MAX_COPY_BYTES", 1000)
     write_task("pass")
-    ended = graft("sim", "flow.toml", "--seed", "0", "--only", "none")
-    assert "protection: real tasks used a copy of the working directory; native code was not confined" in ended.out
-    assert "native code cannot open: sales.db" in ended.err
+    result = graft("sim", "flow.toml", "--seed", "0", "--only", "none")
+    assert "protection: real tasks used a copy of the working directory; native code was not confined" in result.out
+    assert "native code cannot open: sales.db" in result.err
     record = json.loads(graft("sim", "flow.toml", "--seed", "0", "--only", "none", "--json").out)
     assert record["protection"] == {"files": "copy", "kernel": None, "denied": [], "not_copied": ["sales.db"]}
 
@@ -185,7 +185,7 @@ def test_without_the_kernel_the_report_says_so(graft, monkeypatch):
 def test_the_initializer_of_a_thread_pool_is_confined():
     setup = "POOL = ThreadPoolExecutor(initializer=os.remove, initargs=[HERE / 'sales.db'])"
     with pytest.raises(UsageError, match="deletes"):
-        play("with POOL: POOL.submit(int).result()", setup)
+        simulate_task("with POOL: POOL.submit(int).result()", setup)
 
 
 @pytest.mark.release

@@ -40,12 +40,12 @@ def test_secret_url_is_never_shown_or_stored(graft, write, monkeypatch, tmp_path
         monkeypatch.setenv("BAD_URL", f"http://127.0.0.1:{TOKEN}/")
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
-            ended = graft("run", "hook.toml", "--id", "a")
+            result = graft("run", "hook.toml", "--id", "a")
         finally:
             server.shutdown()
-    assert sorted(paths) == [f"/hooks/{TOKEN}?v=1&status={status}" for status in (200, 201, 307, 404)], ended.err
-    assert "secrets.BAD does not give a valid http or https URL" in ended.err
-    shown = ended.err + "".join(graft(command, "a", "--json").out for command in ("show", "logs", "events"))
+    assert sorted(paths) == [f"/hooks/{TOKEN}?v=1&status={status}" for status in (200, 201, 307, 404)], result.err
+    assert "secrets.BAD does not give a valid http or https URL" in result.err
+    shown = result.err + "".join(graft(command, "a", "--json").out for command in ("show", "logs", "events"))
     assert "POST *** returned 404" in shown
     assert TOKEN not in shown + caplog.text
     assert "127.0.0.1" not in shown

@@ -42,11 +42,11 @@ run   = "print"
 
 
 def test_finding_has_trace_and_rerun_command(graft: Graft) -> None:
-    ended = graft("sim", CHARGE, "--seeds", "10", "--faults", "lost_reply")
-    assert (ended.code, ended.err) == (1, "")
-    assert "`charge` took effect twice but is not declared idempotent\n" in ended.out
-    assert "; requires 1 fault\n" in ended.out
-    line = next(line for line in ended.out.splitlines() if "rerun:" in line).partition("rerun:")[2]
+    result = graft("sim", CHARGE, "--seeds", "10", "--faults", "lost_reply")
+    assert (result.code, result.err) == (1, "")
+    assert "`charge` took effect twice but is not declared idempotent\n" in result.out
+    assert "; requires 1 fault\n" in result.out
+    line = next(line for line in result.out.splitlines() if "rerun:" in line).partition("rerun:")[2]
     words = shlex.split(line)
     assert words[:3] == ["graft", "sim", CHARGE]
     first, second = graft(*words[1:]), graft(*words[1:])
@@ -55,9 +55,9 @@ def test_finding_has_trace_and_rerun_command(graft: Graft) -> None:
 
 
 def test_full_tier_rerun_is_deterministic(graft: Graft) -> None:
-    ended = graft("sim", CHARGE, "--tier", "full", "--seeds", "6", "--faults", "lost_reply")
-    assert (ended.code, ended.err) == (1, "")
-    again = next(line for line in ended.out.splitlines() if "rerun:" in line).partition("rerun: graft ")[2]
+    result = graft("sim", CHARGE, "--tier", "full", "--seeds", "6", "--faults", "lost_reply")
+    assert (result.code, result.err) == (1, "")
+    again = next(line for line in result.out.splitlines() if "rerun:" in line).partition("rerun: graft ")[2]
     assert " --tier full " in again
     assert graft(*shlex.split(again)).out == graft(*shlex.split(again)).out
 
@@ -71,32 +71,32 @@ def test_full_tier_reruns_find_driver_bugs(graft: Graft, tmp_path: Path) -> None
         seed = next(n for n in range(50) if graft("sim", str(tmp_path), "--seeds", f"{n}:{n + 1}").code)
         words = ("sim", str(tmp_path), "--seeds", f"{seed}:{seed + 1}")
         assert graft(*words, "--tier", "core").code == 0
-        ended = graft(*words, "--json", "--save-seeds", str(tmp_path / "seeds"))
-    found, summary = map(json.loads, ended.out.splitlines())
-    assert (ended.code, found["rule"], summary["found"], summary["again"]["runs"]) == (1, "no_end", 1, 1)
-    assert re.fullmatch(rf"graft sim \S+ --seed {seed} --only \S+ --tier full", found["again"])
+        result = graft(*words, "--json", "--save-seeds", str(tmp_path / "seeds"))
+    finding, summary = map(json.loads, result.out.splitlines())
+    assert (result.code, finding["rule"], summary["found"], summary["again"]["runs"]) == (1, "no_end", 1, 1)
+    assert re.fullmatch(rf"graft sim \S+ --seed {seed} --only \S+ --tier full", finding["again"])
     assert (tmp_path / "seeds").read_text().startswith(f"{seed}  # the run does not finish")
 
 
 def test_one_in_fifty_seeds_is_rerun(graft: Graft) -> None:
     flow = str(EXAMPLES / "hello")
-    ended = graft("sim", flow, "--seeds", "101", "--faults", "network")
-    assert "\n3 of the seeds rerun in the full tier; injected faults: " in ended.out
+    result = graft("sim", flow, "--seeds", "101", "--faults", "network")
+    assert "\n3 of the seeds rerun in the full tier; injected faults: " in result.out
     cut = json.loads(graft("sim", flow, "--budget", "1ms", "--json").out)
     assert (cut["runs"], cut["again"]["runs"]) == (1, 1)
 
 
 def test_correct_flow_has_no_violations(graft: Graft) -> None:
-    ended = graft("sim", str(EXAMPLES / "hello"), "--seeds", "20")
-    assert (ended.code, ended.err) == (0, "")
-    assert "20 runs in " in ended.out
-    assert "no violations: all invariants held in every run\n" in ended.out
+    result = graft("sim", str(EXAMPLES / "hello"), "--seeds", "20")
+    assert (result.code, result.err) == (0, "")
+    assert "20 runs in " in result.out
+    assert "no violations: all invariants held in every run\n" in result.out
 
 
 def test_json_and_junit_output(graft: Graft, tmp_path: Path) -> None:
-    ended = graft("sim", CHARGE, "--seeds", "12", "--json", "--junit", str(tmp_path / "sim.xml"))
-    *findings, summary = map(json.loads, ended.out.splitlines())
-    assert [(each["rule"], each["subject"]) for each in findings] == [("repeated", "charge")]
+    result = graft("sim", CHARGE, "--seeds", "12", "--json", "--junit", str(tmp_path / "sim.xml"))
+    *findings, summary = map(json.loads, result.out.splitlines())
+    assert [(finding["rule"], finding["subject"]) for finding in findings] == [("repeated", "charge")]
     assert findings[0]["story"][0].keys() == {"seconds", "member", "text", "detail", "fault", "leader"}
     assert (summary["runs"], summary["found"]) == (12, 1)
     suite = ElementTree.parse(tmp_path / "sim.xml").getroot()
@@ -107,11 +107,11 @@ def test_json_and_junit_output(graft: Graft, tmp_path: Path) -> None:
 
 def test_every_fault_is_tried_and_counted(graft: Graft, tmp_path: Path) -> None:
     words = ("sim", CHARGE, "--explore", "--faults", "lost_reply")
-    ended = graft(*words, "--junit", str(tmp_path / "sim.xml"))
+    result = graft(*words, "--junit", str(tmp_path / "sim.xml"))
     again = f"graft {' '.join(words[:3])} --only charge:lost_reply --faults lost_reply"
-    assert (ended.code, ended.err) == (1, "")
-    assert f"  rerun: {again}\n" in ended.out
-    assert ended.out.endswith("\ntried: 2 step failures, 1 pair\n")
+    assert (result.code, result.err) == (1, "")
+    assert f"  rerun: {again}\n" in result.out
+    assert result.out.endswith("\ntried: 2 step failures, 1 pair\n")
     assert f"\n{again}\n" in "".join(ElementTree.parse(tmp_path / "sim.xml").getroot().itertext())
     assert "its reply will be lost" in graft(*shlex.split(again)[1:]).out
     clean = graft("sim", CHARGE.replace(".toml", ".fixed.toml"), *words[2:])
@@ -126,35 +126,37 @@ def test_every_fault_is_tried_and_counted(graft: Graft, tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_results_do_not_depend_on_job_count(graft: Graft) -> None:
     one, two = (graft("sim", CHARGE, "--explore", "--members", "1", "--json", "--jobs", jobs).out for jobs in "12")
-    (*found, summary), (*found_by_two, summary_of_two) = (map(json.loads, each.splitlines()) for each in (one, two))
-    assert found == found_by_two
+    (*findings, summary), (*findings_of_two, summary_of_two) = (
+        map(json.loads, output.splitlines()) for output in (one, two)
+    )
+    assert findings == findings_of_two
     assert summary | {"seconds": 0} == summary_of_two | {"seconds": 0}
 
 
 def test_budget_limits_exploration(graft: Graft) -> None:
-    ended = graft("sim", str(EXAMPLES / "hello"), "--explore", "--budget", "1ms")
-    assert ended.code == 0
-    assert re.search(r"^1 of \d+ crash points, 0 of \d+ step failures?: these survived$", ended.out, re.MULTILINE)
+    result = graft("sim", str(EXAMPLES / "hello"), "--explore", "--budget", "1ms")
+    assert result.code == 0
+    assert re.search(r"^1 of \d+ crash points, 0 of \d+ step failures?: these survived$", result.out, re.MULTILINE)
 
 
 def test_unknown_fault_number_is_rejected(graft: Graft) -> None:
     """Otherwise the run would pass and report that all invariants held."""
-    ended = graft("sim", CHARGE, "--seed", "3", "--only", "1,99")
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err.startswith("error: --only: seed 3 has no fault 99\n  it has 1")
+    result = graft("sim", CHARGE, "--seed", "3", "--only", "1,99")
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith("error: --only: seed 3 has no fault 99\n  it has 1")
 
 
 @pytest.mark.parametrize("name", ["zz", "charge:lost_reply", "b@2", "charge#1", "zz#1", "charge#0"])
 def test_unknown_fault_name_is_rejected(graft: Graft, name: str) -> None:
-    ended = graft("sim", CHARGE, "--seed", "3", "--only", name)
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err.startswith(f"error: --only: seed 3 has no fault {name}\n  it has 1")
+    result = graft("sim", CHARGE, "--seed", "3", "--only", name)
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith(f"error: --only: seed 3 has no fault {name}\n  it has 1")
 
 
 def test_repeated_fault_reports_trigger_count(graft: Graft) -> None:
-    ended = graft("sim", str(EXAMPLES / "sim-gallery/double-charge.toml"), "--seed", "1")
-    assert "  requires 1 fault (triggered 2 times)\n" in ended.out
-    assert ended.out.count("its reply will be lost") == 2
+    result = graft("sim", str(EXAMPLES / "sim-gallery/double-charge.toml"), "--seed", "1")
+    assert "  requires 1 fault (triggered 2 times)\n" in result.out
+    assert result.out.count("its reply will be lost") == 2
 
 
 def test_mock_failure_can_be_selected_by_name(graft: Graft) -> None:
@@ -171,26 +173,26 @@ def test_suggested_fix_resolves_finding(graft: Graft, tmp_path: Path) -> None:
     flow = tmp_path / "flow.toml"
     flow.write_text(SENT_IN_A_GROUP)
     words = ("sim", str(flow), "--explore", "--only", "print:step_error", "--json")
-    found = json.loads(graft(*words).out.splitlines()[0])
-    assert found["subject"] == "parcel/send"
+    finding = json.loads(graft(*words).out.splitlines()[0])
+    assert finding["subject"] == "parcel/send"
     table, line = re.search(r"(\[sim.mock.*\]) (may_stay = true)", graft(*words[:-1]).out.replace("\n", " ")).groups()
     flow.write_text(f"{SENT_IN_A_GROUP}\n{table}\n{line}\n")
     assert graft(*words).code == 0
 
 
 def test_flow_failing_without_faults_is_not_swept(graft: Graft) -> None:
-    ended = graft("sim", str(EXAMPLES / "sim-gallery" / "pool-deadlock.toml"))
-    assert ended.code == 1
-    assert "waits for pool `machine`: 1 of 1 held by database" in ended.out
-    assert "occurs without faults" in ended.out
+    result = graft("sim", str(EXAMPLES / "sim-gallery" / "pool-deadlock.toml"))
+    assert result.code == 1
+    assert "waits for pool `machine`: 1 of 1 held by database" in result.out
+    assert "occurs without faults" in result.out
 
 
 def test_fault_injected_only_in_full_tier_counts(graft: Graft, tmp_path: Path) -> None:
     flow = tmp_path / "flow.toml"
     flow.write_text("[nodes.a]\nrun = 'a'\n[nodes.b]\nneeds = ['a']\nrun = 'b'")
-    ended = graft("sim", str(flow), "--seeds", "12", "--faults", "clocks,people")
-    assert "paused_run" in ended.out
-    assert ended.code == 0
+    result = graft("sim", str(flow), "--seeds", "12", "--faults", "clocks,people")
+    assert "paused_run" in result.out
+    assert result.code == 0
 
 
 @pytest.mark.parametrize(
@@ -209,26 +211,26 @@ def test_real_task_must_be_deterministic_across_processes(
 ) -> None:
     (tmp_path / f"gives_{module}.py").write_text(f"from datetime import datetime\n\ndef act():\n    return {result}\n")
     (tmp_path / "flow.toml").write_text(f"[nodes.a]\npython = 'gives_{module}:act'\n[sim.mock.a]\nreal = true")
-    ended = graft("sim", str(tmp_path / "flow.toml"), "--seeds", "1")
-    assert ended.code == code
-    assert ("`a` cannot be simulated: its result differs between processes" in ended.err) == bool(code)
+    outcome = graft("sim", str(tmp_path / "flow.toml"), "--seeds", "1")
+    assert outcome.code == code
+    assert ("`a` cannot be simulated: its result differs between processes" in outcome.err) == bool(code)
 
 
 def test_unexercised_faults_and_conditions_fail_sweep(graft: Graft, tmp_path: Path) -> None:
     flow = tmp_path / "flow.toml"
     flow.write_text("[nodes.a]\nrun = 'a'\n[[sim.invariant]]\nsometimes = \"attempts('a') > 90\"")
-    ended = graft("sim", str(flow), "--seeds", "5", "--faults", "crash,no_answer")
-    assert ended.code == 1
-    assert "not tested: the fault `no_answer` was never injected\n" in ended.out
-    assert "not tested: no run satisfied: attempts('a') > 90\n" in ended.out
+    result = graft("sim", str(flow), "--seeds", "5", "--faults", "crash,no_answer")
+    assert result.code == 1
+    assert "not tested: the fault `no_answer` was never injected\n" in result.out
+    assert "not tested: no run satisfied: attempts('a') > 90\n" in result.out
 
 
 def test_failing_seeds_are_saved_and_run_first(graft: Graft, tmp_path: Path) -> None:
     saved = tmp_path / "seeds.txt"
-    found = graft("sim", CHARGE, "--seeds", "1000:1012", "--save-seeds", str(saved), "--json")
-    (finding, summary) = map(json.loads, found.out.splitlines())
+    result = graft("sim", CHARGE, "--seeds", "1000:1012", "--save-seeds", str(saved), "--json")
+    (finding, summary) = map(json.loads, result.out.splitlines())
     assert finding["seed"] >= 1000
-    assert (found.code, summary["runs"], saved.read_text().count("\n")) == (1, 12, 1)
+    assert (result.code, summary["runs"], saved.read_text().count("\n")) == (1, 12, 1)
     assert saved.read_text().startswith(f"{finding['seed']}  # `charge` took effect twice")
     saved.write_text(f"# by hand\n0\n{saved.read_text().strip()}")
     again = graft("sim", CHARGE, "--seeds", "3", "--save-seeds", str(saved), "--json")
@@ -254,7 +256,7 @@ def test_junit_includes_violation_without_faults(graft: Graft, tmp_path: Path) -
 
 
 @pytest.mark.parametrize(
-    ("flow", "words", "said"),
+    ("flow", "words", "message"),
     [
         ("[nodes.a]\nrun = 'a'", ("--faults", "crsh"), "unknown fault `crsh`"),
         ("[nodes.a]\nrun = 'a'", ("--only", "1"), "--only works with --seed"),
@@ -276,11 +278,11 @@ def test_junit_includes_violation_without_faults(graft: Graft, tmp_path: Path) -
         ),
     ],
 )
-def test_usage_errors(graft: Graft, tmp_path: Path, flow: str, words: tuple[str, ...], said: str) -> None:
+def test_usage_errors(graft: Graft, tmp_path: Path, flow: str, words: tuple[str, ...], message: str) -> None:
     (tmp_path / "flow.toml").write_text(flow)
-    ended = graft("sim", str(tmp_path), *words)
-    assert (ended.code, ended.out) == (2, "")
-    assert said in ended.err
+    result = graft("sim", str(tmp_path), *words)
+    assert (result.code, result.out) == (2, "")
+    assert message in result.err
 
 
 def test_a_seed_gives_the_same_run_in_every_process() -> None:
@@ -288,11 +290,11 @@ def test_a_seed_gives_the_same_run_in_every_process() -> None:
         "import sys; from graft.cli import main;"
         f"[main(['sim', {str(EXAMPLES / 'refund')!r}, '--seed', str(seed), '--json']) for seed in range(8)]"
     )
-    told = [
+    outputs = [
         subprocess.run(
             [sys.executable, "-c", script], env={"PYTHONHASHSEED": seed}, capture_output=True, text=True, check=True
         ).stdout
         for seed in ("1", "2")
     ]
-    assert len({json.loads(line)["trace"] for line in told[0].splitlines()}) == 8
-    assert told[0] == told[1]
+    assert len({json.loads(line)["trace"] for line in outputs[0].splitlines()}) == 8
+    assert outputs[0] == outputs[1]

@@ -67,9 +67,9 @@ def test_warning_has_a_line_replays_and_fails_only_strict(graft, tmp_path):
     flow = tmp_path / "post.toml"
     flow.write_text(without_sim("unapproved-post.toml"))
     command = ("sim", str(flow), "--seeds", "5", "--faults", "no_answer", "--tier", "core", "--json")
-    ended = graft(*command)
-    (advice,) = json.loads(ended.out.splitlines()[-1])["advice"]
-    assert (ended.code, advice["rank"], advice["line"]) == (0, 1, 16)
+    result = graft(*command)
+    (advice,) = json.loads(result.out.splitlines()[-1])["advice"]
+    assert (result.code, advice["rank"], advice["line"]) == (0, 1, 16)
     assert 'when = "default(review.out.approved, false)"' in advice["fix"]
     trace = graft(*shlex.split(advice["command"])[1:]).out
     assert trace.index("nobody answered") < trace.index("`publish` takes effect")

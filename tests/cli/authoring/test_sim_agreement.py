@@ -47,9 +47,9 @@ def error_types(error):
 def real_outcome(graft, text):
     Path("flow.toml").write_text(text)
     shutil.copy(scripted_steps.__file__, ".")
-    ended = graft("run", "flow.toml", "--id", run_id(1), "--json")
-    assert ended.code in (0, 1), ended.err or ended.out.splitlines()[-4:]
-    *records, result = map(json.loads, ended.out.splitlines())
+    outcome = graft("run", "flow.toml", "--id", run_id(1), "--json")
+    assert outcome.code in (0, 1), outcome.err or outcome.out.splitlines()[-4:]
+    *records, result = map(json.loads, outcome.out.splitlines())
     events = [record for record in records if record["type"] == "event" and record["path"]]
     return {
         "status": result["status"],

@@ -51,12 +51,12 @@ def test_recorded_run_exposes_a_deadline_and_saves_without_secrets(graft, tmp_pa
     flow.write_text(BATCH)
     assert graft("run", str(flow), "--count", "40", "--pin", "declared-value").code == 0
     flow.write_text(BATCH.replace("10m", "3s").replace("= 20", "= 2"))
-    ended = graft("sim", str(flow), "--from", "last", "--save-mocks", str(file), "--json")
-    found = json.loads(ended.out.splitlines()[0])
-    assert (ended.code, found["rule"], found["status"]) == (1, "calm", "timed_out")
-    assert "--from last" not in found["again"]
-    for command in (shlex.split(found["again"])[1:], ["sim", str(flow), "--mocks", str(file)]):
-        assert json.loads(graft(*command, "--json").out.splitlines()[0])["trace"] == found["trace"]
+    result = graft("sim", str(flow), "--from", "last", "--save-mocks", str(file), "--json")
+    finding = json.loads(result.out.splitlines()[0])
+    assert (result.code, finding["rule"], finding["status"]) == (1, "calm", "timed_out")
+    assert "--from last" not in finding["again"]
+    for command in (shlex.split(finding["again"])[1:], ["sim", str(flow), "--mocks", str(file)]):
+        assert json.loads(graft(*command, "--json").out.splitlines()[0])["trace"] == finding["trace"]
     assert "-value" not in file.read_text()
     flow.write_text(BATCH)
     assert outputs(flow, file) == {"count": 40, "files": [f"v{number}" for number in range(1, 41)]}

@@ -40,10 +40,15 @@ returns = "clean"
 def reports(graft, source, *options, code):
     """Return the text of the terminal, JSON, JUnit and HTML reports, without backticks."""
     Path("flow.toml").write_text(source)
-    ended = graft("sim", "flow.toml", *options, "--junit", "sim.xml", "--html", "sim.html")
-    assert (ended.code, ended.err) == (code, "")
+    result = graft("sim", "flow.toml", *options, "--junit", "sim.xml", "--html", "sim.html")
+    assert (result.code, result.err) == (code, "")
     visible = re.sub(r"(?s)<details.*?</details>|<[^>]*>", "", Path("sim.html").read_text())
-    texts = ended.out, graft("sim", "flow.toml", *options, "--json").out, "".join(suite().itertext()), unescape(visible)
+    texts = (
+        result.out,
+        graft("sim", "flow.toml", *options, "--json").out,
+        "".join(suite().itertext()),
+        unescape(visible),
+    )
     return [text.replace("`", "") for text in texts]
 
 
@@ -111,8 +116,8 @@ def test_warning_has_its_location(graft, options, code, tag):
     ],
 )
 def test_finding_suggests_a_fix(graft, flow, options, fix):
-    ended = graft("sim", str(GALLERY / f"{flow}.toml"), *options, "--json")
-    assert fix in json.loads(ended.out.splitlines()[0])["help"]
+    result = graft("sim", str(GALLERY / f"{flow}.toml"), *options, "--json")
+    assert fix in json.loads(result.out.splitlines()[0])["help"]
 
 
 def test_abbreviated_trace_keeps_early_causes():

@@ -66,8 +66,8 @@ def test_trace_shows_lanes_and_violation(graft: Graft, tmp_path: Path) -> None:
     assert page.classes["away"] >= 2
     assert page.classes["leads"] > 10, "the leader dies, and another one follows"
     assert page.classes["first"] >= page.classes["last"] > 2
-    assert {each.split()[0] for each in page.messages} == {"elections", "log", "requests", "life"}
-    assert sorted(each[0] for each in page.leases) == list("00112"), "two members die, and are back"
+    assert {message.split()[0] for message in page.messages} == {"elections", "log", "requests", "life"}
+    assert sorted(lease[0] for lease in page.leases) == list("00112"), "two members die, and are back"
     assert ("strong", "✗ `charge` took effect twice but is not declared idempotent") in page.texts
     assert any(tag == "pre" and text.startswith("graft sim ") for tag, text in page.texts)
 
@@ -83,9 +83,9 @@ def test_flow_text_is_escaped(graft: Graft, tmp_path: Path) -> None:
 
 def test_page_without_violations(graft: Graft, tmp_path: Path) -> None:
     assert graft("sim", str(EXAMPLES / "hello"), "--seeds", "2", "--html", str(tmp_path / "sim.html")).code == 0
-    told = Page(tmp_path / "sim.html").texts
-    assert any(tag == "h1" and text.startswith("No violations") for tag, text in told)
-    assert any(tag == "p" and text.startswith("injected faults: ") for tag, text in told)
+    texts = Page(tmp_path / "sim.html").texts
+    assert any(tag == "h1" and text.startswith("No violations") for tag, text in texts)
+    assert any(tag == "p" and text.startswith("injected faults: ") for tag, text in texts)
     assert graft("sim", str(EXAMPLES / "hello"), "--seed", "2", "--html", str(tmp_path / "sim.html")).code == 0
     page = Page(tmp_path / "sim.html")
     assert page.classes["found"] == 0
@@ -96,10 +96,10 @@ def test_page_without_violations(graft: Graft, tmp_path: Path) -> None:
 def test_message_count_is_limited(tmp_path: Path) -> None:
     """A run that never finishes sends too many messages to draw."""
     compiled = compile_text("graft = 1\nname = 'f'\n[nodes.a]\nrun = 'a'", filename="flow.toml")
-    told = ReportedRun(FlowSimulator.of(compiled.plan, compiled.simulation).run_seed(1), "graft sim flow.toml")
+    reported = ReportedRun(FlowSimulator.of(compiled.plan, compiled.simulation).run_seed(1), "graft sim flow.toml")
     sent = tuple(SentMessage("log", "a", "b", at_us, 100) for at_us in range(0, 900_000_000, 1_000))
     write_page(
-        str(tmp_path / "sim.html"), "flow.toml", "abc", [(told, Traffic(sent, ()))], Assessment(CoverageReport())
+        str(tmp_path / "sim.html"), "flow.toml", "abc", [(reported, Traffic(sent, ()))], Assessment(CoverageReport())
     )
     assert len(Page(tmp_path / "sim.html").messages) == MAX_MESSAGES
     assert (tmp_path / "sim.html").stat().st_size < 120_000

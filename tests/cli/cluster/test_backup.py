@@ -47,14 +47,14 @@ def test_backup_of_idle_directory(graft: Graft, tmp_path: Path) -> None:
     assert graft("run", "flow.toml", "--id", "kept").code == 0
     data = tmp_path / ".graft" / "store" / "data.mdb"
     before = data.read_bytes()
-    ended = graft("backup", "b", "--json")
+    result = graft("backup", "b", "--json")
     size = (tmp_path / "b").stat().st_size
-    assert (ended.code, json.loads(ended.out)) == (0, {"file": "b", "bytes": size, "files": 0, "missing": 0})
+    assert (result.code, json.loads(result.out)) == (0, {"file": "b", "bytes": size, "files": 0, "missing": 0})
     assert data.read_bytes() == before
     assert graft("restore", "b", "new").err.startswith("restored new: 1 run,")
     assert outputs(graft, "kept", "new") == {"seven": 7}
-    ended = graft("run", "flow.toml", "--from", "second", "--data", "new")
-    assert ended.code == 0
+    result = graft("run", "flow.toml", "--from", "second", "--data", "new")
+    assert result.code == 0
 
 
 def test_backup_after_process_is_killed(graft: Graft, tmp_path: Path) -> None:
@@ -73,10 +73,10 @@ def test_backup_after_process_is_killed(graft: Graft, tmp_path: Path) -> None:
 
 
 def test_missing_directory_is_rejected(graft: Graft, tmp_path: Path) -> None:
-    ended = graft("backup", "b")
-    assert ended.code != 0
-    assert ".graft" in ended.err
-    assert [each.name for each in tmp_path.iterdir()] == ["flow.toml"]
+    result = graft("backup", "b")
+    assert result.code != 0
+    assert ".graft" in result.err
+    assert [path.name for path in tmp_path.iterdir()] == ["flow.toml"]
 
 
 # Artifacts
@@ -93,7 +93,7 @@ KEEPS = """
 
 
 @pytest.fixture
-def kept(graft: Graft, write: Any) -> None:
+def backed_up(graft: Graft, write: Any) -> None:
     """Create a run with two artifacts and back it up to `full`."""
     write("keeps.toml", KEEPS)
     assert graft("run", "keeps.toml", "--id", "one").code == 0
@@ -101,23 +101,23 @@ def kept(graft: Graft, write: Any) -> None:
 
 
 def texts(graft: Graft, data: str) -> set[str]:
-    ended = graft("artifacts", "one", "get", "--to", f"got-{data}", "--data", data)
-    return {Path(line).read_text() for line in ended.out.splitlines()}
+    result = graft("artifacts", "one", "get", "--to", f"got-{data}", "--data", data)
+    return {Path(line).read_text() for line in result.out.splitlines()}
 
 
-@pytest.mark.usefixtures("kept")
+@pytest.mark.usefixtures("backed_up")
 def test_backup_includes_artifacts(graft: Graft) -> None:
     assert graft("restore", "full", "new").code == 0
     assert texts(graft, "new") == {"one\n", "two\n"}
     assert graft("doctor", "new").code == 0
 
 
-@pytest.mark.usefixtures("kept")
+@pytest.mark.usefixtures("backed_up")
 def test_missing_and_corrupt_artifacts_are_restored(graft: Graft, tmp_path: Path) -> None:
     assert json.loads(graft("backup", "runs", "--no-files", "--json").out)["files"] == 0
     assert "without 2 stored files, which the backup excludes: `cp -a` them" in graft("restore", "runs", "new").err
-    ended = graft("restore", "full", "new", "--files")
-    assert (ended.code, ended.err) == (0, "restored 2 stored files to new\n")
+    result = graft("restore", "full", "new", "--files")
+    assert (result.code, result.err) == (0, "restored 2 stored files to new\n")
     rotten, _ = sorted(path for path in (tmp_path / "new/files").iterdir() if len(path.name) == 64)
     status = rotten.stat()
     rotten.chmod(0o644)
@@ -129,27 +129,27 @@ def test_missing_and_corrupt_artifacts_are_restored(graft: Graft, tmp_path: Path
     assert graft("restore", "runs", "new", "--files").err.startswith("error: runs does not include artifacts")
 
 
-@pytest.mark.usefixtures("kept")
+@pytest.mark.usefixtures("backed_up")
 @pytest.mark.parametrize("how", ["changed", "cut"])
 def test_corrupt_artifacts_do_not_prevent_restoring_runs(graft: Graft, tmp_path: Path, how: str) -> None:
     data = (tmp_path / "full").read_bytes()
     damaged = data.replace(b"\x04one\n", b"\x04One\n") if how == "changed" else data[: data.index(b"\x04one\n")]
     (tmp_path / "damaged").write_bytes(damaged)
-    ended = graft("restore", "damaged", "new")
-    assert ended.code == 1
-    assert "the backup is damaged: " in ended.err
+    result = graft("restore", "damaged", "new")
+    assert result.code == 1
+    assert "the backup is damaged: " in result.err
     assert graft("show", "one", "--data", "new").code == 0
     assert graft("restore", "full", "new", "--files").code == 0
     assert texts(graft, "new") == {"one\n", "two\n"}
 
 
-@pytest.mark.usefixtures("kept")
+@pytest.mark.usefixtures("backed_up")
 def test_artifact_missing_at_backup_time_is_reported(graft: Graft, tmp_path: Path) -> None:
     next(path for path in (tmp_path / ".graft/files").iterdir() if len(path.name) == 64).unlink()
     assert "1 more could not be read: run `graft doctor`" in graft("backup", "late").err
-    ended = graft("restore", "late", "new")
-    assert ended.code == 0
-    assert "without 1 stored file, already missing at backup time" in ended.err
+    result = graft("restore", "late", "new")
+    assert result.code == 0
+    assert "without 1 stored file, already missing at backup time" in result.err
 
 
 class Falling(Cluster):
@@ -167,6 +167,6 @@ class Falling(Cluster):
 
 def test_backup_fails_over_to_another_member(graft: Graft, tmp_path: Path) -> None:
     with background_server(tmp_path / "server", membership=Falling()) as address:
-        ended = graft("backup", "b", "--server", address)
-    assert (ended.code, (tmp_path / "b").read_bytes()) == (0, b"all state")
-    assert ended.err == "the connection is lost: trying another member\nwrote b: 9 B\n"
+        result = graft("backup", "b", "--server", address)
+    assert (result.code, (tmp_path / "b").read_bytes()) == (0, b"all state")
+    assert result.err == "the connection is lost: trying another member\nwrote b: 9 B\n"

@@ -59,14 +59,14 @@ async def read_logs(*words: str, warnings: int = 0) -> Ended:
     """Run `graft logs r --json` until it omits no more members than expected. It does not wait for slow ones."""
 
     async def read() -> Ended | None:
-        ended = await command("logs", "r", "--json", *words)
-        return ended if len(ended.err.splitlines()) == warnings else None
+        result = await command("logs", "r", "--json", *words)
+        return result if len(result.err.splitlines()) == warnings else None
 
     return await until(read)
 
 
-def records(ended: Ended) -> list[Any]:
-    return [json.loads(line) for line in ended.out.splitlines()]
+def records(result: Ended) -> list[Any]:
+    return [json.loads(line) for line in result.out.splitlines()]
 
 
 async def test_follow_survives_member_shutdown_and_crash(tmp_path: Path, flow: str) -> None:
@@ -76,7 +76,7 @@ async def test_follow_survives_member_shutdown_and_crash(tmp_path: Path, flow: s
     async with open_fleet(tmp_path / "fleet", "abc", plaintext=True, **settings) as fleet:
         at = server(fleet, "a", "b", "c")
         params = ("--gate", str(gate))
-        found: dict[str, Ended] = {}
+        results: dict[str, Ended] = {}
 
         async def lines() -> list[LogLine]:
             async with fleet.client() as client:
@@ -95,7 +95,7 @@ async def test_follow_survives_member_shutdown_and_crash(tmp_path: Path, flow: s
             with (tmp_path / name).open("wb") as stdout:
                 argv = [sys.executable, "-m", "graft", *words, *at]
                 done = await trio.run_process(argv, stdout=stdout, capture_stderr=True, check=False)
-            found[name] = Ended(done.returncode, (tmp_path / name).read_text(), done.stderr.decode())
+            results[name] = Ended(done.returncode, (tmp_path / name).read_text(), done.stderr.decode())
 
         async with trio.open_nursery() as nursery:
             assert (await command("run", flow, *params, "--id", "r", "--detach", *at)).code == 0
@@ -113,17 +113,17 @@ async def test_follow_survives_member_shutdown_and_crash(tmp_path: Path, flow: s
             await fleet.all_live()
             await until(partial(all_items_log, await ticks()))  # the items on `b` have restarted
             gate.touch()
-        assert {name: ended.code for name, ended in found.items()} == {"run": 0, "events": 0, "logs": 0}, found
+        assert {name: result.code for name, result in results.items()} == {"run": 0, "events": 0, "logs": 0}, results
         whole = records(await command("events", "r", "--json", *at))
-        assert records(found["events"]) == whole
-        shown = [record for record in records(found["run"]) if record["type"] == "event"]
+        assert records(results["events"]) == whole
+        shown = [record for record in records(results["run"]) if record["type"] == "event"]
         assert shown == whole[-len(shown) :]
         assert whole[-1]["what"] == "succeeded"
-        kept = Counter(map(key, records(await read_logs(*at))))
-        followed = Counter(map(key, records(found["logs"])))
+        stored = Counter(map(key, records(await read_logs(*at))))
+        followed = Counter(map(key, records(results["logs"])))
         assert {line for line, count in followed.items() if count > 1} == set()
-        assert kept.keys() == followed.keys()
-        assert {line[1] for line in kept} == {"a", "b", "c"}
+        assert stored.keys() == followed.keys()
+        assert {line[1] for line in stored} == {"a", "b", "c"}
 
 
 def key(record: Any) -> tuple[Any, ...]:
@@ -132,16 +132,16 @@ def key(record: Any) -> tuple[Any, ...]:
 
 @pytest.mark.release
 async def test_disconnected_client_reports_that_run_continues(tmp_path: Path, flow: str) -> None:
-    said = tmp_path / "said"
+    output_file = tmp_path / "said"
     async with open_fleet(tmp_path / "fleet", "a", plaintext=True) as fleet:
         words = ("run", flow, "--gate", str(tmp_path / "gate"), "--id", "r", *server(fleet))
-        with said.open("wb") as stderr:
+        with output_file.open("wb") as stderr:
             follower = await trio.lowlevel.open_process([sys.executable, "-m", "graft", *words], stderr=stderr)
-        await until(lambda: "running" in said.read_text())
+        await until(lambda: "running" in output_file.read_text())
         fleet.kill("a")
         assert await follower.wait() == 6
         where = " ".join(server(fleet))
-        assert said.read_text().endswith(f"\n  r continues without this command: `graft show r {where}`\n")
+        assert output_file.read_text().endswith(f"\n  r continues without this command: `graft show r {where}`\n")
 
 
 @pytest.mark.release
@@ -161,23 +161,23 @@ async def test_logs_span_members_and_minority_reports_no_quorum(tmp_path: Path, 
         gone, *others = [id for id in "abc" if id != leader]
         fleet.kill(gone)
         for more in ((), ("-f",)):
-            ended = await read_logs(*more, *server(fleet, leader), warnings=1)
-            assert ended.code == 0
-            assert {line["member"] for line in records(ended)} >= {leader, *others}  # the rest once it is archived
-            assert ended.err.startswith(f"{gone} is not responding, so its latest logs may be missing: ")
-            assert len(ended.err.splitlines()) == 1
+            result = await read_logs(*more, *server(fleet, leader), warnings=1)
+            assert result.code == 0
+            assert {line["member"] for line in records(result)} >= {leader, *others}  # the rest once it is archived
+            assert result.err.startswith(f"{gone} is not responding, so its latest logs may be missing: ")
+            assert len(result.err.splitlines()) == 1
         fleet.kill(leader)
         (last,) = others
         for words in ("runs",), ("logs", "r"):
-            ended = await command(*words, *server(fleet))
-            assert (ended.code, ended.out) == (6, "")
-            assert "no quorum" in ended.err
-            assert "use `--stale` to read one member's state" in ended.err
-            ended = await command(*words, "--stale", *server(fleet))
-            assert ended.code == 0
-            assert ended.out
+            result = await command(*words, *server(fleet))
+            assert (result.code, result.out) == (6, "")
+            assert "no quorum" in result.err
+            assert "use `--stale` to read one member's state" in result.err
+            result = await command(*words, "--stale", *server(fleet))
+            assert result.code == 0
+            assert result.out
             address = server(fleet, last)[1]
-            assert f"read from the member at {address}; may be out of date" in ended.err
-        ended = await command("status", *server(fleet))
-        assert ended.code == 6
-        assert "no quorum: writes are rejected, and this status may be stale" in ended.out
+            assert f"read from the member at {address}; may be out of date" in result.err
+        result = await command("status", *server(fleet))
+        assert result.code == 6
+        assert "no quorum: writes are rejected, and this status may be stale" in result.out

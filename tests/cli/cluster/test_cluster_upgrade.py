@@ -51,17 +51,17 @@ def test_upgrade_is_described_and_plan_does_not_apply_it(graft: Graft, tmp_path:
         command = ("member", "finalize-upgrade", "--server", address)
         version = next(line for line in graft("status", "--server", address).out.splitlines() if "version" in line)
         assert version.endswith("; all members support 3: `graft member finalize-upgrade`")
-        ended = graft(*command, "--plan")
-        assert (ended.code, ended.out, ended.err) == (0, "", INTENTION)
+        result = graft(*command, "--plan")
+        assert (result.code, result.out, result.err) == (0, "", INTENTION)
         record = {"from": 1, "to": 3, "members": {"n1": 3, "n2": 3, "n3": 3}, "held_back": {}, "done": False}
         assert json.loads(graft(*command, "--plan", "--json").out) == record
         assert cluster.raised == []
-        ended = graft(*command)
-        assert (ended.code, ended.out, ended.err) == (0, "the cluster's version is 3\n", INTENTION)
+        result = graft(*command)
+        assert (result.code, result.out, result.err) == (0, "the cluster's version is 3\n", INTENTION)
         assert cluster.raised == [3]
-        ended = graft(*command)
-        assert (ended.code, ended.out) == (0, "")
-        assert ended.err == ("the cluster version is 3, the newest that its members support: nothing to do\n")
+        result = graft(*command)
+        assert (result.code, result.out) == (0, "")
+        assert result.err == ("the cluster version is 3, the newest that its members support: nothing to do\n")
         assert cluster.raised == [3]
         assert "finalize-upgrade" not in graft("status", "--server", address).out
         cluster.version = 1
@@ -69,7 +69,7 @@ def test_upgrade_is_described_and_plan_does_not_apply_it(graft: Graft, tmp_path:
 
 
 @pytest.mark.parametrize(
-    ("cluster", "names", "why"),
+    ("cluster", "names", "reason"),
     [
         (Upgraded(3, 1, 3), "n2", "n2 supports only version 1"),
         (Upgraded(3, 3, 3, down=("n3",)), "n3", "n3 is down and might restart with an older release"),
@@ -77,13 +77,13 @@ def test_upgrade_is_described_and_plan_does_not_apply_it(graft: Graft, tmp_path:
     ],
     ids=["an older one", "one that is down", "two"],
 )
-def test_blocking_members_are_reported(graft: Graft, tmp_path: Path, cluster: Any, names: str, why: str) -> None:
+def test_blocking_members_are_reported(graft: Graft, tmp_path: Path, cluster: Any, names: str, reason: str) -> None:
     with background_server(tmp_path / "server", membership=cluster) as address:
         for more in ((), ("--plan",), ("--json",)):
-            ended = graft("member", "finalize-upgrade", *more, "--server", address)
-            assert (ended.code, ended.out) == (2, "")
-            assert ended.err == (
-                f"error: cannot raise the cluster version from 1 to 3: {why}\n"
+            result = graft("member", "finalize-upgrade", *more, "--server", address)
+            assert (result.code, result.out) == (2, "")
+            assert result.err == (
+                f"error: cannot raise the cluster version from 1 to 3: {reason}\n"
                 f"  upgrade or start {names} first; remove a permanently lost member with `graft member rm NAME`\n"
             )
         record = json.loads(graft("member", "finalize-upgrade", "--plan", "--json", "--server", address).out)
@@ -93,7 +93,7 @@ def test_blocking_members_are_reported(graft: Graft, tmp_path: Path, cluster: An
 
 def test_standalone_server_has_nothing_to_finalize(graft: Graft, tmp_path: Path) -> None:
     with background_server(tmp_path / "server") as address:
-        ended = graft("member", "finalize-upgrade", "--server", address)
-        assert (ended.code, ended.err) == (
+        result = graft("member", "finalize-upgrade", "--server", address)
+        assert (result.code, result.err) == (
             0, f"the cluster version is {CLUSTER_VERSION}, the newest that its members support: nothing to do\n"
         )  # fmt: skip

@@ -22,10 +22,10 @@ def no_settings(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_show_is_toml_with_origins(graft: Graft, write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
     write("g.toml", "[transport]\nlisten_port = 1\n")
     monkeypatch.setenv("GRAFT_TRANSPORT__MAX_CALLS", "7")
-    ended = graft("config", "show", "--config", "g.toml", "--origin")
-    assert ended.code == 0
-    assert tomli.loads(ended.out)["transport"]["listen_port"] == 1
-    lines = {line.partition(" = ")[0]: line.partition("  # ")[2] for line in ended.out.splitlines()}
+    result = graft("config", "show", "--config", "g.toml", "--origin")
+    assert result.code == 0
+    assert tomli.loads(result.out)["transport"]["listen_port"] == 1
+    lines = {line.partition(" = ")[0]: line.partition("  # ")[2] for line in result.out.splitlines()}
     assert (lines["listen_port"], lines["max_calls"], lines["listen_host"]) == (
         "g.toml:2",
         "GRAFT_TRANSPORT__MAX_CALLS",
@@ -45,33 +45,33 @@ def test_no_secret_is_printed(graft: Graft, write: Write, monkeypatch: pytest.Mo
     monkeypatch.setenv("GRAFT_SECURITY__KEY_PASSWORD", "hunter2")
     write("g.toml", "[security]\nplaintext = 'hunter2'\n")
     for argv in (("show",), ("show", "--origin", "--json")):
-        ended = graft("config", *argv)
-        assert ended.code == 0
-        assert "hunter2" not in ended.out + ended.err
-        assert "********" in ended.out
+        result = graft("config", *argv)
+        assert result.code == 0
+        assert "hunter2" not in result.out + result.err
+        assert "********" in result.out
 
 
 def test_check_reports_settings_required_by_serve(graft: Graft, write: Write) -> None:
     write("g.toml", "node_id = 'a'\n")
-    ended = graft("config", "check", "g.toml")
-    assert (ended.code, ended.out.startswith("g.toml: valid, but `graft serve` needs additional")) == (0, True)
-    assert "`graft serve` also requires: `security.cert_file`" in ended.err
+    result = graft("config", "check", "g.toml")
+    assert (result.code, result.out.startswith("g.toml: valid, but `graft serve` needs additional")) == (0, True)
+    assert "`graft serve` also requires: `security.cert_file`" in result.err
 
 
 def test_check_reports_every_problem(graft: Graft, write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("GRAFT_TRANSPORT__MAX_CALLS", "not looked at")
     monkeypatch.setenv("ZONE", "eu")
     write("g.toml", "[engine]\nleese = '5s'\n\n[transport]\nmax_calls = 'x'\n[resources]\nzone = 'env:ZONE'\n")
-    ended = graft("config", "check", "g.toml")
-    assert ended.code == 2
-    assert ended.out == ""
-    assert "g.toml:2: `engine.leese`: unknown setting (did you mean `engine.lease`?)" in ended.err
-    assert "g.toml:5: `transport.max_calls`: expected int, got 'x'" in ended.err
-    assert "2 problems" in ended.err
+    result = graft("config", "check", "g.toml")
+    assert result.code == 2
+    assert result.out == ""
+    assert "g.toml:2: `engine.leese`: unknown setting (did you mean `engine.lease`?)" in result.err
+    assert "g.toml:5: `transport.max_calls`: expected int, got 'x'" in result.err
+    assert "2 problems" in result.err
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         (
             "[discovery]\nkind = 'consul'\n",
@@ -80,18 +80,18 @@ def test_check_reports_every_problem(graft: Graft, write: Write, monkeypatch: py
         ("[resources.slots]\nrun = 1\nshell = 2\n", "g.toml:3: `resources.slots.shell`: expected a node kind that"),
     ],
 )
-def test_check_rejects_unknown_kinds(graft: Graft, write: Write, text: str, said: str) -> None:
+def test_check_rejects_unknown_kinds(graft: Graft, write: Write, text: str, message: str) -> None:
     write("g.toml", text)
-    ended = graft("config", "check", "g.toml")
-    assert (ended.code, ended.out) == (2, "")
-    assert said in ended.err
+    result = graft("config", "check", "g.toml")
+    assert (result.code, result.out) == (2, "")
+    assert message in result.err
 
 
 def test_check_reports_different_error_types_together(graft: Graft, write: Write) -> None:
     text = "[engine]\nleese = '5s'\n[discovery]\nkind = 'consul'\nfounders = ['a', 'a']\n"
     write("g.toml", text + "[resources]\nworker_user = 'no-such-user'\nslots = { shell = 2 }\n")
-    ended = graft("config", "check", "g.toml")
-    assert (ended.code, ended.out) == (2, "")
+    result = graft("config", "check", "g.toml")
+    assert (result.code, result.out) == (2, "")
     for key in (
         "engine.leese",
         "discovery.kind",
@@ -99,15 +99,15 @@ def test_check_reports_different_error_types_together(graft: Graft, write: Write
         "resources.worker_user",
         "resources.slots.shell",
     ):
-        assert f"`{key}`: " in ended.err
-    assert "5 problems" in ended.err
+        assert f"`{key}`: " in result.err
+    assert "5 problems" in result.err
 
 
 def test_terminal_escapes_are_sanitized(graft: Graft, write: Write) -> None:
     write("g.toml", '"\\u001b[2J" = 1\n[resources]\nzone = "\\u001b[2J"\n')
-    ended = graft("config", "check", "g.toml")
-    assert ended.code == 2
-    assert "\x1b" not in ended.out + ended.err
+    result = graft("config", "check", "g.toml")
+    assert result.code == 2
+    assert "\x1b" not in result.out + result.err
 
 
 MEMBER = """node_id = "{name}"
@@ -131,14 +131,14 @@ def test_check_validates_certificates(
     graft: Graft, write: Write, name: str, cluster: str, code: int, message: str
 ) -> None:
     write("g.toml", MEMBER.format(name=name, cluster=cluster))
-    ended = graft("config", "check", "g.toml")
-    assert ended.code == 2
-    assert "certs/ca.crt: No such file or directory" in ended.err or "certs/graft-1.crt: No such file" in ended.err
+    result = graft("config", "check", "g.toml")
+    assert result.code == 2
+    assert "certs/ca.crt: No such file or directory" in result.err or "certs/graft-1.crt: No such file" in result.err
     assert graft("config", "check", "g.toml", "--no-certs").code == 0
     assert graft("certs", "dev", "certs", "--cluster", "orders", "--member", "graft-1").code == 0
-    ended = graft("config", "check", "g.toml")
-    assert (ended.code, message in ended.err) == (code, True)
-    assert ended.out == ("" if code else "g.toml: ok\n")
+    result = graft("config", "check", "g.toml")
+    assert (result.code, message in result.err) == (code, True)
+    assert result.out == ("" if code else "g.toml: ok\n")
 
 
 def test_check_skips_identity_comparison_for_unset_names(graft: Graft, write: Write) -> None:

@@ -54,17 +54,17 @@ def test_layout_persists_across_starts(tmp_path: Path) -> None:
 
 
 def test_negative_restart_delay_is_rejected(graft: Graft) -> None:
-    ended = graft("dev", "--restart=-5")
-    assert (ended.code, ended.err.splitlines()[0]) == (2, "error: --restart '-5': must not be negative")
+    result = graft("dev", "--restart=-5")
+    assert (result.code, result.err.splitlines()[0]) == (2, "error: --restart '-5': must not be negative")
 
 
 def test_second_instance_leaves_directory_untouched(tmp_path: Path, graft: Graft) -> None:
     load_layout(tmp_path / "d", 3)
     lock = take_lock(tmp_path / "d")
-    ended = graft("dev", "--data", str(tmp_path / "d"))
+    result = graft("dev", "--data", str(tmp_path / "d"))
     lock.release(None)
-    assert ended.code == 1
-    assert f"{tmp_path / 'd'} is held by process {os.getpid()} (" in ended.err
+    assert result.code == 1
+    assert f"{tmp_path / 'd'} is held by process {os.getpid()} (" in result.err
     assert not (tmp_path / "d" / "certs").exists()
 
 
@@ -82,8 +82,8 @@ def test_environment_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
         path = write_environment(tmp_path, PLAN, FILES)
         shell = ["sh", "-c", f". '{path}'; graft; echo \"$PATH\""]
         for path_of_shell in (outside, inside):
-            said = subprocess.check_output(shell, text=True, env={"PATH": path_of_shell})
-            assert said == f"127.0.0.1:7001,127.0.0.1:7002\n{inside}\n"
+            output = subprocess.check_output(shell, text=True, env={"PATH": path_of_shell})
+            assert output == f"127.0.0.1:7001,127.0.0.1:7002\n{inside}\n"
 
 
 def test_leader_with_highest_term_wins() -> None:
@@ -120,10 +120,10 @@ def test_hints_omit_options_set_in_environment(
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("GRAFT_SERVER", server)
     write("bad.toml", 'graft = 1\nname = "bad"\n[nodes.a]\nrun = "exit 1"\n')
-    ended = graft("run", "bad.toml", "--id", "bad-1")
-    assert ended.code == 1
-    assert "graft retry bad-1 " in ended.err
-    assert "--server" not in ended.err
+    result = graft("run", "bad.toml", "--id", "bad-1")
+    assert result.code == 1
+    assert "graft retry bad-1 " in result.err
+    assert "--server" not in result.err
     assert f"--server {server}" in graft("run", "bad.toml", "--id", "bad-2", "--server", server).err
 
 
@@ -202,8 +202,8 @@ def test_environment_secrets_are_available_to_members(
     with running_dev(tmp_path) as child:
         line_with(", leader", child)
         command = f". .graft-dev/env; {sys.executable} -m graft run flow.toml"
-        ended = subprocess.run(["sh", "-c", command], cwd=tmp_path, capture_output=True, text=True)
-    assert (ended.stdout, ended.returncode) == ('{"length": "12"}\n', 0), ended.stderr
+        result = subprocess.run(["sh", "-c", command], cwd=tmp_path, capture_output=True, text=True)
+    assert (result.stdout, result.returncode) == ('{"length": "12"}\n', 0), result.stderr
 
 
 @pytest.mark.release

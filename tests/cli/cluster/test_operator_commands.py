@@ -30,7 +30,7 @@ class Cluster:
     """A fake membership service that records requests."""
 
     def __init__(self) -> None:
-        self.asked: list[tuple[Any, ...]] = []
+        self.calls: list[tuple[Any, ...]] = []
         self.has_quorum = True
 
     async def status(self) -> ClusterStatus:
@@ -39,7 +39,7 @@ class Cluster:
         )
 
     async def members(self, *, stale: bool = False) -> tuple[MemberView, ...]:
-        self.asked.append(("members", stale))
+        self.calls.append(("members", stale))
         return (
             MemberView("n1", 1, "voter", "h:1", True, slots={"*": 8}, used={"*": 2}, match=20),
             MemberView("n2", 2, "voter", "h:2", False),
@@ -50,7 +50,7 @@ class Cluster:
         async def change(*arguments: Any, **more: Any) -> ChangeResult:  # noqa: ASYNC124 - the other side awaits it
             if "missing" in arguments:
                 raise RunConflict("there is no member missing", hint="see `graft member ls`")
-            self.asked.append((name, *arguments, *more.items()))
+            self.calls.append((name, *arguments, *more.items()))
             return ChangeResult(21, "" if name == "drain" else f"{name} is done")
 
         return change
@@ -63,12 +63,12 @@ def test_status_membership_and_backup_commands(graft: Graft, tmp_path: Path) -> 
     cluster = Cluster()
     with background_server(tmp_path / "server", membership=cluster) as address:
         at = ("--server", address)
-        ended = graft("status", *at)
-        assert ended.code == 0
-        assert "leader       n1\n" in ended.out
-        assert "10 to 20, commit 19, applied 18" in ended.out
-        assert "2.0 KiB of 16 GiB" in ended.out
-        assert [line.split()[:4] for line in ended.out.splitlines()[-3:]] == [
+        result = graft("status", *at)
+        assert result.code == 0
+        assert "leader       n1\n" in result.out
+        assert "10 to 20, commit 19, applied 18" in result.out
+        assert "2.0 KiB of 16 GiB" in result.out
+        assert [line.split()[:4] for line in result.out.splitlines()[-3:]] == [
             ["n1", "voter,", "leader", "live"],
             ["n2", "voter", "down", "h:2"],
             ["n3", "learner", "draining", "h:3"],
@@ -76,8 +76,8 @@ def test_status_membership_and_backup_commands(graft: Graft, tmp_path: Path) -> 
         record = json.loads(graft("status", "--json", *at).out)
         assert (record["leader"], record["state_hash"], len(record["members"])) == ("n1", "00000000000000ff", 3)
         listed = [json.loads(line) for line in graft("member", "ls", "--json", *at).out.splitlines()]
-        assert [each["member"] for each in listed] == ["n1", "n2", "n3"]
-        cluster.asked.clear()
+        assert [row["member"] for row in listed] == ["n1", "n2", "n3"]
+        cluster.calls.clear()
         assert graft("member", "ls", "--stale", *at).out.splitlines()[0].split() == [
             "MEMBER", "ROLE", "STATE", "ADDRESS", "RUNNING", "FREE", "LOG",
         ]  # fmt: skip
@@ -93,7 +93,7 @@ def test_status_membership_and_backup_commands(graft: Graft, tmp_path: Path) -> 
             "text": "n2 is accepting work again",
         }
         assert graft("snapshot", *at).out == "take_snapshot is done\n"
-        assert cluster.asked == [
+        assert cluster.calls == [
             ("members", True),
             ("add_member", "n4", "h:4", "executor"),
             ("remove_member", "n4"),
@@ -105,16 +105,16 @@ def test_status_membership_and_backup_commands(graft: Graft, tmp_path: Path) -> 
             ("drain", "n2", ("undo", True)),
             ("take_snapshot",),
         ]
-        ended = graft("member", "rm", "missing", *at)
-        assert (ended.code, ended.err) == (2, "error: there is no member missing\n  see `graft member ls`\n")
+        result = graft("member", "rm", "missing", *at)
+        assert (result.code, result.err) == (2, "error: there is no member missing\n  see `graft member ls`\n")
         assert graft("backup", "b", *at).err == "wrote b: 9 B\n"
         assert (tmp_path / "b").read_bytes() == b"all state"
         assert (tmp_path / "b").stat().st_mode & 0o777 == 0o600
         assert graft("backup", "no/where", *at).err.startswith("error: no/where.new cannot be written")
         cluster.has_quorum = False
-        ended = graft("status", *at)
-        assert ended.code == 6
-        assert "no quorum" in ended.out
+        result = graft("status", *at)
+        assert result.code == 6
+        assert "no quorum" in result.out
 
 
 def test_two_backups_never_write_one_file(graft: Graft, tmp_path: Path) -> None:
@@ -125,9 +125,9 @@ def test_two_backups_never_write_one_file(graft: Graft, tmp_path: Path) -> None:
             other.write(b"half of it")
             other.flush()
             fcntl.flock(other, fcntl.LOCK_EX)
-            ended = graft("backup", str(tmp_path / "b"), "--server", address)
-            assert ended.code == 2
-            assert f"another backup is writing {unfinished}" in ended.err
+            result = graft("backup", str(tmp_path / "b"), "--server", address)
+            assert result.code == 2
+            assert f"another backup is writing {unfinished}" in result.err
             assert unfinished.read_bytes() == b"half of it"
         assert graft("backup", str(tmp_path / "b"), "--server", address).code == 0
     assert not unfinished.exists()
@@ -135,20 +135,20 @@ def test_two_backups_never_write_one_file(graft: Graft, tmp_path: Path) -> None:
 
 
 def test_recover_previews_retained_state(graft: Graft, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    ended = graft("recover", "nosuch", "--yes")
-    assert (ended.code, ended.err.splitlines()[0]) == (2, "error: there is no directory nosuch")
+    result = graft("recover", "nosuch", "--yes")
+    assert (result.code, result.err.splitlines()[0]) == (2, "error: there is no directory nosuch")
     outlook = RecoveryPreview("orders-1", "n1", ("n2", "n3"), 7, 812, 12, 3)
     monkeypatch.setattr("graft.member.server.recovery.preview_recovery", lambda directory: outlook)
-    ended = graft("recover", str(tmp_path))
-    assert ended.code == 0
+    result = graft("recover", str(tmp_path))
+    assert result.code == 0
     for text in (
         "n1 of orders-1 would be",
         "to 812, the last entry of term 7",
         "12, of which 3 are unfinished",
         "n2, n3",
     ):
-        assert text in ended.out
-    assert "pass --yes" in ended.err
+        assert text in result.out
+    assert "pass --yes" in result.err
     assert json.loads(graft("recover", str(tmp_path), "--json").out)["log_index"] == 812
 
 
@@ -196,28 +196,28 @@ class Joining:
     """A fake client whose cluster gains a member during the wait."""
 
     def __init__(self) -> None:
-        self.asked = 0
+        self.calls = 0
 
     async def members(self) -> list[MemberView]:
-        self.asked += 1
-        late = evolve(MEMBER, id="n2", match=20 if self.asked > 3 else 1)
-        return [MEMBER, late] if self.asked > 1 else [MEMBER]
+        self.calls += 1
+        late = evolve(MEMBER, id="n2", match=20 if self.calls > 3 else 1)
+        return [MEMBER, late] if self.calls > 1 else [MEMBER]
 
 
 async def test_wait_for_a_member_that_is_yet_to_join(autojump_clock: trio.testing.MockClock) -> None:
     client: Any = Joining()
     assert (await wait_until_ready(client, "n2", 60)).id == "n2"
-    assert client.asked == 4
+    assert client.calls == 4
 
 
 class Dead:
     """A fake client whose member was killed 0.5 s ago but is still live according to the log."""
 
     def __init__(self) -> None:
-        self.began = trio.current_time()
+        self.started_at = trio.current_time()
 
     async def members(self) -> list[MemberView]:
-        return [evolve(MEMBER, heard_seconds=0.5 + trio.current_time() - self.began)]
+        return [evolve(MEMBER, heard_seconds=0.5 + trio.current_time() - self.started_at)]
 
 
 async def test_wait_times_out_for_dead_member(autojump_clock: trio.testing.MockClock) -> None:
@@ -242,9 +242,9 @@ async def test_wait_for_drained_member_suggests_undo(autojump_clock: trio.testin
     assert "--undo" in str(caught.value.hint)
 
 
-@pytest.mark.parametrize(("member", "why"), MEMBERS_AWAY)
-def test_unready_reason(member: MemberView, why: str) -> None:
-    assert unready_reason(member, 20, waited=0.2) == why
+@pytest.mark.parametrize(("member", "reason"), MEMBERS_AWAY)
+def test_unready_reason(member: MemberView, reason: str) -> None:
+    assert unready_reason(member, 20, waited=0.2) == reason
 
 
 def test_free_resources_have_stable_order() -> None:
@@ -263,31 +263,31 @@ def test_a_restore_does_not_replace_the_current_directory(
 ) -> None:
     (tmp_path / "here").mkdir()
     monkeypatch.chdir(tmp_path / "here")
-    for place in (".", "../here", str(tmp_path / "here")):
-        ended = graft("restore", "../b", place)
-        assert ended.code == 2
-        assert "is the current directory, which cannot be replaced" in ended.err
+    for path in (".", "../here", str(tmp_path / "here")):
+        result = graft("restore", "../b", path)
+        assert result.code == 2
+        assert "is the current directory, which cannot be replaced" in result.err
 
 
 def test_restored_backup_contains_runs(graft: Graft, tmp_path: Path) -> None:
     with background_server(tmp_path / "server") as address:
         graft("run", "shop.toml", "--order", "4", "--id", "kept", "--server", address)
         assert graft("backup", "b", "--server", address).code == 0
-    ended = graft("restore", "b", "new")
-    assert ended.code == 0
-    assert ended.err.startswith("restored new: 1 run,")
+    result = graft("restore", "b", "new")
+    assert result.code == 0
+    assert result.err.startswith("restored new: 1 run,")
     assert json.loads(graft("show", "kept", "--json", "--data", "new").out.splitlines()[0])["outputs"] == {"price": 8}
-    ended = graft("run", "shop.toml", "--order", "4", "--from", "price", "--data", "new")
-    assert (ended.code, json.loads(ended.out)) == (0, {"price": 8})
+    result = graft("run", "shop.toml", "--order", "4", "--from", "price", "--data", "new")
+    assert (result.code, json.loads(result.out)) == (0, {"price": 8})
     history = [json.loads(line)["seq"] for line in graft("events", "--json", "--data", "new").out.splitlines()]
     assert history == sorted(history)
     assert graft("restore", "b", "new").err == "error: new already exists\n  specify a new or empty directory\n"
     data = bytearray((tmp_path / "b").read_bytes())
     for damaged in (data[:600], data[:90] + b"x" + data[91:], data[:20]):
         (tmp_path / "damaged").write_bytes(damaged)
-        ended = graft("restore", "damaged", "other")
-        assert ended.code == 1
-        assert ended.err.startswith("error: damaged: ")
+        result = graft("restore", "damaged", "other")
+        assert result.code == 1
+        assert result.err.startswith("error: damaged: ")
         assert not (tmp_path / "other").exists()
     assert graft("restore", "shop.toml", "other").err.startswith("error: shop.toml is not a Graft backup")
     assert graft("restore", "gone", "other").err.startswith("error: gone cannot be read: No such file")
@@ -298,26 +298,26 @@ def test_doctor_reports_recorded_data_loss(graft: Graft, tmp_path: Path) -> None
     save_identity(tmp_path / ".graft", DirectoryIdentity("a", 1, "c-1"))
     assert graft("doctor").code == 0
     save_identity(tmp_path / ".graft", DirectoryIdentity("a", 1, "c-1", forgot="a acknowledged up to 9 and has 4"))
-    ended = graft("doctor")
-    assert ended.code == 1
-    assert "member.json: a acknowledged up to 9 and has 4" in ended.out
-    assert "restart this cluster member with an empty directory" in ended.err
+    result = graft("doctor")
+    assert result.code == 1
+    assert "member.json: a acknowledged up to 9 and has 4" in result.out
+    assert "restart this cluster member with an empty directory" in result.err
     (tmp_path / ".graft" / "member.json").write_text("{")
     assert "member.json" in graft("doctor").out
 
 
 def test_doctor(graft: Graft, tmp_path: Path) -> None:
     graft("run", "shop.toml", "--order", "4")
-    ended = graft("doctor")
-    assert ended.code == 0
-    assert ended.err.startswith(".graft: no problems found (")
+    result = graft("doctor")
+    assert result.code == 0
+    assert result.err.startswith(".graft: no problems found (")
     assert "accepted: the next start will skip the check" in graft("doctor", ".graft", "--accept").err
     data = tmp_path / ".graft" / "store" / "data.mdb"
     whole = data.read_bytes()
     data.write_bytes(whole.replace(b"shop-", b"shop_"))
-    ended = graft("doctor", "--json", "--accept")
-    assert ended.code == 1
-    record = json.loads(ended.out)
+    result = graft("doctor", "--json", "--accept")
+    assert result.code == 1
+    record = json.loads(result.out)
     assert record["damages"]
     assert record["accepted"] is False
     assert "restore a backup" in graft("doctor").err
@@ -327,9 +327,9 @@ def test_doctor(graft: Graft, tmp_path: Path) -> None:
 
 
 def test_dev_certificates(graft: Graft, tmp_path: Path) -> None:
-    ended = graft("certs", "dev", "c", "--member", "a", "--member", "b")
-    assert ended.code == 0
-    assert "members a, b, clients operator, author, viewer" in ended.err
+    result = graft("certs", "dev", "c", "--member", "a", "--member", "b")
+    assert result.code == 0
+    assert "members a, b, clients operator, author, viewer" in result.err
     assert {path.name for path in (tmp_path / "c").iterdir()} >= {"ca.crt", "ca.key", "a.crt", "b.key", "author.crt"}
     record = json.loads(graft("certs", "dev", "c", "--member", "a", "--json").out)
     assert record["certificates"]["a"] == {"certificate": "c/a.crt", "key": "c/a.key"}

@@ -51,23 +51,23 @@ def flows(write: Any, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_run_shows_the_run_and_prints_its_outputs(graft: Graft, server: str, tmp_path: Path) -> None:
-    ended = graft("run", "shop.toml", "--order", "7", "--server", server)
-    assert (ended.code, json.loads(ended.out)) == (0, {"price": 14})
-    assert "fetch" in ended.err
-    assert "✓ shop succeeded" in ended.err
+    result = graft("run", "shop.toml", "--order", "7", "--server", server)
+    assert (result.code, json.loads(result.out)) == (0, {"price": 14})
+    assert "fetch" in result.err
+    assert "✓ shop succeeded" in result.err
     assert not (tmp_path / ".graft").exists()
 
 
 def test_run_finished_before_first_poll_is_shown(graft: Graft, server: str, write: Any) -> None:
     write("quick.toml", 'graft = 1\nname = "quick"\n[nodes.only]\nvalue = 1\n')
-    ended = graft("run", "quick.toml", "--server", server)
-    assert ended.code == 0
-    assert re.search(r"s  only +succeeded", ended.err)
+    result = graft("run", "quick.toml", "--server", server)
+    assert result.code == 0
+    assert re.search(r"s  only +succeeded", result.err)
 
 
 def test_run_json(graft: Graft, server: str) -> None:
-    ended = graft("run", "shop.toml", "--order", "7", "--id", "json-1", "--json", "--server", server)
-    records = [json.loads(line) for line in ended.out.splitlines()]
+    result = graft("run", "shop.toml", "--order", "7", "--id", "json-1", "--json", "--server", server)
+    records = [json.loads(line) for line in result.out.splitlines()]
     assert {record["type"] for record in records[:-1]} == {"event"}
     assert records[-1]["type"] == "result"
     assert (records[-1]["run"], records[-1]["status"], records[-1]["outputs"]) == ("json-1", "succeeded", {"price": 14})
@@ -80,15 +80,15 @@ def test_run_reports_uploaded_files(graft: Graft, server: str, write: Any) -> No
     write("bundled/word", "one")
     write("bundled/.env", "TOKEN=1")
     at = ("--server", server)
-    ended = graft("run", "bundled", "--id", "bundled-1", *at)
-    assert (ended.code, json.loads(ended.out)) == (0, {"w": "one"})
-    assert "sent 2 files (" in ended.err
-    assert "skipped possible secrets: .env (add `!NAME` to .graftignore to send one)" in ended.err
+    result = graft("run", "bundled", "--id", "bundled-1", *at)
+    assert (result.code, json.loads(result.out)) == (0, {"w": "one"})
+    assert "sent 2 files (" in result.err
+    assert "skipped possible secrets: .env (add `!NAME` to .graftignore to send one)" in result.err
     write("bundled/word", "two")
     assert "sent 1 of 2 files (" in graft("run", "bundled", *at).err
     assert re.search(r"started .*, bundle [0-9a-f]{12}\n", graft("show", "bundled-1", *at).out)
-    ended = graft("run", "bundled", "--no-bundle", "--id", "bundled-2", *at)
-    assert (ended.code, "sent" in ended.err) == (0, False)
+    result = graft("run", "bundled", "--no-bundle", "--id", "bundled-2", *at)
+    assert (result.code, "sent" in result.err) == (0, False)
     assert "bundle " not in graft("show", "bundled-2", *at).out
 
 
@@ -110,39 +110,39 @@ def test_python_flow_is_bundled_with_its_modules(graft: Graft, server: str, writ
         """,
     )
     write("in_python/prices.py", "PRICES = {'mug': 8, 'kettle': 35}\n")
-    ended = graft("run", "in_python/shop.py", "--server", server)
-    assert (ended.code, json.loads(ended.out)) == (0, {"total": 43}), ended.err
-    assert "sent 2 files (" in ended.err
+    result = graft("run", "in_python/shop.py", "--server", server)
+    assert (result.code, json.loads(result.out)) == (0, {"total": 43}), result.err
+    assert "sent 2 files (" in result.err
 
 
 def test_start_with_same_id_is_idempotent(graft: Graft, server: str) -> None:
     for _ in range(2):
         assert graft("run", "shop.toml", "--order", "1", "--id", "same", "--server", server).code == 0
-    ended = graft("run", "shop.toml", "--order", "2", "--id", "same", "--server", server)
-    assert ended.code == 2
-    assert ended.err.startswith("error: run same already exists")
+    result = graft("run", "shop.toml", "--order", "2", "--id", "same", "--server", server)
+    assert result.code == 2
+    assert result.err.startswith("error: run same already exists")
 
 
 def test_detached_run_continues_on_server(graft: Graft, server: str) -> None:
-    ended = graft("run", "shop.toml", "--order", "3", "--id", "left", "--detach", "--server", server)
-    assert (ended.code, ended.out) == (0, "left\n")
+    result = graft("run", "shop.toml", "--order", "3", "--id", "left", "--detach", "--server", server)
+    assert (result.code, result.out) == (0, "left\n")
     assert graft("events", "left", "-f", "--server", server).code == 0
     assert "succeeded" in graft("show", "left", "--server", server).out
 
 
 def test_from_reuses_results_on_server(graft: Graft, server: str) -> None:
     graft("run", "shop.toml", "--order", "11", "--server", server)
-    ended = graft("run", "shop.toml", "--order", "11", "--from", "price", "--server", server)
-    assert (ended.code, json.loads(ended.out)) == (0, {"price": 22})
+    result = graft("run", "shop.toml", "--order", "11", "--from", "price", "--server", server)
+    assert (result.code, json.loads(result.out)) == (0, {"price": 22})
 
 
 def test_loop_and_keyed_map_on_server(graft: Graft, server: str, write: Any) -> None:
-    each = "for_each = [5, 6]\neach_key = '${ item }'\nrepeat = { until = 'index == 1', max = 2 }"
-    write("keyed.toml", f"graft = 1\nname = 'keyed'\n[nodes.a]\n{each}\nrun = 'echo ran >&2'\n")
+    map_keys = "for_each = [5, 6]\neach_key = '${ item }'\nrepeat = { until = 'index == 1', max = 2 }"
+    write("keyed.toml", f"graft = 1\nname = 'keyed'\n[nodes.a]\n{map_keys}\nrun = 'echo ran >&2'\n")
     assert graft("run", "keyed.toml", "--id", "keyed-1", "--server", server).code == 0
     assert "a[6] 2 iterations" in graft("show", "keyed-1", "--server", server).out
-    ended = graft("run", "keyed.toml", "--id", "keyed-2", "--from", "a[6]", "--server", server)
-    assert (ended.code, "1 item of a from run keyed-1" in ended.err) == (0, True)
+    result = graft("run", "keyed.toml", "--id", "keyed-2", "--from", "a[6]", "--server", server)
+    assert (result.code, "1 item of a from run keyed-1" in result.err) == (0, True)
     assert "reused from an earlier run" in graft("show", "keyed-2", "--server", server).out
 
 
@@ -162,23 +162,23 @@ def test_inspection_commands(graft: Graft, server: str) -> None:
     assert [json.loads(line) for line in followed.splitlines()] == events[1:]
     assert "succeeded" in graft("explain", "look-1", "price", *at).out
     explained = [json.loads(line) for line in graft("explain", "look-1", "--json", *at).out.splitlines()]
-    assert "fetch" in [each["path"] for each in explained if each["type"] == "link"]
+    assert "fetch" in [record["path"] for record in explained if record["type"] == "link"]
     assert "fetch" in graft("graph", "--run", "look-1", *at).out
-    ended = graft("show", "lok-1", *at)
-    assert (ended.code, ended.err) == (2, "error: there is no run lok-1\n  did you mean look-1?\n")
+    result = graft("show", "lok-1", *at)
+    assert (result.code, result.err) == (2, "error: there is no run lok-1\n  did you mean look-1?\n")
 
 
 def test_retry_and_its_plan(graft: Graft, server: str, tmp_path: Path) -> None:
     at = ("--server", server)
-    ended = graft("run", "bad.toml", "--id", "retry-1", "--no-bundle", *at)
-    assert ended.code == 1
-    assert "│ no luck" in ended.err  # the log tail was fetched from the server
-    assert f"graft retry retry-1 --server {server}" in ended.err
+    result = graft("run", "bad.toml", "--id", "retry-1", "--no-bundle", *at)
+    assert result.code == 1
+    assert "│ no luck" in result.err  # the log tail was fetched from the server
+    assert f"graft retry retry-1 --server {server}" in result.err
     assert "runs again: a" in graft("retry", "retry-1", "--plan", *at).err
     (tmp_path / "ok").touch()
-    ended = graft("retry", "retry-1", *at)
-    assert ended.code == 0
-    assert "retry retry-1 (bad), generation 2" in ended.err
+    result = graft("retry", "retry-1", *at)
+    assert result.code == 0
+    assert "retry retry-1 (bad), generation 2" in result.err
 
 
 TWO = """
@@ -210,14 +210,14 @@ def test_retry_shows_all_steps_and_excludes_idle_time(
         await self.wait(operation.run_id)
 
     monkeypatch.setattr(Client, "submit", slowly)
-    began = time.monotonic()
-    ended = graft("retry", run_id, *at)
-    longest = time.monotonic() - began
-    assert ended.code == 0
-    shown = [line.split()[1:3] for line in ended.err.splitlines() if re.match(r" +\d+\.\d+s  ", line)]
-    assert [each for each in shown if each[1] == "succeeded"] == [["b", "succeeded"], ["c", "succeeded"]]
+    started = time.monotonic()
+    result = graft("retry", run_id, *at)
+    longest = time.monotonic() - started
+    assert result.code == 0
+    shown = [line.split()[1:3] for line in result.err.splitlines() if re.match(r" +\d+\.\d+s  ", line)]
+    assert [item for item in shown if item[1] == "succeeded"] == [["b", "succeeded"], ["c", "succeeded"]]
     assert ["b", "running"] in shown
-    took = re.search(r"two succeeded in (\S+)  ", ended.err)
+    took = re.search(r"two succeeded in (\S+)  ", result.err)
     assert took is not None
     assert took[1].endswith("ms") or float(took[1].removesuffix("s")) <= longest + 0.1  # it is rounded
     assert "after its first start" in graft("show", run_id, *at).out
@@ -226,8 +226,8 @@ def test_retry_shows_all_steps_and_excludes_idle_time(
 def test_cancel_and_resume_reject_finished_run(graft: Graft, server: str) -> None:
     at = ("--server", server)
     graft("run", "shop.toml", "--order", "5", "--id", "done-1", *at)
-    ended = graft("cancel", "done-1", *at)
-    assert (ended.code, ended.err) == (2, "error: run done-1 has already finished: succeeded\n")
+    result = graft("cancel", "done-1", *at)
+    assert (result.code, result.err) == (2, "error: run done-1 has already finished: succeeded\n")
     assert graft("resume", "done-1", *at).err == "error: run done-1 has already finished: succeeded\n"
     assert graft("resume", "done-1", "--plan", *at).code == 2
 
@@ -237,8 +237,8 @@ def test_cancel_running_step_and_run(graft: Graft, server: str, write: Any) -> N
     at = ("--server", server)
     graft("run", "long.toml", "--id", "long-1", "--detach", *at)
     assert graft("cancel", "long-1/a", *at).err == "cancelled a of run long-1\n"
-    ended = graft("cancel", "long-1", *at)
-    assert ended.code in (0, 2)  # 2 if cancelling the step already finished the run
+    result = graft("cancel", "long-1", *at)
+    assert result.code in (0, 2)  # 2 if cancelling the step already finished the run
     assert graft("show", "long-1", "--json", *at).out.splitlines()[0].count('"status":"cancelled"') == 1
 
 
@@ -280,9 +280,9 @@ def test_data_option_overrides_server_variable(
     ],
 )
 def test_invalid_options_are_rejected(graft: Graft, arguments: tuple[str, ...], error: str) -> None:
-    ended = graft(*arguments)
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err.startswith(f"error: {error}")
+    result = graft(*arguments)
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith(f"error: {error}")
 
 
 # Unreachable servers
@@ -293,7 +293,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("graft.app.location.RETRY_SECONDS", 0.2)
 
 
-ASKING = [
+COMMANDS = [
     ("run", "shop.toml", "--order", "1"),
     ("run", "shop.toml", "--order", "1", "--detach"),
     ("resume",),
@@ -312,12 +312,12 @@ ASKING = [
 
 
 @pytest.mark.usefixtures("impatient")
-@pytest.mark.parametrize("arguments", ASKING, ids=" ".join)
+@pytest.mark.parametrize("arguments", COMMANDS, ids=" ".join)
 def test_nobody_listens(graft: Graft, closed_port: str, arguments: tuple[str, ...], tmp_path: Path) -> None:
-    ended = graft(*arguments, "--server", closed_port)
-    assert (ended.code, ended.out) == (6, "")
-    assert ended.err.startswith(f"error: {closed_port}: ")
-    assert len(ended.err.splitlines()) == 1
+    result = graft(*arguments, "--server", closed_port)
+    assert (result.code, result.out) == (6, "")
+    assert result.err.startswith(f"error: {closed_port}: ")
+    assert len(result.err.splitlines()) == 1
     assert not (tmp_path / "file.new").exists()
 
 
@@ -331,17 +331,17 @@ def test_no_quorum(graft: Graft, tmp_path: Path) -> None:
 
     with background_server(tmp_path / "server", wrap=wrap) as address:
         for arguments in ("runs",), ("show", "x"), ("run", "shop.toml", "--order", "1"):
-            ended = graft(*arguments, "--server", address)
-            assert (ended.code, ended.out) == (6, "")
-            assert ended.err.startswith("error: there is no leader\n  wait\n")
+            result = graft(*arguments, "--server", address)
+            assert (result.code, result.out) == (6, "")
+            assert result.err.startswith("error: there is no leader\n  wait\n")
 
 
 @pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("arguments", [("status",), ("member", "ls"), ("snapshot",)], ids=" ".join)
 def test_directory_without_owner(graft: Graft, arguments: tuple[str, ...]) -> None:
-    ended = graft(*arguments)
-    assert (ended.code, ended.out) == (6, "")
-    assert ended.err.startswith("error: no process is serving the data directory .graft\n")
+    result = graft(*arguments)
+    assert (result.code, result.out) == (6, "")
+    assert result.err.startswith("error: no process is serving the data directory .graft\n")
 
 
 # TLS
@@ -366,11 +366,11 @@ def test_tls(graft: Graft, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         for name in ("CA", "CERT", "KEY"):
             monkeypatch.delenv(f"GRAFT_TLS_{name}")
         # Authenticated, but not authorized.
-        ended = graft("run", "shop.toml", "--order", "4", *at, *viewer)
-        assert (ended.code, ended.out) == (1, "")
-        assert "viewer" in ended.err
-        assert "may not call Workflows/SendBundle, which requires the role author" in ended.err
-        assert "operator" not in ended.err
+        result = graft("run", "shop.toml", "--order", "4", *at, *viewer)
+        assert (result.code, result.out) == (1, "")
+        assert "viewer" in result.err
+        assert "may not call Workflows/SendBundle, which requires the role author" in result.err
+        assert "operator" not in result.err
         # A missing certificate, an untrusted client certificate, and an untrusted server.
         monkeypatch.setattr("graft.app.location.RETRY_SECONDS", 0.2)
         for wrong in (
@@ -378,9 +378,9 @@ def test_tls(graft: Graft, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
             flags(strange.clients["author"], made.authority),
             flags(made.clients["author"], strange.authority),
         ):
-            ended = graft("runs", *at, *wrong)
-            assert (ended.code, ended.out) == (6, ""), ended.err
+            result = graft("runs", *at, *wrong)
+            assert (result.code, result.out) == (6, ""), result.err
             is_foreign = str(strange.clients["author"].certificate) in wrong
-            assert ended.err.startswith("error: the members do not trust" if is_foreign else f"error: {address}: ")
-            assert "Traceback" not in ended.err
-            assert "internal error" not in ended.err
+            assert result.err.startswith("error: the members do not trust" if is_foreign else f"error: {address}: ")
+            assert "Traceback" not in result.err
+            assert "internal error" not in result.err

@@ -10,7 +10,7 @@ from tests.support.commands import Graft
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         (("--set", "engine.leese=3s"), "error: --set engine.leese: `engine.leese`: unknown setting"),
         (("--set", "engine.lease=x"), "error: --set engine.lease: `engine.lease`: "),
@@ -23,12 +23,12 @@ from tests.support.commands import Graft
     ids=lambda value: " ".join(value) if isinstance(value, tuple) else "",
 )
 def test_error_names_offending_flag(
-    graft: Graft, monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...], said: str
+    graft: Graft, monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...], message: str
 ) -> None:
     monkeypatch.delenv("GRAFT_CONFIG", raising=False)
-    ended = graft("serve", "--plaintext", *arguments)
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err.startswith(said)
+    result = graft("serve", "--plaintext", *arguments)
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith(message)
 
 
 def test_certs_directory_overrides_configured_files(graft: Graft, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -41,8 +41,8 @@ def test_certs_directory_overrides_configured_files(graft: Graft, monkeypatch: p
 def test_fatal_error_uses_log_format(graft: Graft, monkeypatch: pytest.MonkeyPatch) -> None:
     """A JSON log collector must be able to parse the error."""
     monkeypatch.delenv("GRAFT_CONFIG", raising=False)
-    ended = graft("serve", "--name", "a", "--certs", "c", "--set", "observability.log_format=json")
-    assert ended.code == 2
-    lines = [json.loads(line) for line in ended.err.splitlines()]
+    result = graft("serve", "--name", "a", "--certs", "c", "--set", "observability.log_format=json")
+    assert result.code == 2
+    lines = [json.loads(line) for line in result.err.splitlines()]
     assert lines[-1]["level"] == "error"
     assert lines[-1]["text"].startswith("c/a.crt: No such file")

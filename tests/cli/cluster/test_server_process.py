@@ -79,7 +79,7 @@ async def test_discovery_receives_ephemeral_port(tmp_path: Path, monkeypatch: py
     port = int(address.rpartition(":")[2])
     assert port > 0
     assert opened == [address]
-    assert [each.address for each in used] == [address]
+    assert [item.address for item in used] == [address]
     assert registered.address == hello.address == address
     pytest.importorskip("zeroconf")
     assert make_mdns(used[0]).own.port == port
@@ -112,14 +112,17 @@ def test_log_line_has_date_level_and_member(
     logging.getLogger("graft.serve").warning("beware")
     first, second = capsys.readouterr().err.splitlines()
     if form == "json":
-        found = [json.loads(line) for line in (first, second)]
-        assert [(each["level"], each["member"]) for each in found] == [("info", "graft-0"), ("warning", "graft-0")]
-        assert all(re.fullmatch(r"\d{4}-\d\d-\d\dT[\d:]{8}\.\d{3}Z", each["at"]) for each in found)
-        assert found[0]["text"] == "one\nline"
+        records = [json.loads(line) for line in (first, second)]
+        assert [(record["level"], record["member"]) for record in records] == [
+            ("info", "graft-0"),
+            ("warning", "graft-0"),
+        ]
+        assert all(re.fullmatch(r"\d{4}-\d\d-\d\dT[\d:]{8}\.\d{3}Z", record["at"]) for record in records)
+        assert records[0]["text"] == "one\nline"
     else:
-        moment = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d[+-]\d{4}"
-        assert re.fullmatch(rf"{moment} info graft-0: one.*line", first)
-        assert re.fullmatch(rf"{moment} warning graft-0: beware", second)
+        timestamp = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d[+-]\d{4}"
+        assert re.fullmatch(rf"{timestamp} info graft-0: one.*line", first)
+        assert re.fullmatch(rf"{timestamp} warning graft-0: beware", second)
 
 
 @pytest.mark.parametrize("form", ["text", "json"])

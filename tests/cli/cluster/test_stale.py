@@ -49,8 +49,8 @@ def in_a_minority(name: str, handler: Any) -> Any:
     async def stream(request: Any, caller: Any) -> Any:
         if request.read != pb.STALE:
             raise NoQuorum("there is no quorum", hint="a majority has to be up")
-        async for each in handler(request, caller):
-            yield each
+        async for response in handler(request, caller):
+            yield response
 
     return stream if name in STREAMS else unary if name in (*WRITES, *READS) else handler
 
@@ -85,26 +85,26 @@ def at(graft: Graft, minority: str) -> tuple[str, str]:
 def test_default_read_reports_no_quorum_and_suggests_stale(
     graft: Graft, at: tuple[str, str], arguments: tuple[str, ...]
 ) -> None:
-    ended = graft(*arguments, *at)
-    assert (ended.code, ended.out) == (6, "")
-    assert ended.err == (
+    result = graft(*arguments, *at)
+    assert (result.code, result.out) == (6, "")
+    assert result.err == (
         "error: there is no quorum\n  a majority has to be up\n"
         "  use `--stale` to read one member's state, which may be out of date\n"
     )
 
 
 def test_write_does_not_suggest_stale(graft: Graft, at: tuple[str, str]) -> None:
-    ended = graft("cancel", "r", *at)
-    assert ended.code == 6
-    assert "there is no quorum" in ended.err
-    assert "--stale" not in ended.err
+    result = graft("cancel", "r", *at)
+    assert result.code == 6
+    assert "there is no quorum" in result.err
+    assert "--stale" not in result.err
 
 
 @pytest.mark.parametrize(
     ("arguments", "shown"),
     [
-        (each, word)
-        for each, word in zip(
+        (command, word)
+        for command, word in zip(
             READING,
             ("r  ", "✓ say", "succeeded", "succeeded", "hello", "hello", "r succeeded", "kept.txt"),
             strict=True,
@@ -116,17 +116,17 @@ def test_write_does_not_suggest_stale(graft: Graft, at: tuple[str, str]) -> None
 def test_stale_read_succeeds_with_warning(
     graft: Graft, at: tuple[str, str], arguments: tuple[str, ...], shown: str
 ) -> None:
-    ended = graft(*arguments, "--stale", *at)
-    assert ended.code == 0
-    assert shown in ended.out
-    assert ended.err == f"read from the member at {at[1]}; may be out of date (--stale)\n"
+    result = graft(*arguments, "--stale", *at)
+    assert result.code == 0
+    assert shown in result.out
+    assert result.err == f"read from the member at {at[1]}; may be out of date (--stale)\n"
 
 
 @pytest.mark.parametrize("arguments", [*READING, ("member", "ls")], ids=" ".join)
 def test_stale_read_is_marked_in_json(graft: Graft, at: tuple[str, str], arguments: tuple[str, ...]) -> None:
-    ended = graft(*arguments, "--stale", "--json", *at)
-    assert (ended.code, ended.err) == (0, "")
-    records = [json.loads(line) for line in ended.out.splitlines()]
+    result = graft(*arguments, "--stale", "--json", *at)
+    assert (result.code, result.err) == (0, "")
+    records = [json.loads(line) for line in result.out.splitlines()]
     assert records
     assert {record["stale"] for record in records} == {True}
 
@@ -136,17 +136,17 @@ def test_quorum_read_is_not_marked_stale(graft: Graft, tmp_path: Any) -> None:
         at = ("--server", address)
         graft("run", "say.toml", "--id", "r", *at)
         for arguments in READING:
-            ended = graft(*arguments, "--json", *at)
-            assert {json.loads(line)["stale"] for line in ended.out.splitlines()} == {False}, arguments
+            result = graft(*arguments, "--json", *at)
+            assert {json.loads(line)["stale"] for line in result.out.splitlines()} == {False}, arguments
             assert "may be out of date" not in graft(*arguments, *at).err
 
 
 def test_stale_requires_server(graft: Graft) -> None:
     graft("run", "say.toml", "--id", "r")
     for arguments in READING:
-        ended = graft(*arguments, "--stale")
-        assert (ended.code, ended.out) == (2, "")
-        assert ended.err == (
+        result = graft(*arguments, "--stale")
+        assert (result.code, result.out) == (2, "")
+        assert result.err == (
             "error: --stale requires --server\n  a data directory is always read directly, so omit --stale\n"
         )
     assert json.loads(graft("runs", "--json").out)["stale"] is False

@@ -47,9 +47,9 @@ def test_a_token_is_revoked_by_id_secret_or_name(graft):
     ],
 )
 def test_bad_arguments(graft, arguments, message):
-    ended = graft("token", "create", *arguments)
-    assert (ended.code, ended.out) == (2, "")
-    assert message in ended.err
+    result = graft("token", "create", *arguments)
+    assert (result.code, result.out) == (2, "")
+    assert message in result.err
 
 
 def test_oidc_settings_are_validated_and_the_secret_is_masked(graft, monkeypatch):

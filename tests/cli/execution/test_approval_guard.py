@@ -71,8 +71,8 @@ def test_other_changes_need_no_approver(graft, write, flow):
         ("ship =", "send ="),
     ]:
         write("flow.toml", flow := flow.replace(old, new))
-        ended = graft("upgrade", "r", "--to", "flow.toml")
-        assert ended.code == 3, ended.err
+        result = graft("upgrade", "r", "--to", "flow.toml")
+        assert result.code == 3, result.err
 
 
 @pytest.mark.parametrize("version", [10, 11])
@@ -99,8 +99,10 @@ def test_an_approval_in_a_sub_flow_is_guarded_with_its_params(graft, write):
         assert "may not answer sub/ok" in graft("upgrade", "r", "--to", "flow.toml").err
 
 
-@pytest.mark.parametrize("each", ["", 'for_each = ["a"], ', 'for_each = { "a/b" = 1 }, '], ids=["step", "map", "keys"])
-def test_an_approval_that_a_step_added_is_guarded(graft, write, each):
+@pytest.mark.parametrize(
+    "map_key", ["", 'for_each = ["a"], ', 'for_each = { "a/b" = 1 }, '], ids=["step", "map", "keys"]
+)
+def test_an_approval_that_a_step_added_is_guarded(graft, write, map_key):
     write(
         "gates.py",
         """
@@ -110,7 +112,7 @@ def test_an_approval_that_a_step_added_is_guarded(graft, write, each):
         """,
     )
     flow = f"""[nodes]
-    plan = {{ {each}python = "gates:add", with.by = ["name:ann"], expands = true }}
+    plan = {{ {map_key}python = "gates:add", with.by = ["name:ann"], expands = true }}
     ship = {{ needs = ["plan"], run = "touch shipped" }}
     """
     write("flow.toml", flow)

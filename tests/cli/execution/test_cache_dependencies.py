@@ -18,11 +18,11 @@ from tests.support.background import background_server
 
 def run(graft, flow, *args):
     """Return the outputs, and the steps that were cache hits."""
-    ended = graft("run", flow, *args)
-    assert ended.code == 0, ended.err
+    result = graft("run", flow, *args)
+    assert result.code == 0, result.err
     server = args[args.index("--server") :] if "--server" in args else ()
     events = graft("events", "last", *server).out
-    return json.loads(ended.out), set(re.findall(r"taken from [^/]+/(\S+),", events))
+    return json.loads(result.out), set(re.findall(r"taken from [^/]+/(\S+),", events))
 
 
 def write_flow(module, functions, options=""):

@@ -45,10 +45,10 @@ COMMANDS = {
 
 def run(graft, flow, *args):
     """Return the outputs, and the number of steps that were cache hits."""
-    ended = graft("run", flow, *args)
-    assert ended.code == 0, ended.err
+    result = graft("run", flow, *args)
+    assert result.code == 0, result.err
     server = args[args.index("--server") :] if "--server" in args else ()
-    return json.loads(ended.out), graft("events", "last", *server).out.count("taken from")
+    return json.loads(result.out), graft("events", "last", *server).out.count("taken from")
 
 
 def write_flow(nodes, cache="'1d'"):

@@ -46,11 +46,11 @@ class Prices:
         """Run the flow and return the price and the steps that executed."""
         self.runs += 1
         Path("ran").write_text("")
-        ended = self.graft("run", "flow.toml", "--id", f"r{self.runs}", *args)
-        assert ended.code == 0, ended.err
-        return json.loads(ended.out)["price"], Path("ran").read_text().split()
+        result = self.graft("run", "flow.toml", "--id", f"r{self.runs}", *args)
+        assert result.code == 0, result.err
+        return json.loads(result.out)["price"], Path("ran").read_text().split()
 
-    def why(self, step: str) -> str:
+    def rerun_reason(self, step: str) -> str:
         return self.graft("explain", f"r{self.runs}", step).out.splitlines()[1].strip()
 
 
@@ -69,17 +69,17 @@ def test_only_changed_steps_rerun_and_report_why(prices: Prices) -> None:
 
     prices.write("data/a.csv", "6")
     assert prices.run() == (12, ["fetch", "price"])
-    assert prices.why("fetch") == "it ran because `file:data/*.csv` changed since r1/fetch"
-    assert prices.why("price") == "it ran because `inputs` changed since r1/price"
+    assert prices.rerun_reason("fetch") == "it ran because `file:data/*.csv` changed since r1/fetch"
+    assert prices.rerun_reason("price") == "it ran because `inputs` changed since r1/price"
 
     prices.write("shop.py", SHOP.replace("number * rate", "number * rate + 1"))
     assert prices.run()[1] == ["price"]
-    assert prices.why("price") == "it ran because `code` changed since r3/price"
+    assert prices.rerun_reason("price") == "it ran because `code` changed since r3/price"
 
     assert prices.run("--rate", "3")[1] == ["price"]
-    assert prices.why("price") == "it ran because `inputs` changed since r4/price"
+    assert prices.rerun_reason("price") == "it ran because `inputs` changed since r4/price"
     assert prices.run("--rate", "3", "--no-cache")[1] == ["fetch", "price"]
-    assert prices.why("price") == "caching is disabled for this run"
+    assert prices.rerun_reason("price") == "caching is disabled for this run"
     assert prices.run("--rate", "3")[1] == []
     assert "taken from r6/price, " in prices.graft("show", "r7").out
 

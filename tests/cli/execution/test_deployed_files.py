@@ -28,9 +28,9 @@ def rate():
 
 
 def run(graft):
-    ended = graft("run", "etl")
-    assert ended.code == 0, ended.err
-    return json.loads(ended.out)["out"]
+    result = graft("run", "etl")
+    assert result.code == 0, result.err
+    return json.loads(result.out)["out"]
 
 
 def test_empty_directories_and_links_are_deployed(graft, write):

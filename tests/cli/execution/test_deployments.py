@@ -27,9 +27,9 @@ DAILY = "[[schedules]]\ncron = '0 6 * * *'\n"
 @pytest.fixture
 def ok(graft):
     def call(*argv):
-        ended = graft(*argv)
-        assert ended.code == 0, ended.err
-        return ended.out
+        result = graft(*argv)
+        assert result.code == 0, result.err
+        return result.out
 
     return call
 
@@ -213,8 +213,8 @@ def test_reusing_results_compares_the_deployed_files(graft, ok, deploy):
     ok("run", "etl")
     assert output(ok("run", "etl", "--from", "b")) == "one"
     deploy(text, "two")
-    ended = graft("run", "etl", "--from", "b")
-    assert (ended.code, "word.txt" in ended.err) == (2, True)
+    result = graft("run", "etl", "--from", "b")
+    assert (result.code, "word.txt" in result.err) == (2, True)
 
 
 def test_python_steps_use_the_deployed_files_and_the_callers_variables(ok, write, monkeypatch):

@@ -49,20 +49,20 @@ def test_added_steps_survive_process_exit(graft: Graft, write: Callable[[str, st
     first = graft("run", flow, "--id", "r", "--next", '["go", "group", "say"]')
     assert first.code == 3, first.err  # only the signal is outstanding, and there is no terminal
     shown = [json.loads(line) for line in graft("show", "r", "--json").out.splitlines()]
-    steps = {each["path"]: each["status"] for each in shown if "path" in each}
+    steps = {record["path"]: record["status"] for record in shown if "path" in record}
     assert (steps["agent"], steps["agent/go"], steps["agent/group/second"]) == ("running", "waiting", "succeeded")
     assert "graft signal r go" in graft("explain", "r", "agent/go").out
     assert "r:agent/group/first" in graft("logs", "r", "agent/group/first").out
     assert "order-7 ${ text }" in graft("logs", "r", "agent/say").out
     assert graft("explain", "r").code == graft("graph", "--run", "r").code == 0
-    ended = graft("signal", "r", "go")  # the run resumes in this process
-    assert (ended.code, json.loads(ended.out)) == (0, {"last": {"asked": 3}}), ended.err
+    result = graft("signal", "r", "go")  # the run resumes in this process
+    assert (result.code, json.loads(result.out)) == (0, {"last": {"asked": 3}}), result.err
 
 
 def test_unknown_next_node_fails(graft: Graft, write: Callable[[str, str], Path]) -> None:
     write("steps_that_add.py", STEPS)
     flow = str(write("flow.toml", FLOW))
-    ended = graft("run", flow, "--next", '["grup"]')
-    assert ended.code == 1
-    assert "unknown next node `grup`" in ended.err
-    assert "did you mean `group`?" in ended.err
+    result = graft("run", flow, "--next", '["grup"]')
+    assert result.code == 1
+    assert "unknown next node `grup`" in result.err
+    assert "did you mean `group`?" in result.err

@@ -31,9 +31,9 @@ def plugins(tmp_path, monkeypatch):
         monkeypatch.syspath_prepend(path)
 
 
-def outputs(ended):
-    assert ended.code == 0, ended.err
-    return json.loads(ended.out)
+def outputs(result):
+    assert result.code == 0, result.err
+    return json.loads(result.out)
 
 
 @pytest.mark.parametrize("executor", ["process", pytest.param("near", marks=pytest.mark.slow)])
@@ -64,9 +64,9 @@ def test_a_job_can_request_more_than_this_machine_has(graft, write, plugins):
     write("flow.toml", HEAD + 'nodes.a = { run = "echo big", resources.gpu = 8 }\noutputs.a = "${ a.out }"')
     assert graft("run", "flow.toml", "--id", "r").code == 3
     assert outputs(graft("upgrade", "r", "--to", "flow.toml", "--executor", "detached")) == {"a": "big"}
-    ended = graft("run", "flow.toml", "--executor", "detached")
-    assert outputs(ended) == {"a": "big"}
-    assert "gpu" not in ended.err
+    result = graft("run", "flow.toml", "--executor", "detached")
+    assert outputs(result) == {"a": "big"}
+    assert "gpu" not in result.err
     assert graft("replay", "last").code == 0
     write("runs.jsonl", graft("runs", "--all", "--workload").out)
     assert "2 runs with 2 attempts" in graft("sim", "--workload", "runs.jsonl").out
@@ -81,8 +81,8 @@ def test_problems_are_reported_before_any_step_runs(graft, write, plugins):
         "bad": "graft.toml:5",
         "dask://localhost": "expected a name or dask://HOST:PORT",
     }.items():
-        ended = graft("run", "flow.toml", "--executor", executor)
-        assert (ended.code, expected in ended.err) == (2, True), ended.err
+        result = graft("run", "flow.toml", "--executor", executor)
+        assert (result.code, expected in result.err) == (2, True), result.err
     assert not Path("ran").exists()
     checked = graft("check", "flow.toml")
     assert (checked.code, "did you mean `hpc`?" in checked.err) == (0, True)
@@ -133,5 +133,5 @@ def test_job_failures_can_be_mocked_retried_and_caught(graft, write):
         steps = { a = "failed", b = "succeeded" }
     """
     write("flow.flowtest.toml", case)
-    ended = graft("test", "flow.toml")
-    assert (ended.code, "warning" in ended.err) == (0, False), ended.out + ended.err
+    result = graft("test", "flow.toml")
+    assert (result.code, "warning" in result.err) == (0, False), result.out + result.err

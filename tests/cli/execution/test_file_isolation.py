@@ -33,9 +33,9 @@ def write_flow(text):
 @pytest.fixture
 def run(graft):
     def run_flow(*options):
-        ended = graft("run", "flow.toml", *options)
-        assert ended.code == 0, ended.err
-        return json.loads(ended.out or "{}").get("o")
+        result = graft("run", "flow.toml", *options)
+        assert result.code == 0, result.err
+        return json.loads(result.out or "{}").get("o")
 
     return run_flow
 

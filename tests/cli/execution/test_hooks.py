@@ -41,7 +41,7 @@ class Office(ThreadingHTTPServer):
     """An HTTP server that returns 503 for the first `busy` requests."""
 
     def __init__(self, busy: int) -> None:
-        self.busy, self.told = busy, list[Any]()
+        self.busy, self.received = busy, list[Any]()
         super().__init__(("127.0.0.1", 0), _Call)
         Thread(target=self.serve_forever, args=(0.01,)).start()
 
@@ -54,7 +54,7 @@ class _Call(BaseHTTPRequestHandler):
         self.server.busy -= 1
         is_taken = self.server.busy < 0
         if is_taken:
-            self.server.told.append(json.loads(body))
+            self.server.received.append(json.loads(body))
         self.send_response(204 if is_taken else 503)
         self.end_headers()
 
@@ -70,19 +70,19 @@ def office() -> Iterator[Office]:
 
 
 def test_hook_retries_unavailable_target(graft: Graft, write: Any, office: Office) -> None:
-    told = '{ who = "${ params.who }", run = "${ run.id }", why = "${ run.error.type }" }'
+    payload = '{ who = "${ params.who }", run = "${ run.id }", why = "${ run.error.type }" }'
     url = f"http://127.0.0.1:{office.server_port}/"
     write(
         "flow.toml",
         f"""{FAILS}
     [on.failure]
-    http = {{ method = "POST", url = "{url}", json = {told} }}
+    http = {{ method = "POST", url = "{url}", json = {payload} }}
     retry = {{ attempts = 5, initial = "10ms" }}
     """,
     )
-    ended = graft("run", "flow.toml", "--id", "one")
-    assert ended.code == 1  # the run's exit code
-    assert office.told == [{"who": "ann", "run": "one", "why": "exit.3"}]
+    result = graft("run", "flow.toml", "--id", "one")
+    assert result.code == 1  # the run's exit code
+    assert office.received == [{"who": "ann", "run": "one", "why": "exit.3"}]
     shown = [json.loads(line) for line in graft("show", "one", "--json").out.splitlines()]
     assert [(hook["run"], hook["status"]) for hook in shown[0]["hooks"]] == [("one~1", "succeeded")]
     assert "✓ night.on.failure succeeded" in graft("show", "one").out
@@ -94,21 +94,21 @@ def test_runs_omits_hooks_by_default(graft: Graft, write: Any) -> None:
     assert graft("run", "flow.toml", "--id", "one").code == 1
     assert [json.loads(line)["run"] for line in graft("runs", "--json").out.splitlines()] == ["one"]
     listed = [json.loads(line) for line in graft("runs", "--hooks", "--json").out.splitlines()]
-    assert [(each["run"], each["status"]) for each in listed] == [("one~1", "failed"), ("one", "failed")]
+    assert [(record["run"], record["status"]) for record in listed] == [("one~1", "failed"), ("one", "failed")]
     assert graft("show").out.startswith("✗ night failed")  # `last` is the run
     assert graft("rm", "one").code == 0
     assert graft("runs", "--hooks", "--json").out == ""
 
 
-@pytest.mark.parametrize("place", ["local", "ephemeral", "server"])
-def test_failed_hook_is_reported(graft: Graft, write: Any, tmp_path: Path, place: str) -> None:
+@pytest.mark.parametrize("location", ["local", "ephemeral", "server"])
+def test_failed_hook_is_reported(graft: Graft, write: Any, tmp_path: Path, location: str) -> None:
     secret = "[secrets]\nALERTS.env = 'UNSET_ALERTS'\n[on.success]\nrun = 'true'\nenv.URL = '${ secrets.ALERTS }'\n"
     write("src/flow.toml", f"name = 'night'\nnodes.a.value = 1\n{secret}")
-    with background_server(tmp_path) if place == "server" else nullcontext() as address:
-        options = {"local": [], "ephemeral": ["--ephemeral"], "server": ["--server", address]}[place]
-        ended = graft("run", "src", "--id", "one", *options)
-    assert ended.code == 0
-    [line] = [line for line in ended.err.splitlines() if "the hook one~1 failed" in line]
+    with background_server(tmp_path) if location == "server" else nullcontext() as address:
+        options = {"local": [], "ephemeral": ["--ephemeral"], "server": ["--server", address]}[location]
+        result = graft("run", "src", "--id", "one", *options)
+    assert result.code == 0
+    [line] = [line for line in result.err.splitlines() if "the hook one~1 failed" in line]
     assert "ALERTS" in line
 
 
@@ -130,9 +130,9 @@ def test_wait_for_hooks_is_bounded(graft: Graft, write: Any, tmp_path: Path, mon
     write("flow.toml", LINGERS)
     write("other.toml", "graft = 1\nname = 'other'\n[nodes.a]\nvalue = 1\n")
     monkeypatch.setattr("graft.app.connection.HOOK_SECONDS", 0.3)
-    ended = graft("run", "flow.toml", "--id", "one")
-    assert ended.code == 1
-    assert "the hook one~1 has not finished: `graft resume` waits for it" in ended.err
+    result = graft("run", "flow.toml", "--id", "one")
+    assert result.code == 1
+    assert "the hook one~1 has not finished: `graft resume` waits for it" in result.err
     monkeypatch.setattr("graft.app.connection.HOOK_SECONDS", 60)
     (tmp_path / "go").touch()
     assert graft("run", "other.toml").code == 0
@@ -143,9 +143,9 @@ def test_run_does_not_wait_for_long_hook_backoff(graft: Graft, write: Any, monke
     monkeypatch.setattr("graft.app.connection.HOOK_NOTICE_SECONDS", 60)  # ample for the first attempt
     monkeypatch.setattr("graft.app.connection.HOOK_SECONDS", 120)
     write("flow.toml", FAILS + '    [on.failure]\n    run = "exit 4"\n    retry = { initial = "1d", jitter = false }\n')
-    ended = graft("run", "flow.toml", "--id", "one")
-    assert "the hook one~1 has not finished" in ended.err
-    assert "waiting for the hook" not in ended.err
+    result = graft("run", "flow.toml", "--id", "one")
+    assert "the hook one~1 has not finished" in result.err
+    assert "waiting for the hook" not in result.err
     assert graft("cancel", "one~1").code == 0
     assert graft("retry", "one~1", "--plan").code == 0
 
@@ -211,4 +211,4 @@ def test_dry_run_lists_hooks(graft: Graft, write: Any) -> None:
     write("flow.toml", FAILS + '    [on.failure]\n    run = "touch told"\n')
     assert "on.failure  run  touch told  hook" in graft("run", "flow.toml", "--dry-run").out
     records = map(json.loads, graft("run", "flow.toml", "--dry-run", "--json").out.splitlines())
-    assert [each["type"] for each in records] == ["node", "hook"]
+    assert [record["type"] for record in records] == ["node", "hook"]

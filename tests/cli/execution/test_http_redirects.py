@@ -26,8 +26,8 @@ def post(write):
             node = f"http = {{ url = '{server.url}/a', method = 'POST' }}\n{settings}"
             flow = write("flow.toml", f"[nodes.a]\n{node}")
             command = [*graft_command(), "run", str(flow)]
-            ended = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
-            return ended, [request.method for request in server.received]
+            result = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
+            return result, [request.method for request in server.received]
 
     return post
 
@@ -37,20 +37,20 @@ def post(write):
     release_except([([PAGE], ""), ([BUSY] * 3, ""), ([RESULT], "returns = 'string'")], kept={0}),
 )
 async def test_an_unusable_result_is_undone_and_not_requested_again(post, results, settings):
-    ended, methods = await post(results * 3, f"{RETRY}\nundo.run = 'touch undone'\n{settings}")
+    result, methods = await post(results * 3, f"{RETRY}\nundo.run = 'touch undone'\n{settings}")
     assert methods == ["POST", *["GET"] * len(results)]
-    assert b"http.303.result" in ended.stderr
+    assert b"http.303.result" in result.stderr
     assert await trio.Path("undone").exists()
 
 
 async def test_retry_repeats_only_the_get(post):
-    ended, methods = await post([BUSY, RESULT], f"{RETRY}\n[outputs]\no = '${{ a.out }}'")
-    assert (json.loads(ended.stdout), methods) == ({"o": 7}, ["POST", "GET", "GET"])
+    result, methods = await post([BUSY, RESULT], f"{RETRY}\n[outputs]\no = '${{ a.out }}'")
+    assert (json.loads(result.stdout), methods) == ({"o": 7}, ["POST", "GET", "GET"])
 
 
 async def test_a_step_that_catches_the_redirect_does_not_follow_it(post):
-    ended, methods = await post([PAGE], "catch = [{ on = ['http.303'], to = 'b' }]\n[nodes.b]\nrun = 'true'")
-    assert (ended.returncode, methods) == (0, ["POST"]), ended.stderr
+    result, methods = await post([PAGE], "catch = [{ on = ['http.303'], to = 'b' }]\n[nodes.b]\nrun = 'true'")
+    assert (result.returncode, methods) == (0, ["POST"]), result.stderr
 
 
 def test_older_replay_rules_treat_it_like_any_status():

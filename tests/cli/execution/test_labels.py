@@ -33,23 +33,23 @@ def flow(write: Any) -> None:
 
 
 def test_local_run_reports_missing_labels_immediately(graft: Graft) -> None:
-    ended = graft("run", "train.toml", "--id", "t")
-    assert (ended.code, ended.out) == (3, "")
-    assert ended.err.startswith(WARNING + ADVICE)
-    assert "a local `graft run` has only this machine and no labels; use `--server` to run on a cluster\n" in ended.err
-    assert "there  unplaceable: no live member has the label gpu=a100 and the label zone\n" + ADVICE in ended.err
+    result = graft("run", "train.toml", "--id", "t")
+    assert (result.code, result.out) == (3, "")
+    assert result.err.startswith(WARNING + ADVICE)
+    assert "a local `graft run` has only this machine and no labels; use `--server` to run on a cluster\n" in result.err
+    assert "there  unplaceable: no live member has the label gpu=a100 and the label zone\n" + ADVICE in result.err
     # Neither retrying nor resuming would help, so they are not suggested.
-    assert "graft cancel t  if no suitable member will join" in ended.err
-    assert "graft retry" not in ended.err
-    assert "graft resume" not in ended.err
-    ended = graft("retry", "t", "--plan")
-    assert (ended.code, ended.err.splitlines()[0]) == (2, "error: run t has not finished")
+    assert "graft cancel t  if no suitable member will join" in result.err
+    assert "graft retry" not in result.err
+    assert "graft resume" not in result.err
+    result = graft("retry", "t", "--plan")
+    assert (result.code, result.err.splitlines()[0]) == (2, "error: run t has not finished")
 
 
 def test_missing_labels_are_reported_in_json_mode(graft: Graft) -> None:
-    ended = graft("run", "train.toml", "--json", "--ephemeral")
-    assert WARNING in ended.err
-    assert json.loads(ended.out.splitlines()[-1])["exit_code"] == 3
+    result = graft("run", "train.toml", "--json", "--ephemeral")
+    assert WARNING in result.err
+    assert json.loads(result.out.splitlines()[-1])["exit_code"] == 3
 
 
 class Labelled(Cluster):

@@ -15,9 +15,9 @@ from tests.support.large_flows import FLOW, ROWS, has_outputs, write_flow
 TEXT = """text = { run = "head -c %d /dev/zero | tr '\\\\0' x" }"""
 
 
-def outputs(ended):
-    assert ended.code == 0, ended.err[-2000:]
-    return json.loads(ended.out)
+def outputs(result):
+    assert result.code == 0, result.err[-2000:]
+    return json.loads(result.out)
 
 
 def blobs():
@@ -75,9 +75,9 @@ def test_the_leader_passes_on_what_it_may_not_read(graft, write, monkeypatch):
     monkeypatch.setattr(spilled_values, "MAX_EVALUATED_BYTES", 1 << 20)
     flow = f'outputs.all = "${{ copy.out }}"\n[nodes]\n{TEXT % 2_000_000}\ncopy.value = "${{ %s }}"'
     assert len(outputs(graft("run", str(write("flow.toml", flow % "[text.out]"))))["all"][0]) == 2_000_000
-    ended = graft("run", str(write("flow.toml", flow % "len(text.out)")))
-    assert ended.code == 1
-    assert "an expression outside a task can read at most 1" in ended.err
+    result = graft("run", str(write("flow.toml", flow % "len(text.out)")))
+    assert result.code == 1
+    assert "an expression outside a task can read at most 1" in result.err
 
 
 def test_secrets_are_redacted_and_lookalikes_stay_data(graft, write):

@@ -77,13 +77,13 @@ FAILS_ONCE = """
 
 def test_a_retry_goes_on_at_the_round_that_failed(graft: Graft, write: Any, tmp_path: Path) -> None:
     write("flow.toml", FAILS_ONCE.replace("test -e go;", "test -e go || exit 7;"))
-    ended = graft("run", "flow.toml", "--id", "mine")
-    assert ended.code == 1
-    assert "page[2]/fetch" in ended.err
+    result = graft("run", "flow.toml", "--id", "mine")
+    assert result.code == 1
+    assert "page[2]/fetch" in result.err
     assert "page (its unsuccessful steps)" in graft("retry", "mine", "--plan").err
     write("go", "")
-    ended = graft("retry", "mine")
-    assert (ended.code, json.loads(ended.out)) == (0, {"all": [0, 1, 2, 3]})
+    result = graft("retry", "mine")
+    assert (result.code, json.loads(result.out)) == (0, {"all": [0, 1, 2, 3]})
     assert (tmp_path / "fetched").read_text().split() == ["0", "1", "2", "3"]
     shown = graft("show", "mine").out
     assert "page 4 iterations" in shown
@@ -91,8 +91,8 @@ def test_a_retry_goes_on_at_the_round_that_failed(graft: Graft, write: Any, tmp_
     assert "page[3]" in graft("show", "mine", "--all").out
     steps = [json.loads(line) for line in graft("show", "mine", "--json").out.splitlines()[1:]]
     assert {step["path"]: step["rounds"] for step in steps if step["rounds"] is not None} == {"page": 4}
-    ended = graft("retry", "mine", "--from", "page[1]")
-    assert ended.code == 0
+    result = graft("retry", "mine", "--from", "page[1]")
+    assert result.code == 0
     assert (tmp_path / "fetched").read_text().split() == ["0", "1", "2", "3", "1", "2", "3"]
 
 
@@ -113,10 +113,10 @@ def test_long_loop_shows_latest_iterations(graft: Graft, write: Any, monkeypatch
 def test_exhausted_loop_reports_last_result(graft: Graft, write: Any) -> None:
     node = "[nodes.poll]\nrun = 'echo \"{}\"'\noutput = 'json'\nrepeat = { until = \"poll.out == 1\", max = 2 }"
     write("flow.toml", f'graft = 1\nname = "endless"\n{node}')
-    ended = graft("run", "flow.toml")
-    assert ended.code == 1
-    assert "failed: `until` was still false after 2 iterations; the last result was {}" in ended.err
-    assert "until: poll.out == 1" in ended.err
+    result = graft("run", "flow.toml")
+    assert result.code == 1
+    assert "failed: `until` was still false after 2 iterations; the last result was {}" in result.err
+    assert "until: poll.out == 1" in result.err
 
 
 KEYED = """
@@ -137,8 +137,8 @@ KEYED = """
 
 def test_items_are_addressed_by_key(graft: Graft, write: Any, tmp_path: Path) -> None:
     write("flow.toml", KEYED)
-    ended = graft("run", "flow.toml", "--id", "mine")
-    assert (ended.code, json.loads(ended.out)) == (0, {"picked": ["ord_7 0", "9 1"]})
+    result = graft("run", "flow.toml", "--id", "mine")
+    assert (result.code, json.loads(result.out)) == (0, {"picked": ["ord_7 0", "9 1"]})
     assert "pick[ord_7]" in graft("show", "mine").out
     assert "ord_7 0" in graft("logs", "mine", "pick[ord_7]").out
     assert graft("retry", "mine", "--from", "pick[9]").code == 0
@@ -149,11 +149,11 @@ def test_items_are_addressed_by_key(graft: Graft, write: Any, tmp_path: Path) ->
 
 def test_duplicate_and_invalid_keys_are_reported(graft: Graft, write: Any) -> None:
     write("flow.toml", KEYED)
-    ended = graft("run", "flow.toml", "--orders", '[{"id": "a"}, {"id": "b"}, {"id": "a"}]')
-    assert ended.code == 1
-    assert 'expression: `each_key` returned "a" for two items: 0 and 2' in ended.err
-    ended = graft("run", "flow.toml", "--orders", '[{"id": "a"}, {"id": [1]}]')
-    assert "`each_key` returned [1] for item 1: expected a non-empty string or an integer" in ended.err
+    result = graft("run", "flow.toml", "--orders", '[{"id": "a"}, {"id": "b"}, {"id": "a"}]')
+    assert result.code == 1
+    assert 'expression: `each_key` returned "a" for two items: 0 and 2' in result.err
+    result = graft("run", "flow.toml", "--orders", '[{"id": "a"}, {"id": [1]}]')
+    assert "`each_key` returned [1] for item 1: expected a non-empty string or an integer" in result.err
 
 
 def test_new_run_reuses_item_results_by_key(graft: Graft, write: Any, tmp_path: Path) -> None:
@@ -162,9 +162,9 @@ def test_new_run_reuses_item_results_by_key(graft: Graft, write: Any, tmp_path: 
     assert graft("run", "flow.toml", "--id", "first").code == 0
     write("flow.toml", KEYED.replace("params.orders }", "[params.orders[1], params.orders[0]] }"))
     assert "the definition of pick changed after run first" in graft("run", "flow.toml", "--from", "pick[9]").err
-    ended = graft("run", "flow.toml", "--from", "pick[9]", "--accept-changed", "--id", "second")
-    assert "reusing the results of 1 item of pick from run first" in ended.err
-    assert (ended.code, json.loads(ended.out)) == (0, {"picked": ["9 0", "ord_7 0"]})
+    result = graft("run", "flow.toml", "--from", "pick[9]", "--accept-changed", "--id", "second")
+    assert "reusing the results of 1 item of pick from run first" in result.err
+    assert (result.code, json.loads(result.out)) == (0, {"picked": ["9 0", "ord_7 0"]})
     assert (tmp_path / "picked").read_text().splitlines()[2:] == ["9 0"]
     assert "pick[ord_7]  0ms  reused from an earlier run" in graft("show", "second").out
     assert graft("retry", "second", "--from", "pick").code == 0  # reruns every item
@@ -193,5 +193,5 @@ def test_excessively_nested_result_fails_only_its_run(graft: Graft, write: Any) 
         value = "${ [[[[[[[[[[default(loop.out, [])]]]]]]]]]] }"
         """,
     )
-    ended = graft("run", "flow.toml", "-q")
-    assert (ended.code, "output_schema: the value nests deeper than 500 levels" in ended.err) == (1, True)
+    result = graft("run", "flow.toml", "-q")
+    assert (result.code, "output_schema: the value nests deeper than 500 levels" in result.err) == (1, True)

@@ -60,8 +60,10 @@ def test_python_flow_notifies_from_a_step_and_a_hook(graft, write, receiver):
         "@flow(on={'success': {'notify': expression('secrets.ALERTS')}})\n"
         "def night(): notify(secret('ALERTS'), body=work(notify='done'), level='warning')\n",
     )
-    ended = graft("run", "alerts.py", "--id", "r")
-    assert receiver.messages == [("warning", "", "done"), ("success", "night succeeded", "Run r succeeded.")], ended.err
+    result = graft("run", "alerts.py", "--id", "r")
+    assert receiver.messages == [("warning", "", "done"), ("success", "night succeeded", "Run r succeeded.")], (
+        result.err
+    )
 
 
 @pytest.mark.slow
@@ -69,11 +71,11 @@ def test_partial_delivery_fails_and_the_url_is_never_stored(graft, write, receiv
     monkeypatch.setenv("ALERTS", f"{receiver.url}?format=html {receiver.url}")
     receiver.statuses.append(500)
     write("flow.toml", HEAD + STEP)
-    ended = graft("run", "flow.toml", "--id", "r")
-    assert (ended.code, "the notification was not delivered" in ended.err, "500" in ended.err) == (1, True, True)
+    result = graft("run", "flow.toml", "--id", "r")
+    assert (result.code, "the notification was not delivered" in result.err, "500" in result.err) == (1, True, True)
     assert sorted(body for *_, body in receiver.messages) == ["&lt;b&gt;é&lt;/b&gt;", "<b>é</b>"]
     assert graft("retry", "r").code == 0
-    assert TOKEN not in ended.err + graft("show", "r", "tell").out
+    assert TOKEN not in result.err + graft("show", "r", "tell").out
     files = [path for path in (tmp_path / ".graft").rglob("*") if path.is_file()]
     assert files
     assert [path for path in files if TOKEN.encode() in path.read_bytes()] == []
@@ -83,22 +85,22 @@ def test_partial_delivery_fails_and_the_url_is_never_stored(graft, write, receiv
 def test_nothing_is_sent_if_one_url_is_invalid(graft, write, receiver, monkeypatch):
     monkeypatch.setenv("ALERTS", f"{receiver.url} nonsense://127.0.0.1/{TOKEN}")
     write("flow.toml", HEAD + STEP)
-    ended = graft("run", "flow.toml")
-    assert (ended.code, "not a valid Apprise URL" in ended.err, TOKEN in ended.err) == (1, True, False)
+    result = graft("run", "flow.toml")
+    assert (result.code, "not a valid Apprise URL" in result.err, TOKEN in result.err) == (1, True, False)
     assert receiver.messages == []
 
 
 def test_missing_apprise_names_the_extra(graft, write, receiver, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(write("absent/apprise.py", "raise ImportError").parent))
     write("flow.toml", HEAD + STEP)
-    ended = graft("run", "flow.toml")
-    assert (ended.code, "graft-flow[notify]" in ended.err) == (1, True)
+    result = graft("run", "flow.toml")
+    assert (result.code, "graft-flow[notify]" in result.err) == (1, True)
 
 
 def test_simulation_sends_nothing(graft, write, receiver):
     write("flow.toml", HEAD + STEP + "".join(map(hook, ("success", "failure", "waiting", "give_up"))))
-    ended = graft("sim", "flow.toml", "--seeds", "3")
-    assert (ended.code, receiver.messages) == (0, []), ended.out + ended.err
+    result = graft("sim", "flow.toml", "--seeds", "3")
+    assert (result.code, receiver.messages) == (0, []), result.out + result.err
 
 
 @pytest.mark.parametrize(
@@ -112,9 +114,9 @@ def test_simulation_sends_nothing(graft, write, receiver):
 )
 def test_mistakes_are_reported(graft, write, value, message):
     write("flow.toml", f"{HEAD}[nodes.a]\nnotify = {value}\n")
-    ended = graft("check", "flow.toml")
-    assert ended.code != 0
-    assert message in ended.out + ended.err
+    result = graft("check", "flow.toml")
+    assert result.code != 0
+    assert message in result.out + result.err
 
 
 def test_quoted_parts_of_the_url_are_masked():

@@ -59,8 +59,8 @@ def test_read_observes_previous_command(graft: Graft, tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as run:
         until_sync((tmp_path / "first.begun").exists)
         location = Location(str(tmp_path / ".graft"))
-        for act, condition in (("pause", "paused"), ("unpause", "running")) * 2:
-            assert graft(act, "one").code == 0
+        for operation, condition in (("pause", "paused"), ("unpause", "running")) * 2:
+            assert graft(operation, "one").code == 0
             assert read(location, lambda source: source.summary("one")).condition == condition
         (tmp_path / "first.go").touch()
         assert run.end() == exit_codes.SUCCEEDED, run.err
@@ -149,9 +149,9 @@ def test_a_step_an_item_and_a_group_are_cancelled_by_path(graft: Graft, tmp_path
             until_sync((tmp_path / f"pick[{n}]" / "pack.begun").exists)
             (tmp_path / f"pick[{n}]" / "pack.go").touch()
         assert run.end() == 0, run.err
-    why = f"cancelled by {ME}: wrong file"
-    assert why in graft("explain", "many-1/pick[1]/pack").out
-    assert why in graft("show", "many-1", "--all").out
+    reason = f"cancelled by {ME}: wrong file"
+    assert reason in graft("explain", "many-1/pick[1]/pack").out
+    assert reason in graft("show", "many-1", "--all").out
 
 
 def test_cancel_retry_and_remove_record_user(graft: Graft, tmp_path: Path) -> None:
@@ -172,11 +172,11 @@ def test_cancel_retry_and_remove_record_user(graft: Graft, tmp_path: Path) -> No
 
 def test_run_blocked_by_full_store_reports_reason() -> None:
     """No step is waiting, so the reason must come from the run. A retry must not be suggested."""
-    room: Any = {"status": "waiting", "paused": "store_full", "waiting": "room in the store: see `graft status`"}
-    view = run_of(plan_of(task("a"), task("b")), step("a"), step("b", "queued"), **room)
-    said = [("  waiting for room in the store: see `graft status`", "yellow")]
-    assert list(waiting_lines(view)) == [said]
-    assert said in list(run_lines(view, START, everything=False, unicode=True))
+    record: Any = {"status": "waiting", "paused": "store_full", "waiting": "room in the store: see `graft status`"}
+    view = run_of(plan_of(task("a"), task("b")), step("a"), step("b", "queued"), **record)
+    expected = [("  waiting for room in the store: see `graft status`", "yellow")]
+    assert list(waiting_lines(view)) == [expected]
+    assert expected in list(run_lines(view, START, everything=False, unicode=True))
     assert [command for command, _ in next_commands(view, exit_codes.WAITING, "")] == [
         "graft show shop-1",
         "graft resume shop-1",

@@ -39,14 +39,14 @@ def wide_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_concurrency_key_order_survives_crash(graft: Graft, tmp_path: Path) -> None:
     (tmp_path / "flow.toml").write_text(FLOW)
     order = tmp_path / "order"
-    holder = subprocess.Popen([GRAFT, "run", "flow.toml", "--id", "one"], cwd=tmp_path, stderr=subprocess.DEVNULL)
+    owner = subprocess.Popen([GRAFT, "run", "flow.toml", "--id", "one"], cwd=tmp_path, stderr=subprocess.DEVNULL)
     try:
         until_sync(lambda: order.exists() and order.read_text() == "one\n")
         second = subprocess.Popen([GRAFT, "run", "flow.toml", "--id", "two"], cwd=tmp_path, stderr=subprocess.DEVNULL)
         try:
             until_sync(lambda: "queued" in graft("runs", "--json").out)
             shown = [json.loads(line) for line in graft("resources", "--json").out.splitlines()]
-            assert [(each["name"], each["used"], each["waiting"]) for each in shown] == [
+            assert [(record["name"], record["used"], record["waiting"]) for record in shown] == [
                 ("deploy/hosts", 1, 0),
                 ("deploy", 1, 1),
             ]
@@ -58,8 +58,8 @@ def test_concurrency_key_order_survives_crash(graft: Graft, tmp_path: Path) -> N
             second.kill()
             second.wait()
     finally:
-        os.kill(holder.pid, signal.SIGKILL)
-        holder.wait()
+        os.kill(owner.pid, signal.SIGKILL)
+        owner.wait()
     (tmp_path / "go").touch()
     assert graft("resume", "one").code == 0
     assert graft("resume", "two").code == 0
@@ -95,8 +95,8 @@ def test_step_exceeding_machine_capacity_is_unplaceable(graft: Graft, tmp_path: 
         assert cpu.endswith("t/small")
     finally:
         (tmp_path / "go").touch()
-        _, said = run.communicate(timeout=60)
+        _, stderr = run.communicate(timeout=60)
     assert run.returncode == 3
-    assert "large will wait: no member has cpu=5000\n" in said
-    assert "unplaceable: no live member has cpu=5000" in said
+    assert "large will wait: no member has cpu=5000\n" in stderr
+    assert "unplaceable: no live member has cpu=5000" in stderr
     assert "no live member has cpu=5000" in graft("explain", "t/large").out

@@ -48,10 +48,10 @@ def shop(write: Any, tmp_path: Path) -> Path:
 
 def test_successful_run(graft: Graft, shop: Path) -> None:
     (shop / "stock").touch()
-    ended = graft("run", "flow.toml", "--order", "7", "--id", "mine")
-    assert ended.code == 0
-    assert json.loads(ended.out) == {"packed": ["box", "tape"]}
-    assert steady(ended.err) == golden("""
+    result = graft("run", "flow.toml", "--order", "7", "--id", "mine")
+    assert result.code == 0
+    assert json.loads(result.out) == {"packed": ["box", "tape"]}
+    assert steady(result.err) == golden("""
         <s>  mine     running
         <s>  fetch    running
         <s>  fetch    succeeded in <took>
@@ -65,9 +65,9 @@ def test_successful_run(graft: Graft, shop: Path) -> None:
 
 
 def test_failed_run_and_retry(graft: Graft, shop: Path) -> None:
-    ended = graft("run", "flow.toml", "--order", "7", "--id", "mine")
-    assert (ended.code, ended.out) == (1, "")
-    ending = steady(ended.err[ended.err.index("✗ shop") :])
+    result = graft("run", "flow.toml", "--order", "7", "--id", "mine")
+    assert (result.code, result.out) == (1, "")
+    ending = steady(result.err[result.err.index("✗ shop") :])
     assert ending == golden("""
         ✗ shop failed in <took>  mine
 
@@ -121,9 +121,9 @@ def test_failed_run_and_retry(graft: Graft, shop: Path) -> None:
 
 def test_failure_is_reported_once_in_full(graft: Graft, write: Any) -> None:
     write("flow.toml", 'graft = 1\nname = "wide"\n[nodes.a]\nrun = "printf %01500d 0; exit 1"\n')
-    ended = graft("run", "flow.toml")
-    assert ended.code == 1
-    assert ended.err.count("0" * 1500) == 1
+    result = graft("run", "flow.toml")
+    assert result.code == 1
+    assert result.err.count("0" * 1500) == 1
     assert graft("show").out.count("exited with 1") == 1
 
 
@@ -140,9 +140,9 @@ def test_start_with_same_id_is_idempotent(graft: Graft, shop: Path) -> None:
 
 def test_json_output_is_one_object_per_line(graft: Graft, shop: Path) -> None:
     (shop / "stock").touch()
-    ended = graft("run", "flow.toml", "--order", "7", "--id", "mine", "--json")
-    assert (ended.code, ended.err) == (0, "")
-    *events, result = [json.loads(line) for line in ended.out.splitlines()]
+    outcome = graft("run", "flow.toml", "--order", "7", "--id", "mine", "--json")
+    assert (outcome.code, outcome.err) == (0, "")
+    *events, result = [json.loads(line) for line in outcome.out.splitlines()]
     assert events[0].keys() == {"type", "run", "seq", "at", "path", "what", "attempt", "reason", "stale"}
     assert {event["type"] for event in events} == {"event"}
     assert [event["seq"] for event in events] == sorted(event["seq"] for event in events)
@@ -160,16 +160,16 @@ def test_json_output_is_one_object_per_line(graft: Graft, shop: Path) -> None:
 
 def test_ephemeral_run_leaves_no_files(graft: Graft, shop: Path) -> None:
     (shop / "stock").touch()
-    ended = graft("run", "flow.toml", "--order", "7", "--ephemeral")
-    assert ended.code == 0
-    assert sorted(each.name for each in shop.iterdir()) == ["flow.toml", "stock"]
+    result = graft("run", "flow.toml", "--order", "7", "--ephemeral")
+    assert result.code == 0
+    assert sorted(path.name for path in shop.iterdir()) == ["flow.toml", "stock"]
 
 
 def test_the_data_directory_can_be_chosen(graft: Graft, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    ended = graft("run", "flow.toml", "--order", "7", "--data", "my data")
-    assert ended.code == 1
-    assert "graft retry shop-" in ended.err
-    assert "--data 'my data'" in ended.err
+    result = graft("run", "flow.toml", "--order", "7", "--data", "my data")
+    assert result.code == 1
+    assert "graft retry shop-" in result.err
+    assert "--data 'my data'" in result.err
     assert graft("runs").err == golden("""
         error: there is no data directory .graft
           nothing has been run here; use --data DIR to select another directory
@@ -179,9 +179,9 @@ def test_the_data_directory_can_be_chosen(graft: Graft, shop: Path, monkeypatch:
 
 
 def test_dry_run(graft: Graft, shop: Path) -> None:
-    ended = graft("run", "flow.toml", "--order", "7", "--dry-run")
-    assert (ended.code, ended.err) == (0, "")
-    assert ended.out == golden("""
+    result = graft("run", "flow.toml", "--order", "7", "--dry-run")
+    assert (result.code, result.err) == (0, "")
+    assert result.out == golden("""
         shop would run (nodes with the same number run in parallel):
           order = "7"
           1  fetch  run  echo fetching $ORDER; test -e stock
@@ -200,10 +200,12 @@ def test_dry_run(graft: Graft, shop: Path) -> None:
 
 def test_dry_run_shows_parallel_nodes(graft: Graft) -> None:
     shown = graft("run", str(ROOT / "examples/release/flow.toml"), "--dry-run", "--json").out
-    found = {node["path"]: node["lane"] for node in map(json.loads, shown.splitlines()) if node["type"] == "node"}
+    lane_by_path = {
+        node["path"]: node["lane"] for node in map(json.loads, shown.splitlines()) if node["type"] == "node"
+    }
     lanes = {"version": 1, "check": 1, "check/compile": 1, "check/unit": 1, "build": 2, "publish": 3}
     lanes |= {"publish/upload": 1, "publish/smoke_test": 2, "announce": 4, "rollback": 4, "clean_up": 5}
-    assert found == lanes
+    assert lane_by_path == lanes
     as_text = graft("run", str(ROOT / "examples/release/flow.toml"), "--dry-run").out
     assert "  after a failure of publish\n" in as_text
 
@@ -265,9 +267,9 @@ def test_from_and_only_reuse_earlier_results(graft: Graft, write: Any, tmp_path:
 
 def test_long_line_counts_once_in_failure_report(graft: Graft, write: Any) -> None:
     write("flow.toml", '[nodes.a]\nrun = \'seq 50000 | tr "\\n" ,; echo; echo "no space" >&2; exit 3\'\n')
-    said = [line for line in graft("run", "flow.toml").err.splitlines() if "│" in line]
-    assert said[0].startswith("    │ 1,2,3,")
-    assert said[1:] == ["    │ no space"]
+    lines = [line for line in graft("run", "flow.toml").err.splitlines() if "│" in line]
+    assert lines[0].startswith("    │ 1,2,3,")
+    assert lines[1:] == ["    │ no space"]
 
 
 def test_command_exits_when_steps_are_parked(graft: Graft, write: Any) -> None:
@@ -281,9 +283,9 @@ def test_command_exits_when_steps_are_parked(graft: Graft, write: Any) -> None:
         retry = { attempts = 2, initial = "1ms", then = "pause" }
         """,
     )
-    ended = graft("run", "flow.toml", "--id", "mine")
-    assert ended.code == 3
-    assert steady(ended.err[ended.err.index("◌ parked") :]) == golden("""
+    result = graft("run", "flow.toml", "--id", "mine")
+    assert result.code == 3
+    assert steady(result.err[result.err.index("◌ parked") :]) == golden("""
         ◌ parked waiting  mine
           a  gave up after 2 attempts: exit.1
             exit.1: the command exited with 1
@@ -313,10 +315,10 @@ def test_one_of_several_parked_steps_is_retried_or_cancelled(graft: Graft, write
 
 def test_no_wait_exits_on_pending_timer(graft: Graft, write: Any, downtime: Any) -> None:
     write("flow.toml", 'graft = 1\nname = "nap"\n[nodes.a]\nsleep = "1h"\n')
-    ended = graft("run", "flow.toml", "--no-wait", "--id", "mine")
-    assert ended.code == 3
-    assert "graft resume mine  keep waiting" in ended.err
-    assert "graft retry" not in ended.err, "nothing gave up"
+    result = graft("run", "flow.toml", "--no-wait", "--id", "mine")
+    assert result.code == 3
+    assert "graft resume mine  keep waiting" in result.err
+    assert "graft retry" not in result.err, "nothing gave up"
     downtime(3600)
     assert graft("resume", "mine").code == 0
 
@@ -344,31 +346,31 @@ run = 'echo "$STEP" > called'
 env = {{ STEP = "${{ run.error.cause[0].node }}" }}
 """,
     )
-    ended = graft("run", "flow.toml", "--id", "r")
-    assert f"\n{path}  timeout: " in ended.err
-    assert [Path(each).read_text() for each in ("told", "called")] == [f"{path}\n"] * 2
+    result = graft("run", "flow.toml", "--id", "r")
+    assert f"\n{path}  timeout: " in result.err
+    assert [Path(name).read_text() for name in ("told", "called")] == [f"{path}\n"] * 2
 
 
 def test_run_timeout_exits_with_code_5(graft: Graft, write: Any) -> None:
     write("flow.toml", 'graft = 1\nname = "late"\ntimeout = "200ms"\n[nodes.a]\nrun = "sleep 300"\n')
-    ended = graft("run", "flow.toml")
-    assert ended.code == 5
-    assert "✗ late timed out" in ended.err
+    result = graft("run", "flow.toml")
+    assert result.code == 5
+    assert "✗ late timed out" in result.err
 
 
 @pytest.mark.parametrize("run_id", ["last", "-", "", "a/b", "a b", "-a", "x" * 201, "a\n"])
 def test_invalid_run_ids_are_rejected(graft: Graft, shop: Path, run_id: str) -> None:
-    ended = graft("run", "flow.toml", "--order", "7", f"--id={run_id}")
-    assert ended.code == 2
-    assert ended.err.startswith("error: --id ")
+    result = graft("run", "flow.toml", "--order", "7", f"--id={run_id}")
+    assert result.code == 2
+    assert result.err.startswith("error: --id ")
     assert not (shop / ".graft").exists()
 
 
 def test_user_prints_go_to_step_log(graft: Graft, write: Any) -> None:
     write("flow.toml", 'graft = 1\nname = "loud"\n[nodes.a]\npython = "loud:step"\n[outputs]\nx = "${ a.out }"\n')
     write("loud.py", 'print("imported")\ndef step() -> int:\n    print("called")\n    return 1\n')
-    ended = graft("run", "flow.toml")
-    assert (ended.code, json.loads(ended.out)) == (0, {"x": 1})
+    result = graft("run", "flow.toml")
+    assert (result.code, json.loads(result.out)) == (0, {"x": 1})
     assert graft("logs", "last", "a").out == "imported\ncalled\n"
 
 
@@ -385,9 +387,9 @@ def test_user_prints_go_to_step_log(graft: Graft, write: Any) -> None:
 )
 def test_missing_flow_errors(graft: Graft, shop: Path, argument: str, message: str) -> None:
     (shop / "empty").mkdir()
-    ended = graft("run", argument)
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err.startswith(message)
+    result = graft("run", argument)
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith(message)
 
 
 def test_a_flow_in_a_directory(graft: Graft, write: Any) -> None:
@@ -440,17 +442,17 @@ def test_computed_paths_and_downloads(graft: Graft, write: Any, tmp_path: Path) 
     handler = partial(SimpleHTTPRequestHandler, directory=str(tmp_path))
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         Thread(target=server.serve_forever).start()
-        ended = graft("run", "flow.toml", "--dir", "sub", "--url", f"http://127.0.0.1:{server.server_port}/body")
+        result = graft("run", "flow.toml", "--dir", "sub", "--url", f"http://127.0.0.1:{server.server_port}/body")
         server.shutdown()
-    assert ended.code == 0, ended.err
-    out = json.loads(ended.out)
+    assert result.code == 0, result.err
+    out = json.loads(result.out)
     assert (out["made"]["path"], out["made"]["size"]) == ("sub/out.txt", 5)
     assert out["where"] == [str(tmp_path / "sub/a"), str(tmp_path / "sub/b")]
     assert (out["got"]["path"], out["got"]["size"]) == ("sub/got.bin", 400)
     assert (tmp_path / "sub/got.bin").read_bytes() == body.read_bytes()
-    ended = graft("run", "flow.toml", "--dir", "..")
-    assert ended.code == 1
-    assert "`cwd` is outside the flow's directory: .." in ended.err
+    result = graft("run", "flow.toml", "--dir", "..")
+    assert result.code == 1
+    assert "`cwd` is outside the flow's directory: .." in result.err
     assert not (tmp_path.parent / "out.txt").exists()
 
 
@@ -476,9 +478,9 @@ def test_paths_are_checked(graft: Graft, write: Any, key: str, path: str, code: 
         {more}
         """,
     )
-    ended = graft("check", "flow.toml")
-    assert ended.code == 2
-    assert code in ended.err + ended.out
+    result = graft("check", "flow.toml")
+    assert result.code == 2
+    assert code in result.err + result.out
 
 
 def test_custom_shell(graft: Graft, write: Any) -> None:
@@ -499,8 +501,8 @@ def test_custom_shell(graft: Graft, write: Any) -> None:
         found = "${ [lax.out, snake.out] }"
         """,
     )
-    ended = graft("run", "flow.toml")
-    assert (ended.code, json.loads(ended.out)) == (0, {"found": ["on", 42]})
+    result = graft("run", "flow.toml")
+    assert (result.code, json.loads(result.out)) == (0, {"found": ["on", 42]})
 
 
 def test_multiline_script_stops_at_first_error(graft: Graft, write: Any) -> None:
@@ -516,9 +518,9 @@ def test_multiline_script_stops_at_first_error(graft: Graft, write: Any) -> None
         '''
         """,
     )
-    ended = graft("run", "flow.toml")
-    assert ended.code == 1
-    assert "exit.1" in ended.err
+    result = graft("run", "flow.toml")
+    assert result.code == 1
+    assert "exit.1" in result.err
 
 
 @pytest.mark.parametrize("shell", ["[]", '"bash"', "[1]", '[""]', '["${ params.x }"]'])
@@ -550,13 +552,13 @@ EPHEMERAL = """
 @pytest.mark.parametrize("json_lines", [False, True])
 def test_ephemeral_run_reports_failures(graft: Graft, write: Any, tmp_path: Path, only: str, json_lines: bool) -> None:
     nodes = EPHEMERAL.split("    [nodes.")
-    kept = [each for each in nodes if each.startswith(f"{only}]")]
-    write("flow.toml", nodes[0] + "    [nodes." + kept[0].split("    [finally")[0])
-    ended = graft("run", "flow.toml", "--ephemeral", *(["--json"] if json_lines else []))
-    assert ended.code == (3 if only == "parked" else 1)
-    assert "internal error" not in ended.err
+    selected = [node for node in nodes if node.startswith(f"{only}]")]
+    write("flow.toml", nodes[0] + "    [nodes." + selected[0].split("    [finally")[0])
+    result = graft("run", "flow.toml", "--ephemeral", *(["--json"] if json_lines else []))
+    assert result.code == (3 if only == "parked" else 1)
+    assert "internal error" not in result.err
     if only == "shell":
-        assert "said" in (ended.out if json_lines else ended.err)
+        assert "said" in (result.out if json_lines else result.err)
     assert not (tmp_path / ".graft").exists()
 
 

@@ -58,13 +58,13 @@ def test_local_schedule_lifecycle(graft: Graft) -> None:
     assert re.search(r"report: 0 6 \* \* \* Europe/Amsterdam, next at .* 06:00:00 \+0[12]00\n", added.err)
     assert "no scheduler is running for .graft" in added.err
     assert graft("schedule", "pause", "report", "--reason", "holidays").code == 0
-    (found,) = listed(graft)
-    assert (found["name"], found["next_at"], found["past"]) == ("report", None, [])
-    assert found["paused"].endswith(": holidays")
+    (schedule,) = listed(graft)
+    assert (schedule["name"], schedule["next_at"], schedule["past"]) == ("report", None, [])
+    assert schedule["paused"].endswith(": holidays")
     assert "paused" in graft("schedule", "ls").out
     assert graft("schedule", "resume", "report").code == 0
-    (found,) = listed(graft)
-    assert (found["paused"], found["next_at"] is None) == (None, False)
+    (schedule,) = listed(graft)
+    assert (schedule["paused"], schedule["next_at"] is None) == (None, False)
     triggered = graft("schedule", "trigger", "report")
     assert (triggered.code, json.loads(triggered.out)["day"][:2]) == (0, "20")
     assert "schedule report, scheduled for 20" in graft("show").out
@@ -99,26 +99,26 @@ def test_usage_errors(graft: Graft, write: Any) -> None:
         ("backfill", "flow.toml", "--from", "9999-01-01"): "--from is later than now",
         ("backfill", "two.toml", "--schedule", "often", "--from", "2026-03-01"): "more than 10000 scheduled times",
     }.items():
-        ended = graft(*arguments)
-        assert (ended.code, ended.out) == (2, "")
-        assert ended.err.startswith(f"error: {error}")
+        result = graft(*arguments)
+        assert (result.code, result.out) == (2, "")
+        assert result.err.startswith(f"error: {error}")
 
 
 def test_backfill_runs_each_scheduled_time_once(graft: Graft) -> None:
-    asked = ("backfill", "flow.toml", "--from", "2026-03-01", "--to", "2026-03-04", "--parallel", "2")
-    plan = graft(*asked, "--plan").out.splitlines()
+    arguments = ("backfill", "flow.toml", "--from", "2026-03-01", "--to", "2026-03-04", "--parallel", "2")
+    plan = graft(*arguments, "--plan").out.splitlines()
     assert [line.split("  ") for line in plan] == [
         [f"report@2026-03-0{day}T05:00:00Z", "to run"] for day in range(1, 5)
     ]
-    ended = graft(*asked)
-    assert ended.code == 1
-    assert "4 scheduled runs, 1 did not succeed" in ended.err
+    result = graft(*arguments)
+    assert result.code == 1
+    assert "4 scheduled runs, 1 did not succeed" in result.err
     assert sorted(Path("days").read_text().split()) == [f"2026-03-0{day}" for day in range(1, 5)]
     Path("mended").touch()
     assert graft("retry", "report@2026-03-02T05:00:00Z").code == 0
-    ended = graft(*asked[:4], "--to", "2026-03-05T12:00")
-    assert ended.code == 0
-    assert ended.err.count("already existed") == 4
+    result = graft(*arguments[:4], "--to", "2026-03-05T12:00")
+    assert result.code == 0
+    assert result.err.count("already existed") == 4
     assert len(Path("days").read_text().split()) == 6
 
 
@@ -139,9 +139,9 @@ def test_server_schedule_lifecycle(graft: Graft, tmp_path: Path) -> None:
         assert listed(graft, *at)[0]["paused"] == "by a person"
         run_id = graft("schedule", "trigger", "report", *at).out.strip()
         assert run_id.startswith("report-")
-        ended = graft("backfill", "flow.toml", "--from", "2026-03-01", "--to", "2026-03-01", *at)
-        assert (ended.code, "report@2026-03-01T05:00:00Z  succeeded" in ended.err) == (0, True)
-        assert ended.err.endswith("\n1 scheduled run\n")
+        result = graft("backfill", "flow.toml", "--from", "2026-03-01", "--to", "2026-03-01", *at)
+        assert (result.code, "report@2026-03-01T05:00:00Z  succeeded" in result.err) == (0, True)
+        assert result.err.endswith("\n1 scheduled run\n")
         assert graft("schedule", "rm", "report", *at).code == 0
         assert listed(graft, *at) == []
 
@@ -150,22 +150,22 @@ def test_server_schedule_lifecycle(graft: Graft, tmp_path: Path) -> None:
 def test_scheduler_crash_neither_skips_nor_repeats_runs(graft: Graft, tmp_path: Path, write: Any) -> None:
     write("flow.toml", FLOW + OFTEN)
 
-    def moments() -> list[str]:
+    def scheduled_times() -> list[str]:
         out = graft("runs", "--json", "--where", "status == 'succeeded'").out
         return sorted(json.loads(line)["scheduled_for"] for line in out.splitlines())
 
     def has(count: int) -> bool:
-        return len(moments()) >= count
+        return len(scheduled_times()) >= count
 
-    def is_gone(holder: Holder) -> bool:
-        return not holder.is_alive()
+    def is_gone(lock_owner: Holder) -> bool:
+        return not lock_owner.is_alive()
 
     for count in (2, 5):
         assert graft_process("schedule", "add", "flow.toml", "--detach", cwd=tmp_path)[0] == 0
         until_sync(partial(has, count))
-        holder = read_holder(tmp_path / ".graft" / "lock")
-        assert holder is not None
-        os.kill(holder.pid, signal.SIGKILL)
-        until_sync(partial(is_gone, holder))
-    seconds = [int(each[17:19]) for each in moments()]
+        owner = read_holder(tmp_path / ".graft" / "lock")
+        assert owner is not None
+        os.kill(owner.pid, signal.SIGKILL)
+        until_sync(partial(is_gone, owner))
+    seconds = [int(timestamp[17:19]) for timestamp in scheduled_times()]
     assert {(later - earlier) % 60 for earlier, later in pairwise(seconds)} == {1}

@@ -93,9 +93,9 @@ def test_secrets_do_not_leak_to_output_or_files(flow: Path, graft: Any) -> None:
     shown.append(graft("run", "flow.toml", "--token", SECRET, "--json", "--id", "p2"))
     shown.append(graft("run", "flow.toml", "--token", SECRET, "--dry-run"))
     shown.append(graft("explain", "p1", "told"))
-    for ended in shown:
+    for result in shown:
         for form in hidden_forms():
-            assert form not in (ended.out + ended.err).encode(), ended
+            assert form not in (result.out + result.err).encode(), result
     files = [path for path in flow.rglob("*") if path.is_file()]
     assert {"data.mdb", "lock", "use.log"} <= {path.name for path in files}
     for path in files:
@@ -159,7 +159,7 @@ def test_errors_do_not_leak_prefix_of_long_secret(
     shown += [graft(*command) for command in (("show", "r", "--json"), ("events", "r"), ("explain", "r"))]
     (tmp_path / "given.json").unlink()
     written = [path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()]
-    for text in [(ended.out + ended.err).encode() for ended in shown] + written:
+    for text in [(result.out + result.err).encode() for result in shown] + written:
         assert [part for part in parts if part.encode() in text] == []
     steps = {step["path"]: step["status"] for step in map(json.loads, shown[1].out.splitlines()[1:])}
     assert [name for name, status in steps.items() if status == "succeeded"] == ["result", "keyed"]
@@ -205,9 +205,9 @@ def test_data_directory_is_gitignored_and_key_is_private(flow: Path, graft: Any)
 def test_missing_encryption_key_is_reported(flow: Path, graft: Any) -> None:
     graft("run", "flow.toml", "--token", SECRET, "--id", "p1")
     (flow / ".graft" / "secrets.key").unlink()
-    ended = graft("retry", "p1")
-    assert "cannot decrypt a secret param on this worker" in ended.err
-    assert "secrets.key" in ended.err
+    result = graft("retry", "p1")
+    assert "cannot decrypt a secret param on this worker" in result.err
+    assert "secrets.key" in result.err
 
 
 @pytest.mark.parametrize("secret", ["m", "true", "abc"])
@@ -229,11 +229,11 @@ def test_unredactable_secret_warns_and_leaves_messages_intact(
         """,
     )
     monkeypatch.setenv("SHORT_KEY", secret)
-    ended = graft("run", "short.toml", "--pin", secret)
-    assert ended.err.count("warning: ") == 2, ended.err
-    assert "warning: the secret KEY " in ended.err
-    assert "warning: the secret param pin " in ended.err
-    assert "exit.3: the command exited with 3" in ended.err
+    result = graft("run", "short.toml", "--pin", secret)
+    assert result.err.count("warning: ") == 2, result.err
+    assert "warning: the secret KEY " in result.err
+    assert "warning: the secret param pin " in result.err
+    assert "exit.3: the command exited with 3" in result.err
     checked = graft("check", "short.toml")
     assert checked.code == 0
     assert "the secret KEY" in checked.err

@@ -57,18 +57,18 @@ WAYS = {
 
 @pytest.mark.parametrize("way", WAYS)
 def test_a_step_that_skips_itself(graft: Graft, write: Any, way: str) -> None:
-    action, why = WAYS[way]
+    action, reason = WAYS[way]
     write("steps.py", STEPS)
     write("flow.toml", f'graft = 1\nname = "x"\n[nodes.work]\n{action}\n{COMMON}')
-    ended = graft("run", "flow.toml", "--id", "r")
-    assert ended.code == 0, ended.err
-    assert json.loads(ended.out) == {"after": "skipped", "anyway": "ran"}
+    result = graft("run", "flow.toml", "--id", "r")
+    assert result.code == 0, result.err
+    assert json.loads(result.out) == {"after": "skipped", "anyway": "ran"}
     lines = map(json.loads, graft("show", "r", "--json").out.splitlines())
     work = next(line for line in lines if line.get("path") == "work")
     assert (work["status"], work["error"]) == ("skipped", None)
-    assert work["reason"] == f"the step skipped itself: {why}"
-    assert f"the step skipped itself: {why}" in graft("explain", "r").out
-    assert f"the step skipped itself: {why}" in graft("events", "r").out
+    assert work["reason"] == f"the step skipped itself: {reason}"
+    assert f"the step skipped itself: {reason}" in graft("explain", "r").out
+    assert f"the step skipped itself: {reason}" in graft("events", "r").out
 
 
 def test_skipped_items_return_null(graft: Graft, write: Any) -> None:
@@ -91,16 +91,16 @@ def test_skipped_items_return_null(graft: Graft, write: Any) -> None:
         codes = "${ codes.out }"
         """,
     )
-    ended = graft("run", "flow.toml")
-    assert ended.code == 0, ended.err
-    assert json.loads(ended.out) == {"numbers": [1, None, 3], "codes": ["said", None]}
+    result = graft("run", "flow.toml")
+    assert result.code == 0, result.err
+    assert json.loads(result.out) == {"numbers": [1, None, 3], "codes": ["said", None]}
 
 
 def test_unlisted_exit_code_fails(graft: Graft, write: Any) -> None:
     write("flow.toml", 'graft = 1\nname = "x"\n[nodes.a]\nrun = "exit 98"\nskip_on = [99]\n')
-    ended = graft("run", "flow.toml")
-    assert ended.code == 1
-    assert "exit.98" in ended.err
+    result = graft("run", "flow.toml")
+    assert result.code == 1
+    assert "exit.98" in result.err
 
 
 def test_skippable_step_has_optional_result(graft: Graft, write: Any) -> None:
@@ -108,9 +108,9 @@ def test_skippable_step_has_optional_result(graft: Graft, write: Any) -> None:
         "flow.toml",
         'graft = 1\nname = "x"\n[nodes.a]\nrun = "exit 9"\nskip_on = [9]\n[outputs]\na = "${ a.out }"\n',
     )
-    ended = graft("check", "flow.toml")
-    assert ended.code == 2
-    assert "skip_on" in ended.err + ended.out
+    result = graft("check", "flow.toml")
+    assert result.code == 2
+    assert "skip_on" in result.err + result.out
 
 
 @pytest.mark.parametrize("codes", ["[0]", "[256]", "99", "[]", '["99"]', "[true]", '["${ params.x }"]'])
@@ -129,5 +129,5 @@ def test_retry_rule_for_skip_code_is_reported(graft: Graft, write: Any) -> None:
         "flow.toml",
         'graft = 1\nname = "x"\n[nodes.a]\nrun = "true"\nskip_on = [99]\nretry = { on = ["exit.99"] }\n',
     )
-    ended = graft("check", "flow.toml")
-    assert "GR212" in ended.err + ended.out
+    result = graft("check", "flow.toml")
+    assert "GR212" in result.err + result.out

@@ -42,11 +42,11 @@ def test_accumulated_state_is_correct_after_retry(graft: Graft, write: Any, tmp_
     shown = json.loads(graft("show", "one", "--json").out.splitlines()[0])
     assert shown["state"] == {"total": 11, "names": ["first", "many"], "last": "1"}
     (tmp_path / "ok20").touch()
-    ended = graft("retry", "one")
-    assert json.loads(ended.out) == {"total": 31, "last": "11"}
+    result = graft("retry", "one")
+    assert json.loads(result.out) == {"total": 31, "last": "11"}
     assert (tmp_path / "told").read_text() == "31\n"
-    ended = graft("retry", "one", "--from", "many")  # discards the items' earlier updates
-    assert json.loads(ended.out) == {"total": 31, "last": "11"}
+    result = graft("retry", "one", "--from", "many")  # discards the items' earlier updates
+    assert json.loads(result.out) == {"total": 31, "last": "11"}
     assert '{"total": 31, "names": ["first", "many", "many"], "last": "11"}' in graft("show", "one").out
 
 
@@ -65,6 +65,6 @@ def test_loop_condition_can_read_state(graft: Graft, write: Any) -> None:
         rounds = "${ state.rounds }"
         """,
     )
-    ended = graft("run", "flow.toml")
-    assert json.loads(ended.out) == {"rounds": 3}
-    assert "warning" not in ended.err
+    result = graft("run", "flow.toml")
+    assert json.loads(result.out) == {"rounds": 3}
+    assert "warning" not in result.err

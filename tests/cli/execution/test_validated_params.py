@@ -75,9 +75,9 @@ def define(write):
     sys.modules.pop("batches", None)
 
 
-def outputs(ended):
-    assert ended.code == 0, ended.err
-    return json.loads(ended.out)
+def outputs(result):
+    assert result.code == 0, result.err
+    return json.loads(result.out)
 
 
 def ids():
@@ -120,8 +120,8 @@ def test_a_run_from_before_validators_is_repeated_and_upgraded_without_repeating
 
 def test_invalid_params_are_refused_before_the_run_unless_it_exists(graft, define):
     define(LOAD)
-    ended = graft("run", "batches.py", "--batch", '{"region": "EUROPE"}', "--id", "a")
-    assert (ended.code, "`batch`: Batch.region: String should have at most 2" in ended.err) == (2, True)
+    result = graft("run", "batches.py", "--batch", '{"region": "EUROPE"}', "--id", "a")
+    assert (result.code, "`batch`: Batch.region: String should have at most 2" in result.err) == (2, True)
     first = outputs(graft("run", "batches.py", *EU, "--id", "a"))
     Path("closed").touch()
     assert outputs(graft("run", "batches.py", *EU, "--id", "a")) == first
@@ -131,8 +131,8 @@ def test_invalid_params_are_refused_before_the_run_unless_it_exists(graft, defin
 def test_without_the_code_invalid_params_fail_the_run_before_any_effect(graft, define, write):
     define(LOAD.replace("    with", '    shell("touch started")\n    with'))
     write("parent.toml", 'graft = 1\nnodes.load = { flow = "batches.py", with.batch.region = "EUROPE" }')
-    ended = graft("run", "parent.toml")
-    assert (ended.code, "invalid param `batch`: Batch.region" in ended.err) == (1, True)
+    result = graft("run", "parent.toml")
+    assert (result.code, "invalid param `batch`: Batch.region" in result.err) == (1, True)
     assert not [name for name in ("started", "cleaned", "ids") if Path(name).exists()]
 
 
@@ -169,8 +169,8 @@ def purge(options: Options):
 """)
     assert outputs(graft("run", "batches.py", "--options", "{}")) == {"days": 30}
     write("params.yaml", "options: {days: 7, dryrun: true}")
-    ended = graft("run", "batches.py", "--params-file", "params.yaml")
-    assert (ended.code, "unknown field `dryrun`; did you mean `dry_run`?" in ended.err) == (2, True)
+    result = graft("run", "batches.py", "--params-file", "params.yaml")
+    assert (result.code, "unknown field `dryrun`; did you mean `dry_run`?" in result.err) == (2, True)
 
 
 def test_pydantic_field_types_and_yaml_text_in_models(graft, define, write):
@@ -267,10 +267,10 @@ class Claim:
 def pay(claim: Claim, account: Annotated[UUID, Param(secret=True)], label: Decimal | str = "", key: UUID = "none"):
     shell("touch started")
 """)
-    ended = graft("run", "batches.py", "--claim", '{"amounts": [null, "1,50"]}', "--account", "hunter2-hunter2")
-    assert (ended.code, Path("started").exists()) == (2, False)
-    assert "`claim.amounts[1]`: expected a decimal number such as 19.99, got '1,50'" in ended.err
-    assert "`account`: expected a UUID\n" in ended.err
+    result = graft("run", "batches.py", "--claim", '{"amounts": [null, "1,50"]}', "--account", "hunter2-hunter2")
+    assert (result.code, Path("started").exists()) == (2, False)
+    assert "`claim.amounts[1]`: expected a decimal number such as 19.99, got '1,50'" in result.err
+    assert "`account`: expected a UUID\n" in result.err
     valid = ("--claim", '{"amounts": ["1.50"]}', "--account", str(UUID(int=1)), "--label", "any text")
     assert graft("run", "batches.py", *valid).code == 0
 
@@ -302,8 +302,8 @@ def connect(login: Annotated[Login, Param(secret=True)], service: Service, wrapp
     stored = b"".join(file.read_bytes() for file in Path(".graft").rglob("*") if file.is_file())
     assert b"hunter2" not in stored
     assert b"from-the-environment" not in stored
-    ended = graft(*command, json.dumps({"password": "hunter2" * 3}))
-    assert (ended.code, "hunter2" in ended.err) == (2, False)
+    result = graft(*command, json.dumps({"password": "hunter2" * 3}))
+    assert (result.code, "hunter2" in result.err) == (2, False)
 
 
 def test_only_flows_that_need_a_validator_get_one(graft, define):
@@ -324,10 +324,10 @@ def test_an_older_cluster_gets_the_plan_without_validators_and_a_warning(graft, 
     define(LOAD)
     monkeypatch.setattr("graft.app.flows.validated_params.VALIDATORS_SINCE", 1000)
     with background_server(tmp_path_factory.mktemp("server")) as address:
-        ended = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle")
+        result = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle")
         partial = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle", "--only", "write")
     assert (partial.code, "params@" in partial.err) == (0, False)
-    assert (outputs(ended)["flow"], "upgrade the cluster" in ended.err) == ("EU", True)
+    assert (outputs(result)["flow"], "upgrade the cluster" in result.err) == ("EU", True)
 
 
 def test_a_dry_run_previews_the_plan_that_an_older_cluster_gets(graft, define, monkeypatch, tmp_path_factory):

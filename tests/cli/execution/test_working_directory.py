@@ -28,8 +28,8 @@ def test_a_run_keeps_its_directory_when_another_command_continues_it(graft, writ
     write("part_flow.py", PARTS)
     assert graft("run", "part_flow.py", "--id", "moved").code == 3
     monkeypatch.chdir(write("other/empty", "").parent)
-    ended = graft("signal", "moved", "go", "--data", "../.graft")
-    assert json.loads(ended.out) == {"result": 1}, ended.err
+    result = graft("signal", "moved", "go", "--data", "../.graft")
+    assert json.loads(result.out) == {"result": 1}, result.err
 
 
 def test_a_run_whose_directory_is_gone_continues_with_a_warning(graft, write, monkeypatch, tmp_path):
@@ -39,9 +39,9 @@ def test_a_run_whose_directory_is_gone_continues_with_a_warning(graft, write, mo
     assert graft("run", str(tmp_path / "part_flow.py"), "--id", "moved", "--data", "../.graft").code == 3
     monkeypatch.chdir(tmp_path)
     Path("first").rmdir()
-    ended = graft("signal", "moved", "go")
-    assert ended.code == 0
-    assert f"its working directory {tmp_path}/first is gone" in ended.err
+    result = graft("signal", "moved", "go")
+    assert result.code == 0
+    assert f"its working directory {tmp_path}/first is gone" in result.err
 
 
 TASK = "nodes.task.python = 'os:getcwd'\n"

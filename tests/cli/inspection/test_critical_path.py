@@ -17,13 +17,15 @@ from graft.statuses import INTERRUPTED, LOST_MEMBER, SLEEPING, STATUSES
 from tests.support.plans import START, group, mapped, plan_of, run_of, step, task
 
 
-def at(path: str, began: int, ended: int | None, status: str = "succeeded", **more: object) -> StepView:
+def at(path: str, started: int, finished: int | None, status: str = "succeeded", **more: object) -> StepView:
     """Build a step view with times in milliseconds since the run started."""
-    return step(path, status, started_at=START + began, ended_at=None if ended is None else START + ended, **more)
+    return step(
+        path, status, started_at=START + started, ended_at=None if finished is None else START + finished, **more
+    )
 
 
-def event(moment: int, path: str, what: str, reason: str = "") -> EventView:
-    return EventView(moment + 1, "shop-1", START + moment, path, what, reason, 1)
+def event(timestamp: int, path: str, what: str, reason: str = "") -> EventView:
+    return EventView(timestamp + 1, "shop-1", START + timestamp, path, what, reason, 1)
 
 
 def links(view: RunView, until: int) -> list[tuple[str, int, int]]:
@@ -141,9 +143,9 @@ def schedules(draw: st.DrawFn) -> tuple[list[Node], dict[str, tuple[int, int, in
         needs = draw(st.lists(st.sampled_from(nodes), max_size=3, unique=True)) if nodes else []
         names = tuple(sorted(node.name for node in needs))
         ready = max((times[name][2] for name in names), default=0)
-        began = ready + draw(st.integers(0, 5))
+        started = ready + draw(st.integers(0, 5))
         nodes.append(task(f"n{number}", *names))
-        times[nodes[-1].name] = (ready, began, began + draw(st.integers(0, 20)))
+        times[nodes[-1].name] = (ready, started, started + draw(st.integers(0, 20)))
     return nodes, times
 
 
@@ -152,32 +154,32 @@ def test_path_is_dependency_chain_spanning_run(
     schedule: tuple[list[Node], dict[str, tuple[int, int, int]]],
 ) -> None:
     nodes, times = schedule
-    total = max(ended for _, _, ended in times.values())
-    view = run_of(plan_of(*nodes), *(at(name, ready, ended) for name, (ready, _, ended) in times.items()))
+    total = max(finished for _, _, finished in times.values())
+    view = run_of(plan_of(*nodes), *(at(name, ready, finished) for name, (ready, _, finished) in times.items()))
     path = links(view, total)
     assert sum(until - since for _, since, until in path) == total
     named = {node.name: node for node in nodes}
     for (before, _, _), (after, since, _) in pairwise(path):
         assert times[before][2] == since == times[after][0]
         assert before in _upstream(named, after)  # zero-duration steps between them are omitted
-    happened = [(moment, name, "queued") for name, (moment, _, _) in times.items()]
-    happened += [(moment, name, "running") for name, (_, moment, _) in times.items()]
-    parts = spent(view, total, *(event(*each) for each in sorted(happened, key=lambda each: each[0])))
+    happened = [(timestamp, name, "queued") for name, (timestamp, _, _) in times.items()]
+    happened += [(timestamp, name, "running") for name, (_, timestamp, _) in times.items()]
+    parts = spent(view, total, *(event(*item) for item in sorted(happened, key=lambda item: item[0])))
     waited = sum(times[name][1] - times[name][0] for name, _, _ in path)
     assert {"ran": total - waited, "slot": waited} == {"ran": 0, "slot": 0} | parts
 
 
 def _upstream(nodes: dict[str, Node], name: str) -> set[str]:
-    found: set[str] = set()
+    ancestors: set[str] = set()
     waiting = [name]
     while waiting:
-        needs = set(nodes[waiting.pop()].needs) - found
-        found |= needs
+        needs = set(nodes[waiting.pop()].needs) - ancestors
+        ancestors |= needs
         waiting += needs
-    return found
+    return ancestors
 
 
-MOMENTS = st.integers(-50, 150).map(lambda ms: START + ms)
+TIMESTAMPS = st.integers(-50, 150).map(lambda ms: START + ms)
 PATHS = ("a", "b", "m", "m[0]", "m[1]", "m[2]", "a.undo", "f")
 
 
@@ -186,20 +188,20 @@ def wild_runs(draw: st.DrawFn) -> tuple[RunView, list[EventView]]:
     """Generate arbitrary timestamps and statuses, since the system clock can jump at any time."""
 
     def any_step(path: str, *children: StepView) -> StepView:
-        status, began, ended = draw(st.tuples(st.sampled_from(list(STATUSES)), *[st.none() | MOMENTS] * 2))
-        return step(path, status, started_at=began, ended_at=ended, children=children)
+        status, started, finished = draw(st.tuples(st.sampled_from(list(STATUSES)), *[st.none() | TIMESTAMPS] * 2))
+        return step(path, status, started_at=started, ended_at=finished, children=children)
 
     plan = plan_of(task("a", undo=task("u")), task("b", "a"), mapped("m", "a"), finals=(task("f"),))
     steps = [any_step(path) for path in ("a", "b", "a.undo", "f")]
     steps.append(any_step("m", *(any_step(f"m[{i}]") for i in range(3))))
-    idle = draw(st.lists(st.tuples(MOMENTS, MOMENTS | st.just(0)), max_size=3))
+    idle = draw(st.lists(st.tuples(TIMESTAMPS, TIMESTAMPS | st.just(0)), max_size=3))
     events = [
-        EventView(number, "shop-1", moment, path, what, reason, 1)
-        for number, (moment, path, what, reason) in enumerate(
+        EventView(number, "shop-1", timestamp, path, what, reason, 1)
+        for number, (timestamp, path, what, reason) in enumerate(
             draw(
                 st.lists(
                     st.tuples(
-                        MOMENTS,
+                        TIMESTAMPS,
                         st.sampled_from(("", *PATHS)),
                         st.sampled_from(("paused", "resumed", "caught", *STATUSES)),
                         st.sampled_from(("", LOST_MEMBER, SLEEPING, INTERRUPTED)),

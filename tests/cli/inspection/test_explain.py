@@ -27,15 +27,15 @@ STOPPED = "a step failed: exit.1: it exited with 1"
 BAD = step("bad", "failed", reason="exit.1: it exited with 1", error=error("bad"), started_at=START)
 
 
-def why(view: RunView, path: str, *events: Any, **more: Any) -> list[tuple[str, str]]:
+def explain_step(view: RunView, path: str, *events: Any, **more: Any) -> list[tuple[str, str]]:
     tree = RunTree(view)
-    found = find_causes(tree, tree.steps[path], events, **more)
-    assert {each.code for each in found} <= CAUSE_CODES.keys()
-    return [(each.code, each.text) for each in found]
+    causes = find_causes(tree, tree.steps[path], events, **more)
+    assert {diagnostic.code for diagnostic in causes} <= CAUSE_CODES.keys()
+    return [(diagnostic.code, diagnostic.text) for diagnostic in causes]
 
 
 def one(node: Node, shown: StepView, *others: Node, **more: Any) -> list[tuple[str, str]]:
-    return why(run_of(plan_of(node, *others), shown, **more), shown.path)
+    return explain_step(run_of(plan_of(node, *others), shown, **more), shown.path)
 
 
 # Waiting steps
@@ -56,21 +56,21 @@ def one(node: Node, shown: StepView, *others: Node, **more: Any) -> list[tuple[s
     ],
 )
 def test_wait_reasons_are_classified(status: str, reason: str, expected: str) -> None:
-    ((found, _),) = one(task("a"), step("a", status, reason=reason))
-    assert found == expected
+    ((cause, _),) = one(task("a"), step("a", status, reason=reason))
+    assert cause == expected
 
 
 def test_pending_step_reports_dependencies_and_root_blocker() -> None:
     plan = plan_of(task("a"), task("b", "a"), task("c", "b"), finals=(task("f"),))
     steps = (step("a", "running"), step("b", "pending"), step("c", "pending"), step("f", "pending"))
     view = run_of(plan, *steps)
-    assert why(view, "c") == [("need", "waiting for b, which is pending")]
+    assert explain_step(view, "c") == [("need", "waiting for b, which is pending")]
     tree = RunTree(view)
-    assert [each.text for each in upstream_causes(tree, tree.steps["c"])] == [
+    assert [cause.text for cause in upstream_causes(tree, tree.steps["c"])] == [
         "ultimately blocked by a, which is running"
     ]
     assert list(upstream_causes(tree, tree.steps["b"])) == []
-    assert why(view, "f") == [("need", "runs when everything else in the run has finished")]
+    assert explain_step(view, "f") == [("need", "runs when everything else in the run has finished")]
 
 
 def test_uncertain_step_reports_timestamp_and_resolution() -> None:
@@ -81,8 +81,8 @@ def test_uncertain_step_reports_timestamp_and_resolution() -> None:
     assert doubt == Cause("doubt", "it may or may not have taken effect: exit.1: it exited with 1", at=START + 200)
     assert todo.text == "use `graft resolve shop-1/a --did` if it took effect, or `--did-not` to rerun it"
     check = step("a/check", "running")
-    found = one(task("a", effect="once", check=task("check")), step("a", "uncertain", children=(check,)))
-    assert found[1] == ("doubt", "its `check` is running")
+    causes = one(task("a", effect="once", check=task("check")), step("a", "uncertain", children=(check,)))
+    assert causes[1] == ("doubt", "its `check` is running")
 
 
 def test_pause_is_sole_cause_in_paused_run() -> None:
@@ -105,10 +105,10 @@ def test_failure_is_reported_with_its_scope() -> None:
     g = step("g", "failed", reason=STOPPED, error=error("g/bad"), children=(failed, slow, never))
     other = step("b", "cancelled", reason=f"a step failed: {STOPPED}")
     view = run_of(plan_of(group("g", 1), task("b"), blocks=(inner,)), g, other, status="failed")
-    assert why(view, "g/slow") == [("failure", "g/bad failed in g: exit.1: it exited with 1")]
-    assert why(view, "g/next") == why(view, "g/slow")
-    assert why(view, "b") == [("failure", "g/bad failed in the run: exit.1: it exited with 1")]
-    assert why(view, "g") == [("failure", "g/bad failed: exit.1: it exited with 1")]
+    assert explain_step(view, "g/slow") == [("failure", "g/bad failed in g: exit.1: it exited with 1")]
+    assert explain_step(view, "g/next") == explain_step(view, "g/slow")
+    assert explain_step(view, "b") == [("failure", "g/bad failed in the run: exit.1: it exited with 1")]
+    assert explain_step(view, "g") == [("failure", "g/bad failed: exit.1: it exited with 1")]
 
 
 def test_failure_in_cancelled_scope_is_not_a_cause() -> None:
@@ -117,7 +117,7 @@ def test_failure_in_cancelled_scope_is_not_a_cause() -> None:
     slow = step("g/slow", "cancelled", reason=STOPPED)
     g = step("g", "cancelled", reason=STOPPED, error=error("g/late"), children=(late, slow))
     view = run_of(plan_of(group("g", 1), task("bad"), blocks=(inner,)), g, BAD, status="failed")
-    assert why(view, "g/slow") == [("failure", "bad failed in the run: exit.1: it exited with 1")]
+    assert explain_step(view, "g/slow") == [("failure", "bad failed in the run: exit.1: it exited with 1")]
 
 
 def test_hidden_failed_item_is_identified_from_map_error() -> None:
@@ -126,7 +126,7 @@ def test_hidden_failed_item_is_identified_from_map_error() -> None:
     mine = step("m[3]", "cancelled", reason=reason)
     whole = error("m", "group", reason, cause=(error("m[7]"),))
     view = run_of(plan_of(mapped("m")), step("m", "failed", reason=reason, error=whole, children=(mine,)))
-    assert why(view, "m[3]") == [("failure", "m[7] failed in m: exit.1: it exited with 1")]
+    assert explain_step(view, "m[3]") == [("failure", "m[7] failed in m: exit.1: it exited with 1")]
 
 
 @pytest.mark.parametrize(
@@ -139,15 +139,17 @@ def test_hidden_failed_item_is_identified_from_map_error() -> None:
 )
 def test_steps_inherit_run_cancellation_cause(reason: str, expected: tuple[str, str]) -> None:
     for own in (reason, "its scope ended before"):
-        found = one(task("a"), step("a", "cancelled", reason=own), status="cancelled", reason=reason)
-        assert found == [expected]
+        causes = one(task("a"), step("a", "cancelled", reason=own), status="cancelled", reason=reason)
+        assert causes == [expected]
 
 
 def test_scope_cancelled_by_user_is_reported() -> None:
     inner = Block("group", "g", (task("a"),))
     by = "cancelled by ann"
     g = step("g", "cancelled", reason=by, children=(step("g/a", "cancelled", reason=by),))
-    assert why(run_of(plan_of(group("g", 1), blocks=(inner,)), g), "g/a") == [("person", "g was cancelled by ann")]
+    assert explain_step(run_of(plan_of(group("g", 1), blocks=(inner,)), g), "g/a") == [
+        ("person", "g was cancelled by ann")
+    ]
 
 
 def test_step_timeouts() -> None:
@@ -162,25 +164,25 @@ def test_scope_timeout_takes_precedence_over_later_run_timeout() -> None:
     g = step("g", "timed_out", reason="timeout", children=(step("g/a", "cancelled", reason="timeout"),))
     last = step("b", "cancelled", reason="timeout")
     view = run_of(plan_of(group("g", 1), task("b"), blocks=(inner,)), g, last, status="timed_out", reason="timeout")
-    assert why(view, "g/a") == why(view, "g") == [("timeout", "the `timeout` of g expired")]
-    assert why(view, "b") == [("timeout", "the `timeout` of the run expired")]
+    assert explain_step(view, "g/a") == explain_step(view, "g") == [("timeout", "the `timeout` of g expired")]
+    assert explain_step(view, "b") == [("timeout", "the `timeout` of the run expired")]
 
 
 def test_race_winner_is_reported() -> None:
     plan = plan_of(task("a"), task("b"), task("c", "a", "b", join="any_succeeded"))
     lost = step("b", "cancelled", reason="another need was faster")
     view = run_of(plan, step("a", ended_at=START), lost, step("c"))
-    assert why(view, "b") == [("race", "a finished first, and c needs only one of them")]
+    assert explain_step(view, "b") == [("race", "a finished first, and c needs only one of them")]
 
 
 def test_skip_causes() -> None:
     handled = task("a", catch=(Catch(("*",), "h"),))
     skipped = step("h", "skipped", reason="nothing was caught")
-    assert why(run_of(plan_of(handled, task("h")), step("a"), skipped), "h") == [
+    assert explain_step(run_of(plan_of(handled, task("h")), step("a"), skipped), "h") == [
         ("need", "it depends on a, which succeeded")
     ]
     view = run_of(plan_of(task("bad"), task("b", "bad")), BAD, step("b", "skipped", reason="a need failed"))
-    assert why(view, "b") == [("need", "it depends on bad, which failed: exit.1: it exited with 1")]
+    assert explain_step(view, "b") == [("need", "it depends on bad, which failed: exit.1: it exited with 1")]
     assert one(task("a"), step("a", "skipped", reason="`when` said no: 1 > 2")) == [("when", "`when` said no: 1 > 2")]
     assert one(task("a"), step("a", "skipped", reason="not asked for")) == [("selection", "not asked for")]
 
@@ -201,7 +203,7 @@ def test_each_attempt_after_the_first_has_a_reason() -> None:
     ]
     of_run = [history.event("", "running", "")]
     again = [history.event("", "running", "retried by bob: fixed"), history.event("a", "running", "")]
-    texts = [text for _, text in why(run_of(plan_of(task("a")), step("a")), "a", *events, run_events=of_run)]
+    texts = [text for _, text in explain_step(run_of(plan_of(task("a")), step("a")), "a", *events, run_events=of_run)]
     assert texts == [
         "an attempt was lost with its member graft-2",
         "an attempt was lost with the process that ran it",
@@ -211,7 +213,7 @@ def test_each_attempt_after_the_first_has_a_reason() -> None:
         "attempts 1 to 2 failed: exit.1",
     ]
     retried = [history.event("a", "failed"), again[1]]
-    assert why(run_of(plan_of(task("a")), step("a")), "a", *retried, run_events=again[:1]) == [
+    assert explain_step(run_of(plan_of(task("a")), step("a")), "a", *retried, run_events=again[:1]) == [
         ("generation", "the run was retried by bob: fixed")
     ]
 
@@ -224,8 +226,10 @@ def test_step_and_undo_reference_each_other_and_failure() -> None:
     undo = step("a.undo", "waiting", reason="gave up after 1 attempt: exit.1")
     view = run_of(plan, step("a"), BAD, undo, status="cancelling", reason=STOPPED)
     because = "because bad failed in the run: exit.1: it exited with 1"
-    assert why(view, "a") == [("undone", f"its undo, a.undo, is waiting: gave up after 1 attempt: exit.1, {because}")]
-    assert why(view, "a.undo")[-1] == ("undoes", f"it compensates for a, {because}")
+    assert explain_step(view, "a") == [
+        ("undone", f"its undo, a.undo, is waiting: gave up after 1 attempt: exit.1, {because}")
+    ]
+    assert explain_step(view, "a.undo")[-1] == ("undoes", f"it compensates for a, {because}")
 
 
 def test_a_loser_is_undone_for_the_race_and_not_for_a_contained_failure() -> None:
@@ -233,7 +237,9 @@ def test_a_loser_is_undone_for_the_race_and_not_for_a_contained_failure() -> Non
     plan = plan_of(*racers, task("c", "a", "b", "bad", join="any_succeeded"))
     steps = step("a", ended_at=START), step("b", ended_at=START + 1), BAD, step("c"), step("b.undo")
     view = run_of(plan, *steps, status="succeeded")
-    assert why(view, "b") == [("undone", "undone by b.undo, because a finished first, and c needs only one of them")]
+    assert explain_step(view, "b") == [
+        ("undone", "undone by b.undo, because a finished first, and c needs only one of them")
+    ]
 
 
 def test_undo_in_successful_run_is_explained(graft: Graft, write: Any) -> None:
@@ -249,18 +255,18 @@ def test_undo_in_successful_run_is_explained(graft: Graft, write: Any) -> None:
 
 
 def test_step_reports_run_waiting_for_concurrency_key() -> None:
-    turn = "waits for its turn: the key `x` is taken by run shop-0"
-    assert one(task("a"), step("a", "pending"), status="queued", reason=turn) == [("key", f"the run {turn}")]
+    message = "waits for its turn: the key `x` is taken by run shop-0"
+    assert one(task("a"), step("a", "pending"), status="queued", reason=message) == [("key", f"the run {message}")]
 
 
 def test_partially_matching_catch_is_reported() -> None:
     both = ErrorRecord("group", "2 errors", cause=(error("g/a", "exit.3"), error("g/b", "exit.4")))
     failed = step("g", "failed", error=both, children=(step("g/a", "failed"), step("g/b", "failed")))
     blocks = (Block("group", "g", (task("a"), task("b"))),)
-    said = ("failure", "no `catch` matches all of its errors: exit.3, exit.4")
-    for on, is_said in ((("exit.3",), True), (("exit",), False)):
+    message = ("failure", "no `catch` matches all of its errors: exit.3, exit.4")
+    for on, is_reported in ((("exit.3",), True), (("exit",), False)):
         plan = plan_of(evolve(group("g", 1), catch=(Catch(on, "h"),)), task("h"), blocks=blocks)
-        assert (said in why(run_of(plan, failed), "g")) == is_said
+        assert (message in explain_step(run_of(plan, failed), "g")) == is_reported
 
 
 def test_caught_dependency_is_listed_once() -> None:
@@ -296,12 +302,12 @@ def test_large_explanation_is_truncated() -> None:
     steps = [step(f"n{i}", started_at=START + 64 * i, ended_at=START + 64 * (i + 1)) for i in range(50)]
     m = step("m", "failed", started_at=START, ended_at=START + 99, children=items)
     view = run_of(plan_of(mapped("m"), *chain), m, *steps, status="failed")
-    found = explain_run(view, [], START + 3200)
-    lines = ["".join(text for text, _ in line) for line in run_explanation_lines(found)]
+    explanation = explain_run(view, [], START + 3200)
+    lines = ["".join(text for text, _ in line) for line in run_explanation_lines(explanation)]
     assert f"… {99 - MAX_STEPS} more steps; use --json to see all" in lines
     assert sum(line.startswith("  n") for line in lines) == MAX_LINKS
     assert f"  … {50 - MAX_LINKS} shorter steps; use --json to see all" in lines
-    assert sum(record["type"] == "link" for record in found.records()) == 50
+    assert sum(record["type"] == "link" for record in explanation.records()) == 50
 
 
 # Command line
@@ -350,12 +356,14 @@ def test_a_run_that_was_killed_and_resumed(graft: Graft, write: Any, tmp_path: P
     assert run["spent"].keys() == ACTIVITIES.keys()
     assert run["spent"]["held"] > 0
     assert sum(run["spent"].values()) == run["elapsed_ms"]
-    links = [each for each in rest if each["type"] == "link"]
-    assert [each["until"] for each in links[:-1]] == [each["since"] for each in links[1:]]
-    assert sum(each["took_ms"] for each in links) == run["elapsed_ms"]
-    on_path = [each["path"] for each in links if each["path"]]
+    links = [record for record in rest if record["type"] == "link"]
+    assert [link["until"] for link in links[:-1]] == [link["since"] for link in links[1:]]
+    assert sum(link["took_ms"] for link in links) == run["elapsed_ms"]
+    on_path = [link["path"] for link in links if link["path"]]
     assert [path for path in on_path if path != "pick"] == ["fetch", "charge", "pick[0]", "pick[1]", "charge.undo"]
-    of_steps = {each["path"]: [cause["why"] for cause in each["causes"]] for each in rest if each["type"] == "step"}
+    of_steps = {
+        record["path"]: [cause["why"] for cause in record["causes"]] for record in rest if record["type"] == "step"
+    }
     assert of_steps["fetch"] == ["lost"]
     assert of_steps["pick[1]"] == ["retry"]
     assert of_steps["ship"] == ["failure"]

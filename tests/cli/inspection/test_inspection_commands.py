@@ -63,7 +63,7 @@ def test_runs(graft: Graft, write: Any) -> None:
 
 @pytest.mark.usefixtures("failed")
 @pytest.mark.parametrize(
-    ("where", "found"),
+    ("where", "matches"),
     [
         ("status == 'failed'", True),
         ("status in ['succeeded', 'cancelled']", False),
@@ -72,11 +72,11 @@ def test_runs(graft: Graft, write: Any) -> None:
         ("age > 3600", False),
     ],
 )
-def test_runs_where(graft: Graft, where: str, found: bool) -> None:
-    ended = graft("runs", "--where", where)
-    assert ended.code == 0
-    assert ("mine" in ended.out) is found
-    assert ended.err == ("" if found else "no runs match\n")
+def test_runs_where(graft: Graft, where: str, matches: bool) -> None:
+    result = graft("runs", "--where", where)
+    assert result.code == 0
+    assert ("mine" in result.out) is matches
+    assert result.err == ("" if matches else "no runs match\n")
 
 
 @pytest.mark.usefixtures("failed")
@@ -90,9 +90,9 @@ def test_runs_where(graft: Graft, where: str, found: bool) -> None:
     ],
 )
 def test_runs_rejects_invalid_where(graft: Graft, where: str, message: str) -> None:
-    ended = graft("runs", "--where", where)
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err.startswith(message)
+    result = graft("runs", "--where", where)
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith(message)
 
 
 @pytest.mark.usefixtures("failed")
@@ -195,16 +195,16 @@ def test_explain_a_step(graft: Graft) -> None:
 
 @pytest.mark.usefixtures("failed")
 def test_cancel_rejects_finished_run(graft: Graft) -> None:
-    ended = graft("cancel", "mine")
-    assert (ended.code, ended.err) == (2, "error: run mine has already finished: failed\n")
+    result = graft("cancel", "mine")
+    assert (result.code, result.err) == (2, "error: run mine has already finished: failed\n")
 
 
 @pytest.mark.usefixtures("failed")
 def test_resume_rejects_finished_run(graft: Graft) -> None:
-    ended = graft("resume", "mine")
-    assert ended.code == 2
+    result = graft("resume", "mine")
+    assert result.code == 2
     assert (
-        ended.err
+        result.err
         == "error: run mine has already finished: failed\n  rerun its unsuccessful steps with `graft retry mine`\n"
     )
     assert graft("resume").err.startswith("error: there is no run to resume: all have finished\n")
@@ -228,12 +228,12 @@ def test_cancel_an_interrupted_run(graft: Graft, write: Any, tmp_path: Path) -> 
         resume mine (nap): 0 of 2 steps have already finished
           pending: 2 steps
     """)
-    ended = graft("cancel", "mine", "--reason", "it is late")
-    assert ended.code == 0
-    said = f"  cancelled by {user_name()}: it is late"
-    assert "⊘ nap cancelled" in ended.err
-    assert said in ended.err.splitlines()
-    assert said in graft("show", "mine").out.splitlines()
+    result = graft("cancel", "mine", "--reason", "it is late")
+    assert result.code == 0
+    message = f"  cancelled by {user_name()}: it is late"
+    assert "⊘ nap cancelled" in result.err
+    assert message in result.err.splitlines()
+    assert message in graft("show", "mine").out.splitlines()
     assert (tmp_path / "tidied").exists()
 
 
@@ -241,11 +241,11 @@ IDS = ["shop-3b", "shop-3a", "order/7", "shop"]
 
 
 @pytest.mark.parametrize(
-    ("name", "wanted"),
+    ("name", "expected"),
     [("shop-3a", "shop-3a"), ("o", "order/7"), ("last", "shop-3b"), ("-", "shop-3b"), ("shop", "shop")],
 )
-def test_run_is_matched_by_id_or_prefix(name: str, wanted: str) -> None:
-    assert match_run_id(name, IDS) == wanted
+def test_run_is_matched_by_id_or_prefix(name: str, expected: str) -> None:
+    assert match_run_id(name, IDS) == expected
 
 
 def test_unknown_or_ambiguous_run_id() -> None:
@@ -310,7 +310,7 @@ def test_event_numbers_continue_across_retry(graft: Graft, write: Any) -> None:
     write("flow.toml", FLOW)
     first = [json.loads(line) for line in graft("run", "flow.toml", "--id", "mine", "--json").out.splitlines()]
     again = [json.loads(line) for line in graft("retry", "mine", "--json").out.splitlines()]
-    numbers = [each["seq"] for each in (*first, *again) if each["type"] == "event"]
+    numbers = [event["seq"] for event in (*first, *again) if event["type"] == "event"]
     assert numbers == list(range(1, len(numbers) + 1))
 
 
@@ -366,17 +366,19 @@ NEEDS = """
 def test_explain_reports_failed_dependency_and_its_error(graft: Graft, write: Any) -> None:
     write("flow.toml", NEEDS)
     graft("run", "flow.toml", "--id", "mine")
-    said = graft("explain", "mine").out
-    assert "b was skipped: a dependency failed\n  it needs a, which failed: exit.4: the command exited with 4\n" in said
-    assert "g/d was skipped: a dependency failed\n  it needs g/c, which failed: exit.5" in said
+    output = graft("explain", "mine").out
+    assert (
+        "b was skipped: a dependency failed\n  it needs a, which failed: exit.4: the command exited with 4\n" in output
+    )
+    assert "g/d was skipped: a dependency failed\n  it needs g/c, which failed: exit.5" in output
     assert "  needs c, which failed: exit.5: the command exited with 5\n" in graft("explain", "mine", "g/d").out
 
 
 def test_explain_shows_error_above_history(graft: Graft, write: Any) -> None:
     write("flow.toml", "[nodes.a]\nrun = 'echo why >&2; exit 4'\n")
     graft("run", "flow.toml", "--id", "mine")
-    said = graft("explain", "mine", "a").out.splitlines()
-    assert said[:2] == ["a failed: exit.4: the command exited with 4", "      why"]
+    lines = graft("explain", "mine", "a").out.splitlines()
+    assert lines[:2] == ["a failed: exit.4: the command exited with 4", "      why"]
 
 
 def test_items_are_labelled_by_value(graft: Graft, write: Any) -> None:
@@ -417,8 +419,8 @@ def test_item_labels_do_not_leak_secrets(graft: Graft, write: Any) -> None:
         run = "true"
         """,
     )
-    ended = graft("run", "flow.toml", "--tokens", "hunter2-first,hunter2-second")
-    assert "hunter2" not in ended.err + graft("show").out + graft("show", "--json").out
+    result = graft("run", "flow.toml", "--tokens", "hunter2-first,hunter2-second")
+    assert "hunter2" not in result.err + graft("show").out + graft("show", "--json").out
 
 
 @pytest.mark.usefixtures("failed")

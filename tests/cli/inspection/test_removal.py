@@ -30,36 +30,36 @@ def flows(write: Any) -> None:
     write("waits.toml", WAITS)
 
 
-def ids(graft: Graft, *place: str) -> list[str]:
-    return [json.loads(line)["run"] for line in graft("runs", "--json", *place).out.splitlines()]
+def ids(graft: Graft, *location: str) -> list[str]:
+    return [json.loads(line)["run"] for line in graft("runs", "--json", *location).out.splitlines()]
 
 
 def test_rm(graft: Graft, tmp_path: Path) -> None:
     for run_id in ("one", "two", "three"):
         assert graft("run", "flow.toml", "--id", run_id).code == 0
     assert (tmp_path / ".graft" / "logs" / "one").is_dir()
-    ended = graft("rm", "one", "last", "one")
-    assert (ended.code, ended.out, ended.err) == (0, "", "removed 2 runs\n")
+    result = graft("rm", "one", "last", "one")
+    assert (result.code, result.out, result.err) == (0, "", "removed 2 runs\n")
     assert ids(graft) == ["two"]
-    assert [each.name for each in (tmp_path / ".graft" / "logs").iterdir() if each.name[0] != "."] == ["two"]
-    ended = graft("show", "one")
-    assert (ended.code, ended.err.splitlines()[0]) == (2, "error: there is no run one")
+    assert [path.name for path in (tmp_path / ".graft" / "logs").iterdir() if path.name[0] != "."] == ["two"]
+    result = graft("show", "one")
+    assert (result.code, result.err.splitlines()[0]) == (2, "error: there is no run one")
     # Reusing the id starts a new run.
     assert "succeeded" in graft("run", "flow.toml", "--id", "one").err
-    ended = graft("rm", "two", "--json")
-    assert json.loads(ended.out) == {"removed": ["two"], "dry_run": False}
+    result = graft("rm", "two", "--json")
+    assert json.loads(result.out) == {"removed": ["two"], "dry_run": False}
 
 
 def test_rm_removes_nothing_if_any_run_is_active(graft: Graft) -> None:
     graft("run", "flow.toml", "--id", "done")
     assert graft("run", "waits.toml", "--id", "waits").code == 3
-    ended = graft("rm", "done", "waits")
-    assert (ended.code, ended.err) == (
+    result = graft("rm", "done", "waits")
+    assert (result.code, result.err) == (
         2,
         "error: run waits is still active: waiting\n  stop it with `graft cancel waits`\n",
     )
-    ended = graft("rm", "done", "nobody")
-    assert (ended.code, ended.err.splitlines()[0]) == (2, "error: there is no run nobody")
+    result = graft("rm", "done", "nobody")
+    assert (result.code, result.err.splitlines()[0]) == (2, "error: there is no run nobody")
     assert ids(graft) == ["waits", "done"]
     assert graft("cancel", "waits").code == 0
     assert graft("rm", "done", "waits").err == "removed 2 runs\n"
@@ -71,19 +71,19 @@ def test_prune(graft: Graft) -> None:
         graft("run", "flow.toml", "--id", run_id)
     graft("run", "waits.toml", "--id", "waits")
     assert graft("prune", "--older-than", "1h").err == "removed 0 runs\n"
-    ended = graft("prune", "--keep", "1", "--dry-run")
-    assert (ended.code, ended.out) == (0, "one  hello  succeeded\ntwo  hello  succeeded\n")
-    assert ended.err == "would remove 2 runs\n"
+    result = graft("prune", "--keep", "1", "--dry-run")
+    assert (result.code, result.out) == (0, "one  hello  succeeded\ntwo  hello  succeeded\n")
+    assert result.err == "would remove 2 runs\n"
     assert graft("prune", "--keep", "0", "--flow", "other").err == "removed 0 runs\n"
-    ended = graft("prune", "--keep", "2", "--older-than", "0s", "--json")
-    assert json.loads(ended.out) == {"removed": ["one"], "dry_run": False}
+    result = graft("prune", "--keep", "2", "--older-than", "0s", "--json")
+    assert json.loads(result.out) == {"removed": ["one"], "dry_run": False}
     assert ids(graft) == ["waits", "three", "two"]
     assert graft("prune", "--keep", "0", "--flow", "hello").err == "removed 2 runs\n"
     assert ids(graft) == ["waits"]  # still active
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         ((), "error: no runs selected\n  pass --older-than 30d, --keep 100, or both\n"),
         (("--older-than", "30 days"), "error: --older-than: 30 days is not a duration"),
@@ -94,11 +94,11 @@ def test_prune(graft: Graft) -> None:
         (("--keep", "-1"), "error: Invalid value for '--keep'"),
     ],
 )
-def test_prune_usage_errors(graft: Graft, arguments: tuple[str, ...], said: str) -> None:
+def test_prune_usage_errors(graft: Graft, arguments: tuple[str, ...], message: str) -> None:
     graft("run", "flow.toml")
-    ended = graft("prune", *arguments)
-    assert ended.code == 2
-    assert ended.err.startswith(said)
+    result = graft("prune", *arguments)
+    assert result.code == 2
+    assert result.err.startswith(message)
 
 
 @pytest.mark.parametrize("command", [("rm", "x"), ("prune", "--keep", "1")])
@@ -116,8 +116,8 @@ def test_rm_and_prune_on_server(graft: Graft, tmp_path: Path) -> None:
         assert graft("prune", "--keep", "1", *at).err == "removed 1 run\n"
         assert ids(graft, *at) == ["three"]
         graft("run", "waits.toml", "--id", "waits", *at)
-        ended = graft("rm", "waits", *at)
-        assert (ended.code, "is still active" in ended.err) == (2, True)
+        result = graft("rm", "waits", *at)
+        assert (result.code, "is still active" in result.err) == (2, True)
 
 
 @pytest.mark.parametrize("is_served", [False, True])
@@ -135,9 +135,9 @@ def test_flow_retention_policy_is_applied(graft: Graft, write: Any, tmp_path: Pa
     trio.run(left)
 
 
-def summary(run_id: str, ended_at: int | None, *, name: str = "f") -> RunSummary:
-    status = "running" if ended_at is None else "failed"
-    return RunSummary(run_id, name, status, 1, 0, ended_at, "", "")
+def summary(run_id: str, finished_at: int | None, *, name: str = "f") -> RunSummary:
+    status = "running" if finished_at is None else "failed"
+    return RunSummary(run_id, name, status, 1, 0, finished_at, "", "")
 
 
 def test_prune_selection() -> None:
@@ -149,8 +149,8 @@ def test_prune_selection() -> None:
         summary("a", 10),
     ]
 
-    def selected(ended_before: int, keep: int = 0, flow: str | None = None) -> list[str]:
-        return [run.run_id for run in runs_to_prune(newest_first, ended_before, keep, flow)]
+    def selected(finished_before: int, keep: int = 0, flow: str | None = None) -> list[str]:
+        return [run.run_id for run in runs_to_prune(newest_first, finished_before, keep, flow)]
 
     assert selected(100) == ["a", "b", "c", "d"]
     assert selected(40) == ["a", "b", "c"]

@@ -76,32 +76,32 @@ def replay(graft: Graft, *words: str) -> Ended:
     return graft("replay", "one", *words)
 
 
-def told(ended: Ended) -> list[str]:
+def summary_lines(result: Ended) -> list[str]:
     """Return the summary lines that follow the trace."""
-    return ended.out.rpartition("\n\n")[2].splitlines()
+    return result.out.rpartition("\n\n")[2].splitlines()
 
 
 def test_replay_matches_recording_without_running_steps(graft: Graft) -> None:
-    ended = replay(graft)
-    assert (ended.code, ended.err) == (0, "")
-    assert told(ended)[0].startswith("matches the recording: succeeded after ")
-    assert "log entries have been purged" in told(ended)[1]
+    result = replay(graft)
+    assert (result.code, result.err) == (0, "")
+    assert summary_lines(result)[0].startswith("matches the recording: succeeded after ")
+    assert "log entries have been purged" in summary_lines(result)[1]
     assert Path("ran").read_text() == "ran\n"
 
 
 def test_edit_makes_step_fail(graft: Graft) -> None:
-    ended = replay(graft, "--edit", "charge=failed:exit.3")
-    assert ended.code == 0
-    *found, then, now = told(ended)
-    assert found == ["  fails         charge", "  does not run  sum, ship (2 of them)", "  is undone     reserve"]
+    result = replay(graft, "--edit", "charge=failed:exit.3")
+    assert result.code == 0
+    *findings, then, now = summary_lines(result)
+    assert findings == ["  fails         charge", "  does not run  sum, ship (2 of them)", "  is undone     reserve"]
     assert then.startswith("recorded: succeeded after ")
     assert now.endswith(": a step failed: exit.3: what if")
-    assert ended.out.count("backing off: exit.3") == 1, "it has two attempts, and both fail"
+    assert result.out.count("backing off: exit.3") == 1, "it has two attempts, and both fail"
 
 
 def test_edit_changes_step_result(graft: Graft) -> None:
-    ended = replay(graft, "--edit", 'fetch={"total": 5}', "--json")
-    head, run, *steps = map(json.loads, ended.out.splitlines())
+    result = replay(graft, "--edit", 'fetch={"total": 5}', "--json")
+    head, run, *steps = map(json.loads, result.out.splitlines())
     assert head["differences"] == {"comes to something else": ["fetch", "sum"]}
     assert (head["given_something_else"], head["pretended"]) == (["charge"], [])
     assert run["outputs"] == {"sum": 7}
@@ -110,32 +110,32 @@ def test_edit_changes_step_result(graft: Graft) -> None:
 
 def test_unrecorded_step_is_mocked(graft: Graft) -> None:
     large = ("--edit", 'fetch={"total": 6000}')
-    ended = replay(graft, *large)
-    assert "  runs              review" in told(ended)
-    assert "  mocked because no outcome was recorded: review" in told(ended)
+    result = replay(graft, *large)
+    assert "  runs              review" in summary_lines(result)
+    assert "  mocked because no outcome was recorded: review" in summary_lines(result)
     refused = graft("replay", "one", *large, "--edit", "review=failed")
-    assert told(refused)[-1].endswith(": a step failed: rejected: what if")
+    assert summary_lines(refused)[-1].endswith(": a step failed: rejected: what if")
     silent = graft("replay", "one", *large, "--edit", "review=timed_out")
-    assert "  the run does not finish: `review` is waiting: approval: Ship it?" in told(silent)
+    assert "  the run does not finish: `review` is waiting: approval: Ship it?" in summary_lines(silent)
 
 
 def test_replay_stops_at_step_and_shows_state(graft: Graft) -> None:
-    ended = replay(graft, "--until", "charge")
-    assert ended.code == 0
-    assert "\n  ✓ charge " in ended.out
-    assert "\n  · ship " in ended.out
-    assert "\n  · sum" in ended.out
-    ended = graft("replay", "one", "--before", "sum", "--edit", "charge=failed")
-    assert (ended.code, ended.out.splitlines()[-1]) == (1, "the replay never reached sum")
+    result = replay(graft, "--until", "charge")
+    assert result.code == 0
+    assert "\n  ✓ charge " in result.out
+    assert "\n  · ship " in result.out
+    assert "\n  · sum" in result.out
+    result = graft("replay", "one", "--before", "sum", "--edit", "charge=failed")
+    assert (result.code, result.out.splitlines()[-1]) == (1, "the replay never reached sum")
 
 
 def test_failed_attempts_and_undo_are_replayed(graft: Graft) -> None:
     assert graft("run", "flow.toml", "--fails").code == 1
-    ended = graft("replay")
-    assert ended.code == 0
-    assert "charge" in ended.out
-    assert told(ended)[0].endswith(": a step failed: exit.7: the command exited with 7")
-    mended = told(graft("replay", "--edit", 'charge="paid"'))
+    result = graft("replay")
+    assert result.code == 0
+    assert "charge" in result.out
+    assert summary_lines(result)[0].endswith(": a step failed: exit.7: the command exited with 7")
+    mended = summary_lines(graft("replay", "--edit", 'charge="paid"'))
     assert "  is not undone  reserve" in mended
     assert mended[-1].startswith("replayed: succeeded")
 
@@ -145,9 +145,9 @@ def test_retried_run_replays_to_final_outcome(graft: Graft) -> None:
     assert graft("run", "flow.toml").code == 1
     Path("there").write_text("here")
     assert graft("retry", "last").code == 0
-    ended = graft("replay")
-    assert (ended.code, told(ended)[0][:32]) == (0, "matches the recording: succeeded")
-    assert '✓ b  "here"' in ended.out
+    result = graft("replay")
+    assert (result.code, summary_lines(result)[0][:32]) == (0, "matches the recording: succeeded")
+    assert '✓ b  "here"' in result.out
 
 
 def test_cancellation_is_replayed(graft: Graft) -> None:
@@ -159,17 +159,17 @@ def test_cancellation_is_replayed(graft: Graft) -> None:
             await until(lambda: engine.status(run) == "cancelled")
 
     trio.run(main)
-    ended = graft("replay")
-    assert ended.code == 0
-    assert told(ended)[0].endswith(": cancelled by ann: too slow")
+    result = graft("replay")
+    assert result.code == 0
+    assert summary_lines(result)[0].endswith(": cancelled by ann: too slow")
 
 
 def test_waiting_run_replays_to_current_state(graft: Graft) -> None:
     Path("flow.toml").write_text('[nodes.ask]\nwait = "approval"\n[nodes.go]\nneeds = ["ask"]\nrun = "true"')
     assert graft("run", "flow.toml", "--no-wait").code == 3
-    ended = graft("replay")
-    assert (ended.code, told(ended)[0]) == (0, "matches the recording: waiting: ask: approval: Continue?")
-    assert told(graft("replay", "--edit", "ask={}"))[-1].startswith("replayed: succeeded")
+    result = graft("replay")
+    assert (result.code, summary_lines(result)[0]) == (0, "matches the recording: waiting: ask: approval: Continue?")
+    assert summary_lines(graft("replay", "--edit", "ask={}"))[-1].startswith("replayed: succeeded")
 
 
 def test_divergence_from_recording_is_reported(graft: Graft, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -178,9 +178,9 @@ def test_divergence_from_recording_is_reported(graft: Graft, monkeypatch: pytest
         return evolve(recording, attempts={**recording.attempts, "charge": (RecordedAttempt(0, failed("exit.9")),)})
 
     monkeypatch.setattr("graft.cli.commands.inspection.replay.read_recording", forgetful)
-    ended = replay(graft)
-    assert ended.code == 1
-    assert told(ended)[:3] == [
+    result = replay(graft)
+    assert result.code == 1
+    assert summary_lines(result)[:3] == [
         "  fails         charge",
         "  does not run  sum, ship (2 of them)",
         "  is undone     reserve",
@@ -188,7 +188,7 @@ def test_divergence_from_recording_is_reported(graft: Graft, monkeypatch: pytest
     edited = graft("replay", "one", "--edit", 'fetch={"total": 5}')
     assert edited.code == 0
     unlike = "fails: charge; does not run: sum, ship (2 of them); is undone: reserve"
-    assert f"  the replay differs from the recording even without the edit ({unlike})" in told(edited)
+    assert f"  the replay differs from the recording even without the edit ({unlike})" in summary_lines(edited)
 
 
 @pytest.mark.parametrize(
@@ -230,6 +230,6 @@ def test_divergence_from_recording_is_reported(graft: Graft, monkeypatch: pytest
     ],
 )
 def test_invalid_options_are_rejected(graft: Graft, words: tuple[str, ...], message: str) -> None:
-    ended = replay(graft, *words)
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err.startswith(f"error: {message}\n")
+    result = replay(graft, *words)
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith(f"error: {message}\n")

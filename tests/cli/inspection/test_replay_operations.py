@@ -67,7 +67,7 @@ returns = { n = "int" }
 effect  = "once"
 """
 FIRST = "\nneeds = ['book']\n[nodes.book]\nrun = 'true'\nundo = { run = 'true' }\n"  # a retry runs `bill` again
-ASKS = "[nodes.ask]\nwait = 'approval'\n[nodes.go]\nneeds = ['ask']\nrun = 'test -e ok'\n"
+APPROVAL_FLOW = "[nodes.ask]\nwait = 'approval'\n[nodes.go]\nneeds = ['ask']\nrun = 'test -e ok'\n"
 SIGNAL = "[nodes.ask]\nwait = 'signal'\nsignal = 'paid'\n[nodes.go]\nneeds = ['ask']\nrun = 'true'\n"
 SLOW_AND_BAD = f"""
 [nodes.slow]
@@ -132,34 +132,34 @@ STORIES = {
     "failed, upgraded": (BILL + SHIP, ["test -e ok>echo new", "upgrade r --to flow.toml"], '"new"'),
     "items, did and retried": (ITEMS, ["resolve r/g[0]/up --did", "ok", "retry r"], "gave up"),
     "an item cancelled": (ITEMS, ["resolve r/g[0]/up --did", "cancel r/g[1]"], "⊘ g[1]/up"),
-    "approved": (ASKS, ["ok", "approve r/ask"], "✓ go"),
-    "approved, retried": (ASKS, ["approve r/ask", "ok", "retry r"], "✓ go"),
-    "rejected": (ASKS, ["reject r/ask"], "rejected by"),
-    "rejected, retried, approved": (ASKS, ["reject r/ask", "ok", "retry r", "approve r/ask"], "✓ go"),
+    "approved": (APPROVAL_FLOW, ["ok", "approve r/ask"], "✓ go"),
+    "approved, retried": (APPROVAL_FLOW, ["approve r/ask", "ok", "retry r"], "✓ go"),
+    "rejected": (APPROVAL_FLOW, ["reject r/ask"], "rejected by"),
+    "rejected, retried, approved": (APPROVAL_FLOW, ["reject r/ask", "ok", "retry r", "approve r/ask"], "✓ go"),
     "signalled": (SIGNAL, ["signal r paid"], "✓ go"),
-    "cancelled, retried": (ASKS, ["cancel r", "ok", "retry r", "approve r/ask"], "✓ go"),
+    "cancelled, retried": (APPROVAL_FLOW, ["cancel r", "ok", "retry r", "approve r/ask"], "✓ go"),
 }
 
 
-def assert_same(graft: Graft, told: str) -> None:
-    ended = graft("replay", "r")
-    assert (ended.code, ended.err) == (0, ""), ended.out
-    assert "\nmatches the recording: " in ended.out
-    assert told in ended.out
+def assert_same(graft: Graft, expected: str) -> None:
+    result = graft("replay", "r")
+    assert (result.code, result.err) == (0, ""), result.out
+    assert "\nmatches the recording: " in result.out
+    assert expected in result.out
     Path("runs.jsonl").write_text(workload := graft("runs", "--all", "--workload").out)
     if workload:  # excludes active and cancelled runs
-        played = json.loads(graft("sim", "--workload", "runs.jsonl", "--json").out)
+        simulated = json.loads(graft("sim", "--workload", "runs.jsonl", "--json").out)
         steps = json.loads(workload.splitlines()[-1])["steps"]
-        assert played["unfinished"] == 0
-        assert played["attempts"] >= sum(len(step["attempts"]) for step in steps.values())
-        assert all(each["used"] <= 1 for each in played["slots"].values())
+        assert simulated["unfinished"] == 0
+        assert simulated["attempts"] >= sum(len(step["attempts"]) for step in steps.values())
+        assert all(slot["used"] <= 1 for slot in simulated["slots"].values())
 
 
 @pytest.mark.parametrize(
     "name", release_except(STORIES, kept={1, 33, 3, 35, 5, 37, 7, 38, 9, 12, 14, 17, 20, 22, 27, 30, 31})
 )
 def test_replay_matches_after_operations(graft: Graft, name: str) -> None:
-    text, lines, told = STORIES[name]
+    text, lines, expected = STORIES[name]
     flow = Path("flow.toml")
     flow.write_text(text)
     assert graft("run", "flow.toml", "--id", "r", "--no-wait").code != 2
@@ -170,9 +170,9 @@ def test_replay_matches_after_operations(graft: Graft, name: str) -> None:
             old, new = line.split(">")
             flow.write_text(text.replace(old, new))
         else:
-            ended = graft(*line.split())
-            assert "error: " not in ended.err, line
-    assert_same(graft, told)
+            result = graft(*line.split())
+            assert "error: " not in result.err, line
+    assert_same(graft, expected)
 
 
 def test_replay_matches_with_dynamic_steps(graft: Graft) -> None:
@@ -206,14 +206,14 @@ def has(engine: Runs, path: str, what: str) -> Callable[[], bool]:
     return lambda: any((event.path, event.what) == (path, what) for event in engine.events("r"))
 
 
-def record(text: str, act: Callable[[Runs], Awaitable[None]], *runs: str) -> None:
-    """Start `runs` and then `r`, which must finish or be paused after `act`."""
+def record(text: str, operate: Callable[[Runs], Awaitable[None]], *runs: str) -> None:
+    """Start `runs` and then `r`, which must finish or be paused after `operate`."""
 
     async def main() -> None:
         async with open_embedded(Path(".graft")) as engine:
             for run in (*runs, "r"):
                 await engine.start_run(Start(compile_text(text).plan, {}, base=".", run_id=run))
-            await act(engine)
+            await operate(engine)
             if not engine.summary("r").paused:
                 await engine.wait_end("r")
 
@@ -225,9 +225,9 @@ ENDS = {"": "succeeded", "unpause": "succeeded", "cancel": "cancelled"}
 AFTER = "[nodes.b]\nneeds = ['a']\nrun = 'true'\nundo = { run = 'true' }\n"
 
 
-@pytest.mark.parametrize(("then", "told"), [("", "✓ a"), ("unpause", "✓ b"), ("cancel", "⊘ b")])
-def test_replayed_pause_blocks_same_steps(graft: Graft, then: str, told: str) -> None:
-    async def act(engine: Runs) -> None:
+@pytest.mark.parametrize(("then", "expected"), [("", "✓ a"), ("unpause", "✓ b"), ("cancel", "⊘ b")])
+def test_replayed_pause_blocks_same_steps(graft: Graft, then: str, expected: str) -> None:
+    async def operate(engine: Runs) -> None:
         await until(has(engine, "a", "running"))
         await engine.pause("r")
         await trio.Path("ok").touch()
@@ -236,8 +236,8 @@ def test_replayed_pause_blocks_same_steps(graft: Graft, then: str, told: str) ->
         if then:
             await getattr(engine, then)("r")
 
-    record(GATE + AFTER, act)
-    assert_same(graft, told)
+    record(GATE + AFTER, operate)
+    assert_same(graft, expected)
     assert graft("replay", "r", "--edit", 'a="x"').out.splitlines()[-1].startswith(f"replayed: {ENDS[then]}")
 
 
@@ -245,23 +245,24 @@ def test_long_pause_replays_in_virtual_time(graft: Graft, monkeypatch: pytest.Mo
     async def longer(source: RunReader, view: RunView) -> RunRecording:
         recording = await read_recording(source, view)
         month = [
-            evolve(act, delay_us=30 * 86_400 * 10**6) if act.kind == "unpause" else act for act in recording.operations
+            evolve(operation, delay_us=30 * 86_400 * 10**6) if operation.kind == "unpause" else operation
+            for operation in recording.operations
         ]
         assert month != list(recording.operations)
         return evolve(recording, operations=tuple(month))
 
-    async def act(engine: Runs) -> None:
+    async def operate(engine: Runs) -> None:
         await engine.pause("r")
         await engine.unpause("r")
         await trio.Path("ok").touch()
 
-    record(GATE + AFTER, act)
+    record(GATE + AFTER, operate)
     monkeypatch.setattr("graft.cli.commands.inspection.replay.read_recording", longer)
     assert_same(graft, "✓ b")
 
 
 def test_success_despite_cancellation_is_replayed(graft: Graft, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def act(engine: Runs) -> None:
+    async def operate(engine: Runs) -> None:
         await until(has(engine, "a", "running"))
         await engine.cancel("r")
 
@@ -269,7 +270,7 @@ def test_success_despite_cancellation_is_replayed(graft: Graft, monkeypatch: pyt
         attempt = RecordedAttempt(60_000_000, Outcome("succeeded", b"7"), operations=1, outlasts_stop=True)
         return evolve(await read_recording(source, view), attempts={"a": (attempt,)})
 
-    record(GATE, act)
+    record(GATE, operate)
     monkeypatch.setattr("graft.cli.commands.inspection.replay.read_recording", lucky)
     assert "✓ a  7" in graft("replay", "r").out
 
@@ -282,21 +283,21 @@ def test_replay_matches_run_cancelled_while_queued(graft: Graft) -> None:
 @pytest.mark.parametrize("path", [None, "g", "g/a"])
 @pytest.mark.parametrize(("node", "what"), [("run = 'sleep 300'", "running"), ("run = 'false'", "backing_off")])
 def test_replayed_cancel_interrupts_same_step(graft: Graft, path: str | None, node: str, what: str) -> None:
-    async def act(engine: Runs) -> None:
+    async def operate(engine: Runs) -> None:
         await until(has(engine, "g/a", what))
         await engine.cancel("r", path)
         await trio.Path("ok").touch()
 
-    record(f"{GATE}[nodes.g.nodes.a]\n{node}\nretry = {{ attempts = 2, initial = '1h', max = '1h' }}", act)
+    record(f"{GATE}[nodes.g.nodes.a]\n{node}\nretry = {{ attempts = 2, initial = '1h', max = '1h' }}", operate)
     assert_same(graft, "⊘ g/a")
 
 
 def test_replay_matches_after_upgrade_stops_step(graft: Graft) -> None:
-    async def act(engine: Runs) -> None:
+    async def operate(engine: Runs) -> None:
         await until(has(engine, "a", "running"))
         await engine.upgrade("r", compile_text(f"[nodes.a]\nrun = 'echo new'\n{AFTER}").plan)
 
-    record(GATE + AFTER, act)
+    record(GATE + AFTER, operate)
     assert_same(graft, '"new"')
 
 
@@ -312,8 +313,8 @@ def test_step_parked_by_edit_stays_parked(graft: Graft) -> None:
     Path("flow.toml").write_text(PARKS)
     Path("ok").touch()
     assert graft("run", "flow.toml").code == 0
-    told = graft("replay", "--edit", "up=failed").out
-    assert told.count("waiting: gave up") == 2, "in the story, and as why the run does not end"
+    output = graft("replay", "--edit", "up=failed").out
+    assert output.count("waiting: gave up") == 2, "in the story, and as why the run does not end"
 
 
 def test_changed_result_is_reported_as_difference(graft: Graft, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -323,5 +324,5 @@ def test_changed_result_is_reported_as_difference(graft: Graft, monkeypatch: pyt
     Path("flow.toml").write_text(BILL)
     assert graft("run", "flow.toml").code == 0
     monkeypatch.setattr("graft.cli.commands.inspection.replay.read_recording", changed)
-    ended = graft("replay")
-    assert (ended.code, "different result  bill" in ended.out) == (1, True)
+    result = graft("replay")
+    assert (result.code, "different result  bill" in result.out) == (1, True)

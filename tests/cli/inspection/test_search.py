@@ -53,10 +53,10 @@ def _runs(graft: Graft, at: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
     yield at
 
 
-def found(graft: Graft, *arguments: str) -> list[str]:
-    ended = graft("runs", "--json", *arguments)
-    assert ended.code == 0, ended.err
-    return [json.loads(line)["run"] for line in ended.out.splitlines()]
+def find_runs(graft: Graft, *arguments: str) -> list[str]:
+    result = graft("runs", "--json", *arguments)
+    assert result.code == 0, result.err
+    return [json.loads(line)["run"] for line in result.out.splitlines()]
 
 
 def test_filters_and_text_search(graft: Graft, at: tuple[str, ...]) -> None:
@@ -70,7 +70,7 @@ def test_filters_and_text_search(graft: Graft, at: tuple[str, ...]) -> None:
         "'disk' in error.text": ["d-prod"],
         "params.token == 'hush-hush-1'": [],
     }.items():
-        assert found(graft, "--where", where, *at) == expected, where
+        assert find_runs(graft, "--where", where, *at) == expected, where
     for search, expected in {
         "disk FULL": ["d-prod"],
         "full moon": [],
@@ -79,13 +79,13 @@ def test_filters_and_text_search(graft: Graft, at: tuple[str, ...]) -> None:
         "other": ["o-1"],
         "test": ["d-test"],
     }.items():
-        assert found(graft, "--search", search, *at) == expected, search
-    assert found(graft, "--search", "shop", "--where", "params.tries == 5", "--limit", "1", *at) == ["d-test"]
-    assert found(graft, "--all", *at) == ["o-1", "d-test", "d-prod"]
-    ended = graft("runs", "--where", "error.tpe == 'x'", *at)
-    assert (ended.code, "did you mean" in ended.err) == (2, True)
-    ended = graft("runs", "--where", "1 / (generation - 1) > 0", *at)
-    assert (ended.code, "error: --where: division by zero" in ended.err, "(for run " in ended.err) == (2, True, True)
+        assert find_runs(graft, "--search", search, *at) == expected, search
+    assert find_runs(graft, "--search", "shop", "--where", "params.tries == 5", "--limit", "1", *at) == ["d-test"]
+    assert find_runs(graft, "--all", *at) == ["o-1", "d-test", "d-prod"]
+    result = graft("runs", "--where", "error.tpe == 'x'", *at)
+    assert (result.code, "did you mean" in result.err) == (2, True)
+    result = graft("runs", "--where", "1 / (generation - 1) > 0", *at)
+    assert (result.code, "error: --where: division by zero" in result.err, "(for run " in result.err) == (2, True, True)
     assert graft("runs", "--search", "!?", *at).code == 2
 
 
@@ -109,8 +109,8 @@ def test_waiting_filter_includes_runs_with_other_active_steps(graft: Graft, writ
             write(f"{name}.toml", f"[nodes.long]\nsleep = '1h'\n[nodes.step]\n{step}")
             detach(graft, name, at)
         until_sync(lambda: len(graft("inbox", "--json", *at).out.splitlines()) == 3)
-        assert found(graft, "--waiting", *at) == ["parked", "doubts", "asks"]
-        assert found(graft, "--waiting", "--limit", "1", "--where", "name != 'parked'", *at) == ["doubts"]
+        assert find_runs(graft, "--waiting", *at) == ["parked", "doubts", "asks"]
+        assert find_runs(graft, "--waiting", "--limit", "1", "--where", "name != 'parked'", *at) == ["doubts"]
         assert "step: approval: ok?" in graft("runs", "asks", "--waiting", *at).out
         record = json.loads(graft("runs", "asks", "--waiting", "--json", *at).out)
         assert (record["status"], record["waiting"]) == ("running", "step: approval: ok?")
@@ -125,6 +125,6 @@ def test_step_with_running_check_needs_no_attention(graft: Graft, write: Any, at
     detach(graft, "pay", at)
     try:
         until_sync(lambda: "pay/check" in graft("show", "pay", "--json", *at).out)
-        assert (graft("inbox", "--json", *at).out, found(graft, "--waiting", *at)) == ("", [])
+        assert (graft("inbox", "--json", *at).out, find_runs(graft, "--waiting", *at)) == ("", [])
     finally:
         graft("cancel", "pay", *at)

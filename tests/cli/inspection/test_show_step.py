@@ -45,8 +45,8 @@ def shop(graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch) -> Graft:
 
 
 def test_step_details(shop: Graft) -> None:
-    said = shop("show", "mine", "pay")
-    assert said.code == 0
+    result = shop("show", "mine", "pay")
+    assert result.code == 0
     for text in (
         '"CITY": "Bern"',
         "backing off",
@@ -54,8 +54,8 @@ def test_step_details(shop: Graft) -> None:
         "\n  paying\n",
         "graft logs mine",
     ):
-        assert text in said.out, text
-    assert shop("show", "last/pay").out == said.out
+        assert text in result.out, text
+    assert shop("show", "last/pay").out == result.out
 
 
 def test_no_secret_is_shown(shop: Graft) -> None:
@@ -69,8 +69,11 @@ def test_no_secret_is_shown(shop: Graft) -> None:
 def test_json_output(shop: Graft) -> None:
     step = json.loads(shop("show", "mine", "pay", "--json").out)
     assert (step["type"], step["status"], step["result"]) == ("step", "failed", None)
-    assert [(each["attempt"], each["outcome"]) for each in step["attempts"]] == [(1, "backing_off"), (2, "failed")]
-    assert [each["text"] for each in step["log"]] == ["paying", "paying"]
+    assert [(attempt["attempt"], attempt["outcome"]) for attempt in step["attempts"]] == [
+        (1, "backing_off"),
+        (2, "failed"),
+    ]
+    assert [line["text"] for line in step["log"]] == ["paying", "paying"]
     first = json.loads(shop("show", "mine", "first", "--json").out)
     assert first["result"] == {"city": "Bern"}
     assert first["inputs"] == {"value": {"city": "Bern"}}
@@ -78,7 +81,7 @@ def test_json_output(shop: Graft) -> None:
 
 def test_map_lists_its_items(shop: Graft) -> None:
     step = json.loads(shop("show", "mine", "pack", "--json").out)
-    assert [(each["path"], each["item"]) for each in step["inside"]] == [
+    assert [(child["path"], child["item"]) for child in step["inside"]] == [
         ("pack[0]", None),
         ("pack[1]", None),
     ]  # item labels could contain secrets

@@ -43,24 +43,24 @@ def data(graft: Graft, tmp_path: Path) -> str:
 
 
 def test_top_shows_urgent_items_first(data: str) -> None:
-    async def look() -> list[str]:
+    async def render_lines() -> list[str]:
         with stored_runs(data) as source:
             return list(lines(await sections(source, 0, unicode=True)))
 
-    shown = trio.run(look)
+    shown = trio.run(render_lines)
     assert shown[0] == "Needs attention"
     assert shown[2].startswith("first/ask")
     assert "Active runs" in shown
 
 
 def test_top_needs_a_terminal(graft: Graft, data: str) -> None:
-    ended = graft("top")
-    assert (ended.code, ended.err.startswith("error: this command needs a terminal")) == (2, True)
+    result = graft("top")
+    assert (result.code, result.err.startswith("error: this command needs a terminal")) == (2, True)
 
 
 def test_invalid_listen_address_is_rejected(graft: Graft, data: str) -> None:
-    ended = graft("ui", "--listen", "nowhere")
-    assert (ended.code, ended.err.splitlines()[0]) == (2, "error: --listen nowhere: expected HOST:PORT")
+    result = graft("ui", "--listen", "nowhere")
+    assert (result.code, result.err.splitlines()[0]) == (2, "error: --listen nowhere: expected HOST:PORT")
 
 
 @pytest.mark.parametrize("command", ["ui", "top"])

@@ -33,10 +33,10 @@ def test_workload_is_simulated_with_fewer_slots(graft: Graft, monkeypatch: pytes
     for attempt in attempts:  # a busy machine makes any step slower
         attempt["took_ms"] = min(attempt["took_ms"], 200)
     Path("runs.jsonl").write_text("".join(json.dumps(record) + "\n" for record in records))
-    told = graft("sim", "--workload", "runs.jsonl", "--slots", "shell=1")
-    assert (told.code, told.err) == (0, "")
-    assert told.out.startswith("2 runs with 10 attempts on 1 member: ")
-    assert "\nqueued steps " in told.out
+    result = graft("sim", "--workload", "runs.jsonl", "--slots", "shell=1")
+    assert (result.code, result.err) == (0, "")
+    assert result.out.startswith("2 runs with 10 attempts on 1 member: ")
+    assert "\nqueued steps " in result.out
     monkeypatch.setenv("COLUMNS", "20")
     assert graft("sim", "--workload", "runs.jsonl").code == 0, "a very narrow terminal"
     few, many = (
@@ -45,7 +45,7 @@ def test_workload_is_simulated_with_fewer_slots(graft: Graft, monkeypatch: pytes
     assert few["took_ms"]["p50"] >= 800 > many["took_ms"]["p50"]
     assert (few["waited_ms"]["p100"] >= 600, many["waited_ms"]["p100"]) == (True, 0)
     assert few["slots"]["run"]["there"] == 1
-    assert "cost" not in told.out
+    assert "cost" not in result.out
     priced = ("sim", "--workload", "runs.jsonl", "--slots", "run=2", "--members", "3", "--hourly-cost")
     report = json.loads(graft(*priced, "3600", "--json").out)
     busy_ms = sum(attempt["took_ms"] for attempt in attempts)
@@ -84,10 +84,10 @@ def test_workload_is_simulated_with_fewer_slots(graft: Graft, monkeypatch: pytes
 def test_invalid_workload_or_options_are_rejected(graft: Graft, words: tuple[str, ...], message: str) -> None:
     Path("empty.jsonl").write_text("")
     Path("other.jsonl").write_text('{"run": "one", "status": "succeeded"}\n')
-    ended = graft("sim", *words)
-    assert (ended.code, ended.out, ended.err) == (2, "", f"error: {message}\n")
+    result = graft("sim", *words)
+    assert (result.code, result.out, result.err) == (2, "", f"error: {message}\n")
 
 
 def test_percentiles() -> None:
-    assert [percentile(range(1, 101), each) for each in (50, 99, 100)] == [50, 99, 100]
+    assert [percentile(range(1, 101), percent) for percent in (50, 99, 100)] == [50, 99, 100]
     assert (percentile([7], 50), percentile([], 50)) == (7, 0)

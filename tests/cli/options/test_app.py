@@ -48,14 +48,14 @@ def test_aliases_resolve_without_shadowing_commands() -> None:
 
 
 def test_help_lists_every_command(graft: Graft) -> None:
-    ended = graft("--help")
-    assert ended.code == 0
-    assert [name for name in COMMANDS if f"\n  {name} " not in ended.out] == []
+    result = graft("--help")
+    assert result.code == 0
+    assert [name for name in COMMANDS if f"\n  {name} " not in result.out] == []
 
 
 def test_help_lists_every_option_as_click_would() -> None:
     context = click.Context(cli, **cli.context_settings)
-    assert dict(filter(None, (each.get_help_record(context) for each in cli.get_params(context)))) == OPTIONS
+    assert dict(filter(None, (param.get_help_record(context) for param in cli.get_params(context)))) == OPTIONS
 
 
 @pytest.mark.parametrize("columns", ["20", "50", "100", "1000"])
@@ -71,21 +71,21 @@ def test_invalid_columns_variable_is_ignored(graft: Graft, monkeypatch: pytest.M
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_every_command_has_help(graft: Graft, name: str) -> None:
-    ended = graft(name, "--help")
-    assert (ended.code, ended.err) == (0, "")
-    assert ended.out.startswith(f"Usage: graft {name} ")
+    result = graft(name, "--help")
+    assert (result.code, result.err) == (0, "")
+    assert result.out.startswith(f"Usage: graft {name} ")
 
 
 def test_no_command_shows_the_help_and_is_a_usage_error(graft: Graft) -> None:
-    ended = graft()
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err.startswith("Usage: graft")
+    result = graft()
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith("Usage: graft")
 
 
 def test_version(graft: Graft) -> None:
-    ended = graft("--version")
-    assert ended.code == 0
-    assert ended.out.startswith("graft 0.")
+    result = graft("--version")
+    assert result.code == 0
+    assert result.out.startswith("graft 0.")
 
 
 @pytest.mark.parametrize(
@@ -103,13 +103,13 @@ def test_version(graft: Graft) -> None:
     ],
 )
 def test_unknown_command(graft: Graft, name: str, message: str, hint: str) -> None:
-    ended = graft(name, "--anything")
-    assert (ended.code, ended.out) == (2, "")
-    assert ended.err == f"error: {message}\n  {hint}\n"
+    result = graft(name, "--anything")
+    assert (result.code, result.out) == (2, "")
+    assert result.err == f"error: {message}\n  {hint}\n"
 
 
 @pytest.mark.parametrize(
-    ("word", "found"),
+    ("word", "suggestions"),
     [
         ("stauts", ["status"]),
         ("Status", ["status"]),
@@ -121,8 +121,8 @@ def test_unknown_command(graft: Graft, name: str, message: str, hint: str) -> No
         ("", []),
     ],
 )
-def test_only_close_matches_are_suggested(word: str, found: list[str]) -> None:
-    assert closest(word, COMMANDS) == found
+def test_only_close_matches_are_suggested(word: str, suggestions: list[str]) -> None:
+    assert closest(word, COMMANDS) == suggestions
 
 
 def test_closest_match_comes_first() -> None:
@@ -130,28 +130,28 @@ def test_closest_match_comes_first() -> None:
 
 
 def test_status_with_run_argument_suggests_show(graft: Graft) -> None:
-    ended = graft("status", "last")
-    assert (ended.code, "`graft show RUN` shows a run" in ended.err) == (2, True)
+    result = graft("status", "last")
+    assert (result.code, "`graft show RUN` shows a run" in result.err) == (2, True)
 
 
 @pytest.mark.parametrize("words", [("--b", "false"), ("--b=false",), ("--b", "No"), ("--no-b=true",)])
 def test_a_flag_takes_no_value(graft: Graft, words: tuple[str, ...]) -> None:
     Path("flow.toml").write_text("[params.b]\ntype = 'bool'\ndefault = true\n[nodes.a]\nvalue = '${ params.b }'")
-    ended = graft("run", "flow.toml", *words)
-    assert ended.code == 2
-    assert "a flag takes no value: `--" in ended.err
+    result = graft("run", "flow.toml", *words)
+    assert result.code == 2
+    assert "a flag takes no value: `--" in result.err
 
 
 def test_non_utf8_run_id_is_rejected(graft: Graft) -> None:
-    ended = graft("resolve", "\udcff", "--did")
-    assert (ended.code, "must be valid UTF-8" in ended.err) == (2, True)
+    result = graft("resolve", "\udcff", "--did")
+    assert (result.code, "must be valid UTF-8" in result.err) == (2, True)
 
 
 def test_unknown_option(graft: Graft) -> None:
-    ended = graft("fmt", "--chek", "x.toml")
-    assert ended.code == 2
-    assert "--check" in ended.err
-    assert "see `graft fmt --help`" in ended.err
+    result = graft("fmt", "--chek", "x.toml")
+    assert result.code == 2
+    assert "--check" in result.err
+    assert "see `graft fmt --help`" in result.err
 
 
 def test_help_imports_nothing_heavy() -> None:

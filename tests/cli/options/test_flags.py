@@ -18,15 +18,15 @@ OWN = frozenset({"--id", "--data", "--json", "--no-wait", "--help"})
 
 
 def parse(flags: Flags, *args: str) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    params: dict[str, Any] = {}
 
     @click.pass_context
     def callback(ctx: click.Context, /, **_values: Any) -> None:
-        found.update(pop_flow_params(ctx, flags))
+        params.update(pop_flow_params(ctx, flags))
 
     command = click.Command("run", params=list(flags.options), callback=callback)
     command.main(args, standalone_mode=False)
-    return found
+    return params
 
 
 PARAMS = [
@@ -39,7 +39,7 @@ PARAMS = [
 
 
 @pytest.mark.parametrize(
-    ("args", "wanted"),
+    ("args", "expected"),
     [
         ([], {}),
         (["--order-id", "7"], {"order_id": "7"}),
@@ -56,8 +56,8 @@ PARAMS = [
         (["--count", "many"], {"count": "many"}),  # converted later, with everything else
     ],
 )
-def test_parsing_defers_type_conversion(args: list[str], wanted: dict[str, Any]) -> None:
-    assert parse(build_flags(PARAMS, OWN), *args) == wanted
+def test_parsing_defers_type_conversion(args: list[str], expected: dict[str, Any]) -> None:
+    assert parse(build_flags(PARAMS, OWN), *args) == expected
 
 
 def test_malformed_json_list_is_rejected() -> None:
@@ -134,7 +134,7 @@ OPTIONS: list[click.Parameter] = [click.Option(["--id"]), click.Option(["--json"
 
 
 @pytest.mark.parametrize(
-    ("args", "wanted"),
+    ("args", "expected"),
     [
         (["f.toml", "--x", "1"], "f.toml"),
         (["--id", "7", "f.toml"], "f.toml"),
@@ -147,8 +147,8 @@ OPTIONS: list[click.Parameter] = [click.Option(["--id"]), click.Option(["--json"
         ([], None),
     ],
 )
-def test_the_flow_is_found_before_its_options_are_known(args: list[str], wanted: str | None) -> None:
-    assert first_positional(args, OPTIONS) == wanted
+def test_the_flow_is_found_before_its_options_are_known(args: list[str], expected: str | None) -> None:
+    assert first_positional(args, OPTIONS) == expected
 
 
 def test_param_before_flow_is_rejected() -> None:

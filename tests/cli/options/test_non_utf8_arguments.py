@@ -37,9 +37,9 @@ def waiting(graft: Graft, write: Any) -> None:
     ids=" ".join,
 )
 def test_unencodable_values_are_rejected(graft: Graft, command: tuple[str, ...]) -> None:
-    ended = graft(*command)
-    assert ended.code == 2
-    assert "internal error" not in ended.err
+    result = graft(*command)
+    assert result.code == 2
+    assert "internal error" not in result.err
     assert json.loads(graft("runs", "--json").out)["status"] == "waiting"
 
 

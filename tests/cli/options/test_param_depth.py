@@ -17,8 +17,8 @@ def test_the_limit_is_500_levels(graft, write, opening, closing, depth):
     write("flow.toml", FLOW)
     params = write("p.json", f'{{"p": {value}}}')
     for options in (("--params-file", "p.json"), ("--p", value)):
-        ended = graft("run", "flow.toml", *options)
-        assert (ended.code, "500 levels" in ended.err) == ((0, False) if depth <= 500 else (2, True))
+        result = graft("run", "flow.toml", *options)
+        assert (result.code, "500 levels" in result.err) == ((0, False) if depth <= 500 else (2, True))
     if depth <= 500:
         assert graft("show", "last").code == graft("show", "last", "--json").code == 0
         assert "p" in parse_params(compile_text(FLOW, filename="flow.toml").plan, params.read_bytes())

@@ -19,9 +19,9 @@ def test_later_files_override_earlier_ones_field_by_field(graft, write):
     write("flow.toml", FLOW)
     write("base.yaml", "options: {dry_run: true, tags: [a]}\nregion: ap\namount: 1.10")
     write("site.json", '{"options": {"tags": ["b"]}, "region": "us"}')
-    ended = graft("run", "flow.toml", "--params-file", "base.yaml", "--params-file", "site.json")
+    result = graft("run", "flow.toml", "--params-file", "base.yaml", "--params-file", "site.json")
     expected = {"options": {"dry_run": True, "tags": ["b"]}, "region": "us", "amount": "1.10"}
-    assert json.loads(ended.out) == {"params": expected}
+    assert json.loads(result.out) == {"params": expected}
 
 
 def test_a_number_for_a_string_or_decimal_is_refused_with_the_fix(graft, write):

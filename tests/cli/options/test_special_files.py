@@ -43,14 +43,14 @@ def odd(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 def run_with_limits(*arguments: str) -> Ended:
     """Run a command in a subprocess that an endless read cannot keep alive."""
     limit = "unlimited" if "secret.toml" in arguments else MEMORY >> 10  # the store's memory map needs address space
-    ended = subprocess.run(
+    result = subprocess.run(
         ["sh", "-c", f'ulimit -v {limit}; exec "$0" "$@"', sys.executable, "-m", "graft", *arguments],
         capture_output=True,
         text=True,
         stdin=subprocess.DEVNULL,
         timeout=PATIENCE_SECONDS,
     )
-    return Ended(ended.returncode, ended.stdout, ended.stderr)
+    return Ended(result.returncode, result.stdout, result.stderr)
 
 
 def test_special_file_is_never_read(graft: Graft, write: Any, odd: Path, closed_port: str) -> None:
@@ -62,11 +62,11 @@ def test_special_file_is_never_read(graft: Graft, write: Any, odd: Path, closed_
     write("calling.toml", f'graft = 1\n[nodes.a]\nflow = "{odd}"\n')
     run = run_with_limits if odd.is_char_device() else graft
     for name, command in COMMANDS.items():
-        ended = run(*({"FILE": str(odd), "SERVER": closed_port}.get(word, word) for word in command))
-        assert ended.code in (1, 2), (name, ended)
-        assert "odd.toml" in ended.err, (name, ended)
-        assert any(why in ended.err for why in ("regular file", "irectory")), (name, ended)
-        assert "internal error" not in ended.err, (name, ended)
+        result = run(*({"FILE": str(odd), "SERVER": closed_port}.get(word, word) for word in command))
+        assert result.code in (1, 2), (name, result)
+        assert "odd.toml" in result.err, (name, result)
+        assert any(reason in result.err for reason in ("regular file", "irectory")), (name, result)
+        assert "internal error" not in result.err, (name, result)
 
 
 def test_fifo_is_never_replaced(write: Any, tmp_path: Path, graft: Graft) -> None:
@@ -84,10 +84,10 @@ def test_fifo_is_never_replaced(write: Any, tmp_path: Path, graft: Graft) -> Non
 @pytest.mark.parametrize("command", ["run", "check", "test", "recover"])
 def test_overlong_path_is_reported(graft: Graft, command: str) -> None:
     for path in ("a" * 300, "a/" * 3000):
-        ended = graft(command, path)
-        assert ended.code == 2
-        assert f"the path is too long: {path[:200]}" in ended.err
-        assert "details" not in ended.err  # no crash file
+        result = graft(command, path)
+        assert result.code == 2
+        assert f"the path is too long: {path[:200]}" in result.err
+        assert "details" not in result.err  # no crash file
 
 
 def test_read_file_rejects_oversized_and_special_files(tmp_path: Path) -> None:
@@ -114,10 +114,10 @@ def test_deleted_working_directory(write: Any, graft: Graft, tmp_path: Path, mon
     monkeypatch.chdir(tmp_path / "gone")
     (tmp_path / "gone").rmdir()
     for command in (("run", flow), ("dev",)):
-        ended = graft(*command)
-        assert ended.code in (1, 2)
-        assert "No such file or directory" in ended.err
-        assert "details" not in ended.err  # no crash file
+        result = graft(*command)
+        assert result.code in (1, 2)
+        assert "No such file or directory" in result.err
+        assert "details" not in result.err  # no crash file
     assert graft("run", flow, "--data", str(tmp_path / "data")).code == 0
 
 
@@ -132,13 +132,15 @@ def test_patterns_match_like_glob_without_symlink_cycles(tmp_path: Path) -> None
         (tmp_path / name).touch()
     patterns = ["**", "**/*", "**/x.txt", "a/**", "a/**/x.*", "*/**/**/*.txt", "**/b/**", "**/.env", "*", "a/b"]
 
-    def found(pattern: str) -> set[str]:
+    def matching_names(pattern: str) -> set[str]:
         return {os.path.normpath(name) for name in names_matching(tmp_path, pattern)}
 
     for pattern in patterns:
-        assert found(pattern) == {os.path.normpath(name) for name in iglob(pattern, root_dir=tmp_path, recursive=True)}
-    before = {pattern: found(pattern) for pattern in patterns}
+        assert matching_names(pattern) == {
+            os.path.normpath(name) for name in iglob(pattern, root_dir=tmp_path, recursive=True)
+        }
+    before = {pattern: matching_names(pattern) for pattern in patterns}
     for name in ("l", "m"):
         (tmp_path / "a" / "b" / name).symlink_to("..")
     for pattern in patterns:
-        assert {name for name in found(pattern) if "l" not in name and "m" not in name} == before[pattern]
+        assert {name for name in matching_names(pattern) if "l" not in name and "m" not in name} == before[pattern]

@@ -75,9 +75,9 @@ def test_second_run_is_forwarded_to_owner_and_displayed(tmp_path: Path) -> None:
         with Program("run", "flow.toml", "--id", "two", "--until", "go2", cwd=tmp_path) as second:
             second.see("long")
             assert (tmp_path / ".graft" / "socket").stat().st_mode & 0o777 == 0o600
-            holder = read_holder(tmp_path / ".graft" / "lock")
-            assert holder is not None
-            assert holder.pid == first.pid
+            owner = read_holder(tmp_path / ".graft" / "lock")
+            assert owner is not None
+            assert owner.pid == first.pid
             (tmp_path / "go").touch()
             first.see("waiting for other runs in this process: two")
             (tmp_path / "go2").touch()
@@ -103,8 +103,8 @@ def test_cancel_inspect_and_retry_across_processes(graft: Graft, tmp_path: Path)
         assert first.end() == 4
         assert "⊘ shop cancelled" in first.err
     assert lines(tmp_path / "cleaned.txt") == ["cleaned"]
-    with Program("run", "flow.toml", "--id", "two", "--until", "go2", cwd=tmp_path) as holder:
-        holder.see("long")
+    with Program("run", "flow.toml", "--id", "two", "--until", "go2", cwd=tmp_path) as owner:
+        owner.see("long")
         (tmp_path / "go").touch()
         code, out, err = graft("retry", "one")
         assert (code, json.loads(out)) == (0, {"said": "ended"})
@@ -112,7 +112,7 @@ def test_cancel_inspect_and_retry_across_processes(graft: Graft, tmp_path: Path)
         code, _, err = graft("resume", "two", "--plan")
         assert code == 0
         (tmp_path / "go2").touch()
-        assert holder.end() == 0
+        assert owner.end() == 0
 
 
 @pytest.mark.slow
@@ -209,16 +209,16 @@ def test_detach_starts_daemon_that_exits_when_idle(graft: Graft, tmp_path: Path)
     assert run_id.startswith("shop-")
     assert f"`graft show {run_id}`" in err
     until_sync(lambda: (tmp_path / "begun.txt").exists())
-    holder = read_holder(tmp_path / ".graft" / "lock")
-    assert holder is not None
-    assert holder.command == "graft run --detach"
+    owner = read_holder(tmp_path / ".graft" / "lock")
+    assert owner is not None
+    assert owner.command == "graft run --detach"
     code, out, _ = graft_process("run", "flow.toml", "--detach", "--json", "--id", "more", cwd=tmp_path, env=env)
     assert (code, json.loads(out)) == (0, {"type": "started", "run": "more"})
     (tmp_path / "go").touch()
     code, out, _ = graft_process("resume", "more", cwd=tmp_path, env=env)  # attaches to the active run
     assert code in (0, 2)
     until_sync(lambda: not marked(marker))
-    assert [json.loads(each)["status"] for each in graft("runs", "--json").out.splitlines()] == [
+    assert [json.loads(line)["status"] for line in graft("runs", "--json").out.splitlines()] == [
         "succeeded",
         "succeeded",
     ]
@@ -232,10 +232,10 @@ def test_repeated_detach_resumes_interrupted_run(graft: Graft, tmp_path: Path) -
     env = dict([marker.split("=")])
     assert graft_process(*command, cwd=tmp_path, env=env)[0] == 0
     until_sync(lambda: (tmp_path / "begun.txt").exists())
-    holder = read_holder(tmp_path / ".graft" / "lock")
-    assert holder is not None
-    os.kill(holder.pid, signal.SIGKILL)
-    until_sync(lambda: not holder.is_alive())
+    owner = read_holder(tmp_path / ".graft" / "lock")
+    assert owner is not None
+    os.kill(owner.pid, signal.SIGKILL)
+    until_sync(lambda: not owner.is_alive())
     code, out, err = graft_process(*command, cwd=tmp_path, env=env)
     assert (code, out) == (0, "one\n")
     assert "run one was interrupted: resuming it" in err
@@ -396,8 +396,8 @@ def test_concurrent_detached_runs_all_succeed(graft: Graft, tmp_path: Path, coun
         subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         for _ in range(count)
     ]
-    said = [process.communicate()[1].decode() for process in started]
-    assert [process.returncode for process in started] == [0] * count, said
+    errors = [process.communicate()[1].decode() for process in started]
+    assert [process.returncode for process in started] == [0] * count, errors
     until_sync(lambda: not marked(marker))
-    ended = [json.loads(each)["status"] for each in graft("runs", "--json").out.splitlines()]
-    assert ended == ["succeeded"] * count
+    statuses = [json.loads(line)["status"] for line in graft("runs", "--json").out.splitlines()]
+    assert statuses == ["succeeded"] * count

@@ -16,21 +16,21 @@ class Bench:
 
     def __init__(self) -> None:
         self.seconds = 0.0
-        self.said: list[str] = []
-        self.interrupts = Interrupts(leave=lambda code: self.said.append(f"left {code}"), now=lambda: self.seconds)
+        self.calls: list[str] = []
+        self.interrupts = Interrupts(leave=lambda code: self.calls.append(f"left {code}"), now=lambda: self.seconds)
 
     def press(self, number: int = signal.SIGINT) -> None:
         self.seconds += 1
         self.interrupts.handle(number, None)
 
     def listen(self) -> None:
-        self.interrupts.listen(lambda: self.said.append("cancel"), lambda: self.said.append("stop"))
+        self.interrupts.listen(lambda: self.calls.append("cancel"), lambda: self.calls.append("stop"))
 
 
 @pytest.fixture
 def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     made = Bench()
-    monkeypatch.setattr("signal.setitimer", lambda which, seconds: made.said.append(f"timer {seconds}"))
+    monkeypatch.setattr("signal.setitimer", lambda which, seconds: made.calls.append(f"timer {seconds}"))
     return made
 
 
@@ -39,17 +39,17 @@ def test_signals_before_event_loop_raise_then_exit(bench: Bench, number: int) ->
     with pytest.raises(KeyboardInterrupt):
         bench.press(number)
     bench.press(number)
-    assert bench.said == ["left 130"]
+    assert bench.calls == ["left 130"]
 
 
 def test_signals_in_event_loop_cancel_then_stop_then_exit(bench: Bench) -> None:
     bench.listen()
     bench.press()
-    assert bench.said == ["cancel"]
+    assert bench.calls == ["cancel"]
     bench.press(signal.SIGTERM)
-    assert bench.said == ["cancel", "timer 1.0", "stop"]
+    assert bench.calls == ["cancel", "timer 1.0", "stop"]
     bench.press()
-    assert bench.said[3:] == ["left 130"]
+    assert bench.calls[3:] == ["left 130"]
 
 
 def test_stop_timeout_forces_exit(bench: Bench) -> None:
@@ -57,7 +57,7 @@ def test_stop_timeout_forces_exit(bench: Bench) -> None:
     bench.press()
     bench.press()
     bench.interrupts.handle(signal.SIGALRM, None)
-    assert bench.said[-1] == "left 130"
+    assert bench.calls[-1] == "left 130"
 
 
 def test_alarm_set_by_step_is_ignored(bench: Bench) -> None:
@@ -65,7 +65,7 @@ def test_alarm_set_by_step_is_ignored(bench: Bench) -> None:
     bench.interrupts.handle(signal.SIGALRM, None)
     bench.press()
     bench.interrupts.handle(signal.SIGALRM, None)
-    assert bench.said == ["cancel"]
+    assert bench.calls == ["cancel"]
 
 
 def test_forwarded_signal_counts_once(bench: Bench) -> None:
@@ -73,7 +73,7 @@ def test_forwarded_signal_counts_once(bench: Bench) -> None:
     bench.press()
     bench.seconds += BOUNCE_SECONDS / 2
     bench.interrupts.handle(signal.SIGINT, None)
-    assert bench.said == ["cancel"]
+    assert bench.calls == ["cancel"]
 
 
 def test_first_signal_cancels_command_before_run_is_followed(bench: Bench) -> None:

@@ -169,7 +169,7 @@ def test_ctrl_c_while_a_module_swallows_it(write: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     release_except(
         [
             ((), "stopped; continue with `graft resume mine`\n"),
@@ -180,7 +180,7 @@ def test_ctrl_c_while_a_module_swallows_it(write: Any, tmp_path: Path) -> None:
     ),
 )
 def test_ctrl_c_twice_while_a_step_blocks_the_loop(
-    write: Any, tmp_path: Path, options: tuple[str, ...], said: str
+    write: Any, tmp_path: Path, options: tuple[str, ...], message: str
 ) -> None:
     write("flow.toml", PYTHON_STEP)
     write(
@@ -202,7 +202,7 @@ def test_ctrl_c_twice_while_a_step_blocks_the_loop(
         pause_sync(0.1)  # avoid Ctrl-C debouncing
         program.send(CTRL_C)
         assert program.end() == 130
-        assert said in program.err
+        assert message in program.err
 
 
 def test_forced_exit_prints_stop_message_once(write: Any, tmp_path: Path) -> None:
@@ -285,7 +285,7 @@ def test_full_disk_on_stdout_is_reported(write: Any, tmp_path: Path, is_buffered
     write("flow.toml", 'graft = 1\n[nodes.a]\nrun = "touch done"\n[outputs]\na = 1\n')
     for command in (["run", "flow.toml", "-q"], ["runs"], ["events", "--json"], ["graph", "flow.toml"], ["--help"]):
         with open("/dev/full", "w") as full:
-            ended = subprocess.run(
+            result = subprocess.run(
                 [*COMMAND, *command],
                 cwd=tmp_path,
                 env=environment(PYTHONUNBUFFERED="" if is_buffered else "1"),
@@ -293,7 +293,7 @@ def test_full_disk_on_stdout_is_reported(write: Any, tmp_path: Path, is_buffered
                 stderr=subprocess.PIPE,
                 text=True,
             )
-        assert ended.returncode == 1
-        assert ended.stderr.endswith("error: standard output cannot be written: No space left on device\n")
-        assert "details" not in ended.stderr  # no crash file
+        assert result.returncode == 1
+        assert result.stderr.endswith("error: standard output cannot be written: No space left on device\n")
+        assert "details" not in result.stderr  # no crash file
     assert (tmp_path / "done").exists()

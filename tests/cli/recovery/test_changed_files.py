@@ -67,9 +67,9 @@ def test_an_upgrade_repeats_a_step_whose_script_changed(graft, write, edit, node
     assert graft("run", "flow.toml", "--id", "r").code == 1
     edit("s.sh", "echo new")
     write("flow.toml", flow(node))
-    ended = graft("upgrade", "r", "--to", "flow.toml", *args)
-    assert json.loads(ended.out) == {"o": result}
-    assert ("warning: s.sh, which a runs, has changed" in ended.err) == warns
+    outcome = graft("upgrade", "r", "--to", "flow.toml", *args)
+    assert json.loads(outcome.out) == {"o": result}
+    assert ("warning: s.sh, which a runs, has changed" in outcome.err) == warns
 
 
 def test_a_bundled_run_is_compared_by_content(graft, write, edit, tmp_path_factory):
@@ -81,9 +81,9 @@ def test_a_bundled_run_is_compared_by_content(graft, write, edit, tmp_path_facto
         edit("s.sh", "echo old")
         assert "keeps: a, b" in graft(*upgrade, "--plan").err
         os.utime(write("s.sh", "echo new"), (1, 1))
-        ended = graft(*upgrade)
-        assert "runs again: a (s.sh has changed)" in ended.err
-        assert json.loads(ended.out) == {"o": "new"}
+        result = graft(*upgrade)
+        assert "runs again: a (s.sh has changed)" in result.err
+        assert json.loads(result.out) == {"o": "new"}
 
 
 def delete(file):
@@ -110,9 +110,9 @@ def test_deleted_files_are_noticed(graft, write, command, file, message):
     assert "which a" not in graft("run", "flow.toml", "--from", "b").err
     delete(doomed)
     assert "which a reads" in graft("upgrade", "r", "--to", "flow.toml", "--plan").err
-    ended = graft("run", "flow.toml", "--from", "b")
-    assert message in ended.err
-    assert (ended.code == 0) == message.startswith("warning")
+    result = graft("run", "flow.toml", "--from", "b")
+    assert message in result.err
+    assert (result.code == 0) == message.startswith("warning")
 
 
 def test_a_file_deleted_from_a_bundled_glob_is_noticed(graft, write, tmp_path_factory):

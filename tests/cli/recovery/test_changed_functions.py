@@ -31,9 +31,9 @@ def edit(old, new):
     unload_if_changed(Path())  # the commands run in this process
 
 
-def result(ended):
-    assert ended.code == 0, ended.err
-    return json.loads(ended.out)["result"]
+def result(outcome):
+    assert outcome.code == 0, outcome.err
+    return json.loads(outcome.out)["result"]
 
 
 @pytest.mark.parametrize("is_remote", release_except([False, True], kept={0}))

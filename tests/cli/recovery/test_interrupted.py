@@ -13,8 +13,8 @@ from tests.support.plans import mapped, plan_of, run_of, step, task
 
 PLAN = plan_of(task("a"), mapped("each"), task("b", "each"))
 ITEMS = (step("each[0]"), step("each[1]", "running", started_at=1))
-EACH = step("each", "running", children=ITEMS, map_total=5, map_done=1)
-RUN = run_of(PLAN, step("a"), EACH, step("b", "pending"), paused="interrupted")
+MAP_STEP = step("each", "running", children=ITEMS, map_total=5, map_done=1)
+RUN = run_of(PLAN, step("a"), MAP_STEP, step("b", "pending"), paused="interrupted")
 
 
 def test_unstarted_items_count_as_pending() -> None:
@@ -54,7 +54,7 @@ def test_no_step_is_shown_as_running() -> None:
         ),
         step_lines(detail, flags="", unicode=True),
     ):
-        text = "\n".join("".join(piece for piece, _ in line) for line in lines)
+        text = "\n".join("".join(segment for segment, _ in line) for line in lines)
         assert "each[1]" in text
         assert "interrupted" in text
         assert "running" not in text

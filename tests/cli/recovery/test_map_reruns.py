@@ -48,8 +48,8 @@ def test_removed_item_is_still_undone(graft, rerun, keyed, keys):
 @pytest.mark.parametrize("keyed", ["", KEYED])
 @pytest.mark.parametrize("node", [f'{STEP}, effect = "once"', f'nodes.s = {{ {STEP}, effect = "once" }}'])
 def test_a_once_item_does_not_run_again_at_another_position(graft, write, rerun, keyed, node):
-    for ended in (rerun(keyed + node, "axy"), graft("retry", "r")):
-        assert (ended.code, "may run only once" in ended.err, lines("log")) == (1, True, [])
+    for result in (rerun(keyed + node, "axy"), graft("retry", "r")):
+        assert (result.code, "may run only once" in result.err, lines("log")) == (1, True, [])
     write("items", "x\ny\na")
     assert graft("retry", "r", "--from", "find").code == 7
     assert [line[0] for line in lines("log")] == ["a"]

@@ -87,8 +87,8 @@ def test_unrelated_changes_do_not_block_reuse(graft: Graft, write: Any) -> None:
 def test_changed_script_is_reported(graft: Graft, write: Any, tmp_path: Path, node: str, file: str) -> None:
     write("a.sh", "echo a")
     write("amodule.py", "def f():\n    return 1\n")
-    for each in ("a.sh", "amodule.py"):
-        os.utime(tmp_path / each, (1, 1))
+    for name in ("a.sh", "amodule.py"):
+        os.utime(tmp_path / name, (1, 1))
     write("flow.toml", chain(node))
     assert graft("run", "flow.toml", "--id", "first").code == 0
     assert graft("run", "flow.toml", "--from", "b").code == 0
@@ -196,10 +196,10 @@ def test_interrupted_run_is_resumed_by_id_or_reported(graft: Graft, write: Any, 
 @pytest.mark.parametrize("value", ["--help", "-h"])
 def test_option_value_is_not_parsed_as_help_flag(graft: Graft, write: Any, option: str, value: str) -> None:
     write("flow.toml", 'graft = 1\nname = "f"\n[params.flag]\ntype = "string"\ndefault = ""\n[nodes.a]\nvalue = 1\n')
-    ended = graft("run", "flow.toml", option, value)
-    assert ended.code in (0, 2)
-    assert "Usage" not in ended.out
-    assert "internal" not in ended.err
+    result = graft("run", "flow.toml", option, value)
+    assert result.code in (0, 2)
+    assert "Usage" not in result.out
+    assert "internal" not in result.err
     assert "Usage: graft run" in graft("run", "flow.toml", option, value, "--help").out
 
 
@@ -278,9 +278,9 @@ VAT = """
 """
 
 
-def total(ended: Any) -> int:
-    assert ended.code == 0, ended.err
-    return int(json.loads(ended.out)["total"])
+def total(result: Any) -> int:
+    assert result.code == 0, result.err
+    return int(json.loads(result.out)["total"])
 
 
 def test_nodes_omitted_from_partial_run_are_not_reused(graft: Graft, write: Any) -> None:
@@ -344,8 +344,8 @@ def saga(handled: str, handles: str) -> str:
     return SAGA.replace("HANDLED", handled).replace("HANDLES", handles)
 
 
-@pytest.mark.parametrize(("how", "why"), [(CATCH, "catch"), (JOIN, "after a failure")])
-def test_retry_reports_executed_failure_handler(graft: Graft, write: Any, how: tuple[str, str], why: str) -> None:
+@pytest.mark.parametrize(("how", "reason"), [(CATCH, "catch"), (JOIN, "after a failure")])
+def test_retry_reports_executed_failure_handler(graft: Graft, write: Any, how: tuple[str, str], reason: str) -> None:
     end = "[nodes.end]\nneeds = ['refund']\nfail = 'refunded'\n"
     write("flow.toml", saga(*how).replace("AT.", "") + end)
     assert graft("run", "flow.toml", "--id", "mine").code == 1
@@ -354,7 +354,7 @@ def test_retry_reports_executed_failure_handler(graft: Graft, write: Any, how: t
         retry mine (saga), generation 2
           runs again: ship, refund, end
           keeps: reserve, charge
-          handlers that ran: refund ({why})
+          handlers that ran: refund ({reason})
             they may have reversed a kept step; to rerun it, use one of:
               --from reserve
               --from charge

@@ -59,7 +59,7 @@ FIXED = """
 """
 
 
-def told() -> list[str]:
+def recorded_lines() -> list[str]:
     return Path("told").read_text().splitlines()
 
 
@@ -77,17 +77,17 @@ def test_failed_run_continues_with_updated_flow(graft: Graft, write: Write) -> N
         "  removed: old",
         "  pending: report",
     ]
-    assert told() == ["fetch", "build"]
-    ended = graft("upgrade", "r", "--to", "flow.toml", "--reason", "the disk was full")
-    assert ended.code == 0, ended.err
-    assert ended.err.splitlines()[: len(planned)] == planned
-    assert told() == ["fetch", "build", "built", "report", "notify all for ann"]
+    assert recorded_lines() == ["fetch", "build"]
+    result = graft("upgrade", "r", "--to", "flow.toml", "--reason", "the disk was full")
+    assert result.code == 0, result.err
+    assert result.err.splitlines()[: len(planned)] == planned
+    assert recorded_lines() == ["fetch", "build", "built", "report", "notify all for ann"]
     shown = graft("show", "r").out
     assert f"plan {planned[0].split()[7].rstrip(',')}, generation 2, upgrades 1" in shown
     events = [json.loads(line) for line in graft("events", "r", "--json").out.splitlines()]
-    (moved,) = [each["reason"] for each in events if each["reason"].startswith("upgraded")]
+    (moved,) = [event["reason"] for event in events if event["reason"].startswith("upgraded")]
     assert moved.partition(": ")[2] == f"the disk was full, {planned[0].partition(') ')[2].partition(',')[0]}"
-    assert {each["path"] for each in events} >= {"old", "notify"}  # events of removed nodes keep their paths
+    assert {event["path"] for event in events} >= {"old", "notify"}  # events of removed nodes keep their paths
     again = graft("upgrade", "r", "--to", "flow.toml")
     assert (again.code, "run r already uses this plan" in again.err) == (2, True)
 
@@ -119,16 +119,16 @@ def test_upgrade_survives_crash(graft: Graft, write: Write) -> None:
     write("flow.toml", FIXED.replace("echo built >> told", "echo built >> told; test -e go || exec sleep 60"))
     command = [sys.executable, "-m", "graft", "upgrade", "r", "--to", "flow.toml"]
     process = subprocess.Popen(command, stderr=subprocess.DEVNULL, start_new_session=True)
-    until_sync(lambda: "built" in told())
+    until_sync(lambda: "built" in recorded_lines())
     os.kill(process.pid, signal.SIGKILL)
     process.wait()
     Path("go").touch()
     assert graft("resume", "r").code == 0
-    assert told() == ["fetch", "build", "built", "built", "report", "notify all for ann"]
+    assert recorded_lines() == ["fetch", "build", "built", "built", "report", "notify all for ann"]
 
 
 @pytest.mark.parametrize(
-    ("flow", "more", "says"),
+    ("flow", "more", "message"),
     [
         (FIXED.replace('"order"', '"other"'), (), "run r belongs to the flow order, not other"),
         (FIXED, ("--keep", "nowhere"), "the new flow has no node nowhere"),
@@ -137,14 +137,14 @@ def test_upgrade_survives_crash(graft: Graft, write: Write) -> None:
     ],
 )
 def test_incompatible_upgrade_is_rejected_with_reason(
-    graft: Graft, write: Write, flow: str, more: tuple[str, ...], says: str
+    graft: Graft, write: Write, flow: str, more: tuple[str, ...], message: str
 ) -> None:
     write("flow.toml", FLOW)
     graft("run", "flow.toml", "--id", "r")
     write("new.toml", flow)
-    ended = graft("upgrade", "r", "--to", "new.toml", *more)
-    assert (ended.code, says in ended.err) == (2, True), ended.err
-    assert told() == ["fetch", "build"]
+    result = graft("upgrade", "r", "--to", "new.toml", *more)
+    assert (result.code, message in result.err) == (2, True), result.err
+    assert recorded_lines() == ["fetch", "build"]
 
 
 GROUP = """
@@ -168,10 +168,10 @@ def test_retained_steps_in_group_are_reported(graft: Graft, write: Write) -> Non
     assert planned == ["  keeps: ship/label", "  runs again: ship/pack (it has changed), last (after ship)"]
     Path("told").unlink()
     assert graft("upgrade", "r", "--to", "flow.toml").code == 0
-    assert told() == ["packed", "last"]
+    assert recorded_lines() == ["packed", "last"]
     write("flow.toml", GROUP)
-    kept = graft("upgrade", "r", "--to", "flow.toml", "--keep", "ship/pack")
-    assert "nothing has changed that would run again" in kept.err
+    result = graft("upgrade", "r", "--to", "flow.toml", "--keep", "ship/pack")
+    assert "nothing has changed that would run again" in result.err
 
 
 def test_upgrade_uploads_current_files(graft: Graft, write: Write, tmp_path: Path) -> None:
@@ -182,6 +182,6 @@ def test_upgrade_uploads_current_files(graft: Graft, write: Write, tmp_path: Pat
         assert graft("run", "flow.toml", "--id", "r", "--server", address).code == 1
         write("step.sh", "echo mended")
         assert graft("retry", "r", "--server", address).code == 1  # uses the original bundle
-        ended = graft("upgrade", "r", "--to", "flow.toml", "--server", address)
-        assert ended.code == 0, ended.err
+        result = graft("upgrade", "r", "--to", "flow.toml", "--server", address)
+        assert result.code == 0, result.err
         assert "echo mended" in graft("logs", "r", "b", "--server", address).out

@@ -27,9 +27,9 @@ def payments(directory: str = ".") -> list[str]:
 
 
 def result(graft: Graft, flow: str = "flow.toml") -> Any:
-    ended = graft("run", flow, "--id", "r", "--json")
-    assert ended.code == 0, ended.out + ended.err
-    return json.loads(ended.out.splitlines()[-1])["outputs"]["pay"]
+    outcome = graft("run", flow, "--id", "r", "--json")
+    assert outcome.code == 0, outcome.out + outcome.err
+    return json.loads(outcome.out.splitlines()[-1])["outputs"]["pay"]
 
 
 def test_check_inherits_env_and_cwd(graft: Graft, write: Any) -> None:
@@ -96,9 +96,9 @@ def test_check_in_python_flow_inherits_step_settings(graft: Graft, write: Any) -
 )
 def test_broken_check_is_inconclusive(graft: Graft, write: Any, check: str) -> None:
     write("flow.toml", PAY + f"check = {{ run = '{check}' }}")
-    ended = graft("run", "flow.toml", "--id", "r")
-    assert (ended.code, len(payments())) == (7, 1)
-    assert "its check was inconclusive" in ended.err
+    outcome = graft("run", "flow.toml", "--id", "r")
+    assert (outcome.code, len(payments())) == (7, 1)
+    assert "its check was inconclusive" in outcome.err
 
 
 def test_default_skip_on_does_not_apply_to_check(graft: Graft, write: Any) -> None:
@@ -128,7 +128,7 @@ def test_check_output_is_parsed_like_step_output(graft: Graft, write: Any, keys:
 
 
 @pytest.mark.parametrize(
-    ("keys", "check", "said"),
+    ("keys", "check", "message"),
     [
         (RECORD, """{ run = '''echo '{"n": "x"}' ''' }""", "does not match `returns`"),
         (RECORD, """{ run = '''echo '{"n": "x"}' ''', output = "json" }""", "does not match `returns`"),
@@ -138,14 +138,14 @@ def test_check_output_is_parsed_like_step_output(graft: Graft, write: Any, keys:
     ],
 )
 def test_confirmed_effect_with_invalid_result_needs_resolution(
-    graft: Graft, write: Any, keys: str, check: str, said: str
+    graft: Graft, write: Any, keys: str, check: str, message: str
 ) -> None:
     write("books.py", "def was_paid():\n    return True\n")
     write("flow.toml", PAY + keys + f"check = {check}" + RESULT)
-    ended = graft("run", "flow.toml", "--id", "r")
-    assert ended.code == 7
-    assert "its check confirmed the effect, but the result cannot be used: " in ended.err
-    assert said in ended.err
+    outcome = graft("run", "flow.toml", "--id", "r")
+    assert outcome.code == 7
+    assert "its check confirmed the effect, but the result cannot be used: " in outcome.err
+    assert message in outcome.err
     assert graft("resolve", "r/pay", "--did", "--result", '{"n": 2}' if keys == RECORD else "false").code == 0
     assert len(payments()) == 1
 
@@ -161,9 +161,9 @@ def test_command_check_must_match_function_return_type(graft: Graft, write: Any,
 
 def test_incompatible_check_output_is_rejected(graft: Graft, write: Any) -> None:
     write("flow.toml", PAY + "output = 'lines'\ncheck = { run = 'true', output = 'text' }")
-    ended = graft("check", "flow.toml")
-    assert ended.code == 2
-    assert "GR305" in ended.out + ended.err
+    outcome = graft("check", "flow.toml")
+    assert outcome.code == 2
+    assert "GR305" in outcome.out + outcome.err
 
 
 def test_http_check_does_not_overwrite_step_output_file() -> None:

@@ -41,17 +41,17 @@ ONCE = """
 """
 
 
-def told() -> list[str]:
+def recorded_lines() -> list[str]:
     return Path("told").read_text().splitlines()
 
 
 def test_steps_are_undone_in_reverse_order(graft: Graft, write: Any) -> None:
     write("flow.toml", ORDER)
-    ended = graft("run", "flow.toml", "--id", "r")
-    assert ended.code == 1
-    assert told() == ["reserve", "charge", "ship", "refund 42", "unreserve r:reserve"]
-    assert "undone: charge, reserve" in ended.err
-    assert "rerun the failed and undone steps" in ended.err
+    result = graft("run", "flow.toml", "--id", "r")
+    assert result.code == 1
+    assert recorded_lines() == ["reserve", "charge", "ship", "refund 42", "unreserve r:reserve"]
+    assert "undone: charge, reserve" in result.err
+    assert "rerun the failed and undone steps" in result.err
     steps = [json.loads(line) for line in graft("show", "r", "--json").out.splitlines()]
     paths = [step["path"] for step in steps if step["type"] == "step"]
     assert paths == ["reserve", "charge", "ship", "charge.undo", "reserve.undo"]
@@ -66,9 +66,9 @@ def test_retry_reruns_undone_steps(graft: Graft, write: Any) -> None:
     assert "runs again: reserve, charge, ship" in plan
     Path("told").unlink()
     assert graft("retry", "r").code == 1
-    assert told() == ["reserve", "charge", "ship", "refund 42", "unreserve r:reserve~2"]
+    assert recorded_lines() == ["reserve", "charge", "ship", "refund 42", "unreserve r:reserve~2"]
     events = [json.loads(line) for line in graft("events", "r", "--json").out.splitlines()]
-    assert [each["what"] for each in events if each["path"] == "charge.undo"] == ["running", "succeeded"] * 2
+    assert [event["what"] for event in events if event["path"] == "charge.undo"] == ["running", "succeeded"] * 2
 
 
 def test_retry_plan_reports_undone_items(graft: Graft, write: Any) -> None:
@@ -99,8 +99,8 @@ def test_retry_accepts_step_as_path_argument_or_option(graft: Graft, write: Any)
     graft("run", "flow.toml", "--id", "r")
     for words in (("r/a",), ("r", "a"), ("r", "--from", "a")):
         assert "runs again: a, b\n" in graft("retry", *words, "--plan").err
-    ended = graft("retry", "r", "a", "--from", "b")
-    assert (ended.code, ended.err.splitlines()[0]) == (2, "error: the step is already given as a")
+    result = graft("retry", "r", "a", "--from", "b")
+    assert (result.code, result.err.splitlines()[0]) == (2, "error: the step is already given as a")
 
 
 def test_undo_resumes_after_crash(graft: Graft, write: Any) -> None:
@@ -112,7 +112,7 @@ def test_undo_resumes_after_crash(graft: Graft, write: Any) -> None:
     os.kill(process.pid, signal.SIGKILL)
     process.wait()
     assert graft("resume", "r").code == 1
-    assert told() == ["reserve", "charge", "ship", "refund 42", "refund 42", "unreserve r:reserve"]
+    assert recorded_lines() == ["reserve", "charge", "ship", "refund 42", "refund 42", "unreserve r:reserve"]
 
 
 def test_undo_retry_resumes_after_crash(graft: Graft, write: Any) -> None:
@@ -138,18 +138,18 @@ def test_undo_retry_resumes_after_crash(graft: Graft, write: Any) -> None:
     until_sync(Path("slow").exists)  # the second attempt has started
     os.kill(process.pid, signal.SIGKILL)
     process.wait()
-    ended = graft("resume", "r")
-    assert (ended.code, told()) == (1, ["refund"] * 3), "a lost attempt is not one that failed"
-    assert "undone: pay" in ended.err
+    result = graft("resume", "r")
+    assert (result.code, recorded_lines()) == (1, ["refund"] * 3), "a lost attempt is not one that failed"
+    assert "undone: pay" in result.err
 
 
 def test_an_undo_that_gives_up_waits_for_a_person(graft: Graft, write: Any) -> None:
     write(
         "flow.toml", "[nodes.a]\nrun = 'true'\nundo = { run = 'test -e open' }\n[nodes.b]\nneeds = ['a']\nrun = 'false'"
     )
-    ended = graft("run", "flow.toml", "--id", "r")
-    assert ended.code == 3
-    assert "a.undo  gave up after 1 attempt: exit.1" in ended.err
+    result = graft("run", "flow.toml", "--id", "r")
+    assert result.code == 3
+    assert "a.undo  gave up after 1 attempt: exit.1" in result.err
     Path("open").touch()
     assert graft("retry", "r").code == 1
     assert "undone: a" in graft("resume", "r").err or graft("show", "r").code == 0
@@ -161,13 +161,13 @@ def test_an_undo_that_gives_up_waits_for_a_person(graft: Graft, write: Any) -> N
 def test_user_resolves_uncertain_step(graft: Graft, write: Any, answer: tuple[str, ...], then: list[str]) -> None:
     write("flow.toml", ONCE.format(check=""))
     Path("broken").touch()
-    ended = graft("run", "flow.toml", "--id", "r")
-    assert ended.code == 7
-    assert "graft resolve r/charge --did" in ended.err
+    result = graft("run", "flow.toml", "--id", "r")
+    assert result.code == 7
+    assert "graft resolve r/charge --did" in result.err
     assert graft("runs", "--waiting").out.count("\n") == 2
     Path("broken").unlink()
     assert graft("resolve", "r/charge", *answer).code == 0
-    assert told() == ["r:charge", *then]
+    assert recorded_lines() == ["r:charge", *then]
 
 
 @pytest.mark.parametrize(
@@ -197,7 +197,7 @@ def test_check_resolves_uncertain_step(graft: Graft, write: Any, check: str, the
     )
     Path("broken").touch()
     assert graft("run", "flow.toml", "--id", "r").code == 0
-    assert told() == ["r:charge", *then]
+    assert recorded_lines() == ["r:charge", *then]
 
 
 def test_timed_out_function_cannot_take_effect_after_check(graft: Graft, write: Any) -> None:
@@ -235,11 +235,11 @@ def test_timed_out_function_cannot_take_effect_after_check(graft: Graft, write: 
 def test_inconclusive_check(graft: Graft, write: Any) -> None:
     write("flow.toml", ONCE.format(check="check = { run = 'echo closed; exit 2' }"))
     Path("broken").touch()
-    ended = graft("run", "flow.toml", "--id", "r")
-    assert ended.code == 7
-    said = "its check was inconclusive: exit.2: the command exited with 2"
-    assert ended.err[ended.err.index("\n  charge  ") :] == (
-        f"\n  charge  {said}\n"
+    result = graft("run", "flow.toml", "--id", "r")
+    assert result.code == 7
+    message = "its check was inconclusive: exit.2: the command exited with 2"
+    assert result.err[result.err.index("\n  charge  ") :] == (
+        f"\n  charge  {message}\n"
         "    signal.SIGKILL: the command was killed by SIGKILL\n"
         "\n"
         "  graft logs r charge/check         show the log of its check\n"
@@ -247,7 +247,9 @@ def test_inconclusive_check(graft: Graft, write: Any) -> None:
         "  graft resolve r/charge --did-not  it did not: run it again\n"
     )
     explained = graft("explain", "r", "charge").out
-    assert explained.startswith(f"charge is uncertain: {said}\n  it may or may not have taken effect: signal.SIGKILL")
+    assert explained.startswith(
+        f"charge is uncertain: {message}\n  it may or may not have taken effect: signal.SIGKILL"
+    )
     assert "graft resume" not in explained, "no process could tell either"
 
 
@@ -260,7 +262,7 @@ def test_crash_leaves_once_step_uncertain(graft: Graft, write: Any) -> None:
     process.wait()
     assert graft("resume", "r").code == 7
     assert graft("resolve", "r", "pay", "--did").code == 0
-    assert told() == ["pay"]
+    assert recorded_lines() == ["pay"]
 
 
 def test_resolve_requires_result_if_other_steps_read_it(graft: Graft, write: Any) -> None:
@@ -300,9 +302,9 @@ def test_invalid_resolution_is_rejected(graft: Graft, write: Any, words: tuple[s
     write("flow.toml", ONCE.format(check=""))
     Path("broken").touch()
     graft("run", "flow.toml", "--id", "r")
-    ended = graft("resolve", *words)
-    assert ended.code == 2
-    assert message in ended.err
+    result = graft("resolve", *words)
+    assert result.code == 2
+    assert message in result.err
 
 
 def test_undo_and_check_receive_index_and_error_context(graft: Graft, write: Any) -> None:
@@ -329,25 +331,25 @@ def test_undo_and_check_receive_index_and_error_context(graft: Graft, write: Any
         """,
     )
     assert graft("run", "flow.toml", "--id", "r").code == 1
-    assert told() == ["undo 1 exit.3", "undo 0 exit.3", "cancel ams ams", "cancel fra fra"]
+    assert recorded_lines() == ["undo 1 exit.3", "undo 0 exit.3", "cancel ams ams", "cancel fra fra"]
 
 
 def test_undone_step_reruns_with_new_idempotency_key(graft: Graft, write: Any) -> None:
     """With the same key, a deduplicating service would return the result that was undone."""
-    tell = 'echo "$GRAFT_IDEMPOTENCY_KEY" >> told'
+    record_key = 'echo "$GRAFT_IDEMPOTENCY_KEY" >> told'
     undo = """undo = { run = 'echo "undo $GRAFT_UNDOES_KEY, $GRAFT_IDEMPOTENCY_KEY" >> told' }"""
-    write("part.toml", f"[nodes.pack]\nrun = '{tell}'\n")
+    write("part.toml", f"[nodes.pack]\nrun = '{record_key}'\n")
     write(
         "flow.toml",
         f"""
         [nodes.note]
-        run = '{tell}'
+        run = '{record_key}'
         [nodes.order]
         flow = "part.toml"
         {undo}
         [nodes.pay]
         for_each = ["a", "b"]
-        run = '{tell}; test "$ITEM" = a || test -e money'
+        run = '{record_key}; test "$ITEM" = a || test -e money'
         env = {{ ITEM = "${{ item }}" }}
         tolerate = 1
         {undo}
@@ -358,9 +360,9 @@ def test_undone_step_reruns_with_new_idempotency_key(graft: Graft, write: Any) -
     )
     assert graft("run", "flow.toml", "--id", "r").code == 1
     first = {"r:note", "r:order/pack", "r:pay[0]", "r:pay[1]"}
-    assert set(told()) == {*first, "undo r:order, r:order.undo", "undo r:pay[0], r:pay.undo[0]"}
+    assert set(recorded_lines()) == {*first, "undo r:order, r:order.undo", "undo r:pay[0], r:pay.undo[0]"}
     for again in ("~2", "~3"):
         Path("told").unlink()
         assert graft("retry", "r").code == 1
         undone = {f"undo r:order{again}, r:order.undo{again}", f"undo r:pay[0]{again}, r:pay.undo[0]{again}"}
-        assert set(told()) == {f"r:order/pack{again}", f"r:pay[0]{again}", "r:pay[1]", *undone}
+        assert set(recorded_lines()) == {f"r:order/pack{again}", f"r:pay[0]{again}", "r:pay[1]", *undone}

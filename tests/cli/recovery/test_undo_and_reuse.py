@@ -89,9 +89,9 @@ def test_a_copy_is_invalid_once_its_original_is_undone(graft, trip, run, books_a
     if books_again:
         graft("retry", "a")
     trip(rest=PAY.replace("-e", "-f"))
-    for ended in (run("--from", "pay", pays=True), graft("retry", "b"), graft("upgrade", "b", "--to", "flow.toml")):
-        assert ended.code != 0
-        assert "book was undone in run a" in ended.err
+    for result in (run("--from", "pay", pays=True), graft("retry", "b"), graft("upgrade", "b", "--to", "flow.toml")):
+        assert result.code != 0
+        assert "book was undone in run a" in result.err
     assert graft("retry", "b", "--from", "book").code == 0
 
 
@@ -174,8 +174,8 @@ def test_an_undo_inherits_cwd_and_env(graft, trip, run, write, cwd, undo, stage,
     Path("sub").mkdir()
     step = f'for_each = ["sub"], run = "touch lock", cwd = "{cwd}", env.STAGE = "test", undo = {{ {undo} }}'
     trip(step, PAY + '[defaults]\nenv.STAGE = "prod"')
-    ended = run("--id", "r", pays=False)
-    assert (ended.code, "GR220" in ended.err) == (1, warns)
+    result = run("--id", "r", pays=False)
+    assert (result.code, "GR220" in result.err) == (1, warns)
     assert (Path("lock").exists(), Path("sub/lock").exists()) == (True, False)
     assert stage in graft("logs", "r", "book.undo[0]").out
 
@@ -194,6 +194,6 @@ def test_the_undone_loser_of_a_race_is_left_out(trip, run):
     rest += 'pay = { needs = ["first", "book"], join = "any_succeeded", run = "true", env.S = "${ go.status }" }'
     trip(f'needs = ["first"], {BOOK}', rest)
     assert run(pays=True).code == 0
-    ended = run("--from", "pay", pays=True)
-    assert (ended.code, "reusing the results of first, go " in ended.err) == (0, True)
+    result = run("--from", "pay", pays=True)
+    assert (result.code, "reusing the results of first, go " in result.err) == (0, True)
     assert log() == ["book", "undo"]

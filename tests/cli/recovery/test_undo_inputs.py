@@ -29,8 +29,8 @@ def deploy(graft, write):
             Path(name).mkdir()
         write("cleanup.py", f"import pathlib\ndef undo(x): pathlib.Path({str(Path.cwd())!r}, 'undone').write_text(x)")
         write("flow.toml", f'{HEAD}deploy = {{ needs = ["gate"], {node} }}\n{rest}')
-        ended = graft("run", "flow.toml", "--id", "r")
-        assert ended.code in (0, 3), ended.err
+        result = graft("run", "flow.toml", "--id", "r")
+        assert result.code in (0, 3), result.err
         write("target", "new")
 
     return run_flow
@@ -98,5 +98,5 @@ def test_an_undo_waits_if_its_inputs_were_too_large_to_save(graft, deploy, monke
     monkeypatch.setattr("graft.engine.driver.state.undo_inputs.MAX_BYTES", 10)
     deploy(INHERITED)
     Path("closed").touch()
-    ended = graft("retry", "r", "--from", "pick")
-    assert (ended.code, "too large" in ended.err, Path("undone").exists()) == (3, True, False)
+    result = graft("retry", "r", "--from", "pick")
+    assert (result.code, "too large" in result.err, Path("undone").exists()) == (3, True, False)

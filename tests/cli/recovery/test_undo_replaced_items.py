@@ -32,8 +32,8 @@ def rerun(graft, write):
             write("items", json.dumps(list(items)))
             if number == len(generations) - 1:
                 Path("broken").touch()
-            ended = graft("retry", "r", "--from", "pick") if number else graft("run", "flow.toml", "--id", "r")
-        return ended
+            result = graft("retry", "r", "--from", "pick") if number else graft("run", "flow.toml", "--id", "r")
+        return result
 
     return run_generations
 
@@ -57,9 +57,9 @@ def test_an_item_that_runs_again_is_not_undone_twice(rerun, generations):
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_failed_undo_continues_where_it_stopped(graft, rerun, is_cancelled):
     Path("fail-b").touch()
-    ended = rerun("abc")
-    assert (ended.code, undone()) == (3, "a")
-    assert "the current item is not undone" in ended.err
+    result = rerun("abc")
+    assert (result.code, undone()) == (3, "a")
+    assert "the current item is not undone" in result.err
     Path("fail-b").unlink()
     if is_cancelled:
         graft("cancel", "r/book[0].undo")

@@ -58,9 +58,9 @@ def test_an_optional_parameter_needs_no_result(
     graft: Graft, write: Any, parameter: str, returns: str, given: Any
 ) -> None:
     write("seats.py", SEATS.format(parameter=parameter, returns=returns, timeout="10ms", seconds=300))
-    ended = graft("run", "seats.py")
-    assert "warning" not in ended.err
-    assert "undone: hold" in ended.err
+    result = graft("run", "seats.py")
+    assert "warning" not in result.err
+    assert "undone: hold" in result.err
     assert Path("released").read_text() == repr(given)
 
 
@@ -72,8 +72,8 @@ def test_optional_parameter_receives_available_result(graft: Graft, write: Any) 
 
 def test_required_result_parameter_warns(graft: Graft, write: Any) -> None:
     write("seats.py", SEATS.format(parameter="seat: str", returns="str", timeout="1s", seconds=0))
-    ended = graft("check", "seats.py")
-    assert (ended.code, "GR219" in ended.out + ended.err) == (0, True)
+    result = graft("check", "seats.py")
+    assert (result.code, "GR219" in result.out + result.err) == (0, True)
 
 
 @pytest.mark.parametrize(
@@ -94,15 +94,15 @@ def test_warning_if_single_timeout_leaves_undo_without_input(
     graft: Graft, write: Any, read: str, keys: str, is_warned: bool
 ) -> None:
     write("flow.toml", HOLD % read + keys)
-    ended = graft("check", "flow.toml")
-    said = ended.out + ended.err
-    assert (ended.code, "warning" in said, "GR219" in said) == (0, is_warned, is_warned), said
+    result = graft("check", "flow.toml")
+    output = result.out + result.err
+    assert (result.code, "warning" in output, "GR219" in output) == (0, is_warned, is_warned), output
 
 
 def test_a_simulated_undo_that_cannot_start_has_no_effect(graft: Graft, write: Any) -> None:
     write("flow.toml", HOLD % "hold.out")
     case = """[tests.late]\nmock.hold = { errors = ["timeout"] }\nstatus = "failed"\n"""
     Path("flow.flowtest.toml").write_text(case)
-    ended = graft("test")
-    assert "hold.undo" in ended.out + ended.err
-    assert "`hold.undo` takes effect" not in ended.out + ended.err
+    result = graft("test")
+    assert "hold.undo" in result.out + result.err
+    assert "`hold.undo` takes effect" not in result.out + result.err

@@ -32,7 +32,7 @@ def board_after(*events: tuple[Any, ...], plan: Plan = PLAN) -> Board:
 
 
 def text(rows: list[Row], now: int = START + 10_000) -> list[str]:
-    return ["".join(piece for piece, _ in render_row(row, now, 12)) for row in rows]
+    return ["".join(segment for segment, _ in render_row(row, now, 12)) for row in rows]
 
 
 def test_rows_follow_run_events() -> None:
@@ -79,9 +79,9 @@ def test_failures_and_retries_show_reason() -> None:
 
 def test_caught_failure_is_not_styled_as_error() -> None:
     board = board_after(("fetch", "running"), ("fetch", "failed", "exit.1"), ("fetch", "caught", "by pick"))
-    pieces = render_row(board.rows(10)[0], START + 10_000, 12)
-    assert "".join(piece for piece, _ in pieces) == "✗ fetch     100ms  exit.1, caught by pick"
-    assert {style for _, style in pieces} == {"", "yellow", "dim"}
+    segments = render_row(board.rows(10)[0], START + 10_000, 12)
+    assert "".join(segment for segment, _ in segments) == "✗ fetch     100ms  exit.1, caught by pick"
+    assert {style for _, style in segments} == {"", "yellow", "dim"}
 
 
 @pytest.mark.parametrize("is_group", [False, True])
@@ -187,9 +187,9 @@ def test_frame_visits_few_lines_of_large_run() -> None:
     class Counting(dict):  # type: ignore[type-arg]
         def values(self):  # type: ignore[no-untyped-def]
             nonlocal touched
-            for each in super().values():
+            for value in super().values():
                 touched += 1
-                yield each
+                yield value
 
     board.line("pick").active = Counting(lines)
     rows = board.rows(30)
@@ -257,7 +257,7 @@ def test_board_can_be_built_from_run_view() -> None:
 def test_large_map_is_collapsed_by_default() -> None:
     items = tuple(step(f"pick[{i}]", "failed" if i == 7 else "succeeded") for i in range(20))
     view = run_of(PLAN, step("fetch"), step("pick", "failed", children=items, map_total=20, map_done=20), step("ship"))
-    lines = ["".join(piece for piece, _ in line) for line in tree_lines(Board.of(view), START)]
+    lines = ["".join(segment for segment, _ in line) for line in tree_lines(Board.of(view), START)]
     assert lines == ["✓ fetch", "✗ pick 19/20, 1 failed", "  ✗ pick[7]", "  … 19 succeeded", "✓ ship"]
     assert len(tree_lines(Board.of(view), START, everything=True)) == 23
 
@@ -266,7 +266,7 @@ def test_items_of_a_killed_run_are_not_counted_as_running() -> None:
     items = tuple(step(f"pick[{i}]", "running") for i in range(MAX_ITEMS + 10))
     view = run_of(PLAN, step("pick", "running", children=items, map_total=len(items)), status="running")
     lines = tree_lines(Board.of(attrs.evolve(view, paused=INTERRUPTED)), START)
-    assert "  … 10 interrupted" in ["".join(piece for piece, _ in line) for line in lines]
+    assert "  … 10 interrupted" in ["".join(segment for segment, _ in line) for line in lines]
 
 
 def test_label_of_unstarted_map() -> None:
@@ -275,7 +275,7 @@ def test_label_of_unstarted_map() -> None:
 
 def test_step_duration_excludes_paused_time() -> None:
     board, history, written = Board(PLAN), History(), []
-    lines = PlainLines(board, "shop-1", START, lambda pieces: written.append("".join(text for text, _ in pieces)))
+    lines = PlainLines(board, "shop-1", START, lambda segments: written.append("".join(text for text, _ in segments)))
     for path, what in (("fetch", "running"), ("", "paused"), ("", "resumed"), ("fetch", "succeeded")):
         event = history.event(path, what)
         lines.event(event, board.apply(event))
@@ -284,16 +284,16 @@ def test_step_duration_excludes_paused_time() -> None:
 
 def test_wide_map_prints_deciles_and_failures() -> None:
     board, history, written = Board(PLAN), History(), []
-    lines = PlainLines(board, "shop-1", START, lambda pieces: written.append("".join(text for text, _ in pieces)))
+    lines = PlainLines(board, "shop-1", START, lambda segments: written.append("".join(text for text, _ in segments)))
     board.line("pick").total = 200
     for item in range(200):
         event = history.event(f"pick[{item}]", "failed" if item == 50 else "succeeded")
         lines.event(event, board.apply(event))
     assert len(written) == 9 + 1
-    said = [line.split(maxsplit=1)[1].split() for line in written]
-    assert said[0] == ["pick", "running:", "20/200"]
-    assert said[2][:2] == ["pick[50]", "failed"]
-    assert said[-1] == ["pick", "running:", "179/200,", "1", "failed"]
+    rows = [line.split(maxsplit=1)[1].split() for line in written]
+    assert rows[0] == ["pick", "running:", "20/200"]
+    assert rows[2][:2] == ["pick[50]", "failed"]
+    assert rows[-1] == ["pick", "running:", "179/200,", "1", "failed"]
 
 
 def test_running_step_shows_latest_progress() -> None:
@@ -322,8 +322,12 @@ def test_only_user_pause_is_waited_for(reason: str, waits: bool) -> None:
 
 def test_unplaceable_step_with_queue_timeout_counts_as_timer() -> None:
     limited = plan_of(attrs.evolve(task("fetch"), queue_timeout_ms=1000))
-    why = "unplaceable: no live member has the label gpu"
-    for plan, reason, ends in ((limited, why, True), (limited, "gave up after 3 attempts", False), (PLAN, why, False)):
+    expected_reason = "unplaceable: no live member has the label gpu"
+    for plan, reason, ends in (
+        (limited, expected_reason, True),
+        (limited, "gave up after 3 attempts", False),
+        (PLAN, expected_reason, False),
+    ):
         board = board_after(("", "running"), ("fetch", "running"), ("fetch", "waiting", reason), plan=plan)
         assert board.is_idle(timers_count=True) is not ends
         board.apply(History().event("fetch", "queued"))

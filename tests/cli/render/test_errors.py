@@ -61,18 +61,18 @@ def test_group_containing_unexpected_error_is_a_crash(capsys: pytest.CaptureFixt
 
 
 @pytest.mark.parametrize(
-    ("error", "said"),
+    ("error", "message"),
     [
         (OSError(28, "No space left on device", "logs/a.log"), "No space left on device: logs/a.log"),
         (MemoryError(), "out of memory"),
     ],
 )
 def test_system_error_is_not_reported_as_bug(
-    capsys: pytest.CaptureFixture[str], tmp_path: Path, error: Exception, said: str
+    capsys: pytest.CaptureFixture[str], tmp_path: Path, error: Exception, message: str
 ) -> None:
     assert report(raised(error)) == 1
     (crash,) = tmp_path.glob("graft-crash-*.txt")
-    assert capsys.readouterr().err == f"error: {said}\n  the system call failed; the details are in {crash}\n"
+    assert capsys.readouterr().err == f"error: {message}\n  the system call failed; the details are in {crash}\n"
 
 
 def test_traceback_is_shown_on_request(

@@ -132,7 +132,7 @@ class Stream:
 
 
 @pytest.mark.parametrize(
-    ("environment", "terminal", "wanted"),
+    ("environment", "terminal", "expected"),
     [
         ({}, True, True),
         ({}, False, False),
@@ -144,8 +144,8 @@ class Stream:
         ({"TERM": "dumb"}, True, False),
     ],
 )
-def test_colour_detection(environment: dict[str, str], terminal: bool, wanted: bool) -> None:
-    assert has_color(Stream(terminal=terminal), environment) is wanted  # type: ignore[arg-type]
+def test_colour_detection(environment: dict[str, str], terminal: bool, expected: bool) -> None:
+    assert has_color(Stream(terminal=terminal), environment) is expected  # type: ignore[arg-type]
 
 
 def test_paint_and_symbols() -> None:
@@ -162,7 +162,7 @@ def test_walk_steps_is_depth_first_and_iterative() -> None:
         deep = step("a", children=(deep, step("b")))
     assert sum(1 for _ in walk_steps((deep,))) == 10_001
     view = run_of(plan_of(task("a")), step("a", children=(step("a[0]"), step("a[1]"))), step("b"))
-    assert [each.path for each in walk_steps(view.steps)] == ["a", "a[0]", "a[1]", "b"]
+    assert [step.path for step in walk_steps(view.steps)] == ["a", "a[0]", "a[1]", "b"]
 
 
 @pytest.mark.parametrize(
@@ -177,5 +177,5 @@ def test_walk_steps_is_depth_first_and_iterative() -> None:
     ],
 )
 def test_exit_codes(status: str, steps: list[str], code: int) -> None:
-    view = run_of(plan_of(task("a")), *(step(f"s{i}", each) for i, each in enumerate(steps)), status=status)
+    view = run_of(plan_of(task("a")), *(step(f"s{i}", state) for i, state in enumerate(steps)), status=status)
     assert exit_code(view) == code

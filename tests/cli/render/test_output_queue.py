@@ -86,8 +86,8 @@ def test_partial_flushes_preserve_line_order() -> None:
         for line in lines:
             outlet.add(line)
         outlet.flush_nowait()  # the data exceeds the pipe's capacity
-        found = [reader.readline().rstrip("\n") for _ in range(50)]
-        while len(found) < len(lines):
+        received = [reader.readline().rstrip("\n") for _ in range(50)]
+        while len(received) < len(lines):
             outlet.flush_nowait()
-            found.append(reader.readline().rstrip("\n"))
-        assert found == lines
+            received.append(reader.readline().rstrip("\n"))
+        assert received == lines

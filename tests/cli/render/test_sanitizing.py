@@ -94,9 +94,9 @@ def test_run_data_cannot_control_terminal(flow: Path) -> None:
 
 
 def test_redirected_output_is_sanitized_except_logs(flow: Path, graft: Any) -> None:
-    ended = graft("run", "flow.toml", "--text", EVIL)
-    assert not harm(ended.out + ended.err)
-    assert "ValueError: a\\x1b[2J" in ended.err
+    result = graft("run", "flow.toml", "--text", EVIL)
+    assert not harm(result.out + result.err)
+    assert "ValueError: a\\x1b[2J" in result.err
     assert "\x1b[2J" in graft("logs", "last", "fail").out
 
 
@@ -141,11 +141,11 @@ def test_outputs_are_the_same_json_in_every_encoding(write: Any, tmp_path: Path,
     )
     for options in ((), ("--json",)):
         command = [*graft_command(), "run", "flow.toml", *options]
-        ended = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, timeout=60)
-        assert ended.returncode == 0, ended.stderr
-        last = json.loads(ended.stdout.splitlines()[-1])
+        result = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, timeout=60)
+        assert result.returncode == 0, result.stderr
+        last = json.loads(result.stdout.splitlines()[-1])
         assert (last["outputs"] if options else last) == {"a": "Zoë ✓ 🦊"}
-        assert b"?" not in ended.stdout
+        assert b"?" not in result.stdout
 
 
 def test_unencodable_characters_are_escaped() -> None:
@@ -163,7 +163,7 @@ def test_all_output_goes_through_sanitizer() -> None:
         ("app.py", "echo"),  # the version string
         ("explain.py", "print"),  # built-in text rendered with Rich
     }
-    found = set()
+    uses = set()
     for file in Path(graft.cli.__file__).parent.rglob("*.py"):
         for node in ast.walk(ast.parse(file.read_text())):
             if not isinstance(node, ast.Call):
@@ -173,6 +173,6 @@ def test_all_output_goes_through_sanitizer() -> None:
             if called in ("print", "click.echo", "echo", "click.secho") or re.fullmatch(
                 r"sys\.std(out|err)\.(write|writelines)|Console\(\)\.print", called
             ):
-                found.add((file.name, name))
-    assert found <= allowed, found - allowed
-    assert allowed <= found, "a place that is allowed and is not there any more"
+                uses.add((file.name, name))
+    assert uses <= allowed, uses - allowed
+    assert allowed <= uses, "a place that is allowed and is not there any more"

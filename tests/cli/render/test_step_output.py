@@ -50,7 +50,7 @@ def ending(text: str) -> int:
 
 
 @pytest.mark.parametrize(
-    ("asked", "environment", "on_terminal", "more", "shown"),
+    ("requested", "environment", "on_terminal", "more", "shown"),
     [
         (None, {}, True, {}, "all"),
         (None, {}, False, {}, "failed"),
@@ -64,34 +64,34 @@ def ending(text: str) -> int:
     ],
 )
 def test_log_mode_selection(
-    asked: str | None, environment: Mapping[str, str], on_terminal: bool, more: dict[str, bool], shown: str
+    requested: str | None, environment: Mapping[str, str], on_terminal: bool, more: dict[str, bool], shown: str
 ) -> None:
-    assert choose_log_mode(asked, environment, on_terminal=on_terminal, **more) == shown
+    assert choose_log_mode(requested, environment, on_terminal=on_terminal, **more) == shown
 
 
-@pytest.mark.parametrize("kept", [[], ["--ephemeral"]])
-def test_without_flags_only_failures_are_printed(graft: Graft, shop: Path, kept: list[str]) -> None:
-    ended = graft("run", "flow.toml", *kept)
-    assert ended.code == 1
-    said = lines_of(ended.err)
-    assert sorted(line for line in said if line.startswith("    │")) == TAIL  # stdout and stderr may interleave
-    assert not any(" | " in line for line in said)
-    assert sorted(each.name for each in shop.iterdir() if each.name != ".graft") == ["flow.toml"]
+@pytest.mark.parametrize("expected", [[], ["--ephemeral"]])
+def test_without_flags_only_failures_are_printed(graft: Graft, shop: Path, expected: list[str]) -> None:
+    result = graft("run", "flow.toml", *expected)
+    assert result.code == 1
+    lines = lines_of(result.err)
+    assert sorted(line for line in lines if line.startswith("    │")) == TAIL  # stdout and stderr may interleave
+    assert not any(" | " in line for line in lines)
+    assert sorted(path.name for path in shop.iterdir() if path.name != ".graft") == ["flow.toml"]
 
 
-@pytest.mark.parametrize("kept", [[], ["--ephemeral"]])
-def test_logs_all_streams_every_line(graft: Graft, shop: Path, kept: list[str]) -> None:
-    ended = graft("run", "flow.toml", "--logs", "all", *kept)
-    said = lines_of(ended.err)
-    shown = [line for line in said if " | " in line]
+@pytest.mark.parametrize("expected", [[], ["--ephemeral"]])
+def test_logs_all_streams_every_line(graft: Graft, shop: Path, expected: list[str]) -> None:
+    result = graft("run", "flow.toml", "--logs", "all", *expected)
+    lines = lines_of(result.err)
+    shown = [line for line in lines if " | " in line]
     assert sorted(shown) == sorted([*PREFIXED, "ship | loading", "ship | no van"])
-    assert all(said.index(line) < ending(ended.err) for line in shown)
+    assert all(lines.index(line) < ending(result.err) for line in shown)
 
 
 def test_logs_none_hides_step_output(graft: Graft, shop: Path) -> None:
-    ended = graft("run", "flow.toml", "--logs", "none")
-    assert "ship  exit.3: the command exited with 3" in ended.err
-    assert not any(word in ended.err for word in ("loading", "no van", "picking"))
+    result = graft("run", "flow.toml", "--logs", "none")
+    assert "ship  exit.3: the command exited with 3" in result.err
+    assert not any(word in result.err for word in ("loading", "no van", "picking"))
 
 
 def test_quiet_and_verbose(graft: Graft, shop: Path) -> None:
@@ -113,23 +113,23 @@ def test_quiet_and_verbose(graft: Graft, shop: Path) -> None:
 def test_lines_as_json(graft: Graft, shop: Path) -> None:
     (shop / "van").touch()
     plain = [json.loads(line) for line in graft("run", "flow.toml", "--json").out.splitlines()]
-    assert {each["type"] for each in plain} == {"event", "result"}
-    told = [json.loads(line) for line in graft("run", "flow.toml", "--json", "--logs", "all").out.splitlines()]
-    logs = {(each["path"], each["text"]) for each in told if each["type"] == "log"}
+    assert {record["type"] for record in plain} == {"event", "result"}
+    records = [json.loads(line) for line in graft("run", "flow.toml", "--json", "--logs", "all").out.splitlines()]
+    logs = {(record["path"], record["text"]) for record in records if record["type"] == "log"}
     assert ("pick[1]", "picking blue") in logs
     assert len(logs) == 4
-    assert told[-1]["type"] == "result"
+    assert records[-1]["type"] == "result"
 
 
 def groups(text: str) -> dict[str, list[str]]:
     """Return the lines of each GitHub Actions log group, excluding the stop-commands markers."""
-    found: dict[str, list[str]] = {}
+    sections: dict[str, list[str]] = {}
     name = token = ""
     for line in text.splitlines():
         if line.startswith("::group::"):
             name = line.removeprefix("::group::")
-            assert name not in found
-            found[name] = []
+            assert name not in sections
+            sections[name] = []
         elif line.startswith("::stop-commands::"):
             token = line.removeprefix("::stop-commands::")
         elif line == f"::{token}::":
@@ -138,14 +138,14 @@ def groups(text: str) -> dict[str, list[str]]:
             assert not token
             name = ""
         elif name:
-            found[name].append(line)
-    return found
+            sections[name].append(line)
+    return sections
 
 
 def test_github_actions_log_groups(graft: Graft, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("GITHUB_ACTIONS", "true")
     failed = graft("run", "flow.toml").err
-    assert {name: sorted(said) for name, said in groups(failed).items()} == {"ship": ["loading", "no van"]}
+    assert {name: sorted(lines) for name, lines in groups(failed).items()} == {"ship": ["loading", "no van"]}
     assert "::error title=ship::exit.3: the command exited with 3" in lines_of(failed)
     every = graft("run", "flow.toml", "--logs", "all").err
     names = ["fetch", "pick[0] red", "pick[1] blue", "ship"]
@@ -159,17 +159,17 @@ def test_github_actions_log_groups(graft: Graft, shop: Path, monkeypatch: pytest
 def test_step_cannot_inject_workflow_commands(graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("GITHUB_ACTIONS", "true")
     write("flow.toml", 'graft = 1\nname = "bad"\n[nodes.a]\nrun = "echo ::endgroup::; echo ::add-path::x; exit 1"\n')
-    said = lines_of(graft("run", "flow.toml").err)
-    begin = next(at for at, line in enumerate(said) if line.startswith("::stop-commands::"))
-    end = said.index(f"::{said[begin].removeprefix('::stop-commands::')}::")
-    assert said[begin + 1 : end] == ["::endgroup::", "::add-path::x"]
+    lines = lines_of(graft("run", "flow.toml").err)
+    start = next(at for at, line in enumerate(lines) if line.startswith("::stop-commands::"))
+    end = lines.index(f"::{lines[start].removeprefix('::stop-commands::')}::")
+    assert lines[start + 1 : end] == ["::endgroup::", "::add-path::x"]
 
 
 def test_retry_shows_only_new_output(graft: Graft, shop: Path) -> None:
     graft("run", "flow.toml", "--id", "mine")
     (shop / "van").touch()
-    ended = graft("retry", "mine", "--logs", "all")
-    assert [line for line in lines_of(ended.err) if " | " in line] == ["ship | loading"]
+    result = graft("retry", "mine", "--logs", "all")
+    assert [line for line in lines_of(result.err) if " | " in line] == ["ship | loading"]
 
 
 def test_waiting_run_shows_step_output(graft: Graft, write: Any) -> None:
@@ -183,17 +183,17 @@ def test_waiting_run_shows_step_output(graft: Graft, write: Any) -> None:
         retry = { attempts = 1, then = "pause" }
         """,
     )
-    ended = graft("run", "flow.toml", "--logs", "all")
-    assert ended.code == 3
-    assert "a | trying" in lines_of(ended.err)
+    result = graft("run", "flow.toml", "--logs", "all")
+    assert result.code == 3
+    assert "a | trying" in lines_of(result.err)
 
 
 def test_control_sequences_are_escaped(graft: Graft, write: Any) -> None:
     write("flow.toml", 'graft = 1\nname = "odd"\n[nodes.a]\nrun = "printf \'\\\\033[2Jgone\\\\n\'"\n')
-    ended = graft("run", "flow.toml", "--logs", "all")
-    assert ended.code == 0
-    assert "a | \\x1b[2Jgone" in ended.err
-    assert "\x1b" not in ended.err
+    result = graft("run", "flow.toml", "--logs", "all")
+    assert result.code == 0
+    assert "a | \\x1b[2Jgone" in result.err
+    assert "\x1b" not in result.err
 
 
 def test_logs_appear_above_live_tree(shop: Path) -> None:
@@ -215,8 +215,8 @@ def test_slow_reader_does_not_block_step(write: Any, tmp_path: Path, count: int)
     with Program("run", "flow.toml", "--logs", "all", cwd=tmp_path) as program:
         (tmp_path / "done").read_bytes()  # no output has been consumed yet
         assert program.end() == 0
-    said = program.err.splitlines()
-    assert [line for line in said if line.startswith("a | ")] == [f"a | {n + 1}" for n in range(count)] + ["a | last"]
+    lines = program.err.splitlines()
+    assert [line for line in lines if line.startswith("a | ")] == [f"a | {n + 1}" for n in range(count)] + ["a | last"]
 
 
 TOLERATED = """
@@ -244,11 +244,11 @@ def test_tolerated_failures_show_log_tail(graft: Graft, write: Any, tmp_path: Pa
     write("flow.toml", TOLERATED)
     if code:
         (tmp_path / "broken").touch()
-    ended = graft("run", "flow.toml")
-    assert ended.code == code
-    assert "\ntest[1]  exit.3: the command exited with 3  (tolerated)\n    │ tests of 3\n" in ended.err
-    assert "\nlint  exit.4: the command exited with 4  (tolerated)\n    │ untidy\n" in ended.err
-    assert "end  exit.1: the command exited with 1\n" in ended.err or not code
+    result = graft("run", "flow.toml")
+    assert result.code == code
+    assert "\ntest[1]  exit.3: the command exited with 3  (tolerated)\n    │ tests of 3\n" in result.err
+    assert "\nlint  exit.4: the command exited with 4  (tolerated)\n    │ untidy\n" in result.err
+    assert "end  exit.1: the command exited with 1\n" in result.err or not code
     assert "tests of" not in graft("run", "flow.toml", "--logs", "none").err
     assert "tolerated" not in graft("run", "flow.toml", "-q").err
 
@@ -265,11 +265,11 @@ def test_tolerated_failures_are_github_actions_warnings(
 ) -> None:
     monkeypatch.setenv("GITHUB_ACTIONS", "true")
     write("flow.toml", TOLERATED)
-    for asked in ([], ["--logs", "failed"]):
-        said = graft("run", "flow.toml", *asked).err
-        assert groups(said) == {"test[1]": ["tests of 3"], "lint": ["untidy"]}
-        assert "::warning title=test[1]::exit.3: the command exited with 3" in lines_of(said)
-        assert "::error" not in said
+    for flags in ([], ["--logs", "failed"]):
+        output = graft("run", "flow.toml", *flags).err
+        assert groups(output) == {"test[1]": ["tests of 3"], "lint": ["untidy"]}
+        assert "::warning title=test[1]::exit.3: the command exited with 3" in lines_of(output)
+        assert "::error" not in output
 
 
 def test_step_paths_in_hints_are_shell_quoted(graft: Graft, write: Any) -> None:

@@ -46,8 +46,8 @@ async def test_each_version_needs_a_new_marker(triggers):
 
 async def test_file_that_stays_never_fires_again(tmp_path, monkeypatch):
     monkeypatch.setattr(files, "EXPIRY_INTERVAL_SECONDS", 0)
-    kept, moved = tmp_path / "flows/kept.csv", tmp_path / "flows/moved.csv"
-    write(kept)
+    unmoved, moved = tmp_path / "flows/kept.csv", tmp_path / "flows/moved.csv"
+    write(unmoved)
     write(moved)
     async with open_triggers(tmp_path) as triggers:
         await triggers.deploy(AT_ONCE)
@@ -58,9 +58,9 @@ async def test_file_that_stays_never_fires_again(tmp_path, monkeypatch):
         triggers.skip_days(monkeypatch, 100)
         await watcher.TriggerWatcher(triggers.host).expire_receipts()
         assert await triggers.poll() == 0
-        kept.unlink()  # briefly, as when a volume is remounted
+        unmoved.unlink()  # briefly, as when a volume is remounted
         assert await triggers.poll() == 0
-        write(kept)
+        write(unmoved)
         write(moved)
         await triggers.poll()
         assert await triggers.texts() == ["moved.csv 1"]
@@ -121,8 +121,8 @@ def test_scan_skips_partial_hidden_and_special_files(tmp_path, pattern, expected
     (root / "loop").symlink_to(root)
     (root / "broken").symlink_to("nowhere")
     os.mkfifo(root / "pipe")
-    found = find_files(f"{glob.escape(str(root))}/{pattern}", "")
-    assert sorted(os.path.basename(file.path) for file in found) == expected.split()
+    paths = find_files(f"{glob.escape(str(root))}/{pattern}", "")
+    assert sorted(os.path.basename(file.path) for file in paths) == expected.split()
 
 
 async def test_renamed_trigger_repeats_no_file(triggers):

@@ -154,8 +154,8 @@ def serve_ui(data, browser, **process_options):
 
 def _stop_daemon(data):
     """Stop the daemon that `graft ui` started, which a schedule or trigger would keep alive."""
-    holder = read_holder(data / LOCK)
-    if holder and "--detach" in holder.command and holder.is_alive():
+    owner = read_holder(data / LOCK)
+    if owner and "--detach" in owner.command and owner.is_alive():
         with suppress(ProcessLookupError):
-            os.kill(holder.pid, signal.SIGTERM)
-        until_sync(lambda: not holder.is_alive())
+            os.kill(owner.pid, signal.SIGTERM)
+        until_sync(lambda: not owner.is_alive())

@@ -89,9 +89,9 @@ def test_pause_resume_and_cancel(open_run, page):
 
 
 def test_retry_and_rerun_do_what_their_previews_show(open_run, page, tmp_path):
-    def expect_preview(rerun, kept):
+    def expect_preview(rerun, reused):
         expect(page.get_by_role("list", name="Will run").get_by_role("listitem")).to_have_text(rerun)
-        expect(page.get_by_role("list", name="Results kept").get_by_role("listitem")).to_have_text(kept)
+        expect(page.get_by_role("list", name="Results kept").get_by_role("listitem")).to_have_text(reused)
 
     nodes = """
         fetch = { run = "echo fetch >> ran" }
