@@ -28,7 +28,7 @@ from graft.transport.peers import Hello, PeerHub
 from graft.transport.proto import graft_pb2
 from graft.transport.server import open_server
 from tests.bench.floor import row
-from tests.support.network import Dice
+from tests.support.network import FixedEntropy
 from tests.support.services import make_services
 
 MESSAGES, WINDOW, CALLS, ROUNDS = 20_000, 256, 500, 3
@@ -39,7 +39,7 @@ BACK = HeartbeatReply("b", "a", 1 << 60, 5, 1000)
 
 def make_hub(me: str, certificates: DevCertificates, receive: Any) -> PeerHub:
     security = ClientSecurity(certificates.members[me], "demo")
-    return PeerHub(me, receive, hello=lambda: Hello("c", me, 1, "", 1), entropy=Dice(), security=security)
+    return PeerHub(me, receive, hello=lambda: Hello("c", me, 1, "", 1), entropy=FixedEntropy(), security=security)
 
 
 def other(certificates: DevCertificates, pipe: Connection) -> None:

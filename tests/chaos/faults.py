@@ -17,7 +17,7 @@ import trio
 from graft.errors import GraftError
 from graft.member.server.recovery import preview_recovery
 from tests.chaos.fleet import Fleet, limit_file_size, poll
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
 MIB: Final = 1 << 20
 
@@ -365,7 +365,7 @@ async def is_voter(fleet: Fleet, member: str, besides: int = 0) -> None:
                 for peer in await client.members()
             )
 
-    await poll(probe, 2 * PATIENCE_SECONDS)
+    await poll(probe, 2 * DEFAULT_TIMEOUT_SECONDS)
     for _ in range(2):  # the joint configuration, then the final one
         await all_committed(fleet)
 

@@ -29,7 +29,7 @@ from graft.security.certs import DevCertificates, generate_dev_certificates
 from graft.security.tls import ClientSecurity
 from tests.chaos.relay import Relays
 from tests.support.freezing import frozen_tree
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 NAME: Final = "chaos"
@@ -142,12 +142,12 @@ class Fleet:
         finally:
             self.processes[id].is_stopped = False
 
-    async def shut_down(self, id: str, seconds: float = PATIENCE_SECONDS) -> int:
+    async def shut_down(self, id: str, seconds: float = DEFAULT_TIMEOUT_SECONDS) -> int:
         """Stop a member gracefully with SIGTERM and return its exit code."""
         self._signal(id, signal.SIGTERM)
         return await self.wait_for_exit(id, seconds)
 
-    async def wait_for_exit(self, id: str, seconds: float = PATIENCE_SECONDS) -> int:
+    async def wait_for_exit(self, id: str, seconds: float = DEFAULT_TIMEOUT_SECONDS) -> int:
         """Wait for a member to exit and return its exit code."""
         child = self.processes[id].child
         assert child is not None
@@ -194,13 +194,15 @@ class Fleet:
 
     # Queries
 
-    def client(self, *ids: str, patience_seconds: float = PATIENCE_SECONDS, role: str = "operator") -> graft.Client:
+    def client(
+        self, *ids: str, patience_seconds: float = DEFAULT_TIMEOUT_SECONDS, role: str = "operator"
+    ) -> graft.Client:
         """Return a client for the given members, or for all of them by default."""
         addresses = [f"127.0.0.1:{self.processes[id].port}" for id in ids or self.processes]
         return self.client_at(*addresses, patience_seconds=patience_seconds, role=role)
 
     def client_at(
-        self, *addresses: str, patience_seconds: float = PATIENCE_SECONDS, role: str = "operator"
+        self, *addresses: str, patience_seconds: float = DEFAULT_TIMEOUT_SECONDS, role: str = "operator"
     ) -> graft.Client:
         security = None
         if self.certificates is not None:
@@ -240,7 +242,7 @@ class Fleet:
                 nursery.start_soon(fetch_status, id)
         return statuses
 
-    async def leader(self, seconds: float = PATIENCE_SECONDS) -> str:
+    async def leader(self, seconds: float = DEFAULT_TIMEOUT_SECONDS) -> str:
         """Wait for a leader that a majority recognizes, and return its id."""
 
         async def probe() -> str | None:
@@ -257,7 +259,7 @@ class Fleet:
 
         return str(await poll(probe, seconds))
 
-    async def all_live(self, *ids: str, seconds: float = PATIENCE_SECONDS) -> None:
+    async def all_live(self, *ids: str, seconds: float = DEFAULT_TIMEOUT_SECONDS) -> None:
         """Wait until the cluster considers `ids` live. Defaults to all running members."""
 
         async def probe() -> bool:
@@ -269,7 +271,7 @@ class Fleet:
 
         await poll(probe, seconds)
 
-    async def settled(self, seconds: float = PATIENCE_SECONDS) -> dict[str, ClusterStatus]:
+    async def settled(self, seconds: float = DEFAULT_TIMEOUT_SECONDS) -> dict[str, ClusterStatus]:
         """Wait until all running members reach the same applied index, and check that their states match."""
 
         async def equal() -> dict[str, ClusterStatus] | None:
@@ -284,7 +286,7 @@ class Fleet:
         return dict(statuses)
 
 
-async def poll(condition: Callable[[], Awaitable[Any]], seconds: float = PATIENCE_SECONDS) -> Any:
+async def poll(condition: Callable[[], Awaitable[Any]], seconds: float = DEFAULT_TIMEOUT_SECONDS) -> Any:
     """Wait like `until`, but check less often, since each check opens TLS connections to busy members."""
 
     async def check() -> Any:

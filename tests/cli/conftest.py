@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 from graft.cli import main
-from tests.support.commands import Ended, Graft
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.commands import CommandResult, Graft
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
 SHORT_WAITS = (
     "graft.cli.read_session.FLUSH_TIMEOUT_SECONDS",
@@ -39,16 +39,16 @@ def plain_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 def generous_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raise the limits that a busy machine could exceed. Subprocesses keep the defaults."""
     for name in SHORT_WAITS:
-        monkeypatch.setattr(name, PATIENCE_SECONDS)
+        monkeypatch.setattr(name, DEFAULT_TIMEOUT_SECONDS)
 
 
 @pytest.fixture
 def graft(capsys: pytest.CaptureFixture[str]) -> Graft:
-    def call(*argv: str) -> Ended:
+    def call(*argv: str) -> CommandResult:
         capsys.readouterr()
         code = main(argv)
         shown = capsys.readouterr()
-        return Ended(code, shown.out, shown.err)
+        return CommandResult(code, shown.out, shown.err)
 
     return call
 

@@ -34,8 +34,8 @@ from graft.storage.blobs.objects import ObjectBlobs
 from graft.transport.memory import MemoryNetwork
 from graft.worker import WorkerSettings, open_worker
 from graft_dsl import compile_text
-from tests.raft_driver.members import HASTY, Clock, Dice
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.raft_driver.members import HASTY, Clock, SplitMix64
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
 # Without `steady_clock`, a stalled machine can expire these leases and change the leader at any time.
 TIMES = LeaseTimes(lease=1.5, grace=0.3)
@@ -73,7 +73,7 @@ class Node:
                 Founding(self.id, None if founders is None else tuple(founders)),
                 self.store,
                 self.clock,
-                Dice(self.cluster.dice.u64()),
+                SplitMix64(self.cluster.dice.u64()),
                 self.snapshots,
                 self.cluster.network.transport(self.id),
                 self.cluster.config,
@@ -152,7 +152,7 @@ class Cluster:
     def __init__(self, nursery: trio.Nursery, ids: Iterable[str], base: Path, directory: Path | None) -> None:
         self.nursery, self.base, self.directory = nursery, base, directory
         self.network = MemoryNetwork()
-        self.dice = Dice(7)
+        self.dice = SplitMix64(7)
         self.slots: tuple[tuple[str, int], ...] = (("*", 64),)
         self.times, self.config = TIMES, CONFIG
         self.files: Path | None = None  # parent of the members' file directories
@@ -198,7 +198,7 @@ class Cluster:
         compiled = compile_text("graft = 1\nname = 'f'\n" + flow, filename="flow.toml", base=self.base)
         return await node.member.runs.start_run(Start(compiled.plan, params, base=self.base, run_id=run_id))
 
-    async def end(self, node: Node, run_id: str, seconds: float = PATIENCE_SECONDS) -> RunView:
+    async def end(self, node: Node, run_id: str, seconds: float = DEFAULT_TIMEOUT_SECONDS) -> RunView:
         """Wait for the run to finish, and return `node`'s view of it."""
         with trio.fail_after(seconds):
             await node.member.runs.wait_end(run_id)

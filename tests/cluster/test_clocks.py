@@ -11,7 +11,7 @@ import trio
 from graft.platform.system import SystemClock
 from tests.cluster.members import open_cluster
 from tests.raft_driver.members import Clock
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
 DAY_MS = 86_400_000
 NAP = "[nodes.nap]\nsleep = '1h'\n"
@@ -25,7 +25,7 @@ async def test_skewed_leader_uses_the_majority_clock(
     epoch_ms = SystemClock().wall() - round(trio.current_time() * 1000)  # on real time, a stall would look like skew
     monkeypatch.setattr(Clock, "wall", lambda clock: epoch_ms + round(clock.monotonic() * 1000) + clock.set_ms)
     monkeypatch.setattr(Clock, "boottime", Clock.monotonic)
-    with trio.fail_after(2 * PATIENCE_SECONDS), caplog.at_level(logging.WARNING, "graft"):
+    with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS), caplog.at_level(logging.WARNING, "graft"):
         async with open_cluster(tmp_path, "abc") as cluster:
             first = await cluster.leader()
             wrong, last = (node for node in cluster.running if node is not first)

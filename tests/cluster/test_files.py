@@ -36,7 +36,7 @@ from graft.transport.proto import graft_pb2 as pb
 from graft.transport.server import open_server
 from graft.worker import Assignment, Outcome, Settle
 from tests.cluster.members import Cluster, Node, open_cluster
-from tests.support.waiting import PATIENCE_SECONDS, never, pause, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, never, pause, until
 
 MAKE = """
 [params.then]
@@ -92,7 +92,7 @@ async def test_stopped_exchange_rejects_replication_requests(base: Path) -> None
             nursery.start_soon(files.run)
             await until(lambda: files._nursery is not None)
             nursery.cancel_scope.cancel()
-        answer = await cluster["b"].member.rpc.call("a", KIND, msgspec.msgpack.encode([]), PATIENCE_SECONDS)
+        answer = await cluster["b"].member.rpc.call("a", KIND, msgspec.msgpack.encode([]), DEFAULT_TIMEOUT_SECONDS)
         assert answer.refused == "not_ready"
 
 
@@ -114,14 +114,14 @@ async def test_concurrent_fetches_do_not_deadlock(base: Path) -> None:
             with pytest.raises(StoreCorrupt):  # every transfer is empty
                 await files.fetch(f"{number:064x}", seconds=0)
 
-        with trio.fail_after(PATIENCE_SECONDS):
+        with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
             async with trio.open_nursery() as nursery:
                 for number in range(100):
                     nursery.start_soon(fetch, number)
 
 
 async def test_file_is_fetched_from_another_member(base: Path) -> None:
-    with trio.fail_after(PATIENCE_SECONDS):
+    with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
         async with members(base) as cluster:
             run_id = await cluster.start(MAKE + READ, cluster["b"], then="true")
             assert (await cluster.end(cluster["b"], run_id)).outputs == {"text": "hello"}
@@ -138,7 +138,7 @@ async def test_file_is_fetched_from_another_member(base: Path) -> None:
 
 async def test_a_file_outlives_the_member_that_made_it(base: Path) -> None:
     """The file is durable as soon as its step has succeeded."""
-    with trio.fail_after(2 * PATIENCE_SECONDS):
+    with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS):
         async with members(base) as cluster:
             wait = "[nodes.pause]\nneeds = ['make']\nwait = 'signal'\nsignal = 'go'\n"
             flow = MAKE + wait + READ.replace("[nodes.read]", "[nodes.read]\nneeds = ['pause']")
@@ -160,7 +160,7 @@ async def test_a_file_outlives_the_member_that_made_it(base: Path) -> None:
 async def test_wiped_member_recovers_all_surviving_files(base: Path) -> None:
     """Regression test: one lost file stalled repair for an hour, leaving the others under-replicated."""
     flow = "[nodes.make]\nrun = 'for i in 1 2 3; do echo $i > made$i; done'\nartifacts = ['made*']\n"
-    with trio.fail_after(2 * PATIENCE_SECONDS):
+    with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS):
         async with members(base) as cluster:
             assert (await cluster.end(cluster["b"], await cluster.start(flow, cluster["b"]))).status == "succeeded"
             await until(lambda: all(len(kept(node)) == 3 for node in cluster.running))
@@ -177,7 +177,7 @@ async def test_wiped_member_recovers_all_surviving_files(base: Path) -> None:
 
 async def test_step_succeeds_only_after_its_file_is_replicated(base: Path) -> None:
     """Its member is partitioned while it runs, so no other member can receive the file."""
-    with trio.fail_after(2 * PATIENCE_SECONDS):
+    with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS):
         async with members(base) as cluster:
             then = "touch began; until test -e go; do sleep 0.05; done"
             run_id = await cluster.start(MAKE + READ, cluster["b"], then=then)
@@ -202,7 +202,7 @@ async def test_full_disk_on_one_member_blocks_no_step(base: Path, monkeypatch: p
         return put(blobs, pieces, sha256)
 
     monkeypatch.setattr(BlobDirectory, "put", put_unless_full)
-    with trio.fail_after(2 * PATIENCE_SECONDS):
+    with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS):
         async with members(base) as cluster:
             run_id = await cluster.start(MAKE + READ, cluster["b"], then="true")
             assert (await cluster.end(cluster["b"], run_id)).outputs == {"text": "hello"}
@@ -210,7 +210,7 @@ async def test_full_disk_on_one_member_blocks_no_step(base: Path, monkeypatch: p
 
 
 async def test_crash_before_settling_records_no_artifact(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with trio.fail_after(2 * PATIENCE_SECONDS):
+    with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS):
         async with members(base) as cluster:
             with monkeypatch.context() as patch:
                 patch.setattr(Host, "_settled", lambda *_: None)
@@ -281,7 +281,7 @@ async def test_idle_file_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -
 async def test_shared_storage_replaces_replication(base: Path) -> None:
     store = MemoryStore()
     shared, later = ObjectBlobs(store, "memory"), ObjectBlobs(store, "memory", min_age_seconds=0)
-    with trio.fail_after(2 * PATIENCE_SECONDS):
+    with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS):
         async with members(base, shared) as cluster:
             wait = "[nodes.pause]\nneeds = ['make']\nwait = 'signal'\nsignal = 'go'\n"
             flow = MAKE + wait + READ.replace("[nodes.read]", "[nodes.read]\nneeds = ['pause']")
@@ -303,7 +303,7 @@ async def test_shared_storage_replaces_replication(base: Path) -> None:
 async def test_step_waits_for_its_upload_to_shared_storage(base: Path) -> None:
     shared = ObjectBlobs(MemoryStore(), "memory")
     shared.claim("other")
-    with trio.fail_after(2 * PATIENCE_SECONDS):
+    with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS):
         async with members(base, shared) as cluster:
             run_id = await cluster.start(MAKE + READ, cluster["b"], then="true")
             await until(lambda: kept(cluster["a"]))
@@ -319,7 +319,7 @@ async def test_hung_shared_storage_does_not_exhaust_the_thread_pool(base: Path) 
 
     class Silent(ObjectBlobs):
         def claim(self, cluster: str) -> None:
-            answers.wait(2 * PATIENCE_SECONDS)
+            answers.wait(2 * DEFAULT_TIMEOUT_SECONDS)
 
     async with members(base, ObjectBlobs(MemoryStore(), "memory")) as cluster, trio.open_nursery() as nursery:
         files = SharedFiles(cluster["a"].collector, Silent(MemoryStore(), "memory"), "test", tell)
@@ -333,7 +333,7 @@ async def test_hung_shared_storage_does_not_exhaust_the_thread_pool(base: Path) 
 
 
 async def test_existing_files_are_uploaded_to_shared_storage(base: Path) -> None:
-    with trio.fail_after(2 * PATIENCE_SECONDS):
+    with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS):
         async with members(base) as cluster:
             run_id = await cluster.start(MAKE + READ, cluster["b"], then="true")
             await cluster.end(cluster["b"], run_id)
@@ -356,7 +356,7 @@ async def test_large_file_is_replicated_sequentially(base: Path, monkeypatch: py
         at_once.append(at_once[-1] - 1)
 
     monkeypatch.setattr(Cluster, "copy", counted)
-    with trio.fail_after(2 * PATIENCE_SECONDS):
+    with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS):
         async with members(base) as cluster:
             run_id = await cluster.start(MAKE, cluster["b"], then="true")
             assert (await cluster.end(cluster["b"], run_id)).status == "succeeded"

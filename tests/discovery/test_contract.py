@@ -15,7 +15,7 @@ from graft.errors import DiscoveryError
 from graft.member.discovery import GROUP, PeerChange, RunningDiscovery, open_discovery
 from graft.member.discovery.kinds import KINDS
 from tests.support.discovery import WORLDS, MdnsWorld, PluginWorld, World, has_multicast, settings
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
 PLUGIN = "plugin"
 
@@ -62,7 +62,7 @@ def others(peers: frozenset[Any]) -> set[tuple[str, str]]:
 
 
 async def until(discovery: RunningDiscovery, *addresses: str) -> None:
-    with trio.fail_after(PATIENCE_SECONDS):
+    with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
         async for change in discovery.subscribe():
             if {address for address, _ in others(change.peers)} == set(addresses):
                 return
@@ -113,7 +113,7 @@ async def test_subscribers_get_current_peers_and_then_changes(world: World) -> N
             await until(discovery, "127.0.0.1:7401", "127.0.0.1:7402")
             await trio.testing.wait_all_tasks_blocked()
             assert rebuilt("early") == rebuilt("late") == set(discovery.peers)
-        with trio.fail_after(PATIENCE_SECONDS):  # both loops end with the block, or the nursery would hang
+        with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):  # both loops end with the block, or the nursery would hang
             await trio.testing.wait_all_tasks_blocked()
 
 
@@ -127,7 +127,7 @@ async def test_changes_are_coalesced_for_a_slow_subscriber(world: World) -> None
         await until(discovery, "127.0.0.1:7401", "127.0.0.1:7402")
         await world.remove("a")
         await until(discovery, "127.0.0.1:7402")
-        with trio.fail_after(PATIENCE_SECONDS):
+        with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
             change = await anext(slow)
         assert change.peers == change.added == discovery.peers
         assert change.removed == frozenset()
@@ -150,7 +150,7 @@ async def test_cancellation_is_prompt(world: World) -> None:
         async with world.open():
             await trio.sleep_forever()
     assert scope.cancelled_caught
-    assert trio.current_time() - started < PATIENCE_SECONDS
+    assert trio.current_time() - started < DEFAULT_TIMEOUT_SECONDS
 
 
 @quick_kinds

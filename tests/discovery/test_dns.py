@@ -14,7 +14,7 @@ from graft.errors import DiscoveryError
 from graft.member.discovery import DiscoveryContext, Peer, open_discovery
 from graft.member.discovery.dns import LOOKUP_TIMEOUT_SECONDS, Dns, SystemResolver, make
 from tests.support.discovery import FakeResolver, settings
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
 
 async def lookup(resolver: FakeResolver, record: str = "address") -> set[tuple[str, str]]:
@@ -64,7 +64,7 @@ async def test_lookup_runs_once_per_interval(autojump_clock: MockClock) -> None:
     resolver = FakeResolver()
     async with open_discovery(settings(), source=Dns("graft", "address", 7400, 5.0, resolver)):
         await trio.sleep(51)
-    assert resolver.asked == 11
+    assert resolver.queries == 11
 
 
 class Hosts(trio.abc.HostnameResolver):
@@ -111,7 +111,7 @@ async def nameserver(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[tuple[str
     message = pytest.importorskip("dns.message")
     rrset = pytest.importorskip("dns.rrset")
     patient = pytest.importorskip("dns.asyncresolver").Resolver(configure=False)
-    patient.timeout = patient.lifetime = PATIENCE_SECONDS
+    patient.timeout = patient.lifetime = DEFAULT_TIMEOUT_SECONDS
     monkeypatch.setattr("dns.asyncresolver.Resolver", lambda configure: patient)
     with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as server:
         await server.bind(("127.0.0.1", 0))

@@ -80,7 +80,7 @@ async def test_watch_resumes_from_the_last_version(autojump_clock: MockClock, cl
 async def test_bookmark_only_advances_the_version(autojump_clock: MockClock, cluster: KubernetesWorld) -> None:
     await cluster.add("graft-0", "10.0.0.1:7400")
     async with looking(cluster) as discovery:
-        cluster.api.tell("BOOKMARK", {"metadata": {"name": ""}})
+        cluster.api.notify("BOOKMARK", {"metadata": {"name": ""}})
         await trio.sleep(1)
         cluster.api.hang_up()
         await trio.sleep(1)

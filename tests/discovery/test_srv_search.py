@@ -5,7 +5,7 @@ import trio
 from dns import asyncresolver, message, rcode, rrset
 
 from graft.member.discovery.dns import SystemResolver
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
 RECORDS = {"_graft._tcp.graft.svc.test.": "0 0 7400 a.test.", "_off._tcp.test.": "0 0 0 ."}
 
@@ -33,7 +33,7 @@ async def serve(server):
 async def test_srv_lookup(tmp_path, monkeypatch, name, search, peers):
     (tmp_path / "resolv.conf").write_text(f"nameserver 127.0.0.1\nsearch {search}\noptions ndots:5\n")
     resolver = asyncresolver.Resolver(str(tmp_path / "resolv.conf"))
-    resolver.timeout = resolver.lifetime = PATIENCE_SECONDS
+    resolver.timeout = resolver.lifetime = DEFAULT_TIMEOUT_SECONDS
     monkeypatch.setattr(asyncresolver, "Resolver", lambda configure: resolver)
     with trio.socket.socket(type=trio.socket.SOCK_DGRAM) as server:
         await server.bind(("127.0.0.1", 0))

@@ -36,7 +36,7 @@ from graft.raft.driver.replica import Replica
 from graft.raft.driver.requests import StateRead
 from graft.storage import MemoryStore
 from graft.worker import Assignment, Outcome
-from tests.raft_driver.members import Dice
+from tests.raft_driver.members import SplitMix64
 
 LINK_SECONDS = 0.001
 SILENCE_SECONDS = 1.0
@@ -125,7 +125,7 @@ class Process:
 
     def __init__(self, world: World, id: str, store: MemoryStore) -> None:
         self.world, self.id, self.store, self.alive = world, id, store, True
-        rng = Dice(sum(id.encode()) + len(store.scan("members")))
+        rng = SplitMix64(sum(id.encode()) + len(store.scan("members")))
         environment = MemberEnvironment(Founding(id, world.founders), store, world, rng)
         identity, recovered = open_member(store, environment.founding, rng, None)
         config = raft.Config(id=id, incarnation=identity.incarnation, max_version=CLUSTER_VERSION)

@@ -27,7 +27,7 @@ from graft.storage import MemoryStore
 from graft_dsl import compile_text
 from tests.calendars.test_moments import DAY, END, HOUR, MINUTE, START_MS, by_hand
 from tests.engine_driver.heap import World
-from tests.raft_driver.members import Dice
+from tests.raft_driver.members import SplitMix64
 from tests.support.attempts import for_release
 
 VALUE = """
@@ -57,7 +57,7 @@ class Leaders:
         self.passed = self.set = 0
         self.halves = deque(
             Orchestrator(
-                MemberEnvironment(Founding(id), MemoryStore(), self, Dice(1)),
+                MemberEnvironment(Founding(id), MemoryStore(), self, SplitMix64(1)),
                 Offer((("*", 4),)),
                 Overlay(),
                 strict=True,

@@ -14,7 +14,7 @@ import trio
 
 import graft
 from tests.support.terminals import COMMAND, Program, environment, graft_process
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
 FLOW = """
     graft = 1
@@ -88,7 +88,7 @@ async def test_serve(tmp_path: Path) -> None:
 
 async def test_dev(tmp_path: Path) -> None:
     with Program("dev", cwd=tmp_path) as dev:
-        await until((tmp_path / ".graft-dev" / "leader.pid").exists, 2 * PATIENCE_SECONDS)
+        await until((tmp_path / ".graft-dev" / "leader.pid").exists, 2 * DEFAULT_TIMEOUT_SECONDS)
         shell = '. .graft-dev/env && "$@"'
         words = ["sh", "-c", shell, "sh", *COMMAND, "run", "flow.toml"]
         shop = await trio.run_process(words, cwd=tmp_path, env=environment(), capture_stdout=True)

@@ -15,7 +15,7 @@ import trio
 
 from graft.raft.driver import Founding, RaftDriver
 from graft.storage import open_store
-from tests.raft_driver.members import Clock, Dice, KeyValues
+from tests.raft_driver.members import Clock, KeyValues, SplitMix64
 
 ROOT = Path(__file__).resolve().parents[2]
 IN_FLIGHT = 8
@@ -33,7 +33,7 @@ def start(path: Path) -> subprocess.Popen[str]:
 async def propose_for_ever(path: str) -> None:
     store = open_store(path, quota_bytes=1 << 28, map_bytes=1 << 29)
     machine = KeyValues(store)
-    driver = RaftDriver(store, machine, Founding("local"), Clock(), Dice(int.from_bytes(os.urandom(8), "big")))
+    driver = RaftDriver(store, machine, Founding("local"), Clock(), SplitMix64(int.from_bytes(os.urandom(8), "big")))
     driver.replay()
     number = len(machine.values)
     answered = trio.Event()

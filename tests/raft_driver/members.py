@@ -58,7 +58,7 @@ class Clock:
         return time.time_ns() // 1_000_000 + self.set_ms
 
 
-class Dice:
+class SplitMix64:
     """SplitMix64."""
 
     def __init__(self, seed: int) -> None:
@@ -151,7 +151,7 @@ class Member:
             self.machine,
             Founding(self.id, founders),
             self.clock,
-            Dice(self.cluster.seed()),
+            SplitMix64(self.cluster.seed()),
             config=self.cluster.config,
             transport=self.cluster.network.transport(self.id),
             snapshots=self.storage.snapshots,
@@ -222,7 +222,7 @@ class Cluster:
     ) -> None:
         self.nursery, self.config = nursery, config
         self.network = MemoryNetwork()
-        self._rng = Dice(seed)
+        self._rng = SplitMix64(seed)
         self._directory = directory
         self.founders = tuple(raft.RaftMember(id, n + 1, "voter") for n, id in enumerate(ids))
         self.members = {founder.id: self.add(founder.id) for founder in self.founders}

@@ -28,8 +28,8 @@ from graft.interfaces import Store
 from graft.raft.driver import Founding, RaftDriver
 from graft.raft.messages import Message
 from graft.storage import SnapshotDirectory, open_store
-from tests.raft_driver.members import HASTY, Clock, Dice, KeyValues
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.raft_driver.members import HASTY, Clock, KeyValues, SplitMix64
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
 ROOT = Path(__file__).resolve().parents[2]
 MAX_DATAGRAM = 1 << 18
@@ -83,7 +83,7 @@ class Child:
             self._machine,
             Founding(id, founders),
             Clock(),
-            Dice(int.from_bytes(os.urandom(8), "big")),
+            SplitMix64(int.from_bytes(os.urandom(8), "big")),
             config=config,
             transport=self._datagrams,
             snapshots=SnapshotDirectory(Path(f"{id}.snapshots")),
@@ -210,7 +210,7 @@ class Process:
         try:
             async with self._sending:
                 await self._process.stdin.send_all(json.dumps([number, *words]).encode() + b"\n")
-            with trio.fail_after(PATIENCE_SECONDS):
+            with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
                 await slot.wait()
         except trio.BrokenResourceError:
             raise Gone from None
@@ -236,7 +236,7 @@ class Process:
         """Stop gracefully, so that the driver flushes applied state that is still only in memory."""
         assert self._process.stdin is not None
         await self._process.stdin.aclose()
-        with trio.fail_after(PATIENCE_SECONDS):
+        with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
             await self.stopped.wait()
 
 

@@ -16,7 +16,7 @@ from graft.interfaces import LogEntry, Store, Turn
 from graft.raft.driver.hard_state import to_stored
 from graft.raft.events import MembershipChange
 from tests.raft_driver.members import HASTY, QUIET, Cluster, KeyValues, Member, open_cluster, stored
-from tests.support.waiting import PATIENCE_SECONDS, pause, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, pause, until
 
 pytestmark = pytest.mark.usefixtures("skip_idle_time")
 
@@ -156,7 +156,7 @@ async def test_internal_proposals_survive_leader_change() -> None:
         assert len(refused) == 20
         assert done == []
         cluster.network.heal()
-        with trio.fail_after(PATIENCE_SECONDS):
+        with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
             while len(done) < 20:
                 await lead(cluster, old)
         await cluster.settled()
@@ -266,7 +266,7 @@ async def test_members_can_join_be_promoted_and_leave(directory: Path | None) ->
         await gone.kill()
         del cluster.members[gone.id]
         cluster.network.heal()
-        with trio.fail_after(PATIENCE_SECONDS):
+        with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
             while not new.driver.leads:
                 await lead(cluster, new)
         await fill(cluster, 21, 30)
@@ -308,7 +308,7 @@ async def test_failed_sync_stops_only_affected_member() -> None:
             while True:  # followers may commit an entry before the leader syncs it
                 await leader.put(b"lost", b"?")
         assert refusal.value.reason == "stopping"
-        with trio.fail_after(PATIENCE_SECONDS):
+        with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
             await leader.stopped.wait()
         assert isinstance(leader.error, SyncFailed)
         assert "Input/output error" in str(leader.error)
@@ -427,7 +427,7 @@ async def test_the_log_is_purged_on_all_members(directory: Path | None) -> None:
             bounds = member.storage.store.bounds()
             return bounds.first > 250 and bounds.last - bounds.first < 150
 
-        with trio.fail_after(PATIENCE_SECONDS):
+        with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
             while not all(map(purged, cluster.running)):
                 await fill(cluster, 1, 1)  # purges piggyback on write batches
         for member in cluster.running:

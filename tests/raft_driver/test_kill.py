@@ -14,7 +14,7 @@ import pytest
 from graft.raft.driver import Founding, RaftDriver
 from graft.storage import open_store, verify
 from tests.raft_driver import child
-from tests.raft_driver.members import Clock, Dice, KeyValues
+from tests.raft_driver.members import Clock, KeyValues, SplitMix64
 from tests.support.waiting import pause_sync
 
 CRASHES = int(os.environ.get("GRAFT_CRASHES", "5"))
@@ -46,7 +46,7 @@ def check(path: Path, acknowledged: int) -> None:
     entries = store.entries(bounds.first, bounds.last, 1 << 40)
     assert [entry.index for entry in entries] == list(range(bounds.first, bounds.last + 1))
     machine = KeyValues(store)
-    RaftDriver(store, machine, Founding("local"), Clock(), Dice(1)).replay()
+    RaftDriver(store, machine, Founding("local"), Clock(), SplitMix64(1)).replay()
     assert len(machine.values) >= acknowledged
     assert sorted(machine.values) == [child.key(n) for n in range(1, len(machine.values) + 1)]
     assert all(value.startswith(b"%d:" % int.from_bytes(key, "big")) for key, value in machine.values.items())

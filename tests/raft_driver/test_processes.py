@@ -18,7 +18,7 @@ from graft.errors import Rejected
 from graft.raft.driver.hard_state import decode_hard_state
 from graft.storage import open_store, verify
 from tests.raft_driver.processes import CONFIG, Gone, Process, Processes, open_processes
-from tests.support.waiting import PATIENCE_SECONDS, pause, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, pause, until
 
 INSTALL_KILLS = int(os.environ.get("GRAFT_INSTALL_KILLS", "3"))
 PAUSES = int(os.environ.get("GRAFT_PAUSES", "3"))
@@ -108,7 +108,7 @@ async def test_kill_while_a_snapshot_is_installed(tmp_path: Path) -> None:
             put += MISSED
             member = await cluster.start("c", prepare)
             if prepare:
-                with trio.fail_after(PATIENCE_SECONDS):
+                with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
                     await member.stopped.wait()
             else:
                 await pause(rng.uniform(0.2, 0.9))

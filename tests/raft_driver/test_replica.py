@@ -20,7 +20,7 @@ from graft.raft.driver.hard_state import to_stored
 from graft.raft.driver.replica import Replica
 from graft.raft.driver.requests import Requests, StateRead
 from graft.storage import MemorySnapshots, MemoryStore
-from tests.raft_driver.members import Clock, Dice, KeyValues
+from tests.raft_driver.members import Clock, KeyValues, SplitMix64
 
 AB = (raft.RaftMember("a", 1), raft.RaftMember("b", 1))
 
@@ -32,11 +32,13 @@ class Pump:
         self.store = store or MemoryStore()
         self.clock = Clock()
         self.clock.stop()
-        identity, recovered = open_member(self.store, Founding(id, founders), Dice(1), None)
+        identity, recovered = open_member(self.store, Founding(id, founders), SplitMix64(1), None)
         config = raft.Config(id=id, incarnation=identity.incarnation)
-        core = raft.Raft(config, recovered, Dice(2).u64, self.clock.monotonic())
+        core = raft.Raft(config, recovered, SplitMix64(2).u64, self.clock.monotonic())
         self.machine = KeyValues(self.store)
-        self.replica = Replica(core, self.store, self.machine, self.clock, snapshots=MemorySnapshots(), entropy=Dice(3))
+        self.replica = Replica(
+            core, self.store, self.machine, self.clock, snapshots=MemorySnapshots(), entropy=SplitMix64(3)
+        )
         self.sent: list[ms.Message] = []
         self.replica.replay()
         self.carry_out(self.replica.start())

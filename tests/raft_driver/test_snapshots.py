@@ -16,7 +16,7 @@ from graft import raft
 from graft.errors import StorageError, StoreFull, SyncFailed
 from graft.interfaces import Store, Turn
 from tests.raft_driver.members import QUIET, Cluster, Member, open_cluster, stored
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
 pytestmark = pytest.mark.usefixtures("skip_idle_time")
 
@@ -39,7 +39,7 @@ async def write(leader: Member, first: int, last: int, in_flight: int = 256) -> 
 
 async def purged(leader: Member, index: int) -> None:
     """Write until `index` is purged, so that a follower that lacks it needs a snapshot."""
-    with trio.fail_after(PATIENCE_SECONDS):
+    with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
         while leader.storage.store.bounds().first <= index:
             await write(leader, 1, 1)  # purges piggyback on write batches
 

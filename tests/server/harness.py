@@ -24,7 +24,7 @@ from graft.security.tls import ClientSecurity, TlsFiles
 from graft.worker.hosts.groups import HostGroup
 from graft.worker.hosts.pool import HostedWorker
 from tests.chaos.fleet import free_port
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
 NAME = "test"
 
@@ -156,5 +156,5 @@ class Field:
 
     def client(self, *names: str, role: str = "operator", **options: Any) -> Client:
         security = ClientSecurity(self.clients[role], NAME)
-        options.setdefault("patience_seconds", PATIENCE_SECONDS)
+        options.setdefault("patience_seconds", DEFAULT_TIMEOUT_SECONDS)
         return Client(*(self.address[name] for name in names or self.names), security=security, **options)

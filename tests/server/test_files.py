@@ -20,7 +20,7 @@ from graft.raft.driver.driver import RaftDriver
 from graft.storage.blobs import BlobDirectory
 from graft_dsl import compile_file, compile_text
 from tests.server.harness import Field
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 SIZE = 3_000_000  # several chunks
@@ -73,7 +73,7 @@ async def test_founder_joins_only_once_the_cluster_version_supports_files(
             await raise_version(driver, version)
 
     monkeypatch.setattr(RaftDriver, "raise_version", late)
-    monkeypatch.setattr(member, "BOOTSTRAP_LIMIT_SECONDS", PATIENCE_SECONDS)
+    monkeypatch.setattr(member, "BOOTSTRAP_LIMIT_SECONDS", DEFAULT_TIMEOUT_SECONDS)
     async with Field(tmp_path, "a").together("a") as members:
         await until(lambda: take_part(members))
         assert members["a"].member.host.driver.version == CLUSTER_VERSION

@@ -15,7 +15,7 @@ from graft.expressions import ProgramCache
 from graft.plan import DeclaredSecret, ErrorRecord, Node
 from graft.plan.actions import PythonAction, RunAction
 from graft.worker import Assignment, HostedWorker, LogStore, Outcome, Worker
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
 MIB = 1024 * 1024
 
@@ -33,7 +33,7 @@ def for_release(*cases: Any) -> list[Any]:
     return [pytest.param(*(case if type(case) is tuple else [case]), marks=pytest.mark.release) for case in cases]
 
 
-long_grace = pytest.mark.parametrize("grace_ms", [4 * 1000 * int(PATIENCE_SECONDS)], ids=["long grace"])
+long_grace = pytest.mark.parametrize("grace_ms", [4 * 1000 * int(DEFAULT_TIMEOUT_SECONDS)], ids=["long grace"])
 """A grace period so long that the test times out unless SIGTERM stops the process."""
 
 
@@ -115,7 +115,7 @@ class Pending:
         self.bench.settled.append((assignment, outcome))
         self.ended.set()
 
-    async def wait(self, seconds: float = PATIENCE_SECONDS) -> Outcome:
+    async def wait(self, seconds: float = DEFAULT_TIMEOUT_SECONDS) -> Outcome:
         with trio.fail_after(seconds):
             await self.ended.wait()
         assert self.outcome is not None

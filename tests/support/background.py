@@ -12,7 +12,7 @@ import trio
 
 from graft.security.tls import ServerSecurity
 from tests.support.servers import Wrap, open_engine, open_services
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
 
 @contextmanager
@@ -40,13 +40,13 @@ def background_server(
     thread = threading.Thread(target=trio.run, args=(main,))
     thread.start()
     try:
-        assert ready.wait(PATIENCE_SECONDS), "the server did not begin"
+        assert ready.wait(DEFAULT_TIMEOUT_SECONDS), "the server did not begin"
         yield results[0]
     finally:
         if results:
             token, cancel = results[1:3]
             _soon(token, cancel)
-        thread.join(PATIENCE_SECONDS)
+        thread.join(DEFAULT_TIMEOUT_SECONDS)
         assert not thread.is_alive()
 
 

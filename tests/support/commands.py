@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple, Protocol
 
 
-class Ended(NamedTuple):
+class CommandResult(NamedTuple):
     code: int
     out: str
     err: str
@@ -14,4 +14,4 @@ class Ended(NamedTuple):
 class Graft(Protocol):
     """The `graft` fixture, which invokes a command like the installed script."""
 
-    def __call__(self, *argv: str) -> Ended: ...
+    def __call__(self, *argv: str) -> CommandResult: ...

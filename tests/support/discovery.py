@@ -68,10 +68,10 @@ class FakeResolver:
         self.srv: dict[str, list[tuple[str, int]]] = {}
         self.broken: set[str] = set()
         self.silent: set[str] = set()
-        self.asked = 0
+        self.queries = 0
 
     async def _query(self, name: str) -> None:
-        self.asked += 1
+        self.queries += 1
         await trio.lowlevel.checkpoint()
         if name in self.silent:
             await trio.sleep_forever()
@@ -140,12 +140,12 @@ class FakeApiServer(httpx2.AsyncBaseTransport):
     def put(self, item: dict[str, Any]) -> None:
         kind = "MODIFIED" if item["metadata"]["name"] in self.slices else "ADDED"
         self.slices[item["metadata"]["name"]] = item
-        self.tell(kind, item)
+        self.notify(kind, item)
 
     def delete(self, name: str) -> None:
-        self.tell("DELETED", self.slices.pop(name))
+        self.notify("DELETED", self.slices.pop(name))
 
-    def tell(self, kind: str, item: dict[str, Any]) -> None:
+    def notify(self, kind: str, item: dict[str, Any]) -> None:
         self.version += 1
         item["metadata"]["resourceVersion"] = str(self.version)
         self.history.append((self.version, {"type": kind, "object": item}))

@@ -14,10 +14,10 @@ def sizes(name, short, full):
     return pytest.mark.parametrize(name, [short, pytest.param(full, marks=pytest.mark.release)], ids=["short", "full"])
 
 
-def release_except(cases, *, kept):
-    """Mark every case as `release`, except those at the indexes in `kept`. A tuple is the values of several names."""
+def release_except(cases, *, in_ci):
+    """Mark every case as `release`, except those at the indexes in `in_ci`. A tuple is the values of several names."""
     return [
-        pytest.param(*case if isinstance(case, tuple) else [case], marks=() if index in kept else pytest.mark.release)
+        pytest.param(*case if isinstance(case, tuple) else [case], marks=() if index in in_ci else pytest.mark.release)
         for index, case in enumerate(cases)
     ]
 

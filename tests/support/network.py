@@ -23,7 +23,7 @@ QUICK = Limits(
 )
 
 
-class Dice:
+class FixedEntropy:
     def u64(self) -> int:
         return 1 << 63
 
@@ -64,7 +64,7 @@ def make_node(
         id,
         lambda *messages: nodes[0].received.extend(messages),
         hello=lambda: nodes[0].hello,
-        entropy=Dice(),
+        entropy=FixedEntropy(),
         security=ClientSecurity(files, "demo") if files else None,
         limits=limits,
         audit=lambda record: nodes[0].refused.append(record),

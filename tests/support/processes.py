@@ -10,7 +10,7 @@ from pathlib import Path
 
 import trio
 
-from tests.support.waiting import PATIENCE_SECONDS, until, until_sync
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until, until_sync
 
 EMPTY_SCANS = 3  # consecutive empty scans; a single scan can miss a process during `exec`, when it has no environment
 
@@ -58,6 +58,6 @@ async def gone(marker: str) -> dict[int, str]:
         scans.append(marked(marker))
         return len(scans) == EMPTY_SCANS and not any(scans)
 
-    with trio.move_on_after(PATIENCE_SECONDS):
-        await until(is_gone, 2 * PATIENCE_SECONDS)
+    with trio.move_on_after(DEFAULT_TIMEOUT_SECONDS):
+        await until(is_gone, 2 * DEFAULT_TIMEOUT_SECONDS)
     return max(scans, key=len)

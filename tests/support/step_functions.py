@@ -280,7 +280,7 @@ async def tidy(base):
 """
 
 
-def begin(
+def start_step(
     bench: Bench, target: str, *, isolation: Any = "thread", timeout_ms: int | None = None, **arguments: Any
 ) -> Pending:
     return bench.start(bench.assign(PythonAction(target, const(arguments), isolation), timeout_ms=timeout_ms))

@@ -18,7 +18,7 @@ from pathlib import Path
 from types import TracebackType
 
 from tests.support.forking import GraftProcess
-from tests.support.waiting import PATIENCE_SECONDS, until_sync
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
 COMMAND = [sys.executable, "-c", "import sys; from graft.cli import main; sys.exit(main())"]
 
@@ -76,7 +76,7 @@ class Program:
     def see(self, text: str) -> None:
         """Wait until `text` appears on standard error."""
         assert self._process.stderr is not None
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + DEFAULT_TIMEOUT_SECONDS
         while text not in self.err:
             ready, _, _ = select.select([self._process.stderr], [], [], max(0.0, deadline - time.monotonic()))
             data = os.read(self._process.stderr.fileno(), 65536) if ready else b""
@@ -98,7 +98,7 @@ class Program:
         out, err = self._process.communicate()  # read both pipes together to avoid a deadlock
         self.out += (out or b"").decode()
         self.err += err.decode()
-        return self._process.wait(PATIENCE_SECONDS)
+        return self._process.wait(DEFAULT_TIMEOUT_SECONDS)
 
 
 def graft_process(*args: str, cwd: Path, env: Mapping[str, str] | None = None) -> tuple[int, str, str]:
@@ -138,7 +138,7 @@ class Terminal:
         return _ESCAPES.sub("", self.seen).replace("\r\n", "\n")
 
     def see(self, text: str) -> None:
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + DEFAULT_TIMEOUT_SECONDS
         while text not in self.text:
             if not self._read(deadline):
                 raise AssertionError(f"{text!r} did not come; seen so far:\n{self.text}")
@@ -149,7 +149,7 @@ class Terminal:
 
     def end(self) -> int:
         """Read the remaining output and return the exit code."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + DEFAULT_TIMEOUT_SECONDS
         while self._read(deadline):
             pass
         _, status = os.waitpid(self.pid, 0)

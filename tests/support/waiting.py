@@ -18,13 +18,13 @@ import trio
 
 from graft.errors import GraftError
 
-PATIENCE_SECONDS = 60.0
+DEFAULT_TIMEOUT_SECONDS = 60.0
 """The default timeout, far longer than any healthy operation takes."""
 
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.001, 0.05
 
 
-async def until(condition: Callable[..., Any], seconds: float = PATIENCE_SECONDS) -> Any:
+async def until(condition: Callable[..., Any], seconds: float = DEFAULT_TIMEOUT_SECONDS) -> Any:
     """Poll `condition` and return its first truthy result.
 
     A GraftError counts as false, since a member may reject a request or be unreachable. On timeout, raises
@@ -65,7 +65,7 @@ async def pause(seconds: float) -> None:
     await trio.sleep(seconds)
 
 
-def until_sync(condition: Callable[[], Any], seconds: float = PATIENCE_SECONDS) -> Any:
+def until_sync(condition: Callable[[], Any], seconds: float = DEFAULT_TIMEOUT_SECONDS) -> Any:
     """Poll like `until`, without Trio."""
     give_up_at, pause = time.monotonic() + seconds, FIRST_PAUSE_SECONDS
     while not (result := condition()):

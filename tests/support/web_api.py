@@ -81,7 +81,7 @@ class Api(httpx2.AsyncClient):
         compiled = self.compile(text)
         await self.service.set_schedules(compiled.plan, compiled.schedules, base=self.base)
 
-    async def act(self, url, /, **body):
+    async def post_ok(self, url, /, **body):
         """Return the response of a successful POST."""
         response = await self.post(url, json=body)
         assert response.is_success, response.text

@@ -82,7 +82,7 @@ async def test_an_interrupted_signal_is_delivered_once(api):
     await api.run("[nodes.go]\nwait = 'signal'\nfor_each = [0, 1]\n")
     for _ in range(2):
         assert (await api.post("/runs/r/signal", json={"name": "go", "data": 1}, headers=KEY)).status_code == 204
-    await api.act("/runs/r/signal", name="go", data=2)
+    await api.post_ok("/runs/r/signal", name="go", data=2)
     await api.engine.wait_end("r")
     assert await api.service.output("r", "go") == [1, 2]
 

@@ -54,7 +54,7 @@ async def test_a_retry_runs_what_its_preview_shows(api):
         (api.base / "ran").unlink()
         preview = await api.read("/runs/r/retry-preview", **target)
         assert (preview["rerun"], preview["kept"]) == (rerun, reused)
-        await api.act("/runs/r/retry", **target)
+        await api.post_ok("/runs/r/retry", **target)
         assert (await api.engine.wait("r")).generation == preview["generation"]
         assert (api.base / "ran").read_text().split() == ran
     assert (await api.get("/runs/r/retry-preview")).status_code == 409
@@ -72,20 +72,20 @@ async def test_the_preview_of_a_rerun_from_an_old_iteration(api, monkeypatch):
 async def test_rerunning_and_resolving_a_step_that_may_run_only_once(api):
     await api.run("[nodes.a]\nrun = 'true'\neffect = 'once'\n")
     assert "only once" in (await api.read("/runs/r/retry-preview", path="a"))["warnings"][0]
-    await api.act("/runs/r/retry", path="a")
+    await api.post_ok("/runs/r/retry", path="a")
     await api.engine.wait("r")
-    await api.act("/runs/r/resolve", path="a", answer="did", result={"id": 7})
+    await api.post_ok("/runs/r/resolve", path="a", answer="did", result={"id": 7})
     assert await api.service.output("r", "a") == {"id": 7}
 
 
 async def test_pausing_and_cancelling_record_the_caller(api):
     await api.run(APPROVAL)
     for undo in ("unpause", "resume"):
-        await api.act("/runs/r/pause", reason="lunch")
+        await api.post_ok("/runs/r/pause", reason="lunch")
         assert api.engine.summary("r").reason == "paused by ann: lunch"
-        await api.act(f"/runs/r/{undo}")
+        await api.post_ok(f"/runs/r/{undo}")
         assert not api.engine.summary("r").paused
-    await api.act("/runs/r/cancel")
+    await api.post_ok("/runs/r/cancel")
     assert (await api.engine.wait("r")).reason == "cancelled by ann"
 
 
@@ -96,8 +96,8 @@ async def test_approvals(api):
     assert ids(first) + ids(await api.read("/inbox", cursor=first["next_cursor"])) == ["r", "s"]
     assert ids(await api.read("/inbox", run_id="s")) == ["s"]
     assert (await api.post("/runs/r/approve", json={"path": "a"}, headers=as_user("bob", "author"))).status_code == 403
-    await api.act("/runs/r/approve", path="a")
-    await api.act("/runs/s/reject", path="a")
+    await api.post_ok("/runs/r/approve", path="a")
+    await api.post_ok("/runs/s/reject", path="a")
     assert [(await api.engine.wait(run_id)).status for run_id in "rs"] == ["succeeded", "failed"]
 
 
@@ -105,7 +105,7 @@ async def test_bulk_operations_report_each_run(api):
     await api.run(APPROVAL, "live")
     await api.run(VALUE, "done")
     for operation, status in (("cancel", "cancelled"), ("retry", "running")):
-        result = (await api.act(f"/bulk/{operation}", run_ids=["gone", "live", "done", "live"])).json()
+        result = (await api.post_ok(f"/bulk/{operation}", run_ids=["gone", "live", "done", "live"])).json()
         assert result["succeeded"] == ["live"]
         assert [(run["run_id"], run["error"]["status"]) for run in result["failed"]] == [("gone", 404), ("done", 409)]
         assert (await api.engine.wait("live")).status == status

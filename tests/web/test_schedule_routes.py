@@ -15,9 +15,9 @@ RANGE = {"start": "2024-03-01", "end": "2024-03-04"}
 
 async def test_pausing_and_deleting(api):
     await api.schedule(DAILY)
-    await api.act("/schedules/f/pause", reason="holiday")
+    await api.post_ok("/schedules/f/pause", reason="holiday")
     assert (await api.read("/schedules/f"))["paused"] == "by ann: holiday"
-    await api.act("/schedules/f/unpause")
+    await api.post_ok("/schedules/f/unpause")
     assert [item["paused"] for item in (await api.read("/schedules", flow="f"))["items"]] == [""]
     assert [(await api.delete("/schedules/f")).status_code for _ in range(2)] == [204, 404]
 
@@ -29,10 +29,10 @@ async def test_a_backfill_is_a_durable_queue(tmp_path):
 
     async with open_api(tmp_path) as api:
         await api.schedule(DAILY)
-        await api.act("/schedules/f/backfill", start="2024-03-01", end="2024-03-01")
+        await api.post_ok("/schedules/f/backfill", start="2024-03-01", end="2024-03-01")
         preview = (await api.read("/schedules/f/backfill", **RANGE))["items"]
         assert [item["run_id"] for item in preview if item["status"] is None] == RUNS[1:]
-        assert (await api.act("/schedules/f/backfill", **RANGE, parallel=2)).json() == {
+        assert (await api.post_ok("/schedules/f/backfill", **RANGE, parallel=2)).json() == {
             "started": RUNS[1:],
             "existing": 1,
         }
@@ -40,7 +40,7 @@ async def test_a_backfill_is_a_durable_queue(tmp_path):
     async with open_api(tmp_path) as api:
         api.engine.host.start_schedules()
         await until(lambda: not any(api.engine.summary(run_id).paused for run_id in RUNS))
-        await api.act(f"/runs/{RUNS[0]}/approve", path="a")
+        await api.post_ok(f"/runs/{RUNS[0]}/approve", path="a")
         await api.engine.wait_end(RUNS[0])
         assert statuses() == ["succeeded", "running", "running", "queued"]
         assert (await api.service.get(RUNS[2])).params == {"day": "2024-03-03"}
@@ -48,7 +48,7 @@ async def test_a_backfill_is_a_durable_queue(tmp_path):
 
 async def test_a_backfill_does_not_hold_up_regular_runs(api):
     await api.schedule("schedules = [{ every = '1s' }]\nnodes.a.wait = 'approval'\n")
-    await api.act("/schedules/f/backfill", start="2024-03-01T00:00:00", end="2024-03-01T00:00:01")
+    await api.post_ok("/schedules/f/backfill", start="2024-03-01T00:00:00", end="2024-03-01T00:00:01")
     api.engine.host.start_schedules()
     await until(lambda: len(api.engine.run_ids()) == 3)
     assert [api.engine.status(run_id) for run_id in api.engine.run_ids()] == ["running", "queued", "running"]

@@ -20,9 +20,9 @@ from trio.testing import wait_all_tasks_blocked
 from graft.plan.actions import PythonAction
 from graft.worker import Worker
 from tests.support.attempts import Bench, const, value
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
-LONG_SECONDS = 4 * PATIENCE_SECONDS  # a test that waits for such a limit fails first
+LONG_SECONDS = 4 * DEFAULT_TIMEOUT_SECONDS  # a test that waits for such a limit fails first
 HOUR_SECONDS = 3600
 HOUR_MS = 1000 * HOUR_SECONDS
 
@@ -36,7 +36,7 @@ WORKER_LIMITS = {
 """Limits that are lifted both in the test's process and in the host of a `bench`."""
 
 MEMBER_LIMITS = {
-    "graft.platform.processes.EXEC_SECONDS": PATIENCE_SECONDS,
+    "graft.platform.processes.EXEC_SECONDS": DEFAULT_TIMEOUT_SECONDS,
     "graft.worker.hosts.isolation.KILL_SECONDS": LONG_SECONDS,
     "graft.worker.hosts.groups.REPLACE_SECONDS": LONG_SECONDS,
     "graft.worker.hosts.pool.STOP_SLACK_SECONDS": LONG_SECONDS,

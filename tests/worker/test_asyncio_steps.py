@@ -4,7 +4,7 @@ import pytest
 
 from graft.plan.actions import PythonAction
 from tests.support.attempts import error, everywhere, everywhere_in_ci, value
-from tests.support.step_functions import begin
+from tests.support.step_functions import start_step
 from tests.support.waiting import until
 
 STEPS = """
@@ -98,7 +98,7 @@ async def test_leftovers_finish_before_the_step(bench):
 @everywhere_in_ci
 @pytest.mark.parametrize("grace_ms", [300_000])
 async def test_cancellation_waits_for_cleanup(bench):
-    pending = begin(bench, "steps:waits")
+    pending = start_step(bench, "steps:waits")
     await until(lambda: "polling" in str(bench.log()))
     pending.cancel()
     assert (await pending.wait()).status == "cancelled"
@@ -107,7 +107,7 @@ async def test_cancellation_waits_for_cleanup(bench):
 
 @pytest.mark.parametrize("grace_ms", [50])
 async def test_a_timeout_stops_a_task_that_ignores_it(bench):
-    assert (await begin(bench, "steps:stubborn", timeout_ms=300).wait()).error.type == "timeout"
+    assert (await start_step(bench, "steps:stubborn", timeout_ms=300).wait()).error.type == "timeout"
 
 
 async def test_the_loop_survives_base_exceptions(bench):

@@ -12,7 +12,7 @@ import trio.testing
 from graft.plan.actions import PythonAction
 from graft.worker import Assignment, Outcome
 from tests.support.attempts import Bench, const, error, everywhere, everywhere_in_ci, for_release, long_grace, value
-from tests.support.step_functions import STEPS, begin
+from tests.support.step_functions import STEPS, start_step
 from tests.support.waiting import never, until
 from tests.worker.limits import HOUR_MS, HOUR_SECONDS, advance
 
@@ -223,7 +223,7 @@ async def test_import_time_environment_changes_persist_in_a_busy_worker(
 ) -> None:
     monkeypatch.setenv("OF_A_MODULE", "")
     (bench.base / "sets.py").write_text("import os\nos.environ['OF_A_MODULE'] = 'x'\ndef f():\n    return 1\n")
-    other = begin(bench, "steps:tidy", base=str(bench.base))
+    other = start_step(bench, "steps:tidy", base=str(bench.base))
     value(await bench.call("steps:the_process"))
     for _ in range(2):
         assert value(await bench.call("sets:f")) == 1
@@ -243,7 +243,7 @@ async def test_subprocesses_of_concurrent_steps_have_separate_logs(bench: Bench)
 
 
 async def test_cancel_of_a_coroutine(bench: Bench) -> None:
-    pending = begin(bench, "steps:tidy", base=str(bench.base))
+    pending = start_step(bench, "steps:tidy", base=str(bench.base))
     await trio.testing.wait_all_tasks_blocked()
     pending.cancel()
     outcome = await pending.wait()
@@ -252,14 +252,14 @@ async def test_cancel_of_a_coroutine(bench: Bench) -> None:
 
 
 async def test_exception_during_cancellation_is_reported(bench: Bench, clock: trio.testing.MockClock) -> None:
-    pending = begin(bench, "steps:stubborn")
+    pending = start_step(bench, "steps:stubborn")
     await trio.testing.wait_all_tasks_blocked()
     pending.cancel()
     outcome = await pending.wait()
     assert outcome.status == "cancelled"
     assert outcome.error is not None
     assert outcome.error.title == "ValueError: while stopping"
-    pending = begin(bench, "steps:stubborn", timeout_ms=HOUR_MS)
+    pending = start_step(bench, "steps:stubborn", timeout_ms=HOUR_MS)
     await advance(bench, HOUR_SECONDS)
     outcome = await pending.wait()
     assert outcome.status == "timed_out"
@@ -268,7 +268,7 @@ async def test_exception_during_cancellation_is_reported(bench: Bench, clock: tr
 
 
 async def test_a_success_that_beats_the_cancel_is_a_success(bench: Bench) -> None:
-    pending = begin(bench, "steps:add", a=1)
+    pending = start_step(bench, "steps:add", a=1)
     await trio.lowlevel.checkpoint()
     bench.worker.cancel(pending.assignment.key, pending.assignment.token)
     outcome = await pending.wait()
@@ -277,7 +277,7 @@ async def test_a_success_that_beats_the_cancel_is_a_success(bench: Bench) -> Non
 
 async def test_cancelled_thread_is_abandoned(bench: Bench) -> None:
     go = bench.base / "go"
-    pending = begin(bench, "steps:lingers", until=str(go))
+    pending = start_step(bench, "steps:lingers", until=str(go))
     await until((bench.base / "go.began").exists)
     pending.cancel()
     assert (await pending.wait()).status == "cancelled"
@@ -290,7 +290,7 @@ async def test_cancelled_thread_is_abandoned(bench: Bench) -> None:
 async def test_abandoned_thread_releases_its_slot(bench: Bench) -> None:
     bench.worker.limit_slots(1)
     go = bench.base / "go"
-    pending = begin(bench, "steps:lingers", until=str(go))
+    pending = start_step(bench, "steps:lingers", until=str(go))
     await until((bench.base / "go.began").exists)
     pending.cancel()
     await pending.wait()
@@ -302,7 +302,7 @@ async def test_abandoned_thread_releases_its_slot(bench: Bench) -> None:
 @long_grace
 async def test_a_stopped_function_may_return_before_it_settles(bench: Bench) -> None:
     """Subsequent work, such as the step's undo, must not precede its effect."""
-    pending = begin(bench, "steps:finishes", base=str(bench.base))
+    pending = start_step(bench, "steps:finishes", base=str(bench.base))
     await until((bench.base / "began").exists)
     pending.cancel()
     assert (await pending.wait()).status == "cancelled"

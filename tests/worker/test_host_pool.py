@@ -31,7 +31,7 @@ from graft.worker.hosts.process import ACCEPT_SECONDS, MAX_UNSENT
 from tests.support.attempts import Bench, Pending, const, for_release
 from tests.support.http_server import open_server
 from tests.support.processes import marked
-from tests.support.waiting import PATIENCE_SECONDS, never, pause, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, never, pause, until
 from tests.worker.limits import HOUR_MS, HOUR_SECONDS, LONG_SECONDS, with_limits
 
 pytestmark = pytest.mark.skipif(not sys.platform.startswith("linux"), reason="looks into /proc")
@@ -134,7 +134,7 @@ async def hosts(tmp_path: Path, count: int = 2, **settings: Any) -> AsyncIterato
     base.mkdir(exist_ok=True)
     (base / "hosted_steps.py").write_text(STEPS)
     settings.setdefault("hang_seconds", LONG_SECONDS)
-    worker = WorkerSettings(log_dir=tmp_path / "logs", stop_grace_ms=100, stop_seconds=PATIENCE_SECONDS)
+    worker = WorkerSettings(log_dir=tmp_path / "logs", stop_grace_ms=100, stop_seconds=DEFAULT_TIMEOUT_SECONDS)
     async with open_hosted_worker(HostSettings(worker, hosts=count, **settings)) as hosted:
         bench = Bench(hosted, base)
         await until(lambda: len(hosted.host_pids) == count)
@@ -548,7 +548,7 @@ async def test_host_holding_the_gil_does_not_block_shutdown(tmp_path: Path) -> N
     async with open_hosted_worker(HostSettings(worker, hosts=1, environment={"MARKER": marker})) as hosted:
         await begun(Bench(hosted, tmp_path), "hold", seconds=300)
         began = time.monotonic()
-    assert time.monotonic() - began < PATIENCE_SECONDS, "the step holds it for 300 s"
+    assert time.monotonic() - began < DEFAULT_TIMEOUT_SECONDS, "the step holds it for 300 s"
     assert marked(marker) == {}
 
 

@@ -15,7 +15,7 @@ from graft.plan import DeclaredSecret
 from graft.worker.hosts import pool
 from tests.support.attempts import Bench, error, everywhere_in_ci, for_release, value
 from tests.support.processes import gone, marked
-from tests.support.step_functions import STEPS, begin
+from tests.support.step_functions import STEPS, start_step
 from tests.support.waiting import until
 
 
@@ -76,8 +76,8 @@ async def test_cancel_kills_an_endless_loop_and_its_children(bench: Bench, monke
     marker = f"marker-{uuid.uuid4().hex}"
     await bench.run("true")  # start the supervisor before setting the marker
     monkeypatch.setenv("MARKER", marker)
-    pending = begin(bench, "steps:spin", isolation="process", base=str(bench.base))
-    other = begin(bench, "steps:children", isolation="process", base=str(bench.base), seconds=321)
+    pending = start_step(bench, "steps:spin", isolation="process", base=str(bench.base))
+    other = start_step(bench, "steps:children", isolation="process", base=str(bench.base), seconds=321)
     await until(lambda: bench.log() == ["out spinning"] and (bench.base / "ready").exists())
     await until(lambda: any("sleep 321" in each for each in marked(marker).values()))
     pending.cancel()

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from graft.worker.logs.redaction import RedactedStream, Redactor
 from graft.worker.logs.store import MAX_PARTIAL, LogStore, StepLog, parse_line, safe_name
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
 PREFIX = "2024-02-29T12:00:00.250Z"
 
@@ -202,7 +202,7 @@ def test_fork_during_a_write_can_log(tmp_path: Path) -> None:
     is_writing.wait()
     fork = os.fork()
     if fork == 0:
-        signal.alarm(int(PATIENCE_SECONDS))
+        signal.alarm(int(DEFAULT_TIMEOUT_SECONDS))
         log.write("out", b"child\n")
         os._exit(0)
     assert os.waitpid(fork, 0)[1] == 0
@@ -223,7 +223,7 @@ def test_finalizer_can_log_during_a_write(tmp_path: Path) -> None:
     log = LogStore(tmp_path, wall=wall).open_writer("r1", "step", 1)
     thread = threading.Thread(target=log.write, args=("out", b"line\n"), daemon=True)
     thread.start()
-    thread.join(PATIENCE_SECONDS)
+    thread.join(DEFAULT_TIMEOUT_SECONDS)
     assert [line.text for line in store(tmp_path).read("r1", "step")] == ["gone", "line"]
 
 

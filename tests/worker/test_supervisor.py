@@ -17,7 +17,7 @@ from graft.worker.processes import supervisor_client
 from graft.worker.processes.supervisor import Supervisor
 from graft.worker.processes.supervisor_client import SupervisorLost, open_supervisor
 from tests.support.processes import state
-from tests.support.waiting import PATIENCE_SECONDS, pause_sync, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, pause_sync, until
 
 pytestmark = pytest.mark.skipif(not LINUX, reason="looks into /proc")
 
@@ -39,7 +39,7 @@ async def test_output_callback_error_affects_only_its_program(tmp_path: Path) ->
         broken = await guardians.spawn(
             ["sh", "-c", "echo x >&2; exec sleep 300"], ENVIRONMENT, tmp_path, on_output=fail
         )
-        with trio.fail_after(PATIENCE_SECONDS):
+        with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
             with pytest.raises(ValueError, match="err"):
                 await broken.wait()
             (tmp_path / "go").write_text("\n")
@@ -54,7 +54,7 @@ async def test_supervisor_dies_during_a_partial_send(tmp_path: Path) -> None:
         with pytest.raises(SupervisorLost):
             await guardians.spawn(["true"], ENVIRONMENT, tmp_path, added=large, on_output=ignore)
 
-    with trio.fail_after(PATIENCE_SECONDS):
+    with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
         async with open_supervisor() as guardians:
             first = await guardians.spawn(["true"], ENVIRONMENT, tmp_path, on_output=ignore)
             await first.wait()
@@ -101,7 +101,7 @@ async def test_surviving_fork_does_not_delay_shutdown(tmp_path: Path) -> None:
         started = trio.current_time()
     os.kill(fork, signal.SIGKILL)
     await trio.to_thread.run_sync(os.waitpid, fork, 0)
-    assert trio.current_time() - started < PATIENCE_SECONDS, "the limit for a shutdown is lifted"
+    assert trio.current_time() - started < DEFAULT_TIMEOUT_SECONDS, "the limit for a shutdown is lifted"
 
 
 async def test_unread_output_applies_backpressure(tmp_path: Path) -> None:

@@ -137,7 +137,7 @@ FAILURES = {
 }
 
 
-@pytest.mark.parametrize(("body", "message"), release_except(FAILURES.items(), kept={0, 2, 6}))
+@pytest.mark.parametrize(("body", "message"), release_except(FAILURES.items(), in_ci={0, 2, 6}))
 def test_results_that_would_differ_from_python_fail(graft, flow_of, body, message):
     result = graft("run", flow_of(body))
     assert result.code == 1

@@ -99,7 +99,7 @@ def test_a_flow_that_would_differ_from_python_does_not_compile(flow_of, body, me
             ("dearest(order())", "the result.lines[0].net has the undeclared type Decimal"),
             ("status(paid())", "would reset a field"),
         ],
-        kept={0, 2, 3},
+        in_ci={0, 2, 3},
     ),
 )
 def test_a_step_fails_if_a_later_task_would_misread_its_result(graft, flow_of, body, message):

@@ -107,7 +107,9 @@ RESULTS = {
 }
 
 
-@pytest.mark.parametrize(("body", "expected"), release_except(RESULTS.values(), kept={0, 1, 5, 7, 12, 15}), ids=RESULTS)
+@pytest.mark.parametrize(
+    ("body", "expected"), release_except(RESULTS.values(), in_ci={0, 1, 5, 7, 12, 15}), ids=RESULTS
+)
 def test_a_flow_and_its_export_compute_as_python_does(graft, flow_of, write, body, expected):
     target = flow_of(body, "limit: Decimal = Decimal(10), day: date = date(2026, 2, 28)")
     assert result_of(graft("run", target, "-q")) == expected
@@ -129,7 +131,7 @@ def test_a_flow_and_its_export_compute_as_python_does(graft, flow_of, write, bod
             ("return noon() + timedelta(days=1)", "Europe/Berlin"),
             ("return value(state.net * 2).after(give())", "state.net has"),
         ],
-        kept={0, 1, 2, 6, 7},
+        in_ci={0, 1, 2, 6, 7},
     ),
 )
 def test_a_step_fails_if_the_flow_would_misread_its_result(graft, flow_of, body, message):
@@ -260,7 +262,7 @@ def see(x: %s) -> str: return repr(x)
             ("Scaled(2, 3)", "Scaled", "Scaled(n=6)"),
             ("date(2026, 3, 1)", "datetime | date", "datetime.date(2026, 3, 1)"),
         ],
-        kept={0, 2, 4, 6},
+        in_ci={0, 2, 4, 6},
     ),
 )
 def test_an_argument_equals_the_value_that_was_passed(graft, flow_of, given, annotation, expected):
@@ -296,7 +298,7 @@ LOOPS = {
 }
 
 
-@pytest.mark.parametrize("loop", release_except(LOOPS.values(), kept={0, 2}), ids=LOOPS)
+@pytest.mark.parametrize("loop", release_except(LOOPS.values(), in_ci={0, 2}), ids=LOOPS)
 @pytest.mark.parametrize(
     ("before", "body", "is_carried"),
     [

@@ -37,7 +37,7 @@ def chatter():
 """
 
 
-@pytest.mark.parametrize("flags", release_except([[], ["--json"]], kept={0}))
+@pytest.mark.parametrize("flags", release_except([[], ["--json"]], in_ci={0}))
 def test_stdout_contains_only_the_result(tmp_path: Path, flags: list[str]) -> None:
     (tmp_path / "flow.toml").write_text(FLOW)
     (tmp_path / "steps.py").write_text(STEPS)
@@ -199,7 +199,7 @@ TAKEN = ("queue", "logging", "secrets", "socket", "http", "attrs", "trio", "clic
 
 
 @pytest.mark.parametrize(
-    "command", release_except([[COMMAND[0], "-P", *COMMAND[1:]], [COMMAND[0], "-m", "graft"]], kept={1})
+    "command", release_except([[COMMAND[0], "-P", *COMMAND[1:]], [COMMAND[0], "-m", "graft"]], in_ci={1})
 )
 def test_project_files_do_not_shadow_dependencies(tmp_path: Path, command: list[str]) -> None:
     (tmp_path / "flow.toml").write_text(FLOW)

@@ -17,7 +17,7 @@ from graft.platform.landlock import restrict_thread
 from graft.testing import simulate
 from tests.sim.real_flows import NATIVE
 from tests.support.terminals import graft_process
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
 FLOW = "[nodes.load]\npython = 'sandboxed:load'\n[sim.mock.load]\nreal = true\n"
 HEADER = """\
@@ -107,7 +107,7 @@ def test_a_task_works_on_a_private_view_of_the_project(body):
 )
 def test_an_outside_effect_is_blocked_and_named_even_if_caught(project, monkeypatch, statement, message):
     if ".submit(" in statement:  # nothing else waits for the background work
-        monkeypatch.setattr("graft.sim.full.sandbox.JOIN_SECONDS", PATIENCE_SECONDS)
+        monkeypatch.setattr("graft.sim.full.sandbox.JOIN_SECONDS", DEFAULT_TIMEOUT_SECONDS)
     with pytest.raises(UsageError, match=f"`load` cannot be simulated: .*{re.escape(message.format(project))}"):
         simulate_task(f"try:\n    {statement}\nexcept BaseException:\n    pass")
 

@@ -203,7 +203,7 @@ def test_fault_injected_only_in_full_tier_counts(graft: Graft, tmp_path: Path) -
             ("clock", "str(datetime.now())", 2),
             ("sorted", "sorted(set('abcdefgh'))", 0),
         ],
-        kept={0},
+        in_ci={0},
     ),
 )
 def test_real_task_must_be_deterministic_across_processes(

@@ -15,7 +15,7 @@ import trio
 
 from graft.api.logs import LogLine
 from tests.chaos.fleet import Fleet, open_fleet
-from tests.support.commands import Ended
+from tests.support.commands import CommandResult
 from tests.support.forking import graft_command
 from tests.support.waiting import until
 
@@ -46,26 +46,26 @@ def flow(tmp_path: Path) -> str:
     return str(path)
 
 
-async def command(*words: str) -> Ended:
+async def command(*words: str) -> CommandResult:
     done = await trio.run_process([*graft_command(), *words], capture_stdout=True, capture_stderr=True, check=False)
-    return Ended(done.returncode, done.stdout.decode(), done.stderr.decode())
+    return CommandResult(done.returncode, done.stdout.decode(), done.stderr.decode())
 
 
 def server(fleet: Fleet, *ids: str) -> tuple[str, str]:
     return ("--server", ",".join(f"127.0.0.1:{fleet.processes[id].port}" for id in ids or fleet.processes))
 
 
-async def read_logs(*words: str, warnings: int = 0) -> Ended:
+async def read_logs(*words: str, warnings: int = 0) -> CommandResult:
     """Run `graft logs r --json` until it omits no more members than expected. It does not wait for slow ones."""
 
-    async def read() -> Ended | None:
+    async def read() -> CommandResult | None:
         result = await command("logs", "r", "--json", *words)
         return result if len(result.err.splitlines()) == warnings else None
 
     return await until(read)
 
 
-def records(result: Ended) -> list[Any]:
+def records(result: CommandResult) -> list[Any]:
     return [json.loads(line) for line in result.out.splitlines()]
 
 
@@ -76,7 +76,7 @@ async def test_follow_survives_member_shutdown_and_crash(tmp_path: Path, flow: s
     async with open_fleet(tmp_path / "fleet", "abc", plaintext=True, **settings) as fleet:
         at = server(fleet, "a", "b", "c")
         params = ("--gate", str(gate))
-        results: dict[str, Ended] = {}
+        results: dict[str, CommandResult] = {}
 
         async def lines() -> list[LogLine]:
             async with fleet.client() as client:
@@ -95,7 +95,7 @@ async def test_follow_survives_member_shutdown_and_crash(tmp_path: Path, flow: s
             with (tmp_path / name).open("wb") as stdout:
                 argv = [sys.executable, "-m", "graft", *words, *at]
                 done = await trio.run_process(argv, stdout=stdout, capture_stderr=True, check=False)
-            results[name] = Ended(done.returncode, (tmp_path / name).read_text(), done.stderr.decode())
+            results[name] = CommandResult(done.returncode, (tmp_path / name).read_text(), done.stderr.decode())
 
         async with trio.open_nursery() as nursery:
             assert (await command("run", flow, *params, "--id", "r", "--detach", *at)).code == 0

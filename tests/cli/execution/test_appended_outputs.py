@@ -47,7 +47,7 @@ def run(graft, count):
             command("""python3 -c 'print(1, file=open("out/n.txt", "a"))'"""),
             'python = "appending:make"',
         ],
-        kept={0, 2, 5},
+        in_ci={0, 2, 5},
     ),
 )
 def test_appending_to_the_output_of_another_run_fails_until_it_is_removed(graft, make):

@@ -172,7 +172,7 @@ def test_quit_fails_the_step_and_ctrl_c_cancels_the_run(tmp_path, keys, code):
         assert terminal.end() == code
 
 
-@pytest.mark.parametrize("step", release_except(["divide", "divide_isolated", "divide_async"], kept={1}))
+@pytest.mark.parametrize("step", release_except(["divide", "divide_isolated", "divide_async"], in_ci={1}))
 def test_post_mortem(tmp_path, step):
     (tmp_path / "flow.py").write_text(f"{FLOW}\n@flow\ndef fails():\n    {step}(4321)")
     with Terminal("run", "flow.py:fails", "--pdb", cwd=tmp_path) as terminal:

@@ -150,7 +150,7 @@ def test_items_that_collide_on_an_unpredictable_path_fail(graft, write):
 
 
 @pytest.mark.parametrize(
-    "options", release_except([[], ["--ephemeral"]], kept={1}), ids=["one data directory", "separate ones"]
+    "options", release_except([[], ["--ephemeral"]], in_ci={1}), ids=["one data directory", "separate ones"]
 )
 def test_concurrent_runs_read_their_own_output(tmp_path, options):
     write_flow("""

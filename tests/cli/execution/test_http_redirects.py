@@ -34,7 +34,7 @@ def post(write):
 
 @pytest.mark.parametrize(
     ("results", "settings"),
-    release_except([([PAGE], ""), ([BUSY] * 3, ""), ([RESULT], "returns = 'string'")], kept={0}),
+    release_except([([PAGE], ""), ([BUSY] * 3, ""), ([RESULT], "returns = 'string'")], in_ci={0}),
 )
 async def test_an_unusable_result_is_undone_and_not_requested_again(post, results, settings):
     result, methods = await post(results * 3, f"{RETRY}\nundo.run = 'touch undone'\n{settings}")

@@ -66,7 +66,7 @@ def start(graft, *customers):
             (DECLARED + CACHE, 'run = "cat *.csv"' + CACHE),
             (DECLARED, READ.replace("make.out", "make.out.path")),
         ],
-        kept={0, 3, 4, 5},
+        in_ci={0, 3, 4, 5},
     ),
     ids=["Path", "cached", "process", "string", "name", "cached glob", "record"],
 )

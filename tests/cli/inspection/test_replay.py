@@ -18,7 +18,7 @@ from graft.member.embedded.engine import open_embedded
 from graft.sim.flow.replay import RecordedAttempt, RunRecording
 from graft.sim.flow.steps import failed
 from graft_dsl import compile_text
-from tests.support.commands import Ended, Graft
+from tests.support.commands import CommandResult, Graft
 from tests.support.waiting import until
 
 SHOP = """
@@ -71,12 +71,12 @@ def shop(write: Callable[[str, str], Path]) -> None:
     write("flow.toml", SHOP)
 
 
-def replay(graft: Graft, *words: str) -> Ended:
+def replay(graft: Graft, *words: str) -> CommandResult:
     assert graft("run", "flow.toml", "--id", "one").code == 0
     return graft("replay", "one", *words)
 
 
-def summary_lines(result: Ended) -> list[str]:
+def summary_lines(result: CommandResult) -> list[str]:
     """Return the summary lines that follow the trace."""
     return result.out.rpartition("\n\n")[2].splitlines()
 

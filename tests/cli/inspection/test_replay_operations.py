@@ -156,7 +156,7 @@ def assert_same(graft: Graft, expected: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", release_except(STORIES, kept={1, 33, 3, 35, 5, 37, 7, 38, 9, 12, 14, 17, 20, 22, 27, 30, 31})
+    "name", release_except(STORIES, in_ci={1, 33, 3, 35, 5, 37, 7, 38, 9, 12, 14, 17, 20, 22, 27, 30, 31})
 )
 def test_replay_matches_after_operations(graft: Graft, name: str) -> None:
     text, lines, expected = STORIES[name]
@@ -188,7 +188,7 @@ def test_replay_matches_with_dynamic_steps(graft: Graft) -> None:
 LONG = "[nodes.long]\nrun = 'test -e began || { touch began; sleep 300; }'\n"
 
 
-@pytest.mark.parametrize("then", release_except(["", "cancel r", "resume r"], kept={2}))
+@pytest.mark.parametrize("then", release_except(["", "cancel r", "resume r"], in_ci={2}))
 @pytest.mark.parametrize("more", ["", "undo = { run = 'true' }", "effect = 'once'"])
 def test_replay_matches_after_crash(graft: Graft, more: str, then: str) -> None:
     Path("flow.toml").write_text(LONG + more)

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from graft.platform.files import check_regular, names_matching, read_file
-from tests.support.commands import Ended, Graft
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.commands import CommandResult, Graft
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
 MEMORY = 3 << 30
 COMMANDS: dict[str, tuple[str, ...]] = {
@@ -40,7 +40,7 @@ def odd(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     return tmp_path / "odd.toml"
 
 
-def run_with_limits(*arguments: str) -> Ended:
+def run_with_limits(*arguments: str) -> CommandResult:
     """Run a command in a subprocess that an endless read cannot keep alive."""
     limit = "unlimited" if "secret.toml" in arguments else MEMORY >> 10  # the store's memory map needs address space
     result = subprocess.run(
@@ -48,9 +48,9 @@ def run_with_limits(*arguments: str) -> Ended:
         capture_output=True,
         text=True,
         stdin=subprocess.DEVNULL,
-        timeout=PATIENCE_SECONDS,
+        timeout=DEFAULT_TIMEOUT_SECONDS,
     )
-    return Ended(result.returncode, result.stdout, result.stderr)
+    return CommandResult(result.returncode, result.stdout, result.stderr)
 
 
 def test_special_file_is_never_read(graft: Graft, write: Any, odd: Path, closed_port: str) -> None:

@@ -164,7 +164,7 @@ def test_each_waiting_command_keeps_its_environment_when_the_owner_dies(project)
     assert sorted(project.seen()) == ["x", "y"]
 
 
-@pytest.mark.parametrize("kind", release_except(["run", "serve"], kept={0}))
+@pytest.mark.parametrize("kind", release_except(["run", "serve"], in_ci={0}))
 def test_after_a_crash_a_run_waits_for_resume(project, kind):
     project.flow(f"{BLOCK}\neffect = 'once'\ncheck = {{ {RECORD} }}")
     project.crash()
@@ -204,7 +204,7 @@ def test_a_run_cancelled_by_a_newer_one_does_not_clean_up_in_its_environment(pro
             ('run = "test -e go"', 1, "retry r"),
             ('run = "false"', 1, "upgrade r --to flow.toml"),
         ],
-        kept={0, 4},
+        in_ci={0, 4},
     ),
     ids=["approve", "reject", "cancel", "signal", "retry", "upgrade"],
 )

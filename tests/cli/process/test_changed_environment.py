@@ -26,7 +26,7 @@ def start_waiting(project, rest=NEXT, **env):
             (f"[finally.f]\n{QUERY}", "cancel r", 0),
             (f"[on.failure]\n{QUERY}", "reject r", 1),
         ],
-        kept={0, 2},
+        in_ci={0, 2},
     ),
     ids=["next", "reject-undo", "cancel-undo", "finally", "hook"],
 )

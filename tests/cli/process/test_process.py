@@ -176,7 +176,7 @@ def test_ctrl_c_while_a_module_swallows_it(write: Any, tmp_path: Path) -> None:
             (("--data", "there"), "stopped; continue with `graft resume mine --data there`\n"),
             (("--ephemeral",), "stopped\n"),
         ],
-        kept={0},
+        in_ci={0},
     ),
 )
 def test_ctrl_c_twice_while_a_step_blocks_the_loop(
@@ -280,7 +280,7 @@ def test_broken_pipe_is_not_an_error(graft: Graft, write: Any, tmp_path: Path) -
         assert program.err == ""
 
 
-@pytest.mark.parametrize("is_buffered", release_except([True, False], kept={0}))
+@pytest.mark.parametrize("is_buffered", release_except([True, False], in_ci={0}))
 def test_full_disk_on_stdout_is_reported(write: Any, tmp_path: Path, is_buffered: bool) -> None:
     write("flow.toml", 'graft = 1\n[nodes.a]\nrun = "touch done"\n[outputs]\na = 1\n')
     for command in (["run", "flow.toml", "-q"], ["runs"], ["events", "--json"], ["graph", "flow.toml"], ["--help"]):

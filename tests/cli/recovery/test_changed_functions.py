@@ -36,7 +36,7 @@ def result(outcome):
     return json.loads(outcome.out)["result"]
 
 
-@pytest.mark.parametrize("is_remote", release_except([False, True], kept={0}))
+@pytest.mark.parametrize("is_remote", release_except([False, True], in_ci={0}))
 def test_from_reuses_the_tasks_that_an_edit_does_not_reach(graft, write, tmp_path_factory, is_remote):
     write("chain.py", FLOW)
     with ExitStack() as stack:

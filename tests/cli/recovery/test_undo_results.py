@@ -51,7 +51,7 @@ undo = { run = "release", env = { SEAT = "${ %s }" } }
             ("seat: dict = {}", "Seat", {}),
             ("seat: list[int] = []", "list[int]", []),
         ],
-        kept={0, 3, 4},
+        in_ci={0, 3, 4},
     ),
 )
 def test_an_optional_parameter_needs_no_result(

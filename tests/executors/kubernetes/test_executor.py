@@ -16,7 +16,7 @@ from graft.executors.kubernetes.kubeconfig import find_connection
 from graft.testing import ExecutorContract
 from tests.executors.kubernetes.control_plane import write_kubeconfig
 from tests.executors.kubernetes.kubelet import MANUAL, NODE, exited, pod_status
-from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
 pytestmark = pytest.mark.slow
 
@@ -50,7 +50,7 @@ def job(key, script="exec sleep 300", **fields):
 
 async def wait_status(executor, key, state, reason=""):
     status = None
-    with trio.move_on_after(PATIENCE_SECONDS):
+    with trio.move_on_after(DEFAULT_TIMEOUT_SECONDS):
         while not (status and status.state == state and reason in status.reason):
             status = (await executor.watch(OWNER, [key], 0.1)).get(key)
         return status
@@ -267,7 +267,7 @@ async def test_template_resources_and_sidecars(connect, namespace):
 async def test_a_change_ends_the_wait(executor):
     await executor.reattach(OWNER)
     await executor.submit(job("g-a", "true"))
-    with trio.fail_after(PATIENCE_SECONDS):
+    with trio.fail_after(DEFAULT_TIMEOUT_SECONDS):
         while (await executor.watch(OWNER, ["g-a"], 300))["g-a"].state != "finished":
             pass
 

@@ -15,7 +15,7 @@ from playwright.sync_api import BrowserContext, expect, sync_playwright
 
 from graft.storage import LOCK, read_holder
 from tests.support.forking import SCRIPT
-from tests.support.waiting import PATIENCE_SECONDS, until_sync
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
 NODE_MODULES = Path(__file__).resolve().parents[3] / "graft/web/ui/node_modules"
 AXE = NODE_MODULES / "axe-core/axe.min.js"
@@ -39,7 +39,7 @@ def is_available():
 
 @contextmanager
 def open_browser():
-    expect.set_options(timeout=PATIENCE_SECONDS * 1000)
+    expect.set_options(timeout=DEFAULT_TIMEOUT_SECONDS * 1000)
     with (
         sync_playwright() as playwright,
         playwright.chromium.launch(executable_path=shutil.which("chromium"), args=CHROMIUM_FLAGS) as browser,
@@ -63,7 +63,7 @@ def open_page(browser, **options):
 
     defaults = {"viewport": {"width": 1360, "height": 860}, "reduced_motion": "reduce", "locale": "en-US"}
     with browser.new_context(**defaults | options) as context:
-        context.set_default_timeout(PATIENCE_SECONDS * 1000)
+        context.set_default_timeout(DEFAULT_TIMEOUT_SECONDS * 1000)
         page = context.new_page()
         page.on("console", check_message)
         page.on("request", check_request)
@@ -146,7 +146,7 @@ def serve_ui(data, browser, **process_options):
         finally:
             process.send_signal(signal.SIGINT)
             try:
-                process.wait(PATIENCE_SECONDS)
+                process.wait(DEFAULT_TIMEOUT_SECONDS)
             finally:
                 process.kill()
                 _stop_daemon(Path(data))
