@@ -82,10 +82,10 @@ async def remove_runs(engine: Service, run_ids: Sequence[str], reason: str = "")
     return removed
 
 
-def runs_to_prune(runs: Sequence[RunSummary], ended_before: int, keep: int, flow: str | None) -> list[RunSummary]:
+def runs_to_prune(runs: Sequence[RunSummary], finished_before: int, keep: int, flow: str | None) -> list[RunSummary]:
     """Select the runs to remove, oldest first. `runs` must be sorted newest first."""
     finished = [run for run in runs if run.status in FINAL and flow in (None, run.name)]
-    return [run for run in reversed(finished[keep:]) if run.ended_at is not None and run.ended_at <= ended_before]
+    return [run for run in reversed(finished[keep:]) if run.ended_at is not None and run.ended_at <= finished_before]
 
 
 def check_removable(view: RunView) -> None:

@@ -370,7 +370,7 @@ class _Follower:
         while True:
             self._show(lambda screen: screen.draw())
             await trio.sleep(FRAME_SECONDS)
-            if self._changed or not self._looks_blocked():
+            if self._changed or not self._seems_blocked():
                 self._changed, idle_since = False, None
             elif idle_since is None:
                 idle_since = trio.current_time()
@@ -434,7 +434,7 @@ class _Follower:
         more = f" (and {len(queued) - 1} more)" if len(queued) > 1 else ""
         return f"{queued[0].path}{more} is queued: {display_reason(queued[0].reason)}" if queued else ""
 
-    def _looks_blocked(self) -> bool:
+    def _seems_blocked(self) -> bool:
         board = self._board
         return board.root.status not in FINAL and board.is_idle(timers_count=self._wait)
 

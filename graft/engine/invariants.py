@@ -52,8 +52,8 @@ def scopes_count_their_live_steps(s: State) -> None:
 def runs_end_with_their_root(s: State) -> None:
     for run in s.runs.values():
         root = s.scopes.get((run.no, 0))
-        ended = root is None or root.status == "ended"
-        assert (run.status in FINAL) == ended, f"{run} and {root}"
+        is_finished = root is None or root.status == "ended"
+        assert (run.status in FINAL) == is_finished, f"{run} and {root}"
 
 
 def nothing_outlives_its_scope(s: State) -> None:

@@ -152,7 +152,7 @@ def confirm(s: State, incarnation: int) -> None:
 
 def unconfirmed_member(s: State, incarnation: int) -> str | None:
     """Return the member on which attempts of an ended incarnation may still be running, if any."""
-    return next((member for ended, member, _ in s.meta.unconfirmed if ended == incarnation), None)
+    return next((member for unconfirmed, member, _ in s.meta.unconfirmed if unconfirmed == incarnation), None)
 
 
 def blocking_member(s: State, step: Step) -> str | None:

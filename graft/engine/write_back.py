@@ -82,19 +82,19 @@ def _stored_hash(s: State) -> bytes:
 def _evict_step(s: State, step: Step) -> None:
     if step.status in FINAL and not step.earlier:
         scope = s.scopes.get((step.run, step.scope))
-        if scope is None or (_all_edges_ended(s, scope, step) and not s.may_be_undone(scope, step)):
+        if scope is None or (_all_edges_resolved(s, scope, step) and not s.may_be_undone(scope, step)):
             s.unindex(step)
 
 
-def _all_edges_ended(s: State, scope: Scope, step: Step) -> bool:
+def _all_edges_resolved(s: State, scope: Scope, step: Step) -> bool:
     """Return whether a finished step will never be looked up again."""
     if scope.node != NONE or step.ordinal == UNDO:
         return True
     graph, i = s.graph_of(scope), step.ordinal
     if (anchors := s.plan_in(scope).anchors) and graph.nodes[i].name in anchors:
         return False
-    ended = step.ok + step.bad + step.skipped + step.afters + step.catches
-    return ended >= graph.needs[i] + graph.afters[i] + graph.catches[i] and i not in graph.raced
+    resolved = step.ok + step.bad + step.skipped + step.afters + step.catches
+    return resolved >= graph.needs[i] + graph.afters[i] + graph.catches[i] and i not in graph.raced
 
 
 def _evict_scope(s: State, scope: Scope) -> None:

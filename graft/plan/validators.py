@@ -90,8 +90,8 @@ def retain_validators(block: Block, params: Collection[str]) -> Block:
     nodes = (evolve(node, after=()) if any(map(is_validator, node.after)) else node for node in block.nodes[count:])
     finals = (evolve(node, when=_original_condition(node.when)) for node in block.finals)
     plain = evolve(block, nodes=tuple(nodes), finals=tuple(finals))
-    kept = [node for node in block.nodes[:count] if node.name.removeprefix(_PREFIX) in params]
-    return _with_nodes(plain, kept)
+    validators = [node for node in block.nodes[:count] if node.name.removeprefix(_PREFIX) in params]
+    return _with_nodes(plain, validators)
 
 
 def _original_condition(when: Tree | None) -> Tree | None:

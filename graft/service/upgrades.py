@@ -93,21 +93,21 @@ class _Bypass(Exception):
     """A change that weakens a gate. The message completes "may not …"."""
 
 
-def check_approvals(view: RunView, new: Plan, person: str, roles: frozenset[str] | None) -> None:
-    """Raise Denied if `new` weakens an approval of the run that `person` may not answer."""
+def check_approvals(view: RunView, new: Plan, caller: str, roles: frozenset[str] | None) -> None:
+    """Raise Denied if `new` weakens an approval of the run that `caller` may not answer."""
     old = view.plan
     gates = list(_restricted(old, old.root, ()))
     for added in view.added:
         prefix = tuple(part.partition("[")[0] for part in added.path.split("/"))
         gates += _restricted(added.plan, added.plan.blocks[GROUP], prefix)
     for path, wait in gates:
-        if may_answer(wait, person, roles):
+        if may_answer(wait, caller, roles):
             continue
         try:
             _check_gate(_Graph(old, 0), _Graph(new, 0), path)
         except _Bypass as bypass:
             raise Denied(
-                f"{person or 'the caller'} may not answer {'/'.join(path)}, and so may not {bypass}",
+                f"{caller or 'the caller'} may not answer {'/'.join(path)}, and so may not {bypass}",
                 reason="role",
                 hint=f"leave that unchanged, or let an approver upgrade the run: {', '.join(wait.by)}",
             ) from None

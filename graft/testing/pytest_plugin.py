@@ -43,10 +43,10 @@ class FlowTestItem(pytest.Item):
 
     def __init__(self, play: Callable[[], CaseResult], **kwargs: Any) -> None:
         super().__init__(**kwargs)
-        self._play = play
+        self._simulate = play
 
     def runtest(self) -> None:
-        result = self._play()
+        result = self._simulate()
         if result.problems:
             pytest.fail("\n".join([*result.problems, "", *(line.text for line in result.run.story)]), pytrace=False)
 

@@ -163,11 +163,11 @@ class simulate:
         """
         self._is_used = True
         try:
-            return self._play(claim)
+            return self._simulate(claim)
         finally:
             shared_view.discard()
 
-    def _play(self, claim: Callable[[FlowResult], object]) -> FlowSweep:
+    def _simulate(self, claim: Callable[[FlowResult], object]) -> FlowSweep:
         tested = TestedFlow.of(
             self.flow, self.members, self.faults, self.tier, unattended=self.unattended, mocks=self.mocks
         )

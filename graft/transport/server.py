@@ -42,8 +42,6 @@ from graft.transport.calls import (
     CallDispatcher,
     Caller,
     Services,
-    StreamHandler,
-    UnaryHandler,
     anonymous_caller,
     check_services,
     parse_timeout,
@@ -654,15 +652,3 @@ def _tls_text(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message
     return (error.reason or str(error)).lower().replace("_", " ")
-
-
-__all__ = [
-    "Caller",
-    "Health",
-    "Limits",
-    "Server",
-    "Services",
-    "StreamHandler",
-    "UnaryHandler",
-    "open_server",
-]

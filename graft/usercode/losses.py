@@ -189,13 +189,13 @@ def ambiguous_parts(annotation: Any, seen: tuple[Any, ...] = ()) -> list[str]:
     cls = class_of(members[0])
     is_base = isinstance(cls, typing.TypeVar) or inspect.isabstract(cls) or getattr(cls, "_is_protocol", False)
     is_enum_base = isinstance(cls, EnumType) and not cls.__members__
-    found = [str(annotation)] if len(members) > 1 or is_base or is_enum_base else []
+    ambiguous = [str(annotation)] if len(members) > 1 or is_base or is_enum_base else []
     for member in members:
         origin = typing.get_origin(member) or member
         fields = field_annotations(origin) if isinstance(origin, type) and not is_model(origin) else None
         for part in (fields or {}).values() or typing.get_args(member):
-            found += ambiguous_parts(part, (*seen, annotation)) if origin is not typing.Literal else ()
-    return found
+            ambiguous += ambiguous_parts(part, (*seen, annotation)) if origin is not typing.Literal else ()
+    return ambiguous
 
 
 def key_annotation(member: Any) -> Any:

@@ -196,6 +196,6 @@ def _may_name_a_base(annotation: Any, reference: str) -> bool:
     return bool(name) and any(field_annotations(cls) is not None and cls.__qualname__ != name for cls in classes)
 
 
-def _mismatch(annotation: Any, found: str, location: str) -> ValueError:
+def _mismatch(annotation: Any, actual: str, location: str) -> ValueError:
     expected = annotation.__name__ if isinstance(annotation, type) else annotation
-    return ValueError(at_location(f"Expected `{expected}`, got {found}", location))
+    return ValueError(at_location(f"Expected `{expected}`, got {actual}", location))

@@ -42,14 +42,14 @@ def find_class(reference: str, importer: Importer) -> type:
     """Return the class that a reference names. Raises ImportError or LookupError."""
     module, _, name = reference.partition(":")
     try:
-        found = load_module(module, importer)
+        target = load_module(module, importer)
     except (ImportError, LookupError):
         if cls := _loaded_class(reference):
             return cls
         raise
     for part in name.split("."):
-        found = getattr(found, part, None)
-    if cls := found if isinstance(found, type) else _loaded_class(reference):
+        target = getattr(target, part, None)
+    if cls := target if isinstance(target, type) else _loaded_class(reference):
         return cls
     raise LookupError(f"the class `{name}` is not defined at the top level of the module `{module}`")
 

@@ -94,10 +94,10 @@ def _timeout_value_type(node: NodeDecl) -> Any:
 
 def build(node: NodeDecl, numbers: dict[int, int]) -> WaitAction:
     get = node.keys.get
-    ask, on_timeout, mode = get("ask"), get("on_timeout", {}), node.keys["wait"]
+    question, on_timeout, mode = get("ask"), get("on_timeout", {}), node.keys["wait"]
     return WaitAction(
         mode,
-        ask=None if ask is None else ask.tree,
+        ask=None if question is None else question.tree,
         fields=tuple(map(_field, get("fields", {}).values())),
         by=tuple(get("by", ())),
         signal=get("signal", node.name) if mode == SIGNAL else "",

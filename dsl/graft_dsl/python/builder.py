@@ -102,8 +102,8 @@ def _error_document(error: BaseException, file: str) -> WrittenDocument:
     positions = Positions()
     places = [positions.locate(site, WHOLE) for site in _user_call_sites(error)]
     if isinstance(error, SyntaxError) and error.filename:
-        place = _syntax_error_location(error)
-        places = [place, *(frame for frame in places if frame.file != place.file)]
+        location = _syntax_error_location(error)
+        places = [location, *(frame for frame in places if frame.file != location.file)]
     if not places:
         places = [WrittenPlace(file, (1, 1, 0, 0), WHOLE)]
     callers = tuple(("called here", ("caller", number)) for number in range(1, min(len(places), MAX_CALLERS + 1)))

@@ -227,9 +227,9 @@ class _Writer:
 
     def lint(self, function: FlowFunction, where: WrittenPlace) -> None:
         """Report the mistakes that only static analysis of the source can find."""
-        for mistake, place, severity in lint_flow_function(function.function):
+        for mistake, location, severity in lint_flow_function(function.function):
             at = ("silent", len(self.places))
-            self.places[at] = place
+            self.places[at] = location
             self.report(mistake, at, severity)
         for called, position in find_nondeterministic_calls(function.function):
             at = ("early", len(self.places))

@@ -161,15 +161,15 @@ def replacement_warnings(current: DeploymentView, new: Deploy) -> Iterator[str]:
     before, after = ({trigger.name: trigger for trigger in version.triggers} for version in (current.content, new))
     added = [trigger for name, trigger in after.items() if name not in before]
     for view in current.triggers:
-        old, kept = before[view.name], after.get(view.name)
-        if kept is not None and (kept.kind, kept.source) == (old.kind, old.source):
+        old, successor = before[view.name], after.get(view.name)
+        if successor is not None and (successor.kind, successor.source) == (old.kind, old.source):
             continue
         if view.pending:
             yield f"the trigger `{old.name}` is removed or changed, which discards its pending events ({view.pending})"
         for name in (trigger.name for trigger in added if (trigger.kind, trigger.source) == (old.kind, old.source)):
             if old.kind == "webhook":
                 yield f"the webhook `{name}` does not know the delivery ids of `{old.name}`, and has another path"
-            elif old.kind == "file" and kept is not None:
+            elif old.kind == "file" and successor is not None:
                 yield (
                     f"the trigger `{name}` will start runs for the files that `{old.name}` has already handled; "
                     f"to avoid that, give the trigger that is now called `{old.name}` a new name too"

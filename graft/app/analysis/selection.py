@@ -136,14 +136,14 @@ def _with_validators(
 
 def check_anchors(selection: Selection) -> None:
     """Raise UsageError if a selected node has a required affinity rule about a reused one, whose member is unknown."""
-    block, found = selection.plan.root, set[str]()
+    block, anchor_names = selection.plan.root, set[str]()
     others = {node.name: node for node in block.nodes if node.name in selection.given}
     waiting = [node for node in block.nodes if node.name in selection.run] + list(block.finals)
     for node in waiting:  # an anchor may itself have an anchor
         names = others.keys() & set(required_anchors(selection.plan, node))
-        found |= names
+        anchor_names |= names
         waiting += map(others.pop, names)
-    if anchors := sorted(found, key=lambda name: (-len(downstream_nodes(block, name)), name)):  # upstream first
+    if anchors := sorted(anchor_names, key=lambda name: (-len(downstream_nodes(block, name)), name)):  # upstream first
         raise UsageError(
             f"{', '.join(anchors)} must run too, because a required `affinity` cannot refer to a reused result",
             hint=f"start with --from {anchors[0]} or earlier, or use `graft retry RUN --from NODE` on the original run",

@@ -66,11 +66,11 @@ class TimeSpent:
             if reason:
                 kind = "held" if reason == INTERRUPTED else "paused"
             else:
-                kind = "ended" if self._had_ended(since) else "held"
+                kind = "ended" if self._had_finished(since) else "held"
             yield max(last, since), max(last, until), kind
             last = max(last, until)
 
-    def _had_ended(self, timestamp: int) -> bool:
+    def _had_finished(self, timestamp: int) -> bool:
         at = bisect_right(self._timestamps[""], timestamp)
         return at > 0 and self._events[""][at - 1].what in FINAL
 

@@ -98,10 +98,12 @@ class _UpgradePlanner:
             elif not started:
                 effects.append(NodeEffect(path, "later"))
             else:
-                effects += self._kept(node, path, change, rerun)
+                effects += self._retained_effects(node, path, change, rerun)
         return effects
 
-    def _kept(self, node: Node, path: str, change: NodeChange | None, rerun: dict[str, str]) -> list[NodeEffect]:
+    def _retained_effects(
+        self, node: Node, path: str, change: NodeChange | None, rerun: dict[str, str]
+    ) -> list[NodeEffect]:
         """Return the effect on an unchanged node, or on its children if any are affected."""
         opened, whole = node.action.opens(), [NodeEffect(path, "keep")]
         if opened is None or change is None or not (change.is_inside or self._did_fail(path)):

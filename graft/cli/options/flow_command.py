@@ -38,7 +38,7 @@ LATER_OPTIONS = frozenset({ENV_FILE, NAMESPACE, "--pdb", "--executor"})
 
 class RunCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        is_help_only = ctx.resilient_parsing or self._asks_for_help(ctx, args)
+        is_help_only = ctx.resilient_parsing or self._requests_help(ctx, args)
         if not is_help_only:
             ctx.meta[INTERRUPTS] = interrupts = ctx.with_resource(Interrupts())
             ctx.with_resource(capture_logging())  # before the flow's module can configure logging
@@ -51,7 +51,7 @@ class RunCommand(click.Command):
             ctx.meta[PROBLEM] = error
         return super().parse_args(ctx, args)
 
-    def _asks_for_help(self, ctx: click.Context, args: list[str]) -> bool:
+    def _requests_help(self, ctx: click.Context, args: list[str]) -> bool:
         """Return whether `args` contain a help flag, other than as the value of another option."""
         if not any(arg in ctx.help_option_names for arg in args):
             return False

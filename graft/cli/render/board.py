@@ -199,8 +199,8 @@ class Board:
             waiting += descendant.children.values()
 
     def _pause(self, event: EventView) -> None:
-        by_person = event.reason.startswith("by ")
-        self.paused = "" if event.what != "paused" else PERSON if by_person else event.reason
+        is_manual = event.reason.startswith("by ")
+        self.paused = "" if event.what != "paused" else PERSON if is_manual else event.reason
         is_paused = bool(self.idle) and not self.idle[-1][1]
         if event.what == "paused" and not is_paused:
             self.idle = (*self.idle, (event.at, 0))
@@ -378,7 +378,7 @@ def render_row(row: Row, now: int, column: int, *, idle: Idle = (), unicode: boo
     if details:
         pad = max(2, column - len(indent) - 2 - len(label))
         spans.append((" " * pad, ""))
-        spans += [piece for number, fact in enumerate(details) for piece in ([("  ", "")] if number else []) + [fact]]
+        spans += [span for number, fact in enumerate(details) for span in ([("  ", "")] if number else []) + [fact]]
     return spans
 
 

@@ -68,8 +68,8 @@ class PlainLines:
     def _write_line(self, at: int, name: str, spans: list[Span]) -> None:
         since = max(0, at - self._origin_ms) / 1000
         self._column = max(self._column, min(MAX_COLUMN, len(name)))
-        pieces: list[Span] = [(f"{since:8.2f}s  ", "dim"), (name.ljust(self._column), ""), ("  ", ""), *spans]
-        self._write(pieces)
+        columns: list[Span] = [(f"{since:8.2f}s  ", "dim"), (name.ljust(self._column), ""), ("  ", ""), *spans]
+        self._write(columns)
 
 
 def render_event(event: EventView, line: Line, idle: Idle = (), *, verbose: bool = False) -> list[Span] | None:
@@ -79,16 +79,16 @@ def render_event(event: EventView, line: Line, idle: Idle = (), *, verbose: bool
         return None
     if not verbose and _is_minor(event):
         return None
-    pieces: list[Span] = [(formatting.status_label(what), styles.style(what))]
+    spans: list[Span] = [(formatting.status_label(what), styles.style(what))]
     if what in FINAL and what != "skipped" and line.started_at is not None:
-        pieces.append((f" in {formatting.duration(work_ms(line.started_at, event.at, what, idle))}", "dim"))
+        spans.append((f" in {formatting.duration(work_ms(line.started_at, event.at, what, idle))}", "dim"))
     if what == "backing_off" and event.attempt:
-        pieces.append((f" after attempt {event.attempt}", "dim"))
+        spans.append((f" after attempt {event.attempt}", "dim"))
     elif event.attempt > 1 and what in FINAL and event.path:
-        pieces.append((f" (attempt {event.attempt})", "dim"))
+        spans.append((f" (attempt {event.attempt})", "dim"))
     if event.reason:
-        pieces.append((f": {display_reason(event.reason)}", ""))
-    return pieces
+        spans.append((f": {display_reason(event.reason)}", ""))
+    return spans
 
 
 def _is_minor(event: EventView) -> bool:

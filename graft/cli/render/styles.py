@@ -95,7 +95,7 @@ def status_counts(counts: Sequence[tuple[str, int]]) -> list[Span]:
     spans: list[Span] = []
     for status, number in present:
         spans += [(", ", "") if spans else ("", ""), (f"{number} {status_label(status)}", style(status))]
-    return [piece for piece in spans if piece[0]]
+    return [span for span in spans if span[0]]
 
 
 def print_lines(lines: Iterable[Iterable[Span]]) -> None:

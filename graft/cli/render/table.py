@@ -31,7 +31,7 @@ def _line(cells: Sequence[Span], widths: Sequence[int]) -> list[Span]:
         text = truncate(text, size)
         last = at == len(cells) - 1
         spans += [(text, style), ("" if last else " " * (size - len(text)) + GAP, "")]
-    return [piece for piece in spans if piece[0]]
+    return [span for span in spans if span[0]]
 
 
 def print_table(head: Sequence[str], rows: Sequence[Sequence[Span]], *, shrink_column: int) -> None:

@@ -47,13 +47,13 @@ def sanitize(text: str, *, color: bool = True) -> str:
     """Escape control characters, and convert `Paint` markers to ANSI colours, or drop them unless `color`."""
     if UNSAFE.search(text) is None:
         return text
-    pieces, at = [], 0
+    parts, at = [], 0
     for match in _STYLED.finditer(text):
         inner = plain_text(match[2])
         codes = ";".join(_MARKS[mark] for mark in match[1])
-        pieces += [plain_text(text[at : match.start()]), f"\x1b[{codes}m{inner}\x1b[0m" if color else inner]
+        parts += [plain_text(text[at : match.start()]), f"\x1b[{codes}m{inner}\x1b[0m" if color else inner]
         at = match.end()
-    return "".join([*pieces, plain_text(text[at:])])
+    return "".join([*parts, plain_text(text[at:])])
 
 
 def _escape_unknown(error: UnicodeError) -> tuple[str, int]:

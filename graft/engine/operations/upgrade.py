@@ -161,10 +161,10 @@ def _recount_edges(s: State, scope: Scope) -> None:
     """Recount a scope's edges after the plan changed, and start the steps that are now ready."""
     graph = s.graph_of(scope)
     children = [step for i in sorted(graph.body) if (step := s.step_in(scope, i)) is not None]
-    ended = [step for step in children if step.status in FINAL]
+    finished = [step for step in children if step.status in FINAL]
     s.edit(scope)
     scope.outcome = scope.reason = ""
-    scope.open, scope.remaining = len(s.live_children(scope)), len(graph.body) - len(ended)
+    scope.open, scope.remaining = len(s.live_children(scope)), len(graph.body) - len(finished)
     for step in children:
         s.edit(step)
         step.ok = step.bad = step.skipped = step.afters = step.catches = 0
@@ -172,7 +172,7 @@ def _recount_edges(s: State, scope: Scope) -> None:
         step = s.step_in(scope, ordinal) or steps.create(s, scope, ordinal)
         if step.status == "pending":
             steps.become_ready(s, step)
-    for step in ended:
+    for step in finished:
         scopes.propagate(s, scope, step, scopes.handler_of(s, scope, step) if step.contained else None)
     scopes.close_if_done(s, scope)
 
@@ -384,11 +384,11 @@ def _signal_types(graph: PlanGraph, signal: str) -> set[object]:
 
 def _newly_blocked(old: BlockGraph, new: BlockGraph, steps: Sequence[Step]) -> set[int]:
     """Return the ordinals that gained a dependency on an unfinished node."""
-    ended = {step.ordinal for step in steps if step.status in FINAL}
+    finished = {step.ordinal for step in steps if step.status in FINAL}
     return {
         edge[0]
         for ordinal in new.body
-        if ordinal not in ended
+        if ordinal not in finished
         for edge in new.successors[ordinal]
         if ordinal >= len(old.successors) or edge not in old.successors[ordinal]
     }

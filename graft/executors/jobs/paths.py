@@ -90,12 +90,12 @@ def relocate(data: bytes, moves: Mapping[bytes, bytes], blobs: BlobDirectory | N
     if moves and blobs is not None and MARK in data:
         loaded = load(data, BlobPayloads(blobs).read)
         return data if (moved := relocate(loaded, moves)) == loaded else moved
-    found = {text: _escape(new) for old, new in moves.items() if (text := _escape(old)) in data}
-    if not found:
+    replacements = {text: _escape(new) for old, new in moves.items() if (text := _escape(old)) in data}
+    if not replacements:
         return data
-    prefixes = b"|".join(map(re.escape, sorted(found, key=len, reverse=True)))
+    prefixes = b"|".join(map(re.escape, sorted(replacements, key=len, reverse=True)))
     pattern = rb"(?:(?<![\w.])|(?<=\\[nt]))(?:%b)(?![\w.\x80-\xff-])" % prefixes
-    return re.sub(pattern, lambda match: found[match[0]], data)
+    return re.sub(pattern, lambda match: replacements[match[0]], data)
 
 
 def _escape(path: bytes) -> bytes:

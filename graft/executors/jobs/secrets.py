@@ -73,9 +73,9 @@ def split_secrets(start: Start, node: str, declared: Mapping[str, str]) -> tuple
     pending: list[tuple[list[str | int], Any]] = [([], values)]
     for location, container in pending:
         for key, value in container.items() if isinstance(container, dict) else enumerate(container):
-            if found := _hidden_in(value, start.hidden):
+            if hidden := _hidden_in(value, start.hidden):
                 secrets.inputs.append(([*location, key], value))
-                secrets.hidden = sorted({*secrets.hidden, *found})
+                secrets.hidden = sorted({*secrets.hidden, *hidden})
                 container[key] = None
             elif isinstance(value, (dict, list)):
                 pending.append(([*location, key], value))

@@ -468,8 +468,8 @@ class TrackerCore:
             self._send(Stop(tuple(self._to_stop)))
         is_batch_complete = is_tick or len(self._to_remove) == len(self.jobs)
         if self._to_remove and is_batch_complete and self._backoff[Remove].is_ready(self._now):
-            kept = [key for key in self._to_remove if self._config.keeps_claims and self.jobs[key].is_adopted]
-            self._send(Remove(tuple(self._to_remove), tuple(kept)))
+            retained = [key for key in self._to_remove if self._config.keeps_claims and self.jobs[key].is_adopted]
+            self._send(Remove(tuple(self._to_remove), tuple(retained)))
 
     def _send_watch(self) -> None:
         backoff, watch = self._backoff[Watch], self._watch

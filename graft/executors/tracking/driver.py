@@ -84,14 +84,14 @@ class Ledger:
     async def remove(self, request: Remove) -> None:
         """Remove jobs. Requests go first, so that a late runner that finds no claim has nothing to run."""
         store, owner, keys = self.store, self.owner, set(request.keys)
-        kept = [claim_name(owner, key) for key in request.kept_claims]
-        for name in kept:
+        retained = [claim_name(owner, key) for key in request.kept_claims]
+        for name in retained:
             await self.call(store.claim, name, b"removed")
         await self.call(store.remove, [request_name(owner, key) for key in request.keys])
         names = {name(owner, key) for key in keys for name in (claim_name, outcome_name)}  # a listing may be stale
         for directory in [owner] if len(keys) > MAX_LISTINGS else [job_directory(owner, key) for key in request.keys]:
             names.update(name for name in await self.call(store.names, directory) if self._key_of(name) in keys)
-        await self.call(store.remove, sorted(names.difference(kept)))
+        await self.call(store.remove, sorted(names.difference(retained)))
 
     async def _claim(self, name: str, verdict: Verdict | None) -> bytes | None:
         if verdict is None:

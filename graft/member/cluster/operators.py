@@ -71,7 +71,7 @@ class ClusterOperators:
         for server in self._member.configuration.members:
             record = host.engine.state.members.get(server.id)
             unknown = not has_quorum and server.id != host.member
-            match, heard = progress.get(server.id, (0, None))
+            match, contact_seconds = progress.get(server.id, (0, None))
             if record is None:
                 views.append(MemberView(server.id, server.incarnation, server.role, "", live=False, unknown=unknown))
                 continue
@@ -91,7 +91,7 @@ class ClusterOperators:
                     match=match,
                     version=record.version,
                     unknown=unknown,
-                    heard_seconds=heard,
+                    heard_seconds=contact_seconds,
                     resources=dict(record.resources),
                     taken=host.engine.state.ledger.machines.used(server.id),
                     executors=record.executors,

@@ -349,10 +349,10 @@ class RaftDriver:
         self._replica.post(event)
         self._wakeup.set()
 
-    async def read(self, look: Callable[[], T], *, lease: bool = False, patient: bool = False) -> T:
-        """Run `look` as a linearizable read and return its result. See `StateRead`. Raises Rejected."""
+    async def read(self, query: Callable[[], T], *, lease: bool = False, patient: bool = False) -> T:
+        """Run `query` as a linearizable read and return its result. See `StateRead`. Raises Rejected."""
         future = _Future[outcome.Outcome[T]]()
-        read = StateRead(partial(outcome.capture, look), future.set_result, future.set_error, lease, patient)
+        read = StateRead(partial(outcome.capture, query), future.set_result, future.set_error, lease, patient)
         self._replica.read(read)
         self._wakeup.set()
         try:

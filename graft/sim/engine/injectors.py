@@ -214,12 +214,12 @@ def resolve_step(world: EngineWorld, key: StepKey, did: bool) -> None:
 def answer(world: EngineWorld, rng: SplitMix) -> None:
     """Answer a current or future wait, or send a signal that may have no receiver."""
     state, id, rejects = world.engine.state, f"a{rng.u64()}", rng.chance(200)
-    asked = sorted(key for key, step in state.steps.items() if step.awaits_answer)
+    unanswered = sorted(key for key, step in state.steps.items() if step.awaits_answer)
     if rng.chance(300):
         run, name = _pick_run(world, rng), rng.choice(SIGNALS)
         _submit(world, rng, lambda: world.send(id, run, name))
-    elif asked and rng.chance(700):
-        key = rng.choice(asked)
+    elif unanswered and rng.chance(700):
+        key = rng.choice(unanswered)
         _submit(world, rng, lambda: world.send_answer(id, key, rejects))
     elif state.scopes:
         run, scope = rng.choice(sorted(state.scopes))
@@ -392,8 +392,8 @@ def heal(world: EngineWorld) -> None:
 def answer_all(world: EngineWorld) -> int:
     """Answer or resolve every blocked step, and return how many there were."""
     state = world.engine.state
-    asked = [key for key, step in sorted(state.steps.items()) if step.awaits_answer]
-    for key in asked:
+    unanswered = [key for key, step in sorted(state.steps.items()) if step.awaits_answer]
+    for key in unanswered:
         world.reply(key)
     waiting = [key for key, step in sorted(state.steps.items()) if step.status == "uncertain" or state.is_parked(step)]
     for key in waiting:
@@ -402,4 +402,4 @@ def answer_all(world: EngineWorld) -> int:
     contradictory = [key for key, step in sorted(state.steps.items()) if step.affinity and state.is_stranded(step)]
     for key in contradictory:
         world.cancel(*key)
-    return len(waiting) + len(asked) + len(contradictory)
+    return len(waiting) + len(unanswered) + len(contradictory)

@@ -15,7 +15,7 @@ End = tuple[str, str, str]
 """A node name, the status of its attempt, and the error type."""
 
 BAD = ("failed", "timed_out")
-ENDED = ("succeeded", "skipped", "cancelled", *BAD)
+FINISHED = ("succeeded", "skipped", "cancelled", *BAD)
 
 
 class FlatFlow:
@@ -94,9 +94,9 @@ class FlatFlow:
         others = [self.status[name] for name in node.after if name not in catchers]
         if catchers:
             if node.name in self.caught:
-                return "running" if all(status in ENDED for status in others) else "waiting"
-            return "skipped" if all(self.status[name] in ENDED for name in catchers) else "waiting"
-        if not all(status in ENDED for status in others):
+                return "running" if all(status in FINISHED for status in others) else "waiting"
+            return "skipped" if all(self.status[name] in FINISHED for name in catchers) else "waiting"
+        if not all(status in FINISHED for status in others):
             return "waiting"
         return self._joined(node)
 
@@ -105,7 +105,7 @@ class FlatFlow:
                  for name in node.needs]  # fmt: skip
         if not needs:
             return "running"
-        all_finished = all(status in ENDED for status in needs)
+        all_finished = all(status in FINISHED for status in needs)
         has_failed = any(status in (*BAD, "cancelled") for status in needs)
         has_succeeded = "succeeded" in needs
         match node.join:
@@ -133,7 +133,9 @@ class FlatFlow:
                 if name in (*other.needs, *other.after) and other.name != race.name
                 and not any(catch.to == other.name for catch in self.nodes[name].catch)
             ]  # fmt: skip
-            if self.status[name] not in ENDED and all(self.status[dependent] in ENDED for dependent in dependents):
+            if self.status[name] not in FINISHED and all(
+                self.status[dependent] in FINISHED for dependent in dependents
+            ):
                 self.losers.add(name)
                 has_attempt = (
                     self.status[name] == "running" and name in self.started and self.nodes[name].action.is_task

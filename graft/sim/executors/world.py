@@ -192,7 +192,7 @@ class World:
     def _remaining_work(self) -> str:
         if undecided := [job.key for job in self._jobs if job.key not in self._verdicts]:
             return f"progress: {undecided[0]} has no verdict"
-        kept = {claim_name(OWNER, job.key) for job in self._jobs if self._config.keeps_claims}
+        retained = {claim_name(OWNER, job.key) for job in self._jobs if self._config.keeps_claims}
         remains = [*self._engine.listed, *(process.job.key for process in self._engine.alive)]
-        remains += [name for name in self._store.objects if name not in kept]
+        remains += [name for name in self._store.objects if name not in retained]
         return f"no orphan: {remains[0]} remains" if remains else ""

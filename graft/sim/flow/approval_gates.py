@@ -69,8 +69,8 @@ def _dependents(planned: Mapping[str, PlannedStep], gate: str, remarks: Containe
         node = siblings[name]
         inner = {path: step.node for path, step in planned.items() if f"{path}/".startswith(f"{prefix}{name}/")}
         is_informed = any(_reads_verdict(part, informed, remarks) for part in inner.values())
-        asks_again = any(part.kind == "wait" for part in inner.values())
-        if edges[name] & handled or node.join == "any_succeeded" or asks_again:
+        has_inner_wait = any(part.kind == "wait" for part in inner.values())
+        if edges[name] & handled or node.join == "any_succeeded" or has_inner_wait:
             handled.add(name)
         elif is_informed:
             (informed if node.kind in ("value", "notify") else handled).add(name)

@@ -70,10 +70,10 @@ def explore(simulator: FlowSimulator, coverage: dict[str, Coverage], jobs: int) 
         for fault in path.faults:
             coverage.setdefault(_group(fault), Coverage()).there_are += 1
     pairs: list[FlowTrial] = []
-    with open_trial_runner(simulator, jobs) as play:
-        yield from play(_trial([], path.variant) for path in paths if len(paths) > 1)
+    with open_trial_runner(simulator, jobs) as run_trials:
+        yield from run_trials(_trial([], path.variant) for path in paths if len(paths) > 1)
         for path in paths:
-            results = play([_trial([fault], path.variant) for fault in path.faults])
+            results = run_trials([_trial([fault], path.variant) for fault in path.faults])
             for first, result in zip(path.faults, results, strict=True):
                 _count(coverage[_group(first)], result)
                 if result.struck and first.name in path.ranks:
@@ -81,7 +81,7 @@ def explore(simulator: FlowSimulator, coverage: dict[str, Coverage], jobs: int) 
                 yield result
         if pairs:
             coverage[PAIRS] = Coverage(len(pairs))
-        for result in play(pairs):
+        for result in run_trials(pairs):
             _count(coverage[PAIRS], result)
             yield result
 

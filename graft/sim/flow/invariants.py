@@ -67,7 +67,7 @@ class StepMeasures:
     def __init__(self, simulation: Simulation, ledger: EffectLedger) -> None:
         self._names, self._ledger = simulation.results, ledger
         self._statuses: dict[tuple[str, str], dict[str, str]] = {}  # by run id and step name, then by path
-        self._asked: list[str] = []
+        self._prompted: list[str] = []
         self._waiting = set[tuple[str, str]]()  # run id and path
         self._answers: list[tuple[int, str]] = []  # the length of the ledger at the time, and the step name
 
@@ -83,7 +83,7 @@ class StepMeasures:
         name = known_name(path, self._names)
         self._statuses.setdefault((run, name), {})[path] = status
         if status == "waiting" and reason.startswith(ANSWERS):
-            self._asked.append(name)
+            self._prompted.append(name)
             self._waiting.add((run, path))
         elif (run, path) in self._waiting:
             self._waiting.remove((run, path))
@@ -101,7 +101,7 @@ class StepMeasures:
         return self._timeline().count(step)
 
     def attempts(self, step: str) -> int:
-        return self._ledger.attempts(step) + self._asked.count(step)
+        return self._ledger.attempts(step) + self._prompted.count(step)
 
     def is_in_order(self, first: str, second: str) -> bool:
         """Return whether `first` took effect before every effect of `second`."""

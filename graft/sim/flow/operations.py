@@ -69,7 +69,7 @@ class OperationSequence:
     """A sequencer that calls `begin` when an operation is due, and waits for `finish` before the next one."""
 
     def __init__(self, operations: Sequence[RecordedOperation], on_due: Callable[[RecordedOperation], None]) -> None:
-        self._acts, self._begin = operations, on_due
+        self._operations, self._on_due = operations, on_due
         self._done = 0
         self._seen = Counter[tuple[str, str]]()
         self._finished = set[str]()  # after an edit, a step may finish without the awaited milestone
@@ -78,8 +78,8 @@ class OperationSequence:
 
     def start(self) -> None:
         """Start waiting for the next operation's milestones."""
-        if self._done < len(self._acts):
-            self._missing = list(self._acts[self._done].needs)
+        if self._done < len(self._operations):
+            self._missing = list(self._operations[self._done].needs)
             self.observe(())
 
     def observe(self, events: Iterable[EventView]) -> None:
@@ -100,7 +100,7 @@ class OperationSequence:
         if self._missing is None:
             return False
         self._missing = None
-        self._begin(self._acts[self._done])
+        self._on_due(self._operations[self._done])
         return True
 
     def finish(self) -> None:

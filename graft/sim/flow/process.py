@@ -285,9 +285,9 @@ class FlowProcess:
 
     def checkpoint(self) -> None:
         """Write the current state to the store."""
-        turns = self.replica.state_lane
-        turns.collect()
-        if (transaction := turns.begin()) is not None:
+        state_lane = self.replica.state_lane
+        state_lane.collect()
+        if (transaction := state_lane.begin()) is not None:
             self.store.commit(transaction.batch)
             self._execute_raft(self.replica.state_synced())
 

@@ -191,12 +191,12 @@ def _scene_of(recording: RunRecording) -> Scenario:
     )
     setup = ClusterSetup((LOCAL_MEMBER,), recording.slots, view.started_at - BOOTSTRAP_MS)
     scene = prepare_scenario(plan, simulation, setup)
-    began = view.started_at - LEAD_MS - scene.cluster.at_us // 1000
+    epoch_ms = view.started_at - LEAD_MS - scene.cluster.at_us // 1000
     (first,) = scene.starts
     command = replace(first.command, run_id=view.run_id, given=recording.given, excluded=recording.excluded)
     return evolve(
         scene,
-        cluster=evolve(scene.cluster, setup=evolve(setup, epoch_ms=began)),
+        cluster=evolve(scene.cluster, setup=evolve(setup, epoch_ms=epoch_ms)),
         starts=(evolve(first, command=command),),
     )
 

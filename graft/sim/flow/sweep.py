@@ -302,8 +302,8 @@ class FlowSweep:
 
 def run_seeds(simulator: FlowSimulator, seeds: Iterable[int], jobs: int) -> Generator[FlowResult]:
     """Yield results in seed order. Close the generator to stop early."""
-    with open_trial_runner(simulator, jobs) as play:
-        yield from play(map(simulator.trial, seeds))
+    with open_trial_runner(simulator, jobs) as run_trials:
+        yield from run_trials(map(simulator.trial, seeds))
 
 
 TrialRunner = Callable[[Iterable[FlowTrial]], Iterator[FlowResult]]

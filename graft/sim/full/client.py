@@ -28,7 +28,7 @@ PORT: Final = ":7440"
 ALIVE_SECONDS: Final = 1.0  # liveness polling interval
 CALL_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 0.1
-ENDED: Final = object()
+END_OF_STREAM: Final = object()
 
 T = TypeVar("T")
 
@@ -98,7 +98,7 @@ async def _answer(
         except GraftError as error:
             await send.send(decode_error(encode_error(error)))
         else:
-            await send.send(ENDED)
+            await send.send(END_OF_STREAM)
 
 
 class _Replies:
@@ -115,7 +115,7 @@ class _Replies:
                     reply = await self._receive.receive()
                 except trio.EndOfChannel:
                     break
-                if reply is ENDED:
+                if reply is END_OF_STREAM:
                     raise StopAsyncIteration
                 if isinstance(reply, GraftError):
                     raise reply

@@ -236,8 +236,8 @@ class SimulatedMember:
             return f"{self.id} follows {state.leader} in term {state.term}, not {leader.id} in {watch.term}"
         if applied != watch.commit or applied != watch.last:
             return f"{self.id} has applied {applied} of {watch.commit}, {watch.last}"
-        log, state_turns = process.replica.log_lane, process.replica.state_lane
-        if process.unwritten or log.is_due or state_turns.is_due or not log.writes.is_empty:
+        log, state_lane = process.replica.log_lane, process.replica.state_lane
+        if process.unwritten or log.is_due or state_lane.is_due or not log.writes.is_empty:
             return f"{self.id} has pending writes"
         if self.service.busy():
             return f"{self.id} has pending requests: {self.service.busy()}"

@@ -60,8 +60,8 @@ async def get_overview(reader: RunReader) -> Overview:
     waiting = [item for item in await reader.inbox() if item.kind != "signal" or item.lost_signal]
     schedules, now = await reader.schedules(), now_ms()
     failing = [FailingFlow(streak[0].name, len(streak), run_row(streak[0])) for streak in failure_streaks(recent)]
-    asking = {item.run_id for item in waiting}
-    running = [run for run in live if run.waiting is None or run.run_id not in asking]
+    waiting_runs = {item.run_id for item in waiting}
+    running = [run for run in live if run.waiting is None or run.run_id not in waiting_runs]
     running.sort(key=lambda run: run.status == "queued")
     late = sorted([*slow_runs(live, recent, now), *late_schedules(schedules, now)], key=lambda item: item.since)
     upcoming = sorted((view for view in schedules if view.next_at), key=lambda view: view.next_at or 0)

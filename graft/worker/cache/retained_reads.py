@@ -304,7 +304,7 @@ def _is_hidden(file: str, holder: Holder) -> bool:
 
     roots = import_roots([Path(holder.base)])
     if holder.importer is None:
-        found = list(module_files(str((holder.variables or {}).get("__name__", "")), roots))
+        source_files = list(module_files(str((holder.variables or {}).get("__name__", "")), roots))
     else:
-        found = with_imports([Path(holder.importer)], roots) if holder.importer in modules else []
-    return os.path.realpath(file) not in map(os.path.realpath, found)
+        source_files = with_imports([Path(holder.importer)], roots) if holder.importer in modules else []
+    return os.path.realpath(file) not in map(os.path.realpath, source_files)

@@ -228,8 +228,8 @@ class SimulationReport:
         self._clear_progress()
         options, scene, runs = self._options, tier.simulator.scenario, [run for _, run in self._runs]
         coverage = tier.simulator.coverage_report(tier.sweep) if summary is None else summary.coverage
-        found = sum(run.finding is not None for run in runs)
-        assessment = Assessment(coverage, found, summary, options.strict, tier.run_warnings, tier.protection)
+        finding_count = sum(run.finding is not None for run in runs)
+        assessment = Assessment(coverage, finding_count, summary, options.strict, tier.run_warnings, tier.protection)
         if not options.as_json:
             out("\n".join(summary_lines(assessment, self._printer.paint, width(sys.stdout))))
         elif summary is not None:

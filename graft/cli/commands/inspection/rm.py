@@ -73,8 +73,8 @@ def prune(
     removed: list[str] = []
 
     async def body(engine: Service) -> int:
-        ended_before = now_ms() - age_ms
-        old = runs_to_prune(await engine.list(), ended_before, keep or 0, flow)
+        finished_before = now_ms() - age_ms
+        old = runs_to_prune(await engine.list(), finished_before, keep or 0, flow)
         if dry_run:
             removed[:] = [run.run_id for run in old]
         else:

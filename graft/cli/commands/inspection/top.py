@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 def command(location: Location) -> None:
     """Monitor the inbox, active runs, pools, members and recent runs. Refreshes every second until Ctrl-C."""
 
-    async def look(source: RunReader) -> Iterator[str]:
+    async def render_lines(source: RunReader) -> Iterator[str]:
         return lines(await sections(source, now_ms(), unicode=supports_unicode(sys.stdout)))
 
-    watch_screen(location, look)
+    watch_screen(location, render_lines)
 
 
 def lines(tables: list[Section]) -> Iterator[str]:
