@@ -26,6 +26,7 @@ from graft.worker.failures import (
     StepDeferred,
     StepFailure,
     StepSkipped,
+    render_seconds,
     shorten,
 )
 from graft.worker.files.artifacts import StepFiles
@@ -348,10 +349,6 @@ class RunningAttempt:
             return self.redactor.json(data)
         except RecursionError:
             raise StepFailure("output_schema", "the result is nested too deeply", is_trusted=True) from None
-
-
-def render_seconds(milliseconds: int) -> str:
-    return f"{milliseconds / 1000:g} s"
 
 
 def _missed_base_class(node: Node, failure: StepFailure) -> str:

@@ -59,3 +59,7 @@ def shorten(text: str, limit: int) -> str:
         return text
     head = limit // 3
     return f"{text[:head]}\n… {len(text) - limit} characters omitted …\n{text[head - limit :]}"
+
+
+def render_seconds(milliseconds: int) -> str:
+    return f"{milliseconds / 1000:g} s"

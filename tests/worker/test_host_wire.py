@@ -24,8 +24,7 @@ from graft.plan.artifacts import stored_file
 from graft.plan.codec import decode_node, encode_node
 from graft.worker import Assignment, Outcome
 from graft.worker.hosts import wire
-from graft.worker.hosts.groups import HostedAttempt
-from graft.worker.hosts.process import HostProcess
+from graft.worker.hosts.process import HostedAttempt, HostProcess
 from graft.worker.inputs import names_read
 from graft.worker.processes.supervisor_client import SupervisedProcess
 

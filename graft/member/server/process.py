@@ -91,7 +91,7 @@ from graft.storage.space import check_disk
 from graft.transport.custom import Relay
 from graft.transport.peers import PeerHub
 from graft.transport.server import Server, open_server
-from graft.worker import HostedWorker, open_hosted_worker
+from graft.worker import HostedWorker, HostSettings, open_hosted_worker
 from graft.worker.hosts.environment import CONFIGURED_ENVIRONMENT
 
 FETCH_TIMEOUT_SECONDS: Final = 5.0  # how long a client waits while a file is fetched from peers
@@ -215,10 +215,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
     if is_new:
         await _found_or_join(parts, prober, peers)
     BlobDirectory(parts.directory / FILES).clear_leftovers()
-    hosting = host_settings(settings, parts.directory)
-    NamespaceUsers(hosting, parts.directory).prepare()
-    for warning in access_warnings(settings):
-        tell(WARNING, warning)
+    hosting = _prepare_hosts(parts, settings)
     async with (
         open_hosted_worker(hosting) as worker,
         trio.open_nursery() as nursery,
@@ -324,6 +321,15 @@ def _make_prober(parts: _Components, known: KnownCluster) -> Prober:
         audit=parts.audit,
         cluster=known,
     )
+
+
+def _prepare_hosts(parts: _Components, settings: Settings) -> HostSettings:
+    """Prepare the data directory for the users of steps, and return the settings of their hosts."""
+    hosting = host_settings(settings, parts.directory)
+    NamespaceUsers(hosting, parts.directory).prepare()
+    for warning in access_warnings(settings):
+        parts.serving.log(WARNING, warning)
+    return hosting
 
 
 def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:

@@ -18,20 +18,18 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Hashable, Iterator
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from attrs import evolve
 
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.system import memory_bytes
-from graft.worker.assignment import Assignment, Settle
-from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.hosts.environment import HostUser
 from graft.worker.settings import HostSettings
 
 if TYPE_CHECKING:
-    from graft.worker.hosts.process import HostProcess
+    from graft.worker.hosts.process import HostedAttempt, HostProcess
 
 GROW_SECONDS: Final = 0.1  # time without a free private host before another one starts
 BYTES_PER_HOST: Final = 128 << 20  # machine memory budgeted per private host
@@ -48,52 +46,6 @@ class HostKey(NamedTuple):
     namespace: str = DEFAULT_NAMESPACE  # determines the user and the configured variables
     environment: CallerEnvironment | None = None  # the interpreter and variables; None for the configured ones
     code: str = ""  # identifies the code whose modules stay imported
-
-
-class AttemptObserver(Protocol):
-    """The part of a `RunningAttempt` that follows its function into another process."""
-
-    def suspend_timeout(self) -> None: ...
-
-    def begin_timeout(self) -> None: ...
-
-    def set_waiting(self, is_waiting: bool) -> None: ...
-
-    def mark_started(self) -> None: ...
-
-    def beat(self, text: str = "") -> None: ...
-
-
-class HostedAttempt:
-    """An unsettled attempt. `host` is None while it is queued."""
-
-    def __init__(self, assignment: Assignment, settle: Settle, observer: AttemptObserver | None = None) -> None:
-        self.assignment = assignment
-        self.settle = settle
-        self.observer = observer
-        self.number = 0  # unique within the host
-        self.host: HostProcess | None = None
-        self.start_deadline = 0.0  # the latest allowed start (CLOCK_MONOTONIC)
-        self.accepted = False  # acknowledged by the host
-        self.cancelled = False
-        self.overdue_at = float("inf")  # the timeout deadline (Trio time)
-        self.give_up_at = float("inf")  # when a healthy host would have settled it (Trio time)
-        self.progress: ProgressNote | None = None
-        self.heartbeat_at = 0.0  # the start or last heartbeat (Trio time)
-        self.is_waiting = False  # timeouts are paused while its files are prepared
-        self.missed_heartbeat = False  # it missed a heartbeat in an unresponsive host
-        self.has_lost_host = False  # its host exited without reporting an outcome
-        self.queued_at: float | None = None  # set while it waits because other runs occupy the private hosts
-        self.queued_seconds = 0.0  # the length of that wait
-
-    def is_overdue(self, now: float, pinged_at: float, slack: float) -> bool:
-        """Return whether the attempt missed a heartbeat in a host that has been unresponsive since `pinged_at`.
-
-        This applies only to Python steps, because a command cannot block its host.
-        """
-        node = self.assignment.node
-        limit = node.heartbeat_ms if node.kind == "python" and not self.is_waiting else None
-        return limit is not None and now > max(self.heartbeat_at, pinged_at) + limit / 1000 + slack
 
 
 class HostGroup:

@@ -9,9 +9,9 @@ import trio
 from graft.platform.processes import signal_name
 from graft.worker.assignment import Outcome
 from graft.worker.failures import AttemptLost, StepFailure
-from graft.worker.hosts.groups import HostedAttempt, HostKey
+from graft.worker.hosts.groups import HostKey
 from graft.worker.hosts.pool import HostedWorker
-from graft.worker.hosts.process import HostProcess
+from graft.worker.hosts.process import HostedAttempt, HostProcess
 from graft.worker.settings import HostSettings
 
 if TYPE_CHECKING:

@@ -36,11 +36,11 @@ from graft.plan.actions import PythonAction
 from graft.platform.clocks import boottime
 from graft.statuses import HOST_WAIT
 from graft.worker.assignment import Assignment, Outcome, Settle
-from graft.worker.attempt import render_seconds
+from graft.worker.failures import render_seconds
 from graft.worker.heartbeat import ProgressNote, describe_missed_heartbeat
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.hosts.environment import HostUser, host_environment, resolve_user, with_graft_on_path
-from graft.worker.hosts.groups import GROW_SECONDS, MAX_FAILED_STARTS, HostedAttempt, HostGroup, HostKey, Sharing
+from graft.worker.hosts.groups import GROW_SECONDS, MAX_FAILED_STARTS, HostGroup, HostKey, Sharing
 from graft.worker.hosts.run_directory import needs_new_host
 from graft.worker.logs.store import LogStore
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorClient, SupervisorLost, open_supervisor
@@ -48,7 +48,7 @@ from graft.worker.python.exceptions import unwrap_group
 from graft.worker.settings import HostSettings
 
 if TYPE_CHECKING:  # most local runs start no host, so the protocol is imported with the first one
-    from graft.worker.hosts.process import HostProcess
+    from graft.worker.hosts.process import HostedAttempt, HostProcess
 
 COMMAND = (sys.executable, "-u", "-P", "-m", "graft.worker.hosts")
 BUSY_PING_SECONDS = 0.1
@@ -145,6 +145,8 @@ class HostedWorker:
 
     def start(self, assignment: Assignment, settle: Settle, key: HostKey | None = None) -> None:
         """Run an attempt and call `settle(assignment, outcome)` when it finishes. Duplicate starts are ignored."""
+        from graft.worker.hosts.process import HostedAttempt
+
         if key is None:
             sharing = "general" if self.settings.worker.serves_one_run else sharing_of(assignment)
             key = HostKey(sharing, environment=self._caller, code=str(assignment.base) if sharing == "shared" else "")

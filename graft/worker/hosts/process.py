@@ -14,7 +14,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import attrs
 import trio
@@ -23,10 +23,9 @@ from graft.plan import Node
 from graft.plan.codec import encode_node
 from graft.platform.processes import processes
 from graft.security.keys.file_keys import file_key
-from graft.worker.assignment import Outcome
+from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import wire
-from graft.worker.hosts.groups import HostedAttempt
 from graft.worker.inputs import names_read
 from graft.worker.processes import process_table
 from graft.worker.processes.supervisor_client import SupervisedProcess, SupervisorClient, SupervisorLost
@@ -40,6 +39,52 @@ MAX_CACHED_NODES = 4096  # per host
 STATUS_SECONDS = 1.0  # time to wait for the exit status after the socket closes
 CLOSE_SECONDS = 5.0  # time for a killed host to exit
 LEFTOVER_SECONDS = 2.0  # time for its supervisor to kill its processes
+
+
+class AttemptObserver(Protocol):
+    """The part of a `RunningAttempt` that follows its function into another process."""
+
+    def suspend_timeout(self) -> None: ...
+
+    def begin_timeout(self) -> None: ...
+
+    def set_waiting(self, is_waiting: bool) -> None: ...
+
+    def mark_started(self) -> None: ...
+
+    def beat(self, text: str = "") -> None: ...
+
+
+class HostedAttempt:
+    """An unsettled attempt. `host` is None while it is queued."""
+
+    def __init__(self, assignment: Assignment, settle: Settle, observer: AttemptObserver | None = None) -> None:
+        self.assignment = assignment
+        self.settle = settle
+        self.observer = observer
+        self.number = 0  # unique within the host
+        self.host: HostProcess | None = None
+        self.start_deadline = 0.0  # the latest allowed start (CLOCK_MONOTONIC)
+        self.accepted = False  # acknowledged by the host
+        self.cancelled = False
+        self.overdue_at = float("inf")  # the timeout deadline (Trio time)
+        self.give_up_at = float("inf")  # when a healthy host would have settled it (Trio time)
+        self.progress: ProgressNote | None = None
+        self.heartbeat_at = 0.0  # the start or last heartbeat (Trio time)
+        self.is_waiting = False  # timeouts are paused while its files are prepared
+        self.missed_heartbeat = False  # it missed a heartbeat in an unresponsive host
+        self.has_lost_host = False  # its host exited without reporting an outcome
+        self.queued_at: float | None = None  # set while it waits because other runs occupy the private hosts
+        self.queued_seconds = 0.0  # the length of that wait
+
+    def is_overdue(self, now: float, pinged_at: float, slack: float) -> bool:
+        """Return whether the attempt missed a heartbeat in a host that has been unresponsive since `pinged_at`.
+
+        This applies only to Python steps, because a command cannot block its host.
+        """
+        node = self.assignment.node
+        limit = node.heartbeat_ms if node.kind == "python" and not self.is_waiting else None
+        return limit is not None and now > max(self.heartbeat_at, pinged_at) + limit / 1000 + slack
 
 
 class _DefinedNode(NamedTuple):
